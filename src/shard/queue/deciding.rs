@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::Queue;
 use super::command_batch::{CommandBatch, Op, Step};
 use super::mailbox::Mailbox;
 use super::proposal::{Answers, Done, Proposal};
 use super::submitted::Submitted;
+use super::{Queue, completion};
 use crate::limits::{ENTRY_TARGET_BYTES, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::resp::Protocol;
 use crate::shard::events::watch::WatchId;
@@ -262,12 +262,8 @@ impl Queue {
         &self,
         decide: impl FnOnce(&Store, UnixMs, &mut Encoder<'_>) + Send + 'static,
     ) -> bool {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let done = Box::new(move |applied| {
-            // Who waited may be gone.
-            let _ = sender.send(applied);
-        });
+        let (done, applied) = completion();
         self.submit_task(Task { decide: Box::new(decide), done });
-        receiver.await.unwrap_or(false)
+        applied.await
     }
 }

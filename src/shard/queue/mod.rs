@@ -94,6 +94,12 @@ impl Waiting {
     }
 }
 
+/// A callback for an entry, and a future that tells whether the entry was applied.
+pub(super) fn completion() -> (Done, impl Future<Output = bool>) {
+    let (sender, receiver) = oneshot::channel();
+    (Box::new(move |applied| _ = sender.send(applied)), async { receiver.await.unwrap_or(false) })
+}
+
 /// The queue of one shard.
 pub(crate) struct Queue {
     /// Entries of other processes have another origin.
@@ -200,18 +206,10 @@ impl Queue {
 
     /// Changes the threshold of an encoding; `done` is called when an entry with it was applied or failed.
     pub(crate) fn submit_setting(&self, name: &str, value: &str, done: Done) {
-        {
-            let mut waiting = self.waiting.lock();
-            if self.closed.load(Ordering::Relaxed) {
-                drop(waiting);
-                return done(false);
-            }
+        self.submit_own(done, |waiting| {
             self.settings.lock().encoding.set(name.as_bytes(), value.as_bytes());
-            let mut entry = self.new_entry(self.fences.load(Ordering::Relaxed));
-            entry.proposal.done.push(done);
-            waiting.push_back(entry);
-        }
-        self.changed.notify_one();
+            waiting.push_back(self.new_entry(self.fences.load(Ordering::Relaxed)));
+        });
     }
 
     /// Gives every entry that is begun from now on a fence.
@@ -291,19 +289,22 @@ impl Queue {
         Ok(())
     }
 
+    /// Calls `add`, unless the queue is closed. `done` is called when the entry that is then last was applied or has failed.
+    fn submit_own(&self, done: Done, add: impl FnOnce(&mut VecDeque<Waiting>)) {
+        let mut waiting = self.waiting.lock();
+        if self.closed.load(Ordering::Relaxed) {
+            drop(waiting);
+            return done(false);
+        }
+        add(&mut waiting);
+        waiting.back_mut().expect("`add` leaves an entry").proposal.done.push(done);
+        drop(waiting);
+        self.changed.notify_one();
+    }
+
     /// Adds records that no client waits for; `done` is called when they were applied or failed.
     pub(crate) fn submit_records(&self, encode: impl FnOnce(&mut Encoder<'_>), done: Done) {
-        {
-            let mut waiting = self.waiting.lock();
-            if self.closed.load(Ordering::Relaxed) {
-                drop(waiting);
-                return done(false);
-            }
-            let entry = self.tail(&mut waiting);
-            encode(&mut Encoder(&mut entry.log));
-            entry.proposal.done.push(done);
-        }
-        self.changed.notify_one();
+        self.submit_own(done, |waiting| encode(&mut Encoder(&mut self.tail(waiting).log)));
     }
 
     /// Adds a step of a migration. It begins an entry, so the entry's place in the log names it.
@@ -313,35 +314,18 @@ impl Queue {
         answer: oneshot::Sender<Answer>,
         done: Done,
     ) {
-        {
-            let mut waiting = self.waiting.lock();
-            if self.closed.load(Ordering::Relaxed) {
-                drop(waiting);
-                return done(false);
-            }
+        self.submit_own(done, |waiting| {
             let mut entry = self.new_entry(true);
             encode(&mut Encoder(&mut entry.log));
             entry.proposal.step = Some(answer);
-            entry.proposal.done.push(done);
             waiting.push_back(entry);
-        }
-        self.changed.notify_one();
+        });
     }
 
     /// Has keys removed whose time has come. By which time that is judged is seen when the entry is closed: the shard's time
     /// may go back before. `done` is called when it was applied or failed.
     pub(crate) fn submit_sweep(&self, done: Done) {
-        {
-            let mut waiting = self.waiting.lock();
-            if self.closed.load(Ordering::Relaxed) {
-                drop(waiting);
-                return done(false);
-            }
-            let entry = self.tail(&mut waiting);
-            entry.sweeps = true;
-            entry.proposal.done.push(done);
-        }
-        self.changed.notify_one();
+        self.submit_own(done, |waiting| self.tail(waiting).sweeps = true);
     }
 
     /// Whether nothing waits to be proposed.
@@ -379,12 +363,9 @@ impl Queue {
     }
 
     pub(crate) async fn submit_and_wait(&self, encode: impl FnOnce(&mut Encoder<'_>)) -> bool {
-        let (sender, receiver) = oneshot::channel();
-        let done = Box::new(move |applied| {
-            let _ = sender.send(applied);
-        });
+        let (done, applied) = completion();
         self.submit_records(encode, done);
-        receiver.await.unwrap_or(false)
+        applied.await
     }
 
     /// An empty sweep as the last entry: when it is applied, all before it are.

@@ -23,6 +23,7 @@ use crate::shard::apply::Execution;
 use crate::shard::events::key_events::KeyEvent;
 use crate::shard::locks::Mode;
 use crate::shard::log_entry::Encoder;
+use crate::shard::queue::completion;
 use crate::storage::store::Store;
 use crate::storage::{KeyspaceRules, StorageError, StorageResult};
 use crate::types::{LogIndex, ShardId, SlotSet};
@@ -52,14 +53,13 @@ impl Shard {
         }
         let step = crate::codec::encode(&(term, step)).ok()?;
         let (answer, answered) = tokio::sync::oneshot::channel();
-        let (done, applied) = tokio::sync::oneshot::channel();
+        let (done, applied) = completion();
         let done = Box::new(move |is_applied| {
             drop(ticket);
-            // Who waited may be gone.
-            let _ = done.send(is_applied);
+            done(is_applied);
         });
         self.queue.submit_step(|encoder: &mut Encoder<'_>| encoder.step(&step, data), answer, done);
-        if applied.await.ok()? { answered.await.ok() } else { None }
+        if applied.await { answered.await.ok() } else { None }
     }
 
     /// Has the shard expect no slots any more, if this replica leads and the shard has none. Answers whether it is retired.

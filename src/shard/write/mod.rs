@@ -8,6 +8,7 @@ pub(super) mod transactions;
 use std::sync::Arc;
 
 use super::events::key_events::KeySubscriber;
+use super::queue::completion;
 use super::{CommandBatch, Mailbox, Refusal, Shard};
 use crate::level::Level;
 use crate::resp::Protocol;
@@ -56,12 +57,9 @@ impl Shard {
     /// Changes the threshold of an encoding for all entries to come: replicas have it from them, also when they lead.
     /// Answers whether it was applied.
     pub async fn replicate_setting(&self, name: &str, value: &str) -> bool {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let done = Box::new(move |applied| {
-            let _ = sender.send(applied);
-        });
+        let (done, applied) = completion();
         self.queue.submit_setting(name, value, done);
-        receiver.await.unwrap_or(false)
+        applied.await
     }
 
     /// Waits a while until everything that was sent before is applied, where this replica leads.
