@@ -29,8 +29,7 @@ impl ActiveExpiry {
         self.is_on.store(on, Ordering::Relaxed);
     }
 
-    /// Removes no key because its time has come until then, so that the data does not change while clients are
-    /// paused. Reads do not find such keys all the same.
+    /// Suspends sweeps, so that the data does not change while clients are paused. Reads still treat expired keys as absent.
     pub fn pause_until(&self, until: UnixMs) {
         self.paused_until.store(until.0, Ordering::Relaxed);
     }
@@ -45,7 +44,7 @@ impl Shard {
         until != 0 && clock::now().0 < until
     }
 
-    /// Whether a sweep would remove a key whose time has come.
+    /// Whether a sweep would remove an expired key.
     pub fn has_due_keys(&self, store: &Store, now: UnixMs) -> bool {
         if self.expiry_is_paused() {
             return false;
@@ -54,8 +53,7 @@ impl Shard {
         store.has_due(now)
     }
 
-    /// Removes keys whose time has come, unless a sweep is under way already or expiry is paused; returns when they
-    /// are gone.
+    /// Removes expired keys and waits for the result, unless a sweep is already in flight or expiry is paused.
     pub async fn sweep_due(self: &Arc<Self>) {
         let is_off = !self.space.takes_deletions() || self.expiry_is_paused();
         if is_off || self.expiry.sweeping.swap(true, Ordering::AcqRel) {

@@ -27,15 +27,14 @@
 //! let the proposing process find the clients that wait for the entry. The highest bit of `sequence` is not part of the number:
 //! it marks an entry that every replica syncs to disk, whatever `appendfsync` says.
 //!
-//! The settings are those that decide what commands do: `databases`, by which SWAPDB, MOVE and COPY refuse numbers,
-//! `proto-max-bulk-len`, which bounds the strings that they build, and the thresholds of encodings. These show not only in OBJECT ENCODING: how a set is kept decides which member SPOP
-//! draws. An entry names those that are not the default and hold for this entry alone, so that it does not matter how
-//! the node is configured that executes it, nor with which entry a replay begins.
+//! The settings are those that decide what commands do: `databases`, by which SWAPDB, MOVE and COPY refuse numbers, `proto-max-bulk-len`, which bounds the strings that they build, and
+//! the thresholds of encodings. These show not only in OBJECT ENCODING: how a set is kept decides which member SPOP draws. An entry names those that are not the default and apply only
+//! to this entry, so its result depends neither on the node's configuration nor on where a replay begins.
 //!
 //! An entry with a *fence* was written by the leader of that term, who had applied everything that is before the term in the
 //! log: its time is not before theirs, and what was decided by the leader's state still holds. If the log has it under another
 //! term, something may have come between: then nothing of it is executed, on any replica. Every entry of a shard that can have
-//! several replicas has one; alone, only those that were decided so.
+//! several replicas has one. On a standalone server, only entries that were decided in this way do.
 
 mod encoder;
 mod markers;

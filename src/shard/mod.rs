@@ -38,8 +38,7 @@
 //!   snapshot.
 //! - Entries carry their time. It does not go back from one entry to the next, except by an entry that says so (`clock`).
 //! - No lock is held across an await.
-//! - A batch whose entry was lost on the way gets an error that says the outcome is unknown, not that
-//!   it failed.
+//! - A batch whose entry was lost in flight gets an error that says the outcome is unknown, not that it failed.
 
 mod applied;
 mod apply;
@@ -148,7 +147,7 @@ pub struct ShardOptions {
 /// Why a batch cannot be submitted now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The queue is full; wait for [`Shard::room`] and try again.
+    /// The queue is full; wait for [`Shard::room`] and retry.
     Full,
     /// The log cannot be written: the disk is full.
     DiskFull,
@@ -230,7 +229,7 @@ impl Shard {
     }
 }
 
-/// Waits for a submitted batch, whose replies are appended to `out`. Answers what became of its last command; `None` when it
+/// Waits for a submitted batch, whose replies are appended to `out`. Returns the outcome of its last command; `None` when it
 /// was not executed and never will be, because this replica does not lead.
 pub async fn wait_done(mailbox: &Mailbox, out: &mut ReplyBuffer) -> Option<CommandOutcome> {
     std::future::poll_fn(|cx| mailbox.poll_done(cx, out)).await

@@ -1,16 +1,15 @@
 //! Carries out a changed list of keyspaces.
 //!
-//! The leader goes through the keys in the order of their positions (`storage::placement`). The proposer decides each step
-//! when nothing is under way, as it does for commands across engines (`across`). It reads the values that are in another
-//! engine than the new list says, and writes them into one log entry with the position that is reached by it. The entry has the leader's term as a fence. No engine is read when it is applied, so engines that recover to
-//! different points each do their own part again. After a step clients have the shard for as long as the step took.
+//! The leader goes through the keys in the order of their positions (`storage::placement`). The proposer decides each step when no entry is in flight, as it does for commands across engines (`across`). It reads the
+//! values that are in another engine than the new list says, and writes them into one log entry with the position that is reached by it. The entry has the leader's term as a fence. No engine is read when it is applied,
+//! so engines that recover to different points each do their own part again. After a step clients have the shard for as long as the step took.
 //!
 //! No step is taken while a slot is locked: a trial must find its keys in the engines in which they were.
 //!
-//! A command whose keys may be in two engines while keys move takes the road across engines. The connection decides that,
-//! and may not know yet that a list was changed. So a command that would read one engine and change another is refused
-//! where it is applied, on every replica alike; the leader waits between the record that begins a change and the first
-//! keys that move, so that this hardly ever happens.
+//! A command whose keys may be in two engines while keys move takes the cross-engine path. The connection decides that, and may
+//! not know yet that a list was changed. So a command that would read one engine and change another is refused where it is
+//! applied, on every replica alike; the leader waits between the record that begins a change and the first keys that move, so
+//! that this hardly ever happens.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -231,7 +230,7 @@ async fn step(shard: &Arc<Shard>) -> StorageResult<Step> {
             // What was encoded before the error is a part of a step.
             encoder.0.truncate(length);
         }
-        // Who waits for it may be gone.
+        // The receiver may have been dropped.
         let _ = sender.send(step);
     });
     let written = written.await;
@@ -242,7 +241,7 @@ async fn step(shard: &Arc<Shard>) -> StorageResult<Step> {
     }
 }
 
-/// Writes what comes next by what is applied, when nothing is under way.
+/// Writes what comes next by what is applied, when no entry is in flight.
 fn decide(keyspaces: &Keyspaces, store: &Store, encoder: &mut Encoder<'_>) -> StorageResult<Step> {
     if store.has_locks() {
         return Ok(Step::NotNow);

@@ -53,7 +53,7 @@ impl Scratch {
         self.store.take_asked()
     }
 
-    /// Runs a read or a write that uses no randomness. Answers its notifications of all classes.
+    /// Runs a read or a write that uses no randomness. Returns its notifications of all classes.
     ///
     /// # Errors
     /// When the engine fails. The command's own error is its reply.

@@ -45,7 +45,7 @@ fn set(shard: &Shard) -> Result<Arc<Mailbox>, Refusal> {
     shard.submit(&write(&[b"SET", b"k", b"v"]), &mailbox, Protocol::Resp2, true).map(|()| mailbox)
 }
 
-/// Executes a write, and answers its reply.
+/// Executes a write, and returns its reply.
 pub(super) async fn run(shard: &Shard, args: &[&[u8]]) -> String {
     let mailbox = Mailbox::new();
     shard.submit(&write(args), &mailbox, Protocol::Resp2, true).expect("the shard takes writes");
@@ -129,7 +129,7 @@ async fn a_snapshot_of_a_time_with_row_engines_is_not_sent_without_their_rows() 
     shard.shutdown().await;
 }
 
-/// After a loss of power a leader may begin before entries that its rows have, and give another replica a copy at once.
+/// After a power loss a leader may begin before entries that its rows have, and give another replica a copy at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_whose_rows_are_ahead_is_not_changed_by_the_same_entries_again() {
     let dir = tempfile::tempdir().unwrap();
@@ -206,7 +206,7 @@ async fn nothing_is_popped_for_who_has_left() {
     };
     let pushed = {
         let _reader = shard.store.read();
-        // As many entries as may be under way: what follows is one entry.
+        // The limit of entries in flight is reached, so what follows becomes one entry.
         for _ in 0..PROPOSALS_IN_FLIGHT_MAX {
             submit(&[b"SET", b"k", b"v"]);
             std::thread::sleep(Duration::from_millis(50));

@@ -126,7 +126,7 @@ impl<'p> Execution<'_, 'p> {
             None => self.replay(),
         };
         if let Some((step, answer)) = step.take().zip(self.answer) {
-            // Who waited may be gone.
+            // The receiver may have been dropped.
             let _ = step.send(answer);
         }
         if result.is_ok() {

@@ -1,8 +1,8 @@
 //! A shard executes a batch only if it serves the slots of all its keys: it owns them, and no transaction has locked them.
 //!
 //! Among other replicas, a *guard* stands in the log before the writes of each batch. It names the slots of the batch's keys,
-//! also those of its reads. If the shard lacks one when the guard is applied, every replica skips the whole batch, and its
-//! client's node routes it anew. Reads outside of the log look at the slots under the read lock that they hold anyway.
+//! also those of its reads. If the shard lacks one when the guard is applied, every replica skips the whole batch, and the
+//! client's node routes it again. Reads outside of the log look at the slots under the read lock that they hold anyway.
 //!
 //! A batch that is skipped because of a lock waits at the leader and is submitted again. The shards of a standalone server
 //! own all slots, so they write guards only from their first lock on.

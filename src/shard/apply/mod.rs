@@ -246,7 +246,7 @@ pub(super) struct Execution<'a, 'p> {
     is_captured: bool,
     /// The answer to its step of a migration.
     answer: Option<Answer>,
-    /// Who waits for the steps of transactions that are still to come.
+    /// The calls whose transaction steps have not been executed yet.
     calls: VecDeque<PendingSteps>,
     /// Those whose steps are executed. They are answered when the whole entry is.
     executed_calls: Vec<PendingSteps>,

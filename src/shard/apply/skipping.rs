@@ -26,7 +26,7 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Answers whether the batch behind a guard is to be executed. If not, its writes are skipped.
+    /// Returns whether the batch behind a guard is to be executed. If not, its writes are skipped.
     #[inline]
     pub(super) fn pass(&mut self, guard: Guard<'_>, args: &mut Vec<&'p [u8]>) -> StorageResult<bool> {
         (self.scope, self.only_whole) = (guard.scope()?, guard.only_whole);

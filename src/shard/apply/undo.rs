@@ -88,7 +88,7 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Begins a marked request. Answers whether it is to be run; if not, [`roll_back`](Self::roll_back) follows at once.
+    /// Begins a marked request. Returns whether it is to be run; if not, [`roll_back`](Self::roll_back) follows at once.
     pub(super) fn begin_undoable(&mut self, marker: &Marker) -> bool {
         let last_write = (marker.writes > 0).then_some(self.ordinal + marker.writes);
         let look_ups = (self.tally.hits, self.tally.misses);

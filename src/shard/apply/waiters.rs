@@ -1,8 +1,8 @@
 //! The state machine serves blocked clients right behind the request that has made their key ready.
 //!
 //! From level 5 on, an entry carries the commands of the clients that it may serve, and the writes behind which to look at them.
-//! Who is served depends on the entry and the store alone. A key counts as changed by the declaration of a write, not by its
-//! result: in a replay, an engine that is ahead gives other results.
+//! Which clients are served depends only on the entry and the store. A key counts as changed by the declaration of a write, not
+//! by its result: in a replay, an engine that is ahead gives other results.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::Waker;
@@ -192,7 +192,7 @@ impl<'p> Execution<'_, 'p> {
         }
     }
 
-    /// Answers whether the client was served.
+    /// Returns whether the client was served.
     fn execute_waiter(
         &mut self,
         part: Part,

@@ -63,7 +63,7 @@ enum Stage {
     New,
     /// It waits.
     Idle,
-    /// Its command is on its way.
+    /// Its command is in flight.
     Served,
 }
 
@@ -107,7 +107,7 @@ struct State {
     last_order: u64,
     /// How many of the clients read streams.
     readers: usize,
-    /// Those that time alone can serve: pending entries become idle enough for XREADGROUP with CLAIM.
+    /// Those that can become ready without a write: pending entries become idle enough for XREADGROUP with CLAIM.
     claimers: BTreeSet<u64>,
     /// Changed keys whose readers the state machine has not looked at yet.
     fresh: BTreeSet<(Db, Vec<u8>)>,
@@ -191,7 +191,7 @@ impl BlockedClients {
         self.remove(&mut self.state.lock(), order)
     }
 
-    /// A client leaves unless it is being served: what is popped for it would be nobody's. Answers whether it has left.
+    /// A client leaves unless it is being served: what is popped for it would be nobody's. Returns whether it has left.
     fn leave_at_rest(&self, order: u64) -> bool {
         let mut state = self.state.lock();
         if let Some(client) = state.clients.get_mut(&order).filter(|client| client.stage == Stage::Served) {
@@ -217,7 +217,7 @@ impl BlockedClients {
         Some(client)
     }
 
-    /// A client goes on waiting; answers whether its keys are to be looked at again.
+    /// A client goes on waiting; returns whether its keys are to be looked at again.
     fn set_idle(&self, order: u64) -> bool {
         let mut state = self.state.lock();
         state.busy.remove(&order);

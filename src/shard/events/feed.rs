@@ -1,4 +1,4 @@
-//! Feeds: the effects of applied entries, on their way to Redis replicas.
+//! Feeds: the effects of applied entries, queued for Redis replicas.
 //!
 //! A feed has every change since its images were taken, or it has ended. The state machine never waits for one.
 
@@ -115,7 +115,7 @@ pub(in crate::shard) struct Feeds {
 }
 
 impl Feeds {
-    /// Is true if there may be a feed. It becomes true only under the store's write lock.
+    /// Whether there may be a feed. It becomes true only under the store's write lock.
     pub(in crate::shard) fn any(&self) -> bool {
         self.any.load(Relaxed)
     }

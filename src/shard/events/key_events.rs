@@ -41,10 +41,10 @@ pub(in crate::shard) enum KeyEvent<'k> {
 
 /// A part of the shard that is told of key events.
 pub(in crate::shard) trait KeySubscriber {
-    /// Is true if it wants any key. Every write asks, so the answer is a relaxed load of an atomic.
+    /// Whether it wants any key. Every write asks, so the answer is a relaxed load of an atomic.
     fn any(&self) -> bool;
 
-    /// Is true if it wants this key.
+    /// Whether it wants this key.
     fn has(&self, db: Db, key: &[u8]) -> bool;
 
     /// The keys that it wants, of some databases: FLUSHALL and its like name no keys.
@@ -67,7 +67,7 @@ impl KeyBefore {
         Self { was_there: is_there(store, now, db, &key), db, key }
     }
 
-    /// Is true if a write that did change something counts for this key. `only` is the key that it names as the only one.
+    /// Whether a write that did change something counts for this key. `only` is the key that it names as the only one.
     pub(in crate::shard) fn is_changed(&self, store: &Store, now: UnixMs, only: Option<&[u8]>) -> bool {
         only.is_none_or(|only| only == self.key) && (self.was_there || is_there(store, now, self.db, &self.key))
     }
@@ -140,7 +140,7 @@ impl Events {
     }
 }
 
-/// Is true if a key exists and can be read.
+/// Whether a key exists and can be read.
 pub(in crate::shard) fn is_there(store: &Store, now: UnixMs, db: Db, key: &[u8]) -> bool {
     matches!(store.engine(db, key).meta(Address::new(db, key), now), Ok(Some(_)))
 }
@@ -202,7 +202,7 @@ impl<W: Default> KeyIndex<W> {
         self.0.entry(db).or_default().entry(key.to_vec()).or_default()
     }
 
-    /// Removes somebody from those who want a key. `remove` answers whether nobody is left.
+    /// Removes somebody from those who want a key. `remove` returns whether nobody is left.
     pub(in crate::shard) fn remove(&mut self, db: Db, key: &[u8], remove: impl FnOnce(&mut W) -> bool) {
         if let Some(keys) = self.0.get_mut(&db)
             && keys.get_mut(key).is_some_and(remove)

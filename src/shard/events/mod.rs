@@ -1,4 +1,4 @@
-//! Who is told about changes: watches, blocked clients, client caches, keyspace notifications and Redis replicas.
+//! The subscribers to changes: watches, blocked clients, client caches, keyspace notifications and Redis replicas.
 
 pub(super) mod blocked_clients;
 pub(super) mod feed;
@@ -28,7 +28,7 @@ pub struct Events {
     probes: Probes,
     /// Changed keys that clients may have cached.
     invalidations: Invalidations,
-    /// Effects on their way to Redis replicas.
+    /// Effects queued for Redis replicas.
     feeds: Feeds,
     channels: Arc<PubSub>,
 }

@@ -40,7 +40,7 @@ pub(in crate::shard) fn before(
     Ok(())
 }
 
-/// Adds the effects of a write that has succeeded. Answers false if no request expresses them.
+/// Adds the effects of a write that has succeeded. Returns false if no request expresses them.
 #[cold]
 pub(in crate::shard) fn after(
     effects: &mut Effects,

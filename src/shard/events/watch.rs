@@ -6,13 +6,12 @@
 //! came before counts. While nobody watches, a write pays one load of an atomic for this.
 //!
 //! # When a transaction may be executed
-//! A mark says nothing about entries that are still under way. So a transaction on a condition does not join the
-//! entry being gathered: it waits in a queue of its own until nothing is under way
+//! A mark says nothing about entries that are still in flight. So a transaction on a condition does not join the entry being
+//! gathered: it waits in a queue of its own until no entry is in flight
 //! ([`Queue::take_conditional`](crate::shard::queue::Queue::take_conditional)). Then the marks are final, and all waiting
-//! transactions are decided at once: a watch that was marked is answered nil, and nothing goes into the log; those
-//! that hold become one entry, unless one of them writes what a later one watches, which then has to wait for the
-//! next. So transactions on different keys do not wait for each other, and of several on one key exactly the
-//! first succeeds.
+//! transactions are decided at once: a watch that was marked is answered nil, and nothing goes into the log; those that hold
+//! become one entry, unless one of them writes what a later one watches, which then has to wait for the next. So transactions
+//! on different keys do not wait for each other, and of several on one key exactly the first succeeds.
 //!
 //! # What a change of the leader does
 //! The marks know only what this replica has applied, and what was proposed by a leader that it does not know of yet is
@@ -41,7 +40,7 @@ use crate::limits::WATCH_MAX_BYTES;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, SlotSet};
 
-/// Names a watch. The number alone would be another's after a restart of the leader.
+/// Names a watch. Numbers are reused after the leader restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WatchId {
     /// A random number that the leader drew when it started.
@@ -194,8 +193,8 @@ impl Watches {
         self.state.lock().watches.values_mut().for_each(|watch| watch.changed = true);
     }
 
-    /// Whether a watch is known, began in this term, and nothing has changed. To be called under the store's lock, with
-    /// nothing under way. `is_there` tells whether a key is there now.
+    /// Whether a watch is known, began in this term, and nothing has changed. To be called under the store's lock, with no
+    /// entry in flight. `is_there` tells whether a key is there now.
     pub(in crate::shard) fn holds(&self, id: WatchId, term: u64, is_there: impl Fn(Db, &[u8]) -> bool) -> bool {
         let state = self.state.lock();
         let watch = state.watches.get(&id.number).filter(|_| id.origin == self.origin);

@@ -157,7 +157,7 @@ impl Shard {
         self.note_conversion();
         self.queue.fence_entries();
         self.lifecycle.replicated.store(true, Ordering::Release);
-        // No entry without a fence may be under way when another replica can lead.
+        // All entries without a fence must be applied before another replica can lead.
         self.queue.submit_and_wait(|encoder| encoder.expire(UnixMs(i64::MIN), 0)).await;
         Ok(())
     }

@@ -38,7 +38,7 @@ impl Alarm {
     }
 }
 
-/// Rests, if the shard has applied nothing since the entry `ticked` and has no work that time alone brings.
+/// Rests, if the shard has applied nothing since the entry `ticked` and has no timed work pending.
 pub(super) async fn rest_if_idle(shard: &Shard, ticked: LogIndex, leadership: &mut watch::Receiver<Leadership>) {
     let alarm = &shard.lifecycle.alarm;
     // Set before the store is locked: an entry is either seen there, or finds the alarm set.

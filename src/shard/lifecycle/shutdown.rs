@@ -11,13 +11,13 @@ use crate::storage::store::Store;
 
 /// How long a shard that ends goes on executing what is sent to it.
 const DRAIN_MAX: std::time::Duration = std::time::Duration::from_secs(2);
-/// The answer to commands that were in the log, or on their way there, when the shard ended.
+/// The reply to commands that were in flight when the shard stopped.
 const ENDED_UNKNOWN: &str =
     "ERR outcome unknown: the shard has stopped; it may or may not be executed. See the server's log";
 
 impl Shard {
-    /// Finishes what is under way, refuses what comes, and stops the group and the shard's own tasks.
-    /// The files of the engines are closed when the last handle to the shard is dropped.
+    /// Finishes the commands in flight, refuses new ones, and stops the group and the shard's own tasks. The files of the
+    /// engines are closed when the last handle to the shard is dropped.
     pub async fn shutdown(&self) {
         let writable = || self.log.is_stalled().is_none() && !self.lifecycle.is_stopped();
         let begun = clock::instant();
@@ -46,15 +46,14 @@ impl Shard {
         self.lifecycle.is_stopped() || self.leadership().borrow().role == Role::Stopped
     }
 
-    /// Ends the shard for good in a process that goes on, and lets its memory and the files of its engines go, whoever
-    /// still has a handle to it.
+    /// Closes the shard while the process keeps running. Releases its memory and engine files even if handles to it remain.
     pub async fn close(&self) {
         self.shutdown().await;
         let empty = Store::scratch(self.store.read().encoding());
         let store = {
             let mut store = self.store.write();
             self.locks.drop_trials();
-            // Who is writing a snapshot or a file of it goes on with what was there.
+            // A snapshot or export in progress continues with the old data.
             store.hash_engine_mut().clear();
             self.space.report(&store);
             std::mem::replace(&mut *store, empty)
@@ -83,7 +82,7 @@ impl Shard {
         self.end();
     }
 
-    /// Takes no commands any more, and answers everybody who waits.
+    /// Stops accepting commands, and replies to all waiting clients.
     fn end(&self) {
         self.stop();
         self.queue.close_for_good();

@@ -8,7 +8,7 @@ pub(in crate::shard) struct Turn<'a>(&'a AtomicBool);
 impl<'a> Turn<'a> {
     /// `None` while somebody else has it.
     pub(in crate::shard) fn take(is_taken: &'a AtomicBool) -> Option<Self> {
-        // A turn that is made in vain would end the holder's when it is dropped.
+        // Constructed lazily: dropping an unused `Turn` would release the holder's flag.
         (!is_taken.swap(true, Ordering::AcqRel)).then(|| Self(is_taken))
     }
 }

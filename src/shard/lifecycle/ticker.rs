@@ -13,19 +13,19 @@ use crate::shard::time::TICK;
 use crate::shard::write::proposer::{DISK_FULL, OUTCOME_UNKNOWN, bounce, refuse};
 use crate::shard::{Shard, moving};
 
-/// How often an engine whose files cannot grow is tried again.
+/// The retry interval for an engine whose files cannot grow.
 const ENGINE_RETRY: Duration = Duration::from_millis(500);
 /// The least time between two attempts, as a multiple of what the last one took.
 const ENGINE_RETRY_PAUSE: u32 = 10;
-/// How long clients whose commands are under way wait for room on a full disk.
+/// How long commands in flight wait for room on a full disk.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long clients whose commands are under way wait for a majority of the replicas.
+/// How long commands in flight wait for a majority of the replicas.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 const DISK_FULL_UNKNOWN: &str = "MISCONF the disk is full and the outcome of this command is unknown: it is not \
                                  durable, and may be executed once space is freed";
 
-/// Looks after due keys, snapshots and the engines' own background work until the shard stops.
+/// Runs expiry, snapshots and the engines' background work until the shard stops.
 pub(super) async fn tick_forever(shard: Arc<Shard>) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -78,7 +78,7 @@ fn answer_those_who_wait(shard: &Shard, stalled_since: &mut Option<Instant>) {
 /// On a leader that has not heard from a majority for a while, answers those who wait: what raft has already may
 /// still be executed, the rest goes to whoever leads now. The time before it led does not count.
 fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
-    // A replica that leads and serves nobody, because its state is another's, has work of its own under way.
+    // A leader that is out of service because it has diverged has its own entries in flight.
     if !shard.is_replicated() || shard.group().read_gate() || (!shard.is_leader() && shard.queue.is_idle()) {
         *cut_off_since = None;
     } else if cut_off_since.get_or_insert_with(clock::instant).elapsed() >= QUORUM_TIMEOUT {

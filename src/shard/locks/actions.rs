@@ -166,7 +166,7 @@ impl Trial {
         Ok(setting.store)
     }
 
-    /// Answers the read's events.
+    /// Returns the read's events.
     fn read(
         &mut self,
         setting: &Setting<'_>,
@@ -190,7 +190,7 @@ impl Trial {
         Ok(Event::all_of(shared.events, misses_of_read(&context, command.spec, &command.args)))
     }
 
-    /// Answers whether the write has changed its keys, whether it must be prepared, and its events.
+    /// Returns whether the write has changed its keys, whether it must be prepared, and its events.
     fn write(
         &mut self,
         setting: &Setting<'_>,

@@ -12,7 +12,7 @@
 //! | `trials.rs`, `observing.rs`, `actions.rs`, `command.rs` | commands that run outside of the log and change nothing |
 //!
 //! # Invariants
-//! - The locks follow from the log alone. The line and the trials are in memory, and only advisory.
+//! - The locks depend only on the log. The line and the trials are in memory, and only advisory.
 //! - Nothing but its `Commit` changes the keys of a locked slot that are alive at the transaction's time.
 //! - Only `stale` reads, reads about all keys, and trials read past a lock.
 //! - The shard's time does not go back while a slot is locked, and no key moves to another engine.
@@ -172,7 +172,8 @@ impl Shard {
         }
     }
 
-    /// Has a `Forget` ride on the next entry, or go alone after a short while. Answers false if this replica does not lead.
+    /// Adds a `Forget` to the next entry, or proposes it separately after a short delay. Returns false if this replica does not
+    /// lead.
     pub fn forget_soon(&self, id: TransactionId, is_by_leader: bool) -> bool {
         let is_leader = self.is_leader();
         if is_leader && self.queue.knows_locks() {

@@ -1,4 +1,4 @@
-//! A call whose steps are on their way through the log.
+//! A call whose steps are proposed but not applied yet.
 
 use tokio::sync::oneshot;
 
@@ -30,7 +30,7 @@ impl PendingSteps {
 
     /// Says that the steps are applied, in this entry.
     pub(in crate::shard) fn answer(self, index: LogIndex) {
-        // Who waited may be gone.
+        // The receiver may have been dropped.
         let _ = self.caller.send(Response::Stepped { answers: self.answers, index, replies: self.replies });
     }
 

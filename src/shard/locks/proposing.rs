@@ -115,7 +115,7 @@ impl Steps {
 }
 
 impl StepAdmission<'_> {
-    /// Checks steps and waits until there is room for them. Answers them encoded.
+    /// Checks steps and waits until there is room for them. Returns them encoded.
     async fn admit(&self, is_admitted: bool) -> Result<Vec<u8>, Response> {
         let Self { shard, steps } = *self;
         let work_bytes = |step: &Step| if let Step::Prepare { work, .. } = step { work.bytes() } else { 0 };

@@ -10,7 +10,7 @@
 //! transaction. Two numbers stand in for all of them: the epoch bars a late `Prepare`, and the epoch in which a leader last forgot a
 //! commit tells a driver whether absence proves that nothing was written.
 //!
-//! The state follows from the log alone. Nothing here depends on the engines, whose files may be ahead in a replay.
+//! The state depends only on the log. Nothing here depends on the engines, whose files may be ahead in a replay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

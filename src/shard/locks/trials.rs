@@ -33,7 +33,7 @@ struct Running {
 pub(super) struct Trials(Mutex<BTreeMap<TransactionId, Running>>);
 
 impl Trials {
-    /// Answers whether a call begins a new run, or is the next one of the current run.
+    /// Returns whether a call begins a new run, or is the next one of the current run.
     fn begin_call(&self, call: &Try) -> bool {
         let (mut all, used_at) = (self.0.lock(), clock::instant());
         if call.calls_before == 0 && all.get(&call.id).is_none_or(|running| running.run < call.run) {

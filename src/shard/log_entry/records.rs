@@ -144,7 +144,7 @@ pub struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// Records that stand alone, without a header.
+    /// Records without a header.
     pub fn over(records: &'a [u8]) -> Self {
         Self { reader: Reader::new(records, ENTRY) }
     }
@@ -174,7 +174,7 @@ impl<'a> Records<'a> {
         self.reader.clone().take_rest().first() == Some(&COMMAND)
     }
 
-    /// Appends the arguments of the next record, which is a command, and answers its database.
+    /// Appends the arguments of the next record, which is a command, and returns its database.
     #[inline(always)]
     pub(in crate::shard) fn command(&mut self, args: &mut Vec<&'a [u8]>) -> Result<Db, DecodeError> {
         let reader = &mut self.reader;

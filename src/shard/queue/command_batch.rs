@@ -37,7 +37,7 @@ pub(crate) enum Op {
     },
 }
 
-/// Commands of one connection, in order, on their way to a shard.
+/// One connection's commands for a shard, in order.
 ///
 /// A batch is filled by the connection, copied into the shard's queue when it is submitted, and
 /// reused.

@@ -256,8 +256,8 @@ impl Queue {
         (!batches.is_empty() || !done.is_empty()).then(|| Proposal { batches, done, ..Proposal::default() })
     }
 
-    /// Has records decided by what is applied: `decide` runs when nothing is under way, and what it encodes is the next
-    /// entry. Nobody writes meanwhile, so it has to be short. Answers whether the records were applied, or there were none.
+    /// Logs records that depend on the applied state: `decide` runs when no entry is in flight, and what it encodes is the next
+    /// entry. Nobody writes meanwhile, so it has to be short. Returns whether the records were applied, or there were none.
     pub(crate) async fn write_decided(
         &self,
         decide: impl FnOnce(&Store, UnixMs, &mut Encoder<'_>) + Send + 'static,

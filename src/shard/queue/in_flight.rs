@@ -29,7 +29,7 @@ fn encode_markers(proposal: &Proposal) -> Vec<u8> {
 }
 
 impl Queue {
-    /// Closes the oldest gathered entry, to be proposed by the leader of a term, and notes it as in flight. Answers its
+    /// Closes the oldest gathered entry, to be proposed by the leader of a term, and notes it as in flight. Returns its
     /// payload. `header` is asked when nothing is added to the entry any more, with the earliest time that it may have.
     pub(crate) fn take(&self, header: impl FnOnce(UnixMs) -> (u64, UnixMs, u64), term: u64) -> Option<Vec<u8>> {
         let entry = self.waiting.lock().pop_front()?;

@@ -103,7 +103,7 @@ impl Mailbox {
         *self.origin.lock() = origin;
     }
 
-    /// Who is behind this mailbox.
+    /// The client that owns this mailbox.
     pub fn origin(&self) -> Origin {
         let relay = self.relay.as_ref().map(|relay| Arc::clone(relay.get_or_init(Relay::default)));
         Origin { relay, ..self.origin.lock().clone() }

@@ -1,9 +1,9 @@
-//! Commands that wait for the shard's next log entry, and the entries that are under way.
+//! Commands that wait for the shard's next log entry, and the entries in flight.
 //!
-//! Most commands are decided when they are executed. Some are decided *before* they are in the log, by what is applied:
-//! transactions on a condition ([`Conditional`]), commands across engines ([`CrossEngineWrite`]), and what the shard itself has to
-//! write ([`Task`]). They wait apart. The proposer alone decides them ([`deciding`](crate::shard::write::deciding)), when nothing is under
-//! way, and what they become is the next entry. So each decision has seen everything that is before it in the log.
+//! Most commands are decided when they are executed. Some are decided *before* they are in the log, by what is applied: transactions on a
+//! condition ([`Conditional`]), commands across engines ([`CrossEngineWrite`]), and what the shard itself has to write ([`Task`]). They
+//! wait apart. Only the proposer decides them ([`deciding`](crate::shard::write::deciding)), when no entry is in flight, and what they
+//! become is the next entry. So each decision has seen everything that is before it in the log.
 
 pub(super) mod command_batch;
 mod deciding;
@@ -50,7 +50,7 @@ use submitted::Submitted;
 struct Waiting {
     /// Room for the header, then command records.
     log: Vec<u8>,
-    /// Keys whose time has come by then are removed, behind all commands.
+    /// Expired keys are removed after all its commands.
     sweeps: bool,
     /// Texts of scripts that it will probably have to bring.
     text_bytes: usize,
@@ -322,8 +322,8 @@ impl Queue {
         });
     }
 
-    /// Has keys removed whose time has come. By which time that is judged is seen when the entry is closed: the shard's time
-    /// may go back before. `done` is called when it was applied or failed.
+    /// Queues a sweep of expired keys. Its cutoff is chosen when the entry is closed, because the shard's time may go back
+    /// first. `done` is called when it was applied or failed.
     pub(crate) fn submit_sweep(&self, done: Done) {
         self.submit_own(done, |waiting| self.tail(waiting).sweeps = true);
     }

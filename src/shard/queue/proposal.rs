@@ -35,9 +35,9 @@ pub(crate) struct Proposal {
     pub(crate) notifications: Vec<Notification>,
     /// PUBLISH and SPUBLISH of scripts in a dry run, to be sent when the entry is applied.
     pub(crate) messages: Vec<Step>,
-    /// Who waits for the answer to its step of a migration.
+    /// Receives the result of its migration step.
     pub(crate) step: Option<oneshot::Sender<Answer>>,
-    /// Who waits for its records with steps of transactions, in their order. Records that nobody waits for come last.
+    /// The calls that wait for its transaction steps, in order. Records that nobody waits for come last.
     pub(in crate::shard) calls: VecDeque<PendingSteps>,
     /// Called after the entry was applied or failed.
     pub(crate) done: Vec<Done>,

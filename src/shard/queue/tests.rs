@@ -13,7 +13,7 @@ fn set() -> CommandBatch {
     batch
 }
 
-/// Gathers one SET, and a sweep before it; answers the entry and the SET's mailbox.
+/// Gathers one SET, and a sweep before it; returns the entry and the SET's mailbox.
 fn gathered(queue: &Queue) -> (Vec<u8>, Arc<Mailbox>) {
     let mailbox = Mailbox::new();
     queue.submit_sweep(Box::new(|_applied| ()));

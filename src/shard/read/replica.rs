@@ -1,7 +1,7 @@
 //! A shard as one replica of several: who leads, what this replica has, and batches that come from elsewhere.
 //!
-//! Commands of this node's connections take the short way while this replica leads: [`Shard::read`] and
-//! [`Shard::submit`]. Here is the long way, which waits for what the short way takes for granted.
+//! Commands of this node's connections take the fast path while this replica leads: [`Shard::read`] and [`Shard::submit`]. This
+//! is the slow path, which waits for the conditions that the fast path assumes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -102,7 +102,7 @@ impl Shard {
         self.store.try_read_for(READ_TIMEOUT).unwrap_or_else(|| block_in_place(|| self.store.read()))
     }
 
-    /// The same, unless somebody is busy with it for longer than most are. Who is told so waits once for all that ask next.
+    /// The same, or `None` if the store stays locked unusually long. After one caller times out, later ones do not wait.
     pub fn replica_unless_busy(&self) -> Option<RwLockReadGuard<'_, Store>> {
         if !self.reads.busy.load(Ordering::Relaxed) {
             return self.try_lock_for_read();
@@ -178,19 +178,17 @@ impl Shard {
         (self.applied_index(), digest::digest_store(&store, now.map_or_else(applied_at, |now| self.time.of_read(now))))
     }
 
-    /// Waits until this replica, if it leads, has everything that was acknowledged before; answers whether it
-    /// leads.
+    /// Waits until this replica, if it leads, has everything that was acknowledged before; returns whether it leads.
     pub async fn read_barrier(&self) -> bool {
         self.barrier(ReadPolicy::Lease).await.is_ok()
     }
 
-    /// Waits until this replica has everything that was acknowledged before, whether it leads or not; answers
-    /// whether it does.
+    /// Waits until this replica has everything that was acknowledged before, whether it leads or not; returns whether it does.
     pub async fn catch_up(&self) -> bool {
         self.barrier(ReadPolicy::Follower).await.is_ok()
     }
 
-    /// Waits until a read of this replica is what the policy promises. Answers what time the leader told for it.
+    /// Waits until a read of this replica is what the policy promises. Returns the read's time, if the leader supplied one.
     async fn barrier(&self, policy: ReadPolicy) -> Result<Option<UnixMs>, ReadError> {
         match policy {
             ReadPolicy::Stale => Ok(None),
@@ -269,7 +267,7 @@ impl Shard {
     fn not_executed(&self, batch: &CommandBatch) -> Executed {
         match self.moved(batch) {
             Some(moved) => Executed::Moved(moved),
-            // Its scope may have become a part of the shard, and is to be made anew.
+            // Its scope may have become a part of the shard, and must be computed again.
             None if batch.only_whole && self.is_leader() => {
                 Executed::Moved(Moved { shard: self.id, slots: Vec::new() })
             }
@@ -402,7 +400,7 @@ impl Shard {
             let mut args = Vec::new();
             let locked = clock::Tick::now();
             let mut begun = locked;
-            // Who waits for the lock waits for one command, or one transaction.
+            // A writer waits for at most one more command or transaction.
             while (inner > 0 || begun - locked < READ_TURN_MAX)
                 && let Some(op) = ops.next()
             {

@@ -1,7 +1,7 @@
 //! Reads on what a replica has.
 //!
 //! Every read of a client is executed by [`Shard::serve_read`], or by the state machine when it has to see the writes before it
-//! in its batch. Whoever calls has seen to it that the replica may answer.
+//! in its batch. The caller must ensure that the replica may serve reads.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -54,8 +54,8 @@ impl Shard {
         }
     }
 
-    /// Executes a read and counts it. Answers what became of it, when it ended and its nanoseconds. A script that leaves its slots has no reply,
-    /// and is [handed back](Mailbox::take_handed_back).
+    /// Executes a read and counts it. Returns its outcome, its end time and its duration in nanoseconds. A script that leaves its slots has no
+    /// reply, and is [handed back](Mailbox::take_handed_back).
     #[inline]
     pub fn serve_read(
         &self,

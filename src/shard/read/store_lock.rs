@@ -1,9 +1,9 @@
 //! The store's lock: long work holds up only those who need the same store.
 //!
-//! In a cluster, raft's groups share their threads: a machine that waits for a store, or works long on an entry, would keep
-//! the leaders of all other shards from their followers. So it does both in `block_in_place`: another thread takes the
-//! runtime's other tasks. Reads do not queue up behind it on the threads that serve connections: while a store is busy
-//! they wait without a thread. On a server without peers they wait with one, and another takes its tasks: SCRIPT KILL must get through.
+//! In a cluster, raft's groups share their threads: a machine that waits for a store, or works long on an entry, would keep the leaders
+//! of all other shards from their followers. So it does both in `block_in_place`: another thread takes the runtime's other tasks. Reads
+//! do not queue up behind it on the threads that serve connections: while a store is busy they wait without a thread. On a standalone
+//! server they wait with one, and another takes its tasks: SCRIPT KILL must get through.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -135,7 +135,7 @@ impl Shard {
             return None;
         }
         let store = self.lock_for_read()?;
-        // Looked at under the lock: it may have been let go by a writer that left half an entry.
+        // Checked under the lock: the last writer may have released it with an entry half applied.
         (!self.lifecycle.is_out_of_service()).then_some(store)
     }
 }

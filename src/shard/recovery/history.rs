@@ -45,11 +45,11 @@ use crate::shard::log_entry::{Encoder, HEADER_BYTES, Header, ROWS_OF};
 use crate::storage::StorageResult;
 use crate::types::{LogIndex, NodeId, UnixMs};
 
-/// How long it is waited between two attempts to bring things in order.
+/// The delay between two attempts at reconciliation.
 const RETRY: Duration = Duration::from_millis(500);
 /// For how long it counts that an operator has accepted a loss.
 const LOSS_ACCEPTED_FOR: Duration = Duration::from_secs(60);
-/// Entries without effect that are under way at a time.
+/// Most empty entries in flight at a time.
 const EMPTY_ENTRIES_IN_FLIGHT: usize = 4096;
 /// In the directory of a replica whose state is of another history.
 const MARKER: &str = "OTHER-HISTORY";
@@ -65,13 +65,13 @@ pub(in crate::shard) struct History {
     withheld: AtomicU64,
     /// Until when an operator accepts that data is lost.
     loss_accepted_until: Mutex<Option<Instant>>,
-    /// Somebody brings things in order.
+    /// A reconciliation is running.
     is_busy: AtomicBool,
     pub(super) departure: LastDeparture,
 }
 
 impl History {
-    /// What the directory of a replica says. Alone, a state is the shard's whatever it is.
+    /// Reads the marker in a replica's directory. A standalone server's state never counts as diverged.
     pub(in crate::shard) fn open(dir: &Path, replicated: bool) -> StorageResult<Self> {
         let marker = dir.join(MARKER);
         let is_foreign = replicated && marker.try_exists()?;
@@ -160,7 +160,7 @@ impl Shard {
         self.set_rows_are_foreign(true);
     }
 
-    /// As the leader, sees to it that one replica's state is the shard's, and that the others get it.
+    /// On the leader, starts a reconciliation if one is due: one replica's state is chosen and copied to the others.
     pub(in crate::shard) fn settle_rows_if_due(self: &Arc<Self>) {
         let history = &self.recovery.history;
         self.group().set_unfit(history.is_foreign.load(Ordering::Relaxed));
@@ -180,8 +180,8 @@ impl Shard {
         });
     }
 
-    /// Uses up the indexes of entries that an engine's files hold and the log has lost: new entries would get indexes that
-    /// the engine takes for applied, and empty ones do no harm there. Answers whether it came to its end.
+    /// Uses up the indexes of entries that an engine's files hold and the log has lost: new entries would get indexes that the
+    /// engine takes for applied, and empty ones do no harm there. Returns whether it finished.
     pub(in crate::shard) async fn pass_engines(&self) -> bool {
         let ahead_until = self.store.read().ahead_until();
         let missing = (ahead_until + 1).saturating_sub(self.applied_index().0);
@@ -204,7 +204,7 @@ impl Shard {
         true
     }
 
-    /// Writes so many entries that have no effect, many at a time. Answers whether all were applied.
+    /// Writes so many entries that have no effect, many at a time. Returns whether all were applied.
     pub(in crate::shard) async fn write_nothing(&self, count: u64) -> bool {
         let mut entry = vec![0; HEADER_BYTES];
         Header { level: Level::FIRST, now: UnixMs(0), seed: 0, origin: 0, sequence: 0 }.write(&mut entry);
@@ -277,8 +277,8 @@ impl Reconciliation<'_> {
         self.withhold_log().await
     }
 
-    /// Gives leadership to a replica whose state is that of the log. Answers false if no other is like that; an error when
-    /// one of them does not say, and that of one that is there rather than of one that is not.
+    /// Gives leadership to a replica whose state is that of the log. Returns false if no other is like that; an error when one
+    /// of them does not say, and that of one that is there rather than of one that is not.
     async fn found_better(&self) -> Result<bool, MembershipError> {
         let mut problem: Option<MembershipError> = None;
         for voter in self.shard.status().voters.into_iter().filter(|voter| *voter != self.shard.node) {

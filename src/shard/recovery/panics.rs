@@ -10,9 +10,9 @@
 //! directory and stops. Opened again it is as it was before the entry: snapshots and the files of row engines hold whole
 //! entries. What happens then depends on how often it has panicked, or prevented the opening since:
 //!
-//! | times | alone | with other replicas |
+//! | times | standalone server | cluster |
 //! |---|---|---|
-//! | 1 | it is left out | it is tried again: the reason may have been in this process |
+//! | 1 | it is left out | it is retried: the cause may have been local to this process |
 //! | 2 | | the replica is damaged, which has it rebuilt if another one leads: that one has got past it |
 //! | 3 | | no other has: it is left out, as it will be on the others |
 //!
@@ -23,11 +23,11 @@
 //! - a sweep of expired keys, which no client sees any more. The replica proposes no other then: the file `lasting-no-sweeps` says so,
 //!   also after it was copied from another.
 //!
-//! Whatever else panics is tried again at every start, and in a cluster every other time the replica asks for a copy. Until then it
+//! Whatever else panics is retried at every start, and in a cluster every other time the replica asks for a copy. Until then it
 //! stays closed.
 //!
-//! A replica among others that has left something out may differ from them. So it serves nobody until they have agreed on one
-//! state (`history`). Alone, the log is dropped up to there.
+//! In a cluster, a replica that has left something out may differ from them. So it serves nobody until they have agreed on one
+//! state (`history`). A standalone server drops the log up to there.
 //!
 //! ```text
 //! line = entry ' ' part ' ' times ' ' name
@@ -58,7 +58,7 @@ const FILE_NAME: &str = "panics";
 const NO_SWEEPS: &str = "lasting-no-sweeps";
 /// Bytes of a command's arguments that the log shows.
 const SHOWN_BYTES: usize = 80;
-/// After so many times a replica among others leaves out what may be left out.
+/// After this many panics, a replica in a cluster skips the part if that is allowed.
 const TIMES_MAX: u32 = 3;
 
 /// A part of an entry.
@@ -157,7 +157,7 @@ impl Panics {
         self.hinders_sweeps
     }
 
-    /// Notes a panic after which the store may be half changed. Answers what will become of what panicked.
+    /// Notes a panic after which the store may be half changed. Returns the part of the error message that says what happens next.
     fn note(&self, index: LogIndex, part: Part, spec: Option<&CommandSpec>) -> String {
         let mut noted = self.noted.lock();
         let position = noted.iter().position(|known| (known.index, known.part) == (index.0, part));

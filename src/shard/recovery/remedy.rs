@@ -24,7 +24,7 @@ pub enum ShardError {
 pub enum Remedy {
     /// The replica's own files are damaged or gone, or contradict one another: only a copy of another replica helps.
     Rebuild,
-    /// It may pass: no memory, no room, no file descriptors, files that somebody still has open.
+    /// The error may be transient: lack of memory, disk space or file descriptors, or files that are still open.
     TryAgain,
 }
 

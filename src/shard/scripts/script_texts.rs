@@ -1,8 +1,8 @@
 //! The texts of scripts that a shard's log has had. They are part of its state, and of its snapshots.
 //!
 //! An entry carries a text only if the leader does not find it in the young generation. When that generation is full it becomes
-//! the old one, and the old one goes. The leader does not see the entries that are under way. They are too few to end two
-//! generations, so a text that it has found is still there when its entry is applied.
+//! the old one, and the old one goes. The leader does not see the entries in flight. They are too few to end two generations,
+//! so a text that it has found is still there when its entry is applied.
 //!
 //! From level 5 on, libraries are counted apart, and a generation holds all that may be loaded at once. All shards share
 //! their memory, whereas scripts that an application generates may be different in each shard.

@@ -3,13 +3,13 @@
 //! A script that escapes its budget is cut off by the processor's time (`scripts`). A replay takes another time, so the
 //! replica notes the outcome in the file `slow-scripts` before anybody sees it.
 //!
-//! - A slow script that has come to its end is never cut off in a replay, however long that takes.
-//! - Alone, a script that is cut off keeps its writes. A replay ends it behind the last of them.
-//! - Other replicas would cut it off at another write. So a replica among others stops, and leaves the whole script out when it
+//! - A slow script that has finished is never cut off in a replay, however long that takes.
+//! - On a standalone server, a script that is cut off keeps its writes. A replay ends it behind the last of them.
+//! - Other replicas would cut it off at another write. So a replica in a cluster stops, and leaves the whole script out when it
 //!   is opened again. It serves nobody until the replicas have agreed on one state (`history`).
 //!
 //! ```text
-//! line = entry ' ' command                 the last slow script that came to its end
+//! line = entry ' ' command                 the last slow script that finished
 //!      | entry ' ' command ' ' writes      a script that was cut off
 //! ```
 
@@ -46,7 +46,7 @@ type Place = (LogIndex, u64);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Notes {
-    /// Every script up to here has come to its end, or is in `cut_off`.
+    /// Every script up to here has finished, or is in `cut_off`.
     finished: Place,
     /// The number of writes that count of each.
     cut_off: BTreeMap<Place, u64>,
@@ -153,7 +153,7 @@ impl LoggedScript<'_> {
             return Err(CommandError::Static(CUT_OFF));
         }
         if ran.took >= ESCAPE_MIN {
-            // A slower replica that is made anew would cut it off again.
+            // A slower replica that is rebuilt from the log would cut it off again.
             shard.recovery.withhold_up_to(place.0);
         }
         if occasion != Occasion::Repetition

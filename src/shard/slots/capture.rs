@@ -115,7 +115,7 @@ impl Capture {
         }
     }
 
-    /// Notes the entry that is applied next. Answers whether its writes are wanted.
+    /// Notes the entry that is applied next. Returns whether its writes are wanted.
     pub(super) fn begin_entry(&mut self, header: &Header, settings: &Settings) -> bool {
         if header.now < self.now {
             // A key that has expired for clients would live again at the target.

@@ -22,7 +22,7 @@ use crate::types::{SlotSet, UnixMs};
 /// For so long an image is read ahead before each part.
 const READ_AHEAD: Duration = Duration::from_millis(20);
 
-/// A copy under way. A shard has one at most, which captures writes until it is dropped.
+/// A copy in progress. A shard has one at most, which captures writes until it is dropped.
 pub struct SlotCopy {
     shard: Arc<Shard>,
     /// `None` once it is read.
@@ -43,7 +43,7 @@ impl Shard {
 
     #[cold]
     fn straddles_copy(&self, batch: &CommandBatch) -> bool {
-        // A watch and a blocked client's place would be lost on the way.
+        // A watch and a blocked client's place would be lost in the conversion.
         if !self.queue.takes_lock_steps() || batch.condition.is_some() || self.slots.holdings.read().owned().is_all() {
             return false;
         }

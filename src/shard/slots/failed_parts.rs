@@ -1,6 +1,6 @@
 //! The parts of migrations that this replica could not execute, in the file `failed-parts` of its directory.
 //!
-//! A replay leaves an engine alone whose files hold the entry, so it would not meet the failure again. The replica would then
+//! A replay skips an engine whose files already hold the entry, so it would not meet the failure again. The replica would then
 //! take the slots without some of their data. So a failure is on disk before the engine's files hold its entry.
 //!
 //! ```text

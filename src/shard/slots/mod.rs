@@ -70,7 +70,7 @@ impl Slots {
         }
     }
 
-    /// Notes the entry that is applied next. Answers whether its writes are to be captured.
+    /// Notes the entry that is applied next. Returns whether its writes are to be captured.
     #[inline]
     pub(super) fn begin_entry(&self, header: &Header, settings: &Settings) -> bool {
         self.is_copying.load(Relaxed)
@@ -182,8 +182,8 @@ impl Slots {
         self.changed.subscribe()
     }
 
-    /// Waits a while as long as the hand-over of one of the slots to this shard is under way. Answers whether it owns
-    /// all of them then.
+    /// Waits, with a timeout, while any of the slots is being handed over to this shard. Returns whether it owns all of them
+    /// then.
     pub(super) async fn wait_for_take(&self, slots: &[Slot]) -> bool {
         let mut changed = self.holdings_changed();
         let taking =

@@ -99,7 +99,7 @@ impl Record {
     }
 }
 
-/// A record on its way to the log of a shard.
+/// A record that is proposed to a shard but not logged yet.
 type Request = (Side, Record);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Bytes from another shard never stop this one. A part that cannot be executed is counted like any other, because a replay may not
-//! meet the same failure. Only its answer tells of it, and the source then gives the migration up. A follower that has failed
-//! alone stops when the slots are taken. It remembers the failure across a restart (`failed_parts`).
+//! meet the same failure. Only its answer tells of it, and the source then gives the migration up. If only a follower has failed,
+//! it stops when the slots are taken. It remembers the failure across a restart (`failed_parts`).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -39,7 +39,7 @@ pub fn is_of_image(data: &[u8]) -> bool {
 }
 
 impl Shard {
-    /// Proposes a step as the leader of a term, behind all that is queued. Answers `None` if its outcome is unknown.
+    /// Proposes a step as the leader of a term, behind all that is queued. Returns `None` if its outcome is unknown.
     pub async fn take_step(&self, term: u64, step: &Step, data: &[u8]) -> Option<Answer> {
         let mut ticket = None;
         if let Step::Give { migration, .. } = step
@@ -62,7 +62,7 @@ impl Shard {
         if applied.await { answered.await.ok() } else { None }
     }
 
-    /// Has the shard expect no slots any more, if this replica leads and the shard has none. Answers whether it is retired.
+    /// Has the shard expect no slots any more, if this replica leads and the shard has none. Returns whether it is retired.
     pub async fn retire(&self) -> bool {
         let term = self.leadership().borrow().term;
         self.take_step(term, &Step::Retire, &[]).await == Some(Answer::Done)
@@ -102,7 +102,7 @@ impl Execution<'_, '_> {
                 let leftover = shard.slots.holdings.read().leftover().clone();
                 return self.store.clear_slots(&leftover, None, limit as usize).map(|_removed| answer);
             }
-            // The leader saw no keys there. A replica that has some all the same must not show them later.
+            // The leader saw no keys there. A replica that still has some must not show them later.
             Step::Cleared { ref slots } if answer == Answer::Done => {
                 self.store.clear_slots(slots, None, usize::MAX)?;
             }

@@ -52,7 +52,7 @@ async fn copy(dir: &Path, engine: EngineKind) -> (Vec<Vec<u8>>, crate::storage::
     (parts, digest)
 }
 
-/// Begins an arrival and sends parts. Answers the step that takes it, and the answer to the last part.
+/// Begins an arrival and sends parts. Returns the step that takes it, and the answer to the last part.
 async fn send(target: &Shard, parts: &[Vec<u8>]) -> (Step, Option<Answer>) {
     let expect = Step::Expect { source: SOURCE, slots: slots(), generation: 1 };
     let expected = step(target, expect, &target.keyspaces.settled_list().unwrap()).await;

@@ -231,7 +231,7 @@ fn write_chunk(out: &mut dyn Write, chunk: &[u8]) -> io::Result<u64> {
     Ok(head + chunk.len() as u64)
 }
 
-/// Writes what stands before a chunk; answers how much that is.
+/// Writes what stands before a chunk; returns how much that is.
 fn write_length(out: &mut dyn Write, length: u64) -> io::Result<u64> {
     match u32::try_from(length) {
         Ok(short) if short != LONG_CHUNK => {
@@ -355,7 +355,7 @@ fn read_placement(input: &mut impl Read) -> io::Result<Placement> {
     Placement::decode(&bytes).map_err(io::Error::other)
 }
 
-/// Replaces the contents of the row engines by what another replica has frozen. Answers false when they had been before.
+/// Replaces the contents of the row engines by what another replica has frozen. Returns false when they had been before.
 fn restore_rows(store: &mut Store, input: &mut impl Read, (index, term): (LogIndex, u64)) -> io::Result<bool> {
     let mut is_new = false;
     loop {

@@ -98,7 +98,7 @@ impl ShardImage {
             hash.drain().try_for_each(&mut loaded)?;
         }
         hash.finish().try_for_each(&mut loaded)?;
-        // One engine at a time is let go, so that its files may shrink again.
+        // Each engine is released as soon as it is read, so that its files may shrink again.
         rows.into_iter().try_for_each(|engine| for_each_of(&engine, databases, now, visit))
     }
 }

@@ -119,7 +119,7 @@ impl Shard {
         self.leads() && self.space.takes_deletions() && !self.expiry_is_paused() && !self.counters.import.is_held()
     }
 
-    /// Offers keys for eviction. Answers `None` if this replica cannot evict now.
+    /// Offers keys for eviction. Returns `None` if this replica cannot evict now.
     ///
     /// `configured` are the node's keyspaces. A key that they give to a disk is spared while it waits for its move.
     pub async fn offer(&self, inquiry: Inquiry, configured: &KeyspaceRules) -> Option<Offer> {
@@ -163,7 +163,7 @@ impl Shard {
         Some(Offer { bytes: self.space.reported_bytes(scope), candidates })
     }
 
-    /// Logs the eviction of keys that were offered. Answers whether the entry was applied.
+    /// Logs the eviction of keys that were offered. Returns whether the entry was applied.
     pub async fn evict(&self, victims: &[Candidate]) -> bool {
         let budget = &self.counters.budget;
         let policies = budget.policies();
@@ -189,14 +189,14 @@ impl Space {
         if scope < usage.len() { bytes_in(usage, scope) } else { 0 }
     }
 
-    /// Is true if a batch has to wait for [`Budget::room`](crate::stats::budget::Budget::room).
+    /// Whether a batch has to wait for [`Budget::room`](crate::stats::budget::Budget::room).
     #[inline]
     pub fn must_wait_for_eviction(&self, batch: &CommandBatch) -> bool {
         let budget = &self.reported.counters.budget;
         budget.holds_writers() && (batch.takes_memory() || !batch.sources.is_empty()) && !self.is_full()
     }
 
-    /// Is true if a command of the batch may need memory in a keyspace that is full.
+    /// Whether a command of the batch may need memory in a keyspace that is full.
     pub fn writes_to_full_keyspace(&self, batch: &CommandBatch) -> bool {
         let budget = &self.reported.counters.budget;
         let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
@@ -214,7 +214,7 @@ impl Space {
 }
 
 impl Execution<'_, '_> {
-    /// Executes the record of an eviction. Answers whether the key has gone.
+    /// Executes the record of an eviction. Returns whether the key has gone.
     pub(in crate::shard) fn evict(&mut self, at: Address<'_>, only_volatile: bool, now: UnixMs) -> StorageResult<bool> {
         let (shard, events) = (self.shard, self.shared.events);
         // The slot may have been given away or locked since the offer.

@@ -123,7 +123,7 @@ impl Space {
         self.refuses_growth() && !self.takes_batch_from_reserve(batch)
     }
 
-    /// Counts a batch against the free space; answers whether it may be logged.
+    /// Counts a batch against the free space; returns whether it may be logged.
     #[inline]
     pub(in crate::shard) fn admit_to_disk(&self, batch: &CommandBatch) -> bool {
         (!self.refuses_growth() && self.log.admit(batch.log.len())) || self.takes_batch_from_reserve(batch)

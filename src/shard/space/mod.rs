@@ -66,7 +66,7 @@ impl Space {
     }
 }
 
-/// Tries again to write what an engine could not write for lack of room.
+/// Retries the engine writes that failed for lack of disk space.
 pub(super) fn retry_engines(shard: &Shard) {
     let retried = {
         let mut store = shard.store.write();

@@ -1,9 +1,9 @@
-//! The times of the entries that are under way: reads must not see a later one.
+//! The times of the entries in flight: reads must not see a later one.
 //!
 //! An entry is executed at the time that was chosen when it was closed, and that may be a while ago: an earlier entry takes long, or
-//! a sync does. A read between the two that went by the clock would find a key expired that the entry finds alive and keeps.
-//! So reads go by the clock only up to the time of the oldest entry that is under way. The time stands still for them
-//! until that entry is executed; nothing is found expired too early, and nobody sees a key come back.
+//! a sync does. A read between the two that went by the clock would find a key expired that the entry finds alive and keeps. So
+//! reads go by the clock only up to the time of the oldest entry in flight. The time stands still for them until that entry is
+//! executed; nothing is found expired too early, and nobody sees a key come back.
 //!
 //! That holds without a lock, because each side looks at the clock first and at the other second: a time is published
 //! before the entry's own is read, and a reader reads the clock before it looks whether there is one.
@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 
 use crate::types::UnixMs;
 
-/// Says that nothing is under way.
+/// Means that no entry is in flight.
 const NONE: i64 = i64::MAX;
 
-/// The times of the entries of a shard that are under way.
+/// The times of a shard's entries in flight.
 pub(in crate::shard) struct EntryTimes {
     /// In ms, or [`NONE`].
     oldest: AtomicI64,

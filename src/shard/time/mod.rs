@@ -11,16 +11,16 @@ use crate::stats::Counters;
 use crate::types::UnixMs;
 use entry_times::EntryTimes;
 
-/// How often due keys, snapshots and background sweeps are looked after.
+/// The interval at which expiry, snapshots and background sweeps are checked.
 pub(super) const TICK: Duration = Duration::from_millis(50);
 
 /// The times of the last applied entry and of the entries in flight.
 pub struct Time {
     /// The time of the last applied entry, in ms.
     applied_now: AtomicI64,
-    /// When it was applied, on the steady clock in ms, if that was before the time was known.
+    /// When it was applied, on the monotonic clock in ms, if that was before the time was known.
     applied_at: AtomicI64,
-    /// Since when the last entry is ahead of the clock, on the steady one, or 0.
+    /// The monotonic time since which the last entry has been ahead of the wall clock, or 0.
     ahead_since_us: AtomicI64,
     entries: EntryTimes,
     counters: Arc<Counters>,
@@ -89,7 +89,7 @@ impl Time {
             return false;
         }
         let steady = clock::steady_us();
-        // A steady clock that went back was held, which only tests can do.
+        // The monotonic clock goes back only when a test simulates a suspended machine.
         let since = if since == 0 || since > steady { steady } else { since };
         self.ahead_since_us.store(since, Ordering::Relaxed);
         clock::is_confirmed_since(since)

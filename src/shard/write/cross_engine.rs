@@ -1,23 +1,21 @@
 //! Commands that read one engine and change another.
 //!
-//! The engines of a shard become durable each at its own pace: after a crash the files of one may
-//! hold log entries that another still has to replay. A command in the log must therefore not read
-//! one engine to decide what to write to another. RENAME, COPY, SINTERSTORE and others do that when their keys are in
-//! different engines; they take this road instead: with nothing under way, the leader executes them in a dry run on a scratch
-//! store, and the effects (whole values and removals) are what goes into the log, as the next entry. Nothing can come
-//! between: nobody but the proposer decides, and the entry carries the leader's term as a fence
-//! ([`log_entry`](crate::shard::log_entry)).
+//! The engines of a shard become durable each at its own pace: after a crash the files of one may hold log entries that another
+//! still has to replay. A command in the log must therefore not read one engine to decide what to write to another. RENAME,
+//! COPY, SINTERSTORE and others do that when their keys are in different engines; they take a separate path instead: with no
+//! entry in flight, the leader executes them in a dry run on a scratch store, and the effects (whole values and removals) are
+//! what goes into the log, as the next entry. Nothing can come between: nobody but the proposer decides, and the entry carries
+//! the leader's term as a fence ([`log_entry`](crate::shard::log_entry)).
 //!
 //! All that wait are in one dry run, one behind the other on the same scratch store, so that each sees what those
 //! before it did, and their effects are one entry. A client is answered when that entry is applied.
 //!
-//! The scratch store has a hash engine only, and holds the keys that the commands look at. Which these are shows when
-//! they run: a key that was asked for and is not there yet is loaded, and the dry run begins anew with the same
-//! time and random numbers. So the command's own handler makes the reply, whatever the command is, and keys that
-//! its arguments do not name (`SORT … BY`) are found as well.
+//! The scratch store has a hash engine only, and holds the keys that the commands look at. Which these are shows when they run:
+//! a key that was asked for and is not there yet is loaded, and the dry run restarts with the same time and random numbers. So
+//! the command's own handler makes the reply, whatever the command is, and keys that its arguments do not name (`SORT … BY`)
+//! are found as well.
 //!
-//! Values are copied whole: this road costs what the values of all keys concerned take, in time, memory and log, once for
-//! each entry.
+//! Values are copied whole: for each entry, this path costs time, memory and log space in proportion to the values involved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -55,8 +53,8 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
 
-/// How often a dry run begins anew because a command asked for more keys. Each time the keys are found by the
-/// contents of others; no command goes further than from a key to another by its contents and on to a third.
+/// How often a dry run may restart because a command asked for more keys. Each time the keys are found by the contents of
+/// others; no command goes further than from a key to another by its contents and on to a third.
 const DRY_RUNS_MAX: usize = 16;
 
 const ALL_KEYS_IN_SCRIPT: CommandError =
@@ -83,7 +81,7 @@ struct Plan {
     messages: Vec<Step>,
 }
 
-/// Why a dry run did not come to its end.
+/// Why a dry run did not finish.
 enum Stop {
     /// A command asked for keys that are not on the scratch store.
     Asks(BTreeSet<Key>),
@@ -192,7 +190,7 @@ impl DryRun<'_> {
         for _ in 0..DRY_RUNS_MAX {
             match self.run_once(waiting, &asked) {
                 Ok(plan) => return plan,
-                // Those before it are decided without it. What it did is on the scratch store, so they begin anew.
+                // Those before it are decided without it. What it did is on the scratch store, so they are run again.
                 Err((position, _)) if position > 0 => waiting = &waiting[..position],
                 Err((_, Stop::Asks(more))) => asked.extend(more),
                 Err((_, Stop::Refused(text))) => {
@@ -225,7 +223,7 @@ impl DryRun<'_> {
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
         for (position, CrossEngineWrite { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
-            // Only the first is not tried again after a stop, so only there a script can be killed.
+            // All but the first are retried after a stop, so a script can be killed only in the first position.
             if position > 0 && steps.iter().any(|step| step.spec.flags.has(Flags::SCRIPT)) {
                 break;
             }
@@ -303,7 +301,7 @@ impl DryRun<'_> {
 }
 
 impl Proposer {
-    /// Decides commands across engines that wait. Answers the payload of an entry with the effects of as many as one entry
+    /// Decides commands across engines that wait. Returns the payload of an entry with the effects of as many as one entry
     /// takes, if they have any.
     pub(super) fn decide_cross_engine(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
         let shard = &*self.shard;
@@ -364,7 +362,7 @@ impl<'a> ScratchRun<'a> {
         Self { shard, scratch, now, changes: Changes::default() }
     }
 
-    /// Runs commands on a scratch store. Answers their changes, and what became of the last, or of the transaction.
+    /// Runs commands on a scratch store. Returns their changes, and the outcome of the last command or of the transaction.
     pub(in crate::shard) fn run_steps(
         mut self,
         seed: u64,
@@ -490,7 +488,7 @@ impl Scene<'_> {
         let mut effects = Vec::new();
         for (key, before) in &self.before {
             let after = self.scratch.hash_engine().object(Address::new(key.0, &key.1), self.now)?;
-            // A key that was changed and is as before is written all the same: who watches it is to hear of it.
+            // A key that was changed back to its old value is still written, so that its watchers are notified.
             if !self.changed.contains(key) && is_same(before, &after) {
                 continue;
             }
@@ -528,8 +526,8 @@ fn answer(batch: &Submitted, replies: Replies) {
     }
 }
 
-/// Whether a value is what it was. The order of a set's members is the engine's own affair: a set of numbers that a
-/// command only reads has another one in the scratch store than in a row engine.
+/// Whether a value is what it was. The order of a set's members depends on the engine: a set of numbers that a command only
+/// reads has another one in the scratch store than in a row engine.
 fn is_same(before: &Value, after: &Value) -> bool {
     match (before, after) {
         (Some((Object::Set(before), before_expiry)), Some((Object::Set(after), after_expiry))) => {

@@ -1,7 +1,7 @@
 //! What the leader decides by its state before it is in the log.
 //!
-//! A decision must have seen everything that is before it in the log. So only the proposer decides, when no entry is under
-//! way and one of this term has been applied here; what was decided is the next entry. The entry carries the term as a fence
+//! A decision must have seen everything that is before it in the log. So only the proposer decides, when no entry is in flight
+//! and one of this term has been applied here; what was decided is the next entry. The entry carries the term as a fence
 //! ([`log_entry`](crate::shard::log_entry)): should another leader have come between, no replica executes it.
 //!
 //! There are three kinds, and each has its turn: [transactions on a condition](crate::shard::write::transactions), [commands across
@@ -17,8 +17,8 @@ use crate::types::UnixMs;
 pub(in crate::shard) type Header = (u64, UnixMs, u64);
 
 impl Proposer {
-    /// Decides what waits. Answers the payload of an entry with what is to be executed, if there is anything. To be called by
-    /// the proposer, with nothing under way.
+    /// Decides what waits. Returns the payload of an entry with what is to be executed, if there is anything. To be called by
+    /// the proposer, with no entry in flight.
     pub(super) fn decide(&self, header: Header) -> Option<Vec<u8>> {
         let leadership = *self.shard.leadership().borrow();
         if leadership.role == Role::Leader && self.shard.group().applied_term() != leadership.term {
@@ -30,8 +30,8 @@ impl Proposer {
         (0..kinds.len()).find_map(|kind| kinds[(kind + self.turn) % kinds.len()](self, header, term))
     }
 
-    /// Lets the shard's time go back to that of the header, from the time of the last entry. Keys whose time had come by then
-    /// are removed: to reads they were gone. It waits until no slot is locked. To be called by the proposer, with nothing under way.
+    /// Lets the shard's time go back to that of the header, from the time of the last entry. Keys whose time had come by then are
+    /// removed: to reads they were gone. It waits until no slot is locked. To be called by the proposer, with no entry in flight.
     pub(super) fn decide_to_go_back(&self, header: Header) -> Option<Vec<u8>> {
         let shard = &*self.shard;
         let leadership = *shard.leadership().borrow();

@@ -54,8 +54,8 @@ impl Shard {
         self.queue.waiting_bytes()
     }
 
-    /// Changes the threshold of an encoding for all entries to come: replicas have it from them, also when they lead.
-    /// Answers whether it was applied.
+    /// Changes the threshold of an encoding for all entries to come: replicas have it from them, also when they lead. Returns
+    /// whether it was applied.
     pub async fn replicate_setting(&self, name: &str, value: &str) -> bool {
         let (done, applied) = completion();
         self.queue.submit_setting(name, value, done);

@@ -92,7 +92,7 @@ impl Proposer {
                     shard.time.entries().choose(sequence, || shard.time.of_entry(clock::now()).max(last_now))
                 };
                 if shard.queue.has_deciding() {
-                    // What is under way may change what they depend on.
+                    // Entries in flight may change what they depend on.
                     if shard.queue.in_flight() > 0 {
                         break;
                     }
@@ -211,7 +211,7 @@ pub(in crate::shard) fn refuse(mut proposal: Proposal, text: &str) {
     }
 }
 
-/// Answers everybody whose commands wait for a shard that has stopped.
+/// Refuses all commands that wait for a shard that has stopped.
 pub(in crate::shard) fn refuse_all(queue: &Queue) {
     for proposal in queue.refuse_waiting() {
         refuse(proposal, "ERR the shard has stopped; the command was not executed. See the server's log");

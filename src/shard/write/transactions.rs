@@ -16,7 +16,7 @@ use crate::storage::store::Store;
 use crate::types::slot::slot_of;
 use crate::types::{Db, NodeId, UnixMs};
 
-/// How long a WATCH waits for a locked slot. After that it begins all the same, and its transaction may be answered nil.
+/// How long a WATCH waits for a locked slot. After that it begins anyway, and its transaction may be answered nil.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// What became of a WATCH.
@@ -98,8 +98,8 @@ impl Shard {
 }
 
 impl Proposer {
-    /// Decides the transactions that wait on a condition. Answers the payload of an entry with those that are to be
-    /// executed, if there are any.
+    /// Decides the transactions that wait on a condition. Returns the payload of an entry with those that are to be executed,
+    /// if there are any.
     pub(super) fn decide_conditional(&self, header: Header, term: Option<u64>) -> Option<Vec<u8>> {
         let shard = &*self.shard;
         let mut failed = Vec::new();

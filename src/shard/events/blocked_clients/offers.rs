@@ -91,7 +91,7 @@ impl Supplies {
         supplies
     }
 
-    /// Answers whether the write may serve anybody. `is_followed` says that its batch goes on.
+    /// Returns whether the write may serve anybody. `is_followed` says that its batch goes on.
     fn add_write(
         &mut self,
         state: &State,
@@ -139,7 +139,7 @@ fn next_command<'a>(records: &mut Records<'a>, args: &mut Vec<&'a [u8]>) -> Db {
 }
 
 impl Proposer {
-    /// Adds blocked clients to the entry that was closed last. Answers whether the next entry has to wait for this one.
+    /// Adds blocked clients to the entry that was closed last. Returns whether the next entry has to wait for this one.
     ///
     /// In an entry that `is_decided`, they come behind all transactions: they might change keys that a later one watches.
     pub(in crate::shard) fn offer_blocked_clients(&self, payload: &mut Vec<u8>, is_decided: bool) -> bool {
@@ -179,7 +179,7 @@ impl Proposer {
 }
 
 impl State {
-    /// Marks the first idle clients of each key as being served. Answers them, and whether any of them is a guess.
+    /// Marks the first idle clients of each key as being served. Returns them, and whether any of them is a guess.
     fn choose(&mut self, shard: &Shard, mut supplies: VecDeque<((Db, Vec<u8>), Supply)>) -> (Vec<u64>, bool) {
         let State { clients, keys, busy, .. } = self;
         let (mut chosen, mut bytes, mut is_guess) = (Vec::new(), 0, false);

@@ -12,7 +12,7 @@ use crate::storage::Kind;
 use crate::types::Db;
 
 impl BlockedClients {
-    /// Marks the readers for whom the changes since the last call have something as being served, and answers them.
+    /// Marks the readers for whom the changes since the last call have something as being served, and returns them.
     pub(in crate::shard) fn take_ready_readers<'c>(
         &self,
         context_of: impl Fn(Db) -> ReadContext<'c>,
@@ -52,7 +52,7 @@ impl BlockedClients {
         ready
     }
 
-    /// The keys of the clients that time alone can serve, each once.
+    /// The keys of the clients that can become ready without a write, each once.
     pub(super) fn claimed_keys(&self) -> Vec<(Db, Vec<u8>)> {
         let state = self.state.lock();
         let clients = state.claimers.iter().filter_map(|order| state.clients.get(order));

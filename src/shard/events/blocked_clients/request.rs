@@ -29,7 +29,7 @@ use crate::types::{Db, NodeId, ReadPolicy};
 pub enum Unserved {
     /// Its time is over.
     TimedOut,
-    /// Somebody called it off.
+    /// Its wait was cancelled.
     Cancelled,
     /// This replica does not lead any more, or never did. Who does, if known.
     NotLeader(Option<NodeId>),
@@ -53,7 +53,7 @@ pub enum Blocked {
     Unserved(Unserved),
 }
 
-/// Calls a waiting client off.
+/// Cancels the wait of a blocked client.
 #[derive(Default)]
 pub struct CallOff {
     done: AtomicBool,
@@ -61,19 +61,19 @@ pub struct CallOff {
 }
 
 impl CallOff {
-    /// Calls it off.
+    /// Cancels the wait.
     pub fn call_off(&self) {
         self.done.store(true, Ordering::Release);
         self.changed.notify_waiters();
         self.changed.notify_one();
     }
 
-    /// Whether it was called off.
+    /// Whether the wait was cancelled.
     pub fn is_off(&self) -> bool {
         self.done.load(Ordering::Acquire)
     }
 
-    /// Waits until it is called off.
+    /// Completes when the wait is cancelled.
     pub async fn wait(&self) {
         while !self.is_off() {
             self.changed.notified().await;
@@ -96,7 +96,7 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Lets the command of a client that has met a lock run again; answers whether there was room for it.
+    /// Lets the command of a client that has met a lock run again; returns whether there was room for it.
     fn serve_in_turn(&self) -> bool {
         let mut state = self.shard.events.blocked.state.lock();
         state.clients.get_mut(&self.order).is_some_and(|client| client.serve(self.shard))
@@ -155,13 +155,13 @@ struct BlockingRequest<'a> {
 }
 
 impl<'a> BlockingRequest<'a> {
-    /// `None` when it is to be tried again from the beginning.
+    /// Returns `None` if the request must be retried from the start.
     async fn wait_once(&mut self) -> Option<Blocked> {
         let Self { shard, call_off, .. } = *self;
         if shard.lifecycle.is_out_of_service() || !shard.is_leader() || !shard.read_barrier().await {
             return Some(self.not_leader());
         }
-        // Who comes back to its place was let in before.
+        // A client that returns to its place was already admitted.
         if shard.space.lacks_disk_for_batch(self.batch) && self.order.is_none() {
             return Some(Blocked::Refused(crate::shard::DISK_FULL));
         }
@@ -203,7 +203,7 @@ impl<'a> BlockingRequest<'a> {
             Ok(entered) => entered,
             Err(blocked) => return Some(blocked),
         };
-        // Who is idle was found to have nothing when it entered. For the others, nobody has looked before the command has run.
+        // An idle client's keys were empty when it registered. Other clients' keys have not been checked yet.
         if stage == Stage::New {
             let until = clock::instant() + FORWARD_TIMEOUT;
             while !shard.serve_keys(&place.keys, Some(place.order)) && !call_off.is_off() && clock::instant() < until {

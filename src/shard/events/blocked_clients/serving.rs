@@ -15,14 +15,14 @@ use crate::storage::Kind;
 use crate::types::Db;
 
 impl Shard {
-    /// Serves who waits for keys that the last applied entry has changed.
+    /// Serves the clients blocked on keys that the last applied entry has changed.
     pub(in crate::shard) fn serve_changed(self: &Arc<Self>) {
         if self.events.blocked.any() {
             self.serve_keys(&self.events.blocked.take_changed(), None);
         }
     }
 
-    /// Serves who could not be served for lack of room in the queue, and who may claim an idle entry by now.
+    /// Retries the clients that found the queue full, and those that may now claim an idle entry.
     pub(in crate::shard) fn serve_again(self: &Arc<Self>) {
         if self.events.blocked.any() && self.events.blocked.retry.swap(false, Ordering::Relaxed) {
             self.serve_keys(&self.events.blocked.keys_of(&|_| true), None);
@@ -31,7 +31,8 @@ impl Shard {
         }
     }
 
-    /// Serves who waits for keys, or `only` one of them, as far as they have something. Answers whether there was room in the queue.
+    /// Serves the clients blocked on `keys`, or `only` one of them, if data is available. Returns whether there was room in the
+    /// queue.
     pub(super) fn serve_keys(self: &Arc<Self>, keys: &[(Db, Vec<u8>)], only: Option<u64>) -> bool {
         if keys.is_empty() || !self.events.blocked.any() {
             return true;
@@ -61,7 +62,7 @@ impl Shard {
             let served = busy_here.into_iter().filter(|client| client.stage == Stage::Served);
             left = left.saturating_sub(served.clone().count());
             let mut groups: BTreeSet<Vec<u8>> = served.filter_map(|client| client.group.clone()).collect();
-            // Who waits for an element comes before a newcomer. Readers of streams take nothing from each other.
+            // Clients that already wait come before a new one. Readers of streams take nothing from each other.
             let takes = left > 0 && kind.is_some_and(|kind| kind != Kind::Stream);
             let first = only.filter(|_| !takes).unwrap_or(0);
             for order in orders.range(first..=only.unwrap_or(u64::MAX)) {
@@ -142,7 +143,7 @@ impl Shard {
 }
 
 impl BlockedClient {
-    /// Lets a client's command run; answers whether there was room for it.
+    /// Lets a client's command run; returns whether there was room for it.
     pub(super) fn serve(&mut self, shard: &Shard) -> bool {
         let options = self.options;
         if self.has_own_task(shard) {

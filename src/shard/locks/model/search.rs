@@ -160,7 +160,7 @@ impl Search {
         Ok(())
     }
 
-    /// Drops what can have no effect any more, so that worlds do not differ in it alone.
+    /// Drops state that can no longer have an effect, so that otherwise equal worlds compare equal.
     fn drop_obsolete(&self, world: &World, client: &mut Client, id: Id) {
         let is_over = id.number < client.number || client.awaited == [None; COUNT];
         let attempt = &mut client.attempts[id.number];

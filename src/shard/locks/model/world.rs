@@ -147,7 +147,7 @@ pub(super) struct Attempt {
     pub(super) reads: [Option<Data>; COUNT],
     /// The time of the first decision to commit.
     pub(super) time: Option<UnixMs>,
-    /// By shard, the requests on their way whose answers nobody awaits.
+    /// By shard, the requests in flight whose responses nobody awaits.
     pub(super) late: [u16; COUNT],
     /// By shard, the answer of another shard with which its leader could not decide yet.
     pub(super) heard: [Option<(usize, Answer)>; COUNT],
