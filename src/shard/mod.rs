@@ -31,7 +31,7 @@
 //! | [`locks`] | `Locking` | `StepAdmission`, `Trial` | the shard's part in transactions across shards |
 //! | `moving.rs` | `Keyspaces` | | migration of keys between engines |
 //! | [`offline`], [`resolution`] | | | replay outside of a server, and which shard's keys count in a restore |
-//! | `fault_injection.rs` | `PlantedDefects` | | bugs that tests inject |
+//! | `fault_injection.rs` | | | the effects of [planted bugs](crate::stats::planted) |
 //!
 //! # Invariants
 //! - Only the machine changes the store, and only while it applies a log entry or restores a

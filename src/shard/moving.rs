@@ -26,6 +26,7 @@ use super::write::cross_engine::Engines;
 use crate::clock;
 use crate::command::CommandSpec;
 use crate::limits::{ENTRY_TARGET_BYTES, KEYSPACE_STEP_MAX_KEYS, LOCK_WAIT_MAX, LOG_PAYLOAD_MAX_BYTES};
+use crate::runtime;
 use crate::storage::placement::{EngineSet, share_below};
 use crate::storage::store::{Moving, Portion, Store, Transfer};
 use crate::storage::{Address, EngineKind, KeyspaceLists, KeyspaceRules, Placement, StorageError, StorageResult};
@@ -172,7 +173,7 @@ pub(super) fn start_if_due(shard: &Arc<Shard>) {
         return;
     }
     let shard = Arc::clone(shard);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         let Some(_turn) = Turn::take(&shard.keyspaces.running) else { return };
         while shard.leads() && !shard.space.is_full() {
             let began = clock::instant();

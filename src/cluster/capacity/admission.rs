@@ -53,7 +53,7 @@ fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admis
     }
     // Asked before the measurement, which then shows whatever was cleared or compacted.
     let shards = node.shards.all();
-    let is_freeing = compaction::is_running(node) || shards.iter().any(|shard| shard.slots.has_leftover_slots());
+    let is_freeing = node.capacity.is_compacting() || shards.iter().any(|shard| shard.slots.has_leftover_slots());
     let resources = Resources::of(&Health::of(node));
     let purpose = if node.shard(request.source).is_some() { Purpose::Temporary } else { Purpose::Required };
     let mut spare = resources.room().spare(purpose) - Space { memory_bytes: PARTS_MEMORY_BYTES, disk_bytes: 0 };

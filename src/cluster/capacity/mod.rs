@@ -18,25 +18,3 @@ pub(super) mod state;
 
 pub use self::compaction::release_log;
 pub(super) use self::ledger::{Admission, Request};
-use crate::clock;
-use crate::cluster::plan::Space;
-use crate::shard::Shard;
-
-/// What a node remembers about its own capacity. Nothing of it outlives the process.
-#[derive(Default)]
-pub(super) struct CapacityState {
-    ledger: Mutex<ledger::Ledger>,
-    compaction: Mutex<compaction::Schedule>,
-}
-
-impl CapacityState {
-    /// The room that is promised to migrations into `shards`, the node's open replicas.
-    pub(super) fn reserved(&self, shards: &[Arc<Shard>]) -> Space {
-        let mut ledger = self.ledger.lock();
-        ledger.expire(clock::instant(), |source, target| {
-            let target = shards.iter().find(|shard| shard.id() == target);
-            target.is_some_and(|shard| shard.slots.holdings().arrivals().any(|(from, ..)| from == source))
-        });
-        ledger.total()
-    }
-}

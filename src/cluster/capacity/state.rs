@@ -36,7 +36,7 @@ impl CapacityState {
         let mut ledger = self.ledger.lock();
         ledger.expire(clock::instant(), |source, target| {
             let target = shards.iter().find(|shard| shard.id() == target);
-            target.is_some_and(|shard| shard.holdings().arrivals().any(|(from, ..)| from == source))
+            target.is_some_and(|shard| shard.slots.holdings().arrivals().any(|(from, ..)| from == source))
         });
         ledger.total()
     }

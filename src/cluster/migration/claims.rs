@@ -32,7 +32,7 @@ pub(super) async fn claim_forever(leader: &Leader) {
 
 async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, MigrationError> {
     let Leader { node, shard, .. } = leader;
-    // Read after the metadata: every claim of this shard in them has come from older holdings.
+    // Read after the metadata, so that every claim of this shard in it comes from older holdings.
     let holdings = shard.slots.holdings();
     let mut news: BTreeMap<Claim, SlotSet> = BTreeMap::new();
     for (slot, claim) in state.owners.iter().filter(|(slot, claim)| holdings.is_news(*slot, *claim)) {

@@ -1,4 +1,4 @@
-//! The coordinator's knowledge of the load: averages by slot, the busiest keys, and the nodes' processor time.
+//! The coordinator's knowledge of the load: averages by slot, the busiest keys, and the nodes' CPU time.
 //!
 //! It is lost with the leadership of the metadata. The next coordinator gathers its own before it acts.
 
@@ -20,7 +20,7 @@ pub(in crate::cluster) struct LoadReport {
     pub(in crate::cluster) led: Vec<ShardId>,
     /// For those of them whose store was not busy, the slots with data: slot, keys, bytes.
     pub(in crate::cluster) sizes: BTreeMap<ShardId, Vec<(u16, u64, u64)>>,
-    /// The processor time of its process since the start.
+    /// The CPU time of its process since the start.
     pub(in crate::cluster) cpu_ms: u64,
     /// Its free memory below `maxmemory`.
     pub(in crate::cluster) free_bytes: u64,
@@ -51,7 +51,7 @@ pub(in crate::cluster) struct Evidence {
     pub(in crate::cluster) free_bytes: u64,
     /// By slot and key, the load.
     keys: BTreeMap<(u16, Vec<u8>), f64>,
-    /// By node, its last processor time, and the average in cores.
+    /// By node, its last CPU time, and the average in cores.
     cpus: BTreeMap<NodeId, (u64, Option<f64>)>,
 }
 

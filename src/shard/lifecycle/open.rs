@@ -9,7 +9,7 @@ use super::{Lifecycle, ticker};
 use crate::clock;
 use crate::command::Shared;
 use crate::raft::{ClusterOptions, Group, GroupError, GroupOptions};
-use crate::runtime::block_in_place;
+use crate::runtime::{self, block_in_place};
 use crate::shard::applied::Applied;
 use crate::shard::apply::Machine;
 use crate::shard::events::Events;
@@ -136,9 +136,9 @@ impl Shard {
     /// Runs a task as long as the shard lives. Clients depend on it, so a panic ends the shard: they all get an
     /// error, and the shard can be opened again.
     fn keep_running(self: &Arc<Self>, what: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-        let task = tokio::spawn(work);
+        let task = runtime::spawn(work);
         let (abort, shard) = (task.abort_handle(), Arc::clone(self));
-        let watcher = tokio::spawn(async move {
+        let watcher = runtime::spawn(async move {
             if task.await.is_err_and(|error| error.is_panic()) {
                 shard.fail_after_panic(what);
             }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::clock;
 use crate::raft::Role;
+use crate::runtime;
 use crate::shard::Shard;
 use crate::shard::write::proposer;
 use crate::storage::StorageError;
@@ -59,7 +60,7 @@ impl Shard {
             std::mem::replace(&mut *store, empty)
         };
         // Closing files takes its time.
-        let _ = tokio::task::spawn_blocking(move || drop(store)).await;
+        let _ = runtime::spawn_blocking(move || drop(store)).await;
     }
 
     /// Stops the shard after an error that other replicas would not have.

@@ -39,6 +39,7 @@ use super::departure::LastDeparture;
 use crate::clock;
 use crate::level::Level;
 use crate::raft::{MembershipError, ProposeError, SnapshotError};
+use crate::runtime;
 use crate::shard::Shard;
 use crate::shard::lifecycle::tasks::Turn;
 use crate::shard::log_entry::{Encoder, HEADER_BYTES, Header, ROWS_OF};
@@ -169,7 +170,7 @@ impl Shard {
             return;
         }
         let shard = Arc::clone(self);
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             let history = &shard.recovery.history;
             let Some(_turn) = Turn::take(&history.is_busy) else { return };
             let reconciliation = Reconciliation { shard: &shard, history };
@@ -336,6 +337,6 @@ impl Reconciliation<'_> {
             Ok(())
         })?;
         let sync = move || jobs.into_iter().try_for_each(|job| job());
-        tokio::task::spawn_blocking(sync).await.unwrap_or_else(|error| Err(std::io::Error::other(error).into()))
+        runtime::spawn_blocking(sync).await.unwrap_or_else(|error| Err(std::io::Error::other(error).into()))
     }
 }

@@ -19,6 +19,7 @@ use crate::clock;
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::limits::THREAD_STACK_BYTES;
+use crate::runtime;
 use crate::shard::Shard;
 use crate::shard::log_entry::{Encoder, settings_of};
 use crate::storage::digest::Digest;
@@ -136,7 +137,7 @@ impl Shard {
             while let Some(start) = next.filter(|_| self.recovery.damage().is_none()) {
                 let shard = Arc::clone(self);
                 let step = move || shard.verify_step(kind, &start).inspect_err(|error| shard.scrub_failed(error));
-                next = tokio::task::spawn_blocking(step).await.ok().and_then(Result::ok).flatten();
+                next = runtime::spawn_blocking(step).await.ok().and_then(Result::ok).flatten();
             }
         }
     }

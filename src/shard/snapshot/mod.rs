@@ -11,6 +11,7 @@ use super::Shard;
 use super::lifecycle::tasks::Turn;
 use crate::clock;
 use crate::raft::SnapshotError;
+use crate::runtime;
 use crate::types::LogIndex;
 
 pub(super) use body::{begin, begin_whole, restore, rests_on_files};
@@ -103,7 +104,7 @@ pub(super) fn start_snapshot_if_due(shard: &Arc<Shard>) {
         return;
     }
     let shard = Arc::clone(shard);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         if let Err(error) = shard.snapshot().await {
             tracing::warn!(shard = shard.id.0, %error, "snapshot failed; keeping the log and retrying later");
         }

@@ -39,7 +39,7 @@ pub(super) async fn migrate(
     };
     let Err(failure) = attempt.await else { return Ok(finish(leader, target, &migration).await?) };
     let is_given = leader.shard.slots.holdings().given().get(&target) == Some(&migration);
-    if is_given && mistake == Mistake::TakesBackOnNo {
+    if is_given && mistake == Bug::TakeBackOnNo {
         leader.take_step(Step::Close { target, id: migration.id, is_taken: false }).await?;
     } else {
         log_unsettled(leader, settle(mistake, leader, target, &migration).await);
