@@ -11,6 +11,8 @@ mod circles;
 mod folders;
 #[path = "tidy/shard_methods.rs"]
 mod shard_methods;
+#[path = "tidy/words.rs"]
+mod words;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -104,7 +104,7 @@ fn parts_of_shard_keep_their_state_private() {
 
 #[test]
 fn new_files_go_into_a_folder() {
-    for folder in ["src/cluster", "src/shard"] {
+    for folder in ["src/cluster", "src/server", "src/shard"] {
         let mut loose = files(&[folder], &[".rs"]);
         loose.retain(|path| path.parent() == Some(Path::new(folder)));
         assert!(loose.len() <= LOOSE_FILES_MAX, "{folder} has {} loose files: {loose:?}", loose.len());
