@@ -20,6 +20,8 @@ UNKNOWN_TIMES = (20.0, 10.0)
 FULL_LOAD = 1.25
 # The share of the cores that other tests may use beside a quiet one.
 QUIET_LOAD = 0.25
+# An average hides bursts. Beside a quiet test, a test counts as if it used all its CPU time within this period.
+BURST_S = 10
 HAS_RUN = pytest.StashKey[bool]()
 
 
@@ -38,8 +40,8 @@ class Job(NamedTuple):
 
     name: str
     wall_s: float
-    # The number of cores that it keeps busy on average; 0 at low priority.
-    load: float
+    # 0 at low priority, where it takes nothing from others.
+    cpu_s: float
     is_quiet: bool = False
     builds: str | None = None
     needs: tuple[str, ...] = ()
@@ -52,11 +54,20 @@ class Job(NamedTuple):
         return cls(
             item.nodeid,
             wall_s,
-            0.0 if item.get_closest_marker("low_priority") else cpu_s / max(wall_s, 1.0),
+            0.0 if item.get_closest_marker("low_priority") else cpu_s,
             bool(item.get_closest_marker("quiet")),
             builds and builds.args[0],
             (needs.args if needs else ("server", "client_libraries")) + (("rust_tests",) if uses_rust_tests else ()),
         )
+
+    @property
+    def load(self):
+        """The number of cores that it keeps busy on average."""
+        return self.cpu_s / max(self.wall_s, 1)
+
+    @property
+    def peak_load(self):
+        return max(self.load, self.cpu_s / BURST_S)
 
     def rank(self):
         return not self.builds, not self.is_quiet, -self.wall_s
@@ -66,17 +77,19 @@ def next_job(waiting, running, cores):
     """The first of the waiting jobs that may start now, or None."""
     unbuilt = {job.builds for job in (*waiting, *running)}
     ready = [job for job in waiting if unbuilt.isdisjoint(job.needs)]
-    load = sum(job.load for job in running)
-    load_of_ordinary = sum(job.load for job in running if not job.is_quiet)
     quiet_job_waits = any(job.is_quiet for job in ready)
 
+    def is_light(jobs):
+        return sum(job.peak_load for job in jobs) <= QUIET_LOAD * cores
+
     def may_start(job):
-        if job.load == 0:
+        if job.cpu_s == 0:
             return True
-        if quiet_job_waits and not job.is_quiet and load_of_ordinary + job.load > QUIET_LOAD * cores:
+        together = [*running, job]
+        if quiet_job_waits and not job.is_quiet and not is_light(it for it in together if not it.is_quiet):
             return False
-        beside_quiet = (load + job.load - other.load for other in (*running, job) if other.is_quiet)
-        return load < FULL_LOAD * cores and all(others <= QUIET_LOAD * cores for others in beside_quiet)
+        has_room = sum(it.load for it in running) < FULL_LOAD * cores
+        return has_room and all(is_light(it for it in together if it is not one) for one in together if one.is_quiet)
 
     return next(filter(may_start, ready), None)
 

@@ -62,7 +62,7 @@ PROGRAMS = [
     entry("redis-tests/acl"),
     entry("tests/acl/run"),
     entry("tests/bus/strangers"),
-    entry("tests/clients/run"),
+    entry("tests/clients/run", quiet=True),
     entry("tests/cluster/all_keys"),
     entry("tests/cluster/balance"),
     *each_check("tests/cluster/from_standalone"),

@@ -170,9 +170,15 @@ class ChangingCluster(Cluster):
         """Writes so many keys. Returns the bytes of keys and values."""
         self.filled_keys = keys
         with self.contact().client(120) as client:
+
+            def is_written(batch):
+                replies = set(map(str, client.pipeline([["SET", *pair] for pair in batch.items()])))
+                # An election may interrupt a batch, which can be written again.
+                assert all(it.startswith(("OK", "CLUSTERDOWN", "ERR outcome unknown")) for it in replies), replies
+                return replies == {"OK"}
+
             for batch in filled_batches(keys):
-                replies = client.pipeline([["SET", *pair] for pair in batch.items()])
-                assert set(replies) == {"OK"}, set(map(str, replies))
+                wait_until("a batch of keys is written", lambda: is_written(batch))
         return keys * (len(filled_key(0)) + VALUE_BYTES)
 
     def check_filled(self, nodes=None):

@@ -9,8 +9,9 @@ from harness import ROOT
 from scheduling import Job, next_job, read_times, write_times
 
 CORES = 2
-HEAVY, LIGHT = Job("heavy", 50, 1.5), Job("light", 40, 0.1)
-QUIET = Job("quiet", 5, 1.0, is_quiet=True)
+HEAVY, LIGHT = Job("heavy", 50, 75), Job("light", 40, 2)
+BURSTY = Job("bursty", 200, 20)
+QUIET = Job("quiet", 5, 5, is_quiet=True)
 BUILD, DEPENDENT = Job("build", 1, 0, builds="server"), Job("dependent", 99, 0.1, needs=("server",))
 
 
@@ -22,8 +23,8 @@ BUILD, DEPENDENT = Job("build", 1, 0, builds="server"), Job("dependent", 99, 0.1
         ([HEAVY, QUIET], [LIGHT], QUIET),
         ([QUIET], [HEAVY], None),
         ([QUIET, LIGHT], [HEAVY], None),
-        ([HEAVY, LIGHT], [QUIET], LIGHT),
-        ([QUIET], [QUIET], None),
+        ([HEAVY, BURSTY, LIGHT], [QUIET], LIGHT),
+        ([QUIET._replace(name="another")], [QUIET], None),
         ([DEPENDENT, BUILD], [QUIET], BUILD),
         ([DEPENDENT, LIGHT], [BUILD], LIGHT),
         ([DEPENDENT], [], DEPENDENT),
