@@ -30,7 +30,7 @@ PLANTED = {
     "no-wake-after-unlock": (("transfer",), (Sleepers,)),
     "first-run-counts": (("transfer",), (Bank, Appends)),
 }
-ROUNDS_TO_FIND = 30
+ROUNDS_TO_FIND = 100
 
 
 def long_groups():
