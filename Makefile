@@ -16,6 +16,8 @@ KVORUM := $(CARGO_TARGET_DIR)/release/kvorum
 # RocksDB is compiled by scripts/rocksdb, in a quarter of the time that its crate takes.
 export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb --where)
 export ROCKSDB_STATIC := 1
+# jemalloc's build reads this. Its default is -g3, and cargo strips the result.
+export EXTRA_CFLAGS ?= -g0
 
 # hash, lsm, btree or all.
 ENGINE ?= hash
