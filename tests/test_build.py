@@ -1,6 +1,6 @@
 """The builds, the lints and the Rust tests, as entries of the queue.
 
-cargo locks its build directory, so the marks put its commands in a row: the server, the Rust tests, the lints.
+cargo locks its build directory, so the lints wait for the server. The Rust tests have a directory of their own.
 """
 
 import re
@@ -38,7 +38,7 @@ def test_client_libraries_install():
 
 
 @pytest.mark.builds("rust_tests")
-@pytest.mark.needs("server")
+@pytest.mark.needs
 @pytest.mark.low_priority
 def test_rust_tests_compile(rust_test_binary):
     assert rust_test_binary("golden")
@@ -59,6 +59,6 @@ def test_lint(target, summary):
 
 
 @pytest.mark.low_priority
-@pytest.mark.needs("server", "rust_tests")
+@pytest.mark.needs("server")
 def test_lint_with_the_compiler():
     run_program("make", "--keep-going", "lint-clippy", "lint-rustdoc", "lint-fuzz", low_priority=True)
