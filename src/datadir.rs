@@ -14,7 +14,7 @@
 //! | `RESTORED` | only until the next start: the directory is an older copy |
 //! | `REPLACED` | only until the next start: the node has left its cluster, and starts as a new one |
 //! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
-//! | `RDB-IDS`, `RDB-LOADING` | empty markers: which RDB files may be replaced, and that one is being loaded (`server/save`) |
+//! | `RDB-IDS`, `RDB-LOADING` | empty markers: which RDB files may be replaced, and that one is being loaded (`server/persistence/save`) |
 //! | `BOOT` | the boot id of the machine at the last start |
 //! | `CLEAN` | only between a clean shutdown and the next start: the boot id of the machine |
 //!

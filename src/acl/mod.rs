@@ -3,7 +3,7 @@
 //! [`Users`] has a [`User`] for each name. A user has passwords and [`Permissions`]. Those are one or more [`Selector`]s, of
 //! which one must allow the whole request: its command, databases, keys and channels.
 //!
-//! This layer only computes. `server/dispatch/authorize.rs` asks it about every request, `server/users.rs` puts users in force,
+//! This layer only computes. `server/dispatch/authorize.rs` asks it about every request, `server/access/` puts users in force,
 //! and `cluster/shared/users.rs` shares them between nodes.
 //!
 //! # Invariants

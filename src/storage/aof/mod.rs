@@ -1,4 +1,4 @@
-//! Redis's append-only files: their commands, and the manifest that lists them. `server/save/replay` executes them.
+//! Redis's append-only files: their commands, and the manifest that lists them. `server/persistence/save/replay` executes them.
 //!
 //! ```text
 //! file       := [an RDB file] (annotation | command)*

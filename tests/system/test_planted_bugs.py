@@ -1,0 +1,44 @@
+"""A server tells its operator when a test hook changes its behaviour."""
+
+import pytest
+from clusters import status, wait_healthy
+from harness import Client, ReplyError, info, wait_until
+
+DEBUG = {"enable-debug-command": "yes"}
+
+
+def planted(node):
+    with Client(node.port) as client:
+        return info(client, "server")["planted_bugs"]
+
+
+def test_info_lists_planted_bugs_until_a_restart(server):
+    node = server(DEBUG)
+    for wrong in (["NO-SUCH-BUG"], ["PANIC"]):
+        with pytest.raises(ReplyError, match="syntax"):
+            node.call("DEBUG", "PLANT", *wrong)
+    assert planted(node) == ""
+
+    node.call("DEBUG", "PLANT", "take-early")
+    node.call("DEBUG", "PLANT", "PANIC", "key")
+    assert planted(node) == "PANIC,TAKE-EARLY"
+
+    node.kill()
+    node.start()
+    assert planted(node) == ""
+
+
+def test_status_names_the_planted_bugs_of_another_node(cluster):
+    asked, faulty, _ = cluster(settings=DEBUG).nodes
+    wait_healthy(asked)
+    assert "DEBUG PLANT" not in str(status(asked))
+
+    faulty.call("DEBUG", "PLANT", "UNSYNCED-PREPARE")
+    note = f"{faulty.port} has bugs from DEBUG PLANT (UNSYNCED-PREPARE)"
+    wait_until("the status names the bug", lambda: note in str(status(asked)))
+
+
+def test_a_lowered_feature_level_is_logged(server):
+    assert "KVORUM_NEWEST_LEVEL" not in server().log_path.read_text()
+    lowered = server(prefix=["env", "KVORUM_NEWEST_LEVEL=1"])
+    assert "KVORUM_NEWEST_LEVEL limits this server to feature level 1" in lowered.log_path.read_text()
