@@ -45,8 +45,9 @@ test("hashes", async () => {
 });
 
 test("expiry", async () => {
-  await redis.set("k", "v", "PX", 50);
+  await redis.set("k", "v", "PX", 60_000);
   assert.ok((await redis.pttl("k")) > 0);
+  await redis.pexpire("k", 50);
   await sleep(100);
   assert.equal(await redis.get("k"), null);
 });

@@ -55,8 +55,9 @@ for (const RESP of [2, 3]) {
     });
 
     test("expiry", async () => {
-      await client.set("k", "v", { expiration: { type: "PX", value: 50 } });
+      await client.set("k", "v", { expiration: { type: "PX", value: 60_000 } });
       assert.ok((await client.pTTL("k")) > 0);
+      await client.pExpire("k", 50);
       await sleep(100);
       assert.equal(await client.get("k"), null);
     });
