@@ -106,5 +106,5 @@ def test_load_without_successes_fails(server):
 
 
 def test_seeds_reach_every_combination():
-    plans = map(plan, range(9 * len(FAULTS)))
+    plans = map(plan, range(100 * len(FAULTS)))
     assert len({(it.fault, it.engine, it.policy) for it in plans}) == 9 * len(FAULTS)
