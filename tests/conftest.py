@@ -29,11 +29,18 @@ def pytest_configure(config):
     config.pluginmanager.register(Report(config))
 
 
-def pytest_collection_modifyitems(items):
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config, items):
+    collected = list(items)
+    result = yield
+    # Otherwise the tests that `-k` selects would run on the server of an earlier build.
+    if config.option.keyword:
+        items[:0] = [item for item in collected if item.name == "test_server_compiles" and item not in items]
     for item in items:
         # In a run of selected tests, the first of these waits for the compiler.
         if "rust_tests" in item.fixturenames:
             item.add_marker(pytest.mark.timeout(5400), append=False)
+    return result
 
 
 def cpu_s():
@@ -63,6 +70,7 @@ class Report:
         self.config = config
         self.begun = time.monotonic()
         self.times = {}
+        self.ended = set()
         self.not_passed = set()
         self.lines = []
 
@@ -72,6 +80,8 @@ class Report:
         self.lines += getattr(report, "summary", [])
         if not report.passed and not hasattr(report, "wasxfail"):
             self.not_passed.add(report.nodeid)
+        if report.when == "teardown":
+            self.ended.add(report.nodeid)
         if report.failed:
             self.config.get_terminal_writer().line(f"\nfailed: {report.nodeid}")
 
@@ -86,12 +96,12 @@ class Report:
             total_cpu_s = sum(cpu_s for _, cpu_s in self.times.values())
             terminalreporter.line(f"{time.monotonic() - self.begun:5.0f} s, CPU {total_cpu_s:5.0f} s  the whole run")
 
-    def pytest_sessionfinish(self):
+    def pytest_sessionfinish(self, session):
         if self.config.option.record_times:
             option, recorded = self.config.option, read_times()
-            ran_all = not option.keyword and not option.maxfail and self.config.args == ["tests"]
+            ran_all = not option.keyword and self.config.args == ["tests"] and len(self.ended) >= session.testscollected
             kept = {name: times for name, times in recorded.items() if name in self.times or not ran_all}
-            write_times(kept | {name: times for name, times in self.times.items() if name not in self.not_passed})
+            write_times(kept | {name: self.times[name] for name in self.ended - self.not_passed})
 
 
 @pytest.fixture

@@ -54,7 +54,7 @@ class Job(NamedTuple):
         return cls(
             item.nodeid,
             wall_s,
-            0.0 if item.get_closest_marker("low_priority") else cpu_s,
+            0.0 if item.get_closest_marker("low_priority") else max(cpu_s, 0.01),
             bool(item.get_closest_marker("quiet")),
             builds and builds.args[0],
             (needs.args if needs else ("server", "client_libraries")) + (("rust_tests",) if uses_rust_tests else ()),

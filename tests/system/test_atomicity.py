@@ -31,6 +31,8 @@ PLANTED = {
     "first-run-counts": (("transfer",), (Bank, Appends)),
 }
 ROUNDS_TO_FIND = 100
+# Random rounds need minutes to hit this bug. `sweeps_stop_at_a_lock` in src/shard/locks/tests.rs plants it in `make test`.
+RARELY_HIT = {"sweep-past-lock": [pytest.mark.slow, pytest.mark.timeout(1800)]}
 
 
 def long_groups():
@@ -110,7 +112,7 @@ def test_split_commands_show_a_mixture(stage):
             load.wait_for_successes(10)
 
 
-@pytest.mark.parametrize("defect", PLANTED)
+@pytest.mark.parametrize("defect", [pytest.param(it, marks=RARELY_HIT.get(it, [])) for it in PLANTED])
 def test_planted_defect_is_found(stage, defect):
     cluster, (faults, kinds) = stage("hash", defect), PLANTED[defect]
     with pytest.raises(Violation) as found:
