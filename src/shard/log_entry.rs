@@ -56,7 +56,7 @@ pub const DATABASES: &[u8] = b"databases";
 pub const BULK_MAX_BYTES: &[u8] = b"proto-max-bulk-len";
 /// Not a setting: the node whose row engines have what counts, in decimal. See `history`.
 pub const ROWS_OF: &[u8] = b"rows-of";
-/// Not a setting: commands on a key that are to panic, as [`PlantedPanic`](crate::shard::PlantedPanic) has it.
+/// Not a setting: commands on a key that are to panic, as `PlantedPanic` encodes it.
 pub const PLANTED_PANIC: &[u8] = b"planted-panic";
 /// Not a setting: the text of a script that this entry or a later one runs. See `script_texts`.
 pub const SCRIPT_TEXT: &[u8] = b"script";

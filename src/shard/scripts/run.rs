@@ -93,7 +93,7 @@ struct Run<'r> {
     /// The beginnings of its first turn and of the current one.
     began: Option<(Instant, Instant)>,
     interruption: Option<&'static str>,
-    /// Once it is long: its entry in the list, and the thread's processor time at which it has escaped.
+    /// Once it is long: its entry in the list, and the thread's CPU time at which it has escaped.
     long: Option<(Arc<LongScript>, Duration)>,
     /// Its commands, with their times and whether they failed. They are not counted if the script is handed back.
     executed: SmallVec<[(&'r CommandStats, u64, bool); 8]>,
