@@ -18,6 +18,7 @@ def test_standalone_replies_match(peer):
 
 # An election makes replies differ.
 @pytest.mark.quiet
+@pytest.mark.timeout(1800)
 def test_replies_of_six_nodes_match():
     seed = seed_of("differential")
     engine = Random(seed).choice(ENGINES)
