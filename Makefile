@@ -69,7 +69,7 @@ setup-fuzz:
 
 .PHONY: build
 build: setup-build ## build the server
-	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: about a quarter of an hour of CPU time"
+	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: about 20 minutes of CPU time"
 	cargo build --release --locked --bin kvorum
 
 .PHONY: install

@@ -80,7 +80,7 @@ class Report:
         self.lines += getattr(report, "summary", [])
         if not report.passed and not hasattr(report, "wasxfail"):
             self.not_passed.add(report.nodeid)
-        if report.when == "teardown":
+        if report.when == "teardown" or report.failed:
             self.ended.add(report.nodeid)
         if report.failed:
             self.config.get_terminal_writer().line(f"\nfailed: {report.nodeid}")
