@@ -190,8 +190,7 @@ fn number(name: &str) -> Option<u64> {
 #[ignore = "the tests below run it in processes of its own"]
 fn one_simulation() {
     if std::env::var_os("RUST_LOG").is_some() {
-        let filter = tracing_subscriber::EnvFilter::from_default_env();
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+        tracing_subscriber::fmt::init();
     }
     let seed = number("KVORUM_SIMULATION_SEED").expect("KVORUM_SIMULATION_SEED is set");
     let defect = std::env::var("KVORUM_SIMULATION_DEFECT").unwrap_or_default();
