@@ -40,7 +40,8 @@ def write(node, keys, batch=20):
         while values := {f"key:{number}": os.urandom(VALUE_BYTES) for number in itertools.islice(keys, batch)}:
             replies = client.pipeline([("SET", *pair) for pair in values.items()])
             written |= {key: value for (key, value), reply in zip(values.items(), replies, strict=False) if reply == "OK"}
-            if any(reply != "OK" for reply in replies):
+            if errors := {str(reply) for reply in replies if reply != "OK"}:
+                print("refused:", errors)
                 break
     return written
 
@@ -108,7 +109,8 @@ def test_a_server_that_has_filled_its_disk_recovers(small_disk, server, engine, 
             raise
         is_stuck = True
         node.call("DEL", *(f"key:{number}" for number in new_keys))
-        wait_writable(node)
+        wait_until("the space is back", lambda: shutil.disk_usage(disk).free > 24 << 20, 45)
+        wait_until("ten megabytes fit now", lambda: len(write(node, new_keys)) == len(new_keys), 45)
     assert_holds(node, kept)
     node.kill()
     node.start()
@@ -157,7 +159,8 @@ def test_cancel_and_deletions_work_when_all_disks_are_full(small_disk, cluster, 
 
     wait_writable(node)
     wait_until("the cluster is healthy", lambda: (status := made.status())["healthy"] and status["settled"], 90)
-    assert len(write(node, range(10))) == 10
+    # Each leader counts a follower as full for a second after its last notice, so the shards resume one by one.
+    wait_until("all shards take writes", lambda: len(write(node, range(10))) == 10, 15)
 
 
 @pytest.mark.root
@@ -185,14 +188,19 @@ def test_engine_files_shrink_after_a_large_deletion(server, engine, removal):
 
     def has_shrunk():
         with contextlib.suppress(FileNotFoundError):
-            # RocksDB allocates 4 MiB ahead for its manifest.
-            return node.disk_bytes(f"shard-1/{engine}") < 10 << 20
+            return node.disk_bytes(f"shard-1/{engine}") < 6 << 20
 
     wait_until("the files have shrunk", has_shrunk, 30)
     node.kill()
     node.start()
     assert node.call("MGET", "other", "hash") == [b"kept" if removal == "DEL" else None, None]
     assert node.call("EXISTS", "hash") == 0
+
+
+def test_a_nearly_empty_shard_allocates_little(server, engine):
+    node = server({"shards": 1}, engine)
+    node.call("SET", "key", "value")
+    assert node.disk_bytes("shard-1") < 1 << 20
 
 
 def stored_bytes(node):

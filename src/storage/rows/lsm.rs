@@ -162,6 +162,8 @@ fn database_options(shared: &Shared, files_max: i32) -> StorageResult<Options> {
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.add_compact_on_deletion_collector_factory(0, 0, TOMBSTONES_MAX_SHARE);
+    // The default is 4 MiB for each shard, which no plan for a nearly full disk expects.
+    options.set_manifest_preallocation_size(0);
     options.set_max_open_files(files_max);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
