@@ -1,6 +1,7 @@
 """A node that cannot serve stops leading, and the status names the cause."""
 
 import os
+import re
 import time
 
 import pytest
@@ -16,7 +17,7 @@ from clusters import (
     wait_for_problem,
     wait_served,
 )
-from harness import ReplyError, wait_until
+from harness import ReplyError, info, wait_until
 
 SETTINGS = {"node-timeout": NODE_TIMEOUT_S * 1000}
 # Longer than a leader waits before it returns a shard to the preferred node.
@@ -122,6 +123,44 @@ def test_the_leader_stays_when_all_engines_are_full(cluster):
     assert "MISCONF" in write_until_refused(asked)
     wait_until("all are full", lambda: sum("cannot grow" in line for line in problems(asked)) == 3)
     wait_for_problem(asked, "writes are refused")
+
+    def is_settled():
+        before = terms(asked)
+        time.sleep(ELECTION_TIMEOUTS_S)
+        return terms(asked) == before
+
+    # Leadership rightly moves until each node has heard that the others are full too.
+    wait_until("the leader is settled", is_settled, 15)
     assert_leaders_stay(asked, [], [1])
     assert "broken" not in str(problems(asked))
     assert status(asked)["shards"][0]["leader"]
+
+
+def test_a_node_that_accepts_no_connections_serves_after_a_lost_election(cluster, request):
+    """Its term stays above the leader's, and the leader cannot call it to find that out."""
+    cluster = cluster(nodes=3, shards=1, settings=SETTINGS, start=False)
+    network = start_behind_proxies(cluster, request)
+    leader_id = leaders(cluster.nodes[0])[1]
+    leader, follower, victim = sorted(cluster.nodes, key=lambda node: identity(node) != leader_id)
+
+    def cut(*pairs):
+        network.cut(tuple(map(cluster.nodes.index, pair)) for pair in pairs)
+
+    def term_of(node):
+        with node.client() as client:
+            return int(re.search(r"\bterm=(\d+)", info(client, "shards")["shard1"])[1])
+
+    term = term_of(leader)
+    network.refuse([(leader, victim), (follower, victim)])
+    # The delay leaves time to hold back the vote that follows the pre-vote.
+    network.delay_s = 0.1
+    cut((leader, follower), (follower, leader), (victim, leader))
+    deadline = time.monotonic() + 30
+    while term_of(victim) == term:
+        assert time.monotonic() < deadline, "the node does not stand for election"
+        time.sleep(0.01)
+    cut((victim, follower), (victim, leader))
+    network.delay_s = 0
+    wait_served([leader], ["key"])
+    cut()
+    wait_served([victim], ["key"])

@@ -79,6 +79,7 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
         let asked = &node;
         let asking = others.map(|number| async move { (number, is_there(asked, number).await) });
         let mut led: BTreeMap<ShardId, (u64, NodeId, bool)> = BTreeMap::new();
+        let own_terms: Vec<_> = node.shards.all().iter().map(|it| (it.id(), it.leadership().borrow().term)).collect();
         let answers = futures_util::future::join_all(asking).await;
         node.peers.set_away(answers.iter().filter(|(_, there)| there.is_err()).map(|(number, _)| *number).collect());
         for (number, there) in answers {
@@ -96,6 +97,11 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
                 }
                 None => {}
             }
+        }
+        // A leader that cannot connect to this node outlives an election that the replica here has lost. Its claim is newer
+        // than that term.
+        for (shard, own_term) in own_terms {
+            led.entry(shard).and_modify(|(term, ..)| *term = own_term.max(*term));
         }
         node.peers.note_leaders(&led);
         let seen: Vec<_> = node.shards.by_id().iter().map(|(id, shard)| (*id, *shard.leadership().borrow())).collect();

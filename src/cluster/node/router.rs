@@ -41,7 +41,7 @@ pub struct Target {
 pub struct Heard {
     /// Who leads, or 0.
     leader: AtomicU64,
-    /// The term in which a node said last that it leads; 0 if none says so.
+    /// The newest term known here when a node last said that it leads; 0 if none says so.
     term: AtomicU64,
     /// Counts who could not say: another replica is asked next.
     in_vain: AtomicUsize,
