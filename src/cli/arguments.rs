@@ -11,7 +11,7 @@ use clap::{Arg, ArgAction, Command};
 use super::backup::{backup_command, backup_options, restore_command, restore_options};
 use super::cluster_arguments::{cluster_command, cluster_options};
 use super::reference::{self, Reference};
-use super::transfer_arguments::{export_command, export_invocation, import_command, import_invocation};
+use super::transfer_arguments::{export_command, export_options, import_command, import_options};
 use crate::cli::{BackupOptions, ClusterOptions, ExportOptions, ImportOptions};
 use crate::server::process::banner::version;
 
@@ -91,8 +91,8 @@ impl Invocation {
             Some(("cluster", cluster)) => Ok(Self::Cluster(cluster_options(cluster))),
             Some(("backup", backup)) => Ok(Self::Backup(backup_options(backup))),
             Some(("restore", restore)) => Ok(Self::Backup(restore_options(restore))),
-            Some(("import", import)) => Ok(import_invocation(import)),
-            Some(("export", export)) => Ok(export_invocation(export)),
+            Some(("import", import)) => import_options(import).map(Self::Import),
+            Some(("export", export)) => export_options(export).map(Self::Export),
             Some(("repair", repair)) => Ok(Self::Repair(RepairOptions::from(repair))),
             Some(("completions", shell)) => Ok(Self::Reference(Reference::completions(shell))),
             Some(("man", man)) => Ok(Self::Reference(Reference::man_pages(man))),

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::builder::ValueParser;
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::arguments::Invocation;
 use crate::cli::{Credentials, ExportOptions, ImportOptions, Node};
 use crate::storage::rdb::Dialect;
 
@@ -33,7 +33,7 @@ The file gets the oldest RDB version that holds its values; the command says so 
 Redis and Valkey store expiring hash fields differently, so such data needs the right --format.
 The active times of stream consumers are kept only in the formats redis-7.2, valkey and kvorum.
 Only the format kvorum holds Bloom filters. With the others, each filter is listed as skipped and the exit code is 1.
-Each key is read atomically, but the file is not a point-in-time snapshot. For that, use 'kvorum restore --rdb'.";
+Each key is read atomically, but the file is not a point-in-time snapshot. 'kvorum restore --rdb' makes one from a backup.";
 
 const FORMATS: [(&str, Dialect); 4] = [
     ("redis", Dialect::Redis70),
@@ -48,7 +48,7 @@ fn common(command: Command, file_help: &'static str) -> Command {
         .long("node")
         .value_name("HOST:PORT")
         .env("KVORUM_NODE")
-        .help("The server, or any node of the cluster; ignored if --host or --port is given");
+        .help("The server, or any node of the cluster; --host and --port override the variable");
     let host = Arg::new("host")
         .long("host")
         .value_name("HOST")
@@ -103,25 +103,28 @@ fn file(matches: &ArgMatches) -> PathBuf {
     matches.get_one::<PathBuf>("file").cloned().expect("it is required")
 }
 
-fn node(matches: &ArgMatches) -> Node {
+fn node(matches: &ArgMatches) -> Result<Node, clap::Error> {
     let host = matches.get_one::<String>("host").expect("it has a default");
     let port = matches.get_one::<u16>("port").expect("it has a default");
     let is_given = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
     let address = match matches.get_one::<String>("node") {
         Some(node) if !is_given("host") && !is_given("port") => node.clone(),
+        _ if is_given("node") => {
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, "--node cannot be used with --host or --port\n"));
+        }
         _ if host.contains(':') => format!("[{host}]:{port}"),
         _ => format!("{host}:{port}"),
     };
-    Node { address, credentials: Credentials::of(matches) }
+    Ok(Node { address, credentials: Credentials::of(matches) })
 }
 
 /// What an `import` asks for.
-pub(super) fn import_invocation(matches: &ArgMatches) -> Invocation {
+pub(super) fn import_options(matches: &ArgMatches) -> Result<ImportOptions, clap::Error> {
     let names: Vec<&String> = matches.get_many::<String>("rename-command").into_iter().flatten().collect();
-    Invocation::Import(ImportOptions {
+    Ok(ImportOptions {
         renames: names.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
         file: file(matches),
-        node: node(matches),
+        node: node(matches)?,
         db: matches.get_one::<u16>("db").copied(),
         replace: matches.get_flag("replace"),
         check: matches.get_flag("check"),
@@ -129,14 +132,14 @@ pub(super) fn import_invocation(matches: &ArgMatches) -> Invocation {
 }
 
 /// What an `export` asks for.
-pub(super) fn export_invocation(matches: &ArgMatches) -> Invocation {
+pub(super) fn export_options(matches: &ArgMatches) -> Result<ExportOptions, clap::Error> {
     let format = matches.get_one::<String>("format").expect("it has a default");
     let (_, dialect) = FORMATS.into_iter().find(|(name, _)| name == format).expect("the parser takes only these");
-    Invocation::Export(ExportOptions {
+    Ok(ExportOptions {
         dialect,
         is_for_kvorum: format == "kvorum",
         file: file(matches),
-        node: node(matches),
+        node: node(matches)?,
         db: matches.get_one::<u16>("db").copied(),
         force: matches.get_flag("force"),
     })
@@ -144,7 +147,7 @@ pub(super) fn export_invocation(matches: &ArgMatches) -> Invocation {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::cli::arguments::Invocation;
 
     #[test]
     fn defaults_and_options() {
@@ -157,13 +160,8 @@ mod tests {
         let Invocation::Export(options) = parse("kvorum export out.rdb") else { panic!("an export") };
         let default = std::env::var("KVORUM_NODE").unwrap_or_else(|_| "127.0.0.1:6379".to_owned());
         assert_eq!((options.node.address, options.db, options.force), (default, None, false));
-        for (flags, address) in
-            [("--node a:1", "a:1"), ("--node a:1 --port 2", "127.0.0.1:2"), ("--node a:1 --host b", "b:6379")]
-        {
-            let Invocation::Export(options) = parse(&format!("kvorum export out.rdb {flags}")) else {
-                panic!("an export")
-            };
-            assert_eq!(options.node.address, address);
+        for flag in ["--port=2", "--host=b"] {
+            assert!(Invocation::parse(["kvorum", "import", "dump.rdb", "--node=a:1", flag]).is_err(), "two addresses");
         }
         assert!(Invocation::parse(["kvorum", "import"]).is_err(), "no file");
     }
