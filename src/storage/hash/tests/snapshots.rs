@@ -3,6 +3,7 @@
 use super::model::{Pair, check};
 use super::*;
 use crate::storage::digest::digest_engine;
+use crate::storage::engines;
 
 /// A key with its database, value, expiry and encoding.
 type Listed = (u16, Vec<u8>, Object, Option<UnixMs>, &'static str);
@@ -33,18 +34,6 @@ fn load(chunks: &[Vec<u8>]) -> HashEngine {
 
 fn digests(engine: &HashEngine, now: UnixMs) -> Vec<[u8; 20]> {
     (0..3).map(|db| digest_engine(engine, Db(db), now).unwrap()).collect()
-}
-
-fn whole(engine: &mut HashEngine) -> Vec<Vec<u8>> {
-    let snapshot = engine.begin_snapshot();
-    let mut next = Some(SlotCursor::default());
-    let mut chunks = Vec::new();
-    while let Some(cursor) = next {
-        next = snapshot.serialise_slot(engine, cursor);
-        chunks.extend(snapshot.drain());
-    }
-    chunks.extend(snapshot.finish());
-    chunks
 }
 
 #[test]
@@ -81,7 +70,7 @@ fn snapshot_beside_writes_is_the_state_at_its_beginning() {
         assert_eq!(by_place(&loaded), order, "seed {seed}");
 
         // The loaded engine goes on exactly as the first one would have.
-        let again = load(&whole(&mut loaded));
+        let again = load(&engines::snapshot(&mut loaded));
         assert_eq!(listing(&again), order);
     }
 }
@@ -97,7 +86,7 @@ fn overwriting_and_adding_keys_serialises_no_slot() {
     for (case, last_write) in last_writes.into_iter().enumerate() {
         let mut engine = engine();
         (0..500).for_each(|i| set(&mut engine, &format!("{{t}}{i}"), &[b'a'; 2000]));
-        let expected = whole(&mut engine);
+        let expected = engines::snapshot(&mut engine);
         let snapshot = engine.begin_snapshot();
         for i in [499, 0, 7, 500, 7, 500, 3] {
             set(&mut engine, &format!("{{t}}{i}"), &[i as u8; 2000]);
@@ -156,7 +145,7 @@ fn abandoned_snapshots_leave_nothing_behind() {
 
 #[test]
 fn empty_engine_has_an_empty_snapshot() {
-    assert!(whole(&mut engine()).is_empty());
+    assert!(engines::snapshot(&mut engine()).is_empty());
 }
 
 #[test]
@@ -188,14 +177,14 @@ fn damaged_chunks_are_refused_without_panic() {
     while chunk.len() < 500 {
         pair.step();
         pair.model.clear();
-        chunk = whole(&mut pair.engine).pop().unwrap_or_default();
+        chunk = engines::snapshot(&mut pair.engine).pop().unwrap_or_default();
         pair.model = rebuild(&pair.engine);
     }
     for end in 0..chunk.len().min(3000) {
         // A cut at the end of a section is a whole chunk; all others are damage.
         let mut engine = engine();
         if engine.load_chunk(&chunk[..end]).is_ok() {
-            whole(&mut engine);
+            engines::snapshot(&mut engine);
         }
     }
     let mut rng = Rng::new(2);
@@ -245,5 +234,5 @@ fn format_is_fixed() {
     expected.extend_from_slice(b"\x0d\x02\x06{foo}h\x01\x01f\x01v");
     expected.extend_from_slice(b"\x08\x03\x06{foo}l\x01\x01\x44\x00\x01f");
     expected.extend_from_slice(&[b'v'; 65]);
-    assert_eq!(whole(&mut engine), [expected]);
+    assert_eq!(engines::snapshot(&mut engine), [expected]);
 }

@@ -2,19 +2,8 @@
 
 use super::*;
 use crate::storage::digest::digest_engine;
+use crate::storage::engines;
 use crate::storage::{ScoreRule, ZsetEngine};
-
-fn whole(engine: &mut HashEngine) -> Vec<Vec<u8>> {
-    let snapshot = engine.begin_snapshot();
-    let mut next = Some(SlotCursor::default());
-    let mut chunks = Vec::new();
-    while let Some(cursor) = next {
-        next = snapshot.serialise_slot(engine, cursor);
-        chunks.extend(snapshot.drain());
-    }
-    chunks.extend(snapshot.finish());
-    chunks
-}
 
 fn fill(engine: &mut HashEngine, key: &str, count: u32, seed: u64) {
     let mut rng = Rng::new(seed);
@@ -51,7 +40,7 @@ fn snapshots_keep_sorted_sets_and_their_orders() {
     let removed: Vec<&[u8]> = removed.iter().map(String::as_bytes).collect();
     assert_eq!(engine.zset_remove(at("large"), &removed, NOW).unwrap(), removed.len() as u64);
     let mut loaded = super::engine();
-    for chunk in whole(&mut engine) {
+    for chunk in engines::snapshot(&mut engine) {
         loaded.load_chunk(&chunk).unwrap();
     }
     for key in ["small", "large"] {
@@ -69,7 +58,7 @@ fn damaged_sorted_sets_are_refused_without_panic() {
     fill(&mut engine, "{a}small", 8, 1);
     engine.zset_add(at("{a}large"), &[(&[b'x'; 65], 1.5)], ScoreRule::default(), NOW).unwrap();
     fill(&mut engine, "{a}large", 8, 3);
-    let chunk = whole(&mut engine).pop().unwrap();
+    let chunk = engines::snapshot(&mut engine).pop().unwrap();
     let mut rng = Rng::new(2);
     for _ in 0..20_000 {
         let mut damaged = chunk.clone();
@@ -94,5 +83,5 @@ fn format_is_fixed() {
     expected.extend_from_slice(b"\x08\x03\x06{foo}l\x04\x02\x41");
     expected.extend_from_slice(&[b'm'; 65]);
     expected.extend_from_slice(b"\0\0\0\0\0\0\0\x40\x01a\0\0\0\0\0\0\xf0\x3f");
-    assert_eq!(whole(&mut engine), [expected]);
+    assert_eq!(engines::snapshot(&mut engine), [expected]);
 }
