@@ -80,8 +80,9 @@ def kvorum_binary() -> str:
 
 
 # Below the ports that the kernel gives to outgoing connections: one of those could take the port of a server
-# that is not up yet, or that was killed and comes back. A node's member port is 20,000 higher, and so outside this range.
-PORTS = range(11_000, 31_000)
+# that is not up yet, or that was killed and comes back. The same holds for a node's default bus and member ports, which are
+# 10,000 and 20,000 higher. Left out are the ports of `make run` and `make run-cluster`, and those that browsers refuse.
+PORTS = sorted(set(range(2_768, 12_768)) - {3659, 4045, 4190, 5060, 5061, *range(6000, 7010), 10080})
 ports_given = set()
 # A byte for each port, locked by the process that was given it: a server's port is its own while it is down.
 port_locks = open(Path(tempfile.gettempdir()) / f"kvorum-ports-{os.getuid()}", "ab")
@@ -104,7 +105,7 @@ def free_port() -> int:
             except OSError:
                 continue
         return port
-    raise RuntimeError(f"no free port between {PORTS.start} and {PORTS.stop}")
+    raise RuntimeError(f"no free port between {PORTS[0]} and {PORTS[-1]}")
 
 
 # Whatever a test started and has to end.
@@ -405,6 +406,11 @@ class Server:
                 self.kill()
                 raise RuntimeError(f"{self.name} did not end within {within_s:.0f} s of SIGTERM:\n{self.log_tail()}")
         return self.process.returncode if self.process else 0
+
+    def freeze(self):
+        """Sends SIGSTOP, and waits until all threads have stopped. They run on until one of them has taken the signal."""
+        self.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def kill(self):
         """Kills the process."""

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use parking_lot::{Condvar, Mutex};
-use rustix::process::{Signal, getpid, kill_process};
+use rustix::process::Signal;
 
 /// A step of a change of members, of a migration of slots, or of a transaction across shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,7 +152,10 @@ impl FailPoint {
         let index = NAMES.iter().position(|(_, point)| *point == self).expect("every fail point has a name");
         let Some(signal) = ARMED.lock()[index].take() else { return };
         tracing::error!("fail point {}", NAMES[index].0);
-        kill_process(getpid(), signal).expect("a process may signal itself");
+        // SAFETY: `raise` takes no pointer, and neither SIGKILL nor SIGSTOP can have a handler.
+        #[allow(unsafe_code, reason = "after `kill`, this thread runs on until the main thread has taken a SIGSTOP")]
+        let status = unsafe { libc::raise(signal.as_raw()) };
+        assert_eq!(status, 0, "a thread may signal itself");
     }
 }
 

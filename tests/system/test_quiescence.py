@@ -25,7 +25,7 @@ def test_quiescent_shards_wake_without_elections_and_survive_their_leader(cluste
     assert survivor.call("GET", key) == b"awake"
     assert terms(survivor) == before
 
-    victim.process.send_signal(signal.SIGSTOP)
+    victim.freeze()
     try:
         wait_until("another node takes the write", lambda: survivor.call("SET", key, "paused") == "OK")
         # The read waits in the socket, so it meets the old leader before any news does.

@@ -74,7 +74,7 @@ def test_two_processes_of_one_node(cluster, request, server, tmp_path):
     cluster = cluster(nodes=3, shards=1, settings={"node-timeout": 60_000}, start=False)
     network = start_behind_proxies(cluster, request)
     asked, other, original = cluster.nodes
-    original.process.send_signal(signal.SIGSTOP)
+    original.freeze()
     shutil.copytree(original.directory, tmp_path / "copy")
     original.process.send_signal(signal.SIGCONT)
     # Peers refuse a second process only if they can reach the first.
