@@ -44,6 +44,7 @@ def test_rust_tests_compile(rust_test_binary):
     assert rust_test_binary("golden")
 
 
+@pytest.mark.needs
 def test_rust_tests_pass(rust_tests, summary):
     # Given the binaries, nextest does not wait for cargo's lock.
     output = run_program("cargo", "nextest", "run", "--binaries-metadata", rust_tests)
