@@ -15,7 +15,7 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 
-/// Settings that handlers obey. For writes they are the same on every replica: the log has the first two, and the third
+/// Settings that handlers use. For writes they are the same on every replica: the log has the first two, and the third
 /// cannot be changed.
 #[derive(Clone, Copy, Debug)]
 pub struct Shared {

@@ -12,7 +12,7 @@
 //! - A value in the store has passed its row's check; readers never parse what a user wrote.
 //! - A change is all or nothing: a `CONFIG SET` that fails has changed nothing, not even for a
 //!   moment that a `CONFIG GET` could see as final.
-//! - What the settings *do* is not here: the code that obeys a setting reads it, or is told by the
+//! - What the settings *do* is not here: the code that uses a setting reads it, or is told by the
 //!   caller of [`Settings::set_many`].
 
 mod bytes;

@@ -135,7 +135,7 @@ pub struct SettingSpec {
     pub doc: &'static str,
     /// When it may change.
     pub when: When,
-    /// Stored and reported so that tools and scripts written for Redis work, but nothing obeys it.
+    /// Stored and reported so that tools and scripts written for Redis work, but it has no effect.
     pub compat: bool,
     /// Not listed; `CONFIG GET` finds it under its exact name only.
     pub hidden: bool,

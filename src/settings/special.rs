@@ -1,6 +1,6 @@
 //! Settings with structure: their syntax, canonical text, and typed views.
 //!
-//! Each has a function that checks and normalises (named in the table) and, where code obeys the
+//! Each has a function that checks and normalises (named in the table) and, where code uses the
 //! setting, a function that reads the canonical text back.
 
 use super::bytes;

@@ -358,8 +358,8 @@ impl Settings {
     /// is now another.
     ///
     /// `apply` is called once, after the values are stored and before the change is final, with the
-    /// settings that changed. It makes the server obey them, or names the setting that it cannot
-    /// obey and why; then all values are put back (whatever it applied itself it must undo).
+    /// settings that changed. It applies them to the server, or names the setting that it cannot
+    /// apply and why; then all values are put back (whatever it applied itself it must undo).
     /// No other change runs meanwhile, so it must not call this function.
     ///
     /// A setting that is fixed at the start may be set to the value it has: that changes

@@ -130,7 +130,7 @@ pub struct ShardOptions {
     pub encoding: EncodingSettings,
     /// Budgets of the row engines.
     pub rows: RowOptions,
-    /// Settings that handlers obey.
+    /// Settings that handlers use.
     pub shared: Shared,
     /// Take a snapshot when the log has grown by so many bytes since the last.
     pub snapshot_log_bytes: u64,
@@ -212,12 +212,12 @@ impl Shard {
         self.group().status()
     }
 
-    /// Settings that handlers obey.
+    /// Settings that handlers use.
     pub fn shared(&self) -> Shared {
         *self.shared.read()
     }
 
-    /// Replaces the settings that handlers obey.
+    /// Replaces the settings that handlers use.
     pub fn set_shared(&self, shared: Shared) {
         self.queue.change_settings(|settings| settings.bulk_max_bytes = shared.bulk_max_bytes);
         *self.shared.write() = shared;

@@ -17,6 +17,8 @@ const REPLACEMENTS: &[(&str, &str)] = &[
     ("answers whether", "returns whether"),
     ("mend", "fix"),
     ("mends", "fixes"),
+    ("obey", "apply"),
+    ("obeys", "applies"),
     ("processor time", "CPU time"),
 ];
 

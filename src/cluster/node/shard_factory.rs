@@ -170,7 +170,7 @@ pub fn check_databases(settings: &Settings, shards: &[Arc<Shard>]) -> anyhow::Re
     }
 }
 
-/// The settings that handlers of commands obey.
+/// The settings that command handlers use.
 pub fn shared(settings: &Settings) -> Shared {
     Shared {
         events: EventFilter::parse(&settings.string(Setting::NotifyKeyspaceEvents)),

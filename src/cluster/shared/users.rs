@@ -272,7 +272,7 @@ impl SharedUsers {
         let Some(state) = node.state() else { return };
         let others = state.nodes.keys().copied().filter(|&other| other != node.number && node.is_connected(other));
         let asking = others.map(|other| async move {
-            // A node that does not answer obeys when its metadata has the change.
+            // A node that does not answer applies the change when its metadata has it.
             let _ = node
                 .bus
                 .call(&Target::from(other), Class::Forward, services::USERS, 0, Vec::new(), SPREAD_TIMEOUT)
