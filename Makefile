@@ -110,7 +110,7 @@ test-rust: ## the Rust tests
 test-system: setup build ## the system tests, except the slow ones, on the release build (ARGS="-k NAME")
 	$(QUEUE) $(SYSTEM_TESTS) -m "not slow" $(ARGS)
 test-slow: setup build release-build ## the system tests that `make test` leaves out
-	KVORUM_OLD_BIN=$(RELEASE_BIN) $(PYTEST) $(SYSTEM_TESTS) -m slow $(ARGS)
+	$(PYTEST) $(SYSTEM_TESTS) -m slow $(ARGS)
 upgrade: setup build release-build ## upgrade a loaded cluster node by node from the real binary of each release
 	$(PYTEST) tests/system/test_upgrade.py $(ARGS)
 release-build: setup-build

@@ -9,7 +9,7 @@ import tempfile
 from contextlib import suppress
 
 import pytest
-from harness import CANNOT_RUN, ROOT, start_process
+from harness import CANNOT_RUN, ROOT, cache_dir, start_process
 
 # How long a program may take to clean up after each signal.
 GRACE_S = 10
@@ -18,6 +18,12 @@ NOT_INHERITED = ("MAKEFLAGS", "MFLAGS", "ARGS")
 SKIP_LINE = re.compile(r"^ *SKIPPED\b *(.*)", re.MULTILINE)
 # Linux may divide the CPU among sessions before it looks at a process's priority; see "autogroup" in sched(7).
 AT_LOW_PRIORITY = ["sh", "-c", 'echo 19 2>/dev/null >/proc/self/autogroup; exec nice -n 19 "$@"', "sh"]
+
+
+def released_program(commit):
+    """The path of a release's server. Skips the current test if it is not built."""
+    program = cache_dir() / "releases" / commit / "kvorum"
+    return str(program) if program.is_file() else pytest.skip(f"release {commit} is not built; run `make release-build`")
 
 
 def run_program(*command, environment=None, limit_s=None, low_priority=False):

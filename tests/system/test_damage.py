@@ -8,6 +8,7 @@ import zlib
 
 import pytest
 from harness import Disconnected, ReplyError, info, leader_ports, wait_until
+from programs import released_program
 
 FAST = {"node-timeout": 2000, "scrub-bytes-per-second": "1gb"}
 UNSCRUBBED = {**FAST, "scrub-interval": 0}
@@ -369,13 +370,19 @@ def test_scrub_reports_no_false_difference(cluster, tmp_path):
         writer.join()
 
 
-def run_old_build(node, old=True):
-    """The released build if it is at hand; otherwise this one, limited to the level before checksums."""
-    node.program = os.environ.get("KVORUM_OLD_BIN") if old else None
-    node.prefix = ["env", "KVORUM_NEWEST_LEVEL=4"] if old else []
+@pytest.fixture(params=["simulated", pytest.param("released", marks=pytest.mark.slow)])
+def run_old_build(request):
+    """Switches a node to and from the level before checksums: this build limited to it, or its release."""
+    program = released_program("12815b5") if request.param == "released" else None
+
+    def switch(node, old=True):
+        node.program = program if old else None
+        node.prefix = ["env", "KVORUM_NEWEST_LEVEL=4"] if old else []
+
+    return switch
 
 
-def test_old_file_gains_checksums_across_crashes(server):
+def test_old_file_gains_checksums_across_crashes(server, run_old_build):
     node = server(engine="btree", settings={"shards": 1}, start=False)
     run_old_build(node)
     data = {
@@ -389,7 +396,7 @@ def test_old_file_gains_checksums_across_crashes(server):
     for _ in range(3):
         node.start()
         wait_until(
-            "the conversion is under way",
+            "the conversion is in progress",
             lambda: scrub_info(node)["scrub_replicas_without_checksums"],
             5,
         )
@@ -401,7 +408,7 @@ def test_old_file_gains_checksums_across_crashes(server):
     assert read_all(node)
 
 
-def test_node_can_go_back_until_the_level_is_in_force(cluster):
+def test_node_can_go_back_until_the_level_is_in_force(cluster, run_old_build):
     made = cluster(settings={"node-timeout": 2000}, engine="btree", start=False)
     for node in made.nodes:
         run_old_build(node)

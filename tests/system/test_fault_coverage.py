@@ -28,5 +28,7 @@ def test_every_fault_and_fail_point_is_played(monkeypatch):
 
     transactions = played("test_transactions_survive")
     assert not set(tables_of("tests/faults/run").KINDS) - played("test_round")
+    during_changes = {name for name in tables_of("tests/faults/members").FAULTS if ":" not in name}
+    assert not during_changes - played("test_round", "test_fault_during_membership_change")
     assert not set(FAULTS) - transactions
     assert not points - transactions - played("test_membership_change", "test_migration", "test_conversion")

@@ -35,7 +35,7 @@ def test_membership_change(point):
     play_members(f"{point}:{action}", "--changes", change_for(point), "--think-ms", 50)
 
 
-@pytest.mark.parametrize("fault", ["kill_all", "partition", "power"])
+@pytest.mark.parametrize("fault", ["kill_all", "partition", "power", "power_all"])
 def test_fault_during_membership_change(fault):
     play_members(fault, "--think-ms", 50)
 

@@ -13,7 +13,8 @@ from atomicity.bank import Bank
 from atomicity.load import Load, Workload
 from atomicity.session import Session
 from backups import Archive, kvorum
-from harness import ROOT, ReplyError, Violation, cache_dir, info, wait_until
+from harness import ROOT, ReplyError, Violation, info, wait_until
+from programs import released_program
 from recording import Recorder, Terms, check_all, check_histories, two_engines
 
 RELEASES = re.search(r"^RELEASES := (.+)", (ROOT / "Makefile").read_text(), re.MULTILINE)[1].split()
@@ -81,8 +82,7 @@ class Documents(Workload):
 
 @pytest.fixture(params=RELEASES)
 def released(request):
-    program = cache_dir() / "releases" / request.param / "kvorum"
-    return str(program) if program.is_file() else pytest.skip(f"release {request.param} is not built; run `make upgrade`")
+    return released_program(request.param)
 
 
 def level(node):
