@@ -162,6 +162,14 @@ fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
+/// The task that publishes the leadership closes the gate, just after the raft core has stopped.
+async fn assert_reads_end(group: &Group) {
+    let mut leadership = group.leadership();
+    let stopped = async { leadership.wait_for(|now| now.role == Role::Stopped).await.is_ok() };
+    assert!(tokio::time::timeout(Duration::from_secs(60), stopped).await.expect("the group stops"));
+    assert!(!group.read_gate());
+}
+
 fn snapshots(dir: &Path) -> Vec<PathBuf> {
     let mut found: Vec<_> =
         fs::read_dir(dir.join("shard-3")).expect("a directory").map(|file| file.expect("a file").path()).collect();
@@ -187,7 +195,7 @@ async fn proposals_are_applied_in_order_and_replayed_after_a_restart() {
         assert_eq!((status.state, status.leader, status.term), (Role::Leader, Some(NodeId(1)), 1));
         let group = Arc::clone(&node.group);
         node.stop().await;
-        assert!(!group.read_gate());
+        assert_reads_end(&group).await;
         assert_eq!(propose(&group, Bytes::from_static(b"late")).await, Err(ProposeError::Stopped));
         let node = start(dir.path(), policy).await;
         assert_eq!(node.numbers(), (0..200).collect::<Vec<_>>());
@@ -382,7 +390,7 @@ async fn a_broken_machine_stops_the_group_and_no_callback_is_lost() {
     let reason = tokio::time::timeout(Duration::from_secs(5), node.group.wait_stopped()).await.expect("in time");
     assert!(reason.to_string().contains("the machine broke"), "{reason}");
     assert_eq!(node.group.machine_failure(io::Error::to_string).as_deref(), Some("the machine broke"));
-    assert!(!node.group.read_gate());
+    assert_reads_end(&node.group).await;
     assert_eq!(propose(&node.group, Bytes::from_static(b"later")).await, Err(ProposeError::Stopped));
     assert_eq!(node.group.status().state, Role::Stopped);
 }
