@@ -20,7 +20,11 @@ def play_with_lease(fault, *options):
     play("lease", fault, "--policies", "lease", *options)
 
 
-@pytest.mark.parametrize("fault", tables_of(RUN).KINDS)
+# These fill the cluster as fast as it can write. Without enough CPU, the writes that probe for outages time out meanwhile.
+FILLING = dict.fromkeys(("near_memory", "near_disk"), pytest.mark.quiet)
+
+
+@pytest.mark.parametrize("fault", [pytest.param(it, marks=FILLING.get(it, ())) for it in tables_of(RUN).KINDS])
 def test_round(fault):
     play("round", fault)
 
