@@ -15,6 +15,7 @@
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -37,12 +38,36 @@ struct LogFile {
     file: RwLock<Arc<File>>,
 }
 
+impl LogFile {
+    /// The file that the path names now. Rotation rules for Redis send no signal, because Redis opens the file for each line.
+    fn current(&self) -> Arc<File> {
+        let identity = |found: io::Result<std::fs::Metadata>| found.ok().map(|it| (it.dev(), it.ino()));
+        let open = identity(self.file.read().metadata());
+        if identity(self.path.metadata()) != open {
+            // On failure, the line goes to the old file.
+            let _ = self.reopen();
+        }
+        Arc::clone(&self.file.read())
+    }
+
+    fn reopen(&self) -> io::Result<()> {
+        let is_new = !self.path.exists();
+        let file = open(&self.path)?;
+        // A new file is read by those who may read the one before it.
+        if is_new {
+            file.set_permissions(self.file.read().metadata()?.permissions())?;
+        }
+        *self.file.write() = Arc::new(file);
+        Ok(())
+    }
+}
+
 /// Where a line goes: the log file as it is now, or the standard output.
 struct Output(Option<Arc<File>>);
 
 impl Output {
     fn now() -> Self {
-        Self(LOG_FILE.get().map(|log| Arc::clone(&log.file.read())))
+        Self(LOG_FILE.get().map(LogFile::current))
     }
 }
 
@@ -142,21 +167,11 @@ pub fn print(text: &str) {
     let _ = output.write_all(lines(text).to_string().as_bytes()).and_then(|()| output.flush());
 }
 
-/// Reopens the log file after a rotation.
+/// Reopens the log file, and says so in it.
 pub fn reopen() {
     let Some(log) = LOG_FILE.get() else { return };
-    let opened = open(&log.path).and_then(|file| {
-        // A new file is read by those who may read the one before it.
-        if file.metadata()?.len() == 0 {
-            file.set_permissions(log.file.read().metadata()?.permissions())?;
-        }
-        Ok(file)
-    });
-    match opened {
-        Ok(file) => {
-            *log.file.write() = Arc::new(file);
-            tracing::info!(path = %log.path.display(), "reopened the log file");
-        }
+    match log.reopen() {
+        Ok(()) => tracing::info!(path = %log.path.display(), "reopened the log file"),
         Err(error) => tracing::error!(path = %log.path.display(), %error, "cannot reopen the log file"),
     }
 }
