@@ -17,12 +17,22 @@ use crate::settings::table::Setting;
 /// The longest path that Linux takes.
 const PATH_MAX_BYTES: usize = 4096;
 
-/// The modules that come with Redis 8 and Valkey 9. Stock files load them whether or not anybody uses them, and none of them
+/// The modules that come with Redis 8, Redis Stack and Valkey 9. Stock files load them whether or not anybody uses them, and none of them
 /// restricts access or changes what a built-in command does.
-const BUNDLED_MODULES: [&str; 5] =
-    ["redisbloom.so", "redisearch.so", "rejson.so", "redistimeseries.so", "libvalkeylua.so"];
+///
+/// Each has its file name in Redis 8, and its usual names without `lib`, `valkey` and `redis`.
+const BUNDLED_MODULES: [(&str, &[&str]); 7] = [
+    ("redisbloom.so", &["bloom", "rebloom"]),
+    ("redisearch.so", &["search", "redisearch"]),
+    ("rejson.so", &["json", "rejson"]),
+    ("redistimeseries.so", &["timeseries"]),
+    ("libvalkeylua.so", &["lua"]),
+    ("rediscompat.so", &["compat"]),
+    ("redisgears.so", &["gears"]),
+];
 /// How the settings of those modules begin.
-const MODULE_PREFIXES: [&str; 4] = ["search-", "ts-", "bf-", "cf-"];
+const MODULE_PREFIXES: [&str; 10] =
+    ["search-", "ts-", "bf-", "cf-", "search.", "json.", "rejson.", "bf.", "lua.", "redisgears_2."];
 /// The letters of Redis 8.8's `notify-keyspace-events` for which kvorum publishes nothing.
 const SILENT_EVENT_CLASSES: &str = "aocSTIV";
 
@@ -190,7 +200,7 @@ impl Loader {
 
     fn module(&mut self, path: &[u8], place: &Place) -> Result<(), LoadError> {
         let file = path.rsplit(|&byte| byte == b'/').next().unwrap_or(path);
-        let Some(module) = BUNDLED_MODULES.into_iter().find(|module| module.as_bytes() == file) else {
+        let Some(module) = bundled_module(&String::from_utf8_lossy(file).to_ascii_lowercase()) else {
             let why = format!(
                 "loadmodule {}: kvorum cannot load modules; remove the line if no client needs this one, or keep its \
                  data in Redis",
@@ -201,6 +211,12 @@ impl Loader {
         self.settings.modules.insert(module);
         Ok(())
     }
+}
+
+fn bundled_module(file: &str) -> Option<&'static str> {
+    let stem = file.split('.').next()?.trim_start_matches("lib");
+    let short = stem.trim_start_matches("valkey").trim_start_matches("redis").trim_start_matches(['-', '_']);
+    BUNDLED_MODULES.into_iter().find(|(_, names)| names.contains(&stem) || names.contains(&short)).map(|(name, _)| name)
 }
 
 fn refused(place: &Place, message: impl Into<String>) -> LoadError {
