@@ -14,6 +14,7 @@ use twox_hash::XxHash3_64;
 
 use super::pipeline::Pipeline;
 use super::progress::{Progress, Unit};
+use super::redis_dir::RedisDir;
 use super::{AdminError, Node, terminal};
 use crate::clock;
 use crate::resp::client::Value;
@@ -36,6 +37,8 @@ const ATTEMPTS_MAX: usize = 100;
 pub struct ExportOptions {
     /// The file to write; `-` is the standard output.
     pub file: PathBuf,
+    /// `file` is a Redis server's directory, which gets an RDB file and append-only files.
+    pub is_redis_dir: bool,
     /// Where from.
     pub node: Node,
     /// Only this database.
@@ -71,13 +74,13 @@ struct Export<W: Write> {
 /// When the server or the file fails. Then there is no file, or the one that was there before.
 pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     let in_file = |error: std::io::Error| AdminError::File { path: options.file.clone(), message: error.to_string() };
-    let is_piped = options.file.as_os_str() == "-";
+    let is_piped = options.file.as_os_str() == "-" && !options.is_redis_dir;
     if is_piped && std::io::stdout().is_terminal() {
         return Err(in_file(std::io::Error::other(
             "the standard output is a terminal; redirect it to a file or a pipe",
         )));
     }
-    if !is_piped && options.file.exists() && !options.force {
+    if !is_piped && !options.is_redis_dir && options.file.exists() && !options.force {
         let message = "the file already exists; use --force to overwrite it".to_owned();
         return Err(AdminError::File { path: options.file.clone(), message });
     }
@@ -87,6 +90,7 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
             set it back to redirect afterwards";
         return Err(AdminError::Refused { address: options.node.address.clone(), message: message.to_owned() });
     }
+    let redis_dir = options.is_redis_dir.then(|| RedisDir::new(&options.file, &mut node, options.force)).transpose()?;
     let databases = databases(&mut node, options.db)?;
     let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
     let mut progress = Progress::begin(Some(total), Unit::Keys);
@@ -100,11 +104,18 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
         return Ok((String::new(), is_complete));
     }
     let directory = options.file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = if options.is_redis_dir { &options.file } else { directory };
+    if options.is_redis_dir {
+        crate::disk::create_dir_all(directory).map_err(in_file)?;
+    }
     // Created exclusively with mode 0600, and removed on an error.
     let part = tempfile::Builder::new().prefix("kvorum-export-").suffix(".part").tempfile_in(directory);
     let (file, part) = part.map_err(in_file)?.into_parts();
     let (file, summary, is_complete) = write(node, file, options, &databases, &mut progress)?;
     inherit_permissions(&file, &options.file).and_then(|()| file.sync_all()).map_err(in_file)?;
+    if let Some(redis_dir) = redis_dir {
+        return Ok((summary + &redis_dir.install(part).map_err(in_file)?, is_complete));
+    }
     let renamed = if options.force { part.persist(&options.file) } else { part.persist_noclobber(&options.file) };
     renamed.map_err(|error| in_file(error.error))?;
     match crate::disk::sync_dir(directory) {

@@ -12,6 +12,7 @@ mod export;
 mod import;
 mod pipeline;
 mod progress;
+mod redis_dir;
 mod reference;
 pub mod secrets;
 pub mod terminal;

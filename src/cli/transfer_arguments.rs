@@ -28,6 +28,7 @@ Examples:
   kvorum export dump.rdb                              all databases of 127.0.0.1:6379
   kvorum export zero.rdb --node db1:7001 --db 0       one database of a cluster
   kvorum export - --format valkey | gzip > dump.gz    to standard output, for Valkey
+  kvorum export --redis-dir /var/lib/redis --force    for the next start of a stopped Redis
 
 The file gets the oldest RDB version that holds its values; the command says so if Redis 7.0 or Valkey cannot load it.
 Redis and Valkey store expiring hash fields differently, so such data needs the right --format.
@@ -88,15 +89,26 @@ pub(super) fn import_command() -> Command {
 
 /// `kvorum export`
 pub(super) fn export_command() -> Command {
-    let force = Arg::new("force").long("force").action(ArgAction::SetTrue).help("Overwrite the file if it exists");
+    let force = Arg::new("force")
+        .long("force")
+        .action(ArgAction::SetTrue)
+        .help("Overwrite the file if it exists; with --redis-dir, move Redis's files aside");
     let format = Arg::new("format")
         .long("format")
         .value_name("SERVER")
         .value_parser(FORMATS.map(|(name, _)| name))
         .default_value("redis")
         .help("The server that is to load the file");
+    let redis_dir = Arg::new("redis-dir")
+        .long("redis-dir")
+        .value_name("DIR")
+        .value_parser(ValueParser::path_buf())
+        .conflicts_with("file")
+        .help("Instead of FILE, write the RDB file and the append-only files that Redis loads from this directory");
     let command = Command::new("export").about("Exports all keys of a server or a cluster to an RDB file");
-    common(command.after_help(EXPORT_AFTER), "The RDB file, or - for standard output").args([force, format])
+    common(command.after_help(EXPORT_AFTER), "The RDB file, or - for standard output")
+        .args([force, format, redis_dir])
+        .mut_arg("file", |file| file.required(false).required_unless_present("redis-dir"))
 }
 
 fn file(matches: &ArgMatches) -> PathBuf {
@@ -138,7 +150,8 @@ pub(super) fn export_options(matches: &ArgMatches) -> Result<ExportOptions, clap
     Ok(ExportOptions {
         dialect,
         is_for_kvorum: format == "kvorum",
-        file: file(matches),
+        is_redis_dir: matches.contains_id("redis-dir"),
+        file: matches.get_one::<PathBuf>("redis-dir").cloned().unwrap_or_else(|| file(matches)),
         node: node(matches)?,
         db: matches.get_one::<u16>("db").copied(),
         force: matches.get_flag("force"),
