@@ -6,12 +6,13 @@ use super::sender::Sender;
 use crate::resp::client::Value;
 use crate::server::restore::filter_chunks;
 use crate::storage::rdb::file::Entry;
-use crate::storage::{ExpiringField, Object, rdb};
+use crate::storage::rdb::pieces::{Command, Pieces};
+use crate::storage::{Object, rdb};
 use crate::types::text;
 
 /// Collections above this size go in pieces.
 const WHOLE_MAX_BYTES: usize = 8 << 20;
-/// The size and the number of elements at which a piece is complete.
+/// The size and the number of commands at which a pipeline is sent.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECE_ELEMENTS: usize = 4096;
 /// More than a request needs besides its key and value.
@@ -35,28 +36,15 @@ pub(super) fn store(sender: &mut Sender<'_>, entry: Entry<'_>) -> Result<(), Adm
     let node = sender.select(entry.db)?;
     let object = rdb::decode(entry.value).map_err(|error| node.strange(&error.to_string()))?;
     let (key, expiry) = (entry.key.clone(), entry.expires_at);
-    let mut pieces = Pieces { node, key: &key, argument_max_bytes };
-    match object {
-        Object::List(elements) => pieces.add(["RPUSH", "LLEN"], elements.into_iter().map(|it| [it]))?,
-        Object::Set(members) => pieces.add(["SADD", "SCARD"], members.into_iter().map(|it| [it]))?,
-        Object::Hash(fields) => pieces.add(["HSET", "HLEN"], fields.into_iter().map(Into::into))?,
-        Object::Zset(members) => {
-            pieces.add(
-                ["ZADD", "ZCARD"],
-                members.into_iter().map(|(member, score)| [format!("{score:e}").into(), member]),
-            )?;
-        }
-        Object::ExpiringHash(fields) => {
-            pieces.add(["HSET", "HLEN"], fields.iter().map(|it| [it.field.clone(), it.value.clone()]))?;
-            pieces.expire_fields(&fields)?;
-        }
-        Object::Extension(filter) if filter_chunks(&filter).is_some() => {
+    let mut pieces = Builder { node, key: &key, argument_max_bytes };
+    match Pieces::of(&key, object) {
+        Ok(collection) => pieces.add(&collection)?,
+        Err(Object::Extension(filter)) if filter_chunks(&filter).is_some() => {
             for (iterator, chunk) in filter_chunks(&filter).into_iter().flatten() {
                 pieces.call(&["BF.LOADCHUNK".into(), key.clone(), iterator.to_string().into(), chunk], 0)?;
             }
         }
-        // No commands rebuild a stream exactly, and a string or a document is one argument anyway.
-        whole @ (Object::String(_) | Object::Stream(_) | Object::Extension(_)) => {
+        Err(whole) => {
             let decompressed_bytes = whole.longest_string_bytes();
             drop(whole);
             pieces.call(&entry.into_restore(true), decompressed_bytes)?;
@@ -69,48 +57,33 @@ pub(super) fn store(sender: &mut Sender<'_>, entry: Entry<'_>) -> Result<(), Adm
     Ok(())
 }
 
-/// The commands that build one key.
-struct Pieces<'p> {
+/// Sends the commands that build one key.
+struct Builder<'p> {
     node: &'p mut Pipeline,
     key: &'p [u8],
     argument_max_bytes: usize,
 }
 
-impl Pieces<'_> {
-    fn add<const N: usize>(
-        &mut self,
-        [command, length]: [&str; 2],
-        elements: impl ExactSizeIterator<Item = [Vec<u8>; N]>,
-    ) -> Result<(), AdminError> {
-        let (count, mut elements) = (elements.len(), elements.peekable());
-        while elements.peek().is_some() {
-            let (mut args, mut bytes) = (vec![command.into(), self.key.to_vec()], 0);
-            for element in elements.by_ref().take(PIECE_ELEMENTS) {
-                bytes += element.iter().map(Vec::len).sum::<usize>();
-                args.extend(element);
-                if bytes >= PIECE_BYTES {
-                    break;
-                }
-            }
-            self.call(&args, 0)?;
-        }
+impl Builder<'_> {
+    fn add(&mut self, Pieces { additions, expiries, count, count_command }: &Pieces) -> Result<(), AdminError> {
+        additions.iter().try_for_each(|args| self.call(args, 0))?;
         // After an eviction the next piece creates the key again, so the number of keys does not show the loss.
-        let stored = self.node.insist(&[length.as_bytes(), self.key], true)?.text();
+        let stored = self.node.insist(&[count_command.as_bytes(), self.key], true)?.text();
         if stored != count.to_string() {
             return Err(self.node.refused(format!(
                 "key {} has only {stored} of its {count} elements; if the target evicts keys, raise 'maxmemory'",
                 text::key(self.key)
             )));
         }
-        Ok(())
+        self.expire_fields(expiries)
     }
 
-    fn expire_fields(&mut self, fields: &[ExpiringField]) -> Result<(), AdminError> {
-        let mut fields = fields.iter().filter_map(|it| Some((&it.field, it.expires_at?.0.to_string()))).peekable();
-        while fields.peek().is_some() {
+    fn expire_fields(&mut self, commands: &[Command]) -> Result<(), AdminError> {
+        let mut commands = commands.iter();
+        while commands.len() > 0 {
             let mut count = 0;
-            for (field, at) in fields.by_ref().take(PIECE_ELEMENTS) {
-                self.node.push(&[b"HPEXPIREAT", self.key, at.as_bytes(), b"FIELDS", b"1", field]);
+            for args in commands.by_ref().take(PIECE_ELEMENTS) {
+                self.node.push(&args.iter().map(Vec::as_slice).collect::<Vec<_>>());
                 count += 1;
                 if self.node.unsent_bytes() >= PIECE_BYTES {
                     break;

@@ -12,6 +12,7 @@
 //! | `kinds` | the numbers of the forms |
 //! | `input`, `output` | lengths and strings, of which everything else is made |
 //! | `load`, `save` | values from and to their bodies |
+//! | `pieces` | large collections as commands |
 //! | `stream` | the body of streams |
 //! | `module` | the body of extension types |
 //! | `listpack`, `ziplist`, `zipmap`, `intset` | collections packed into one string |
@@ -35,6 +36,7 @@ mod load;
 mod lzf;
 mod module;
 mod output;
+pub mod pieces;
 mod save;
 mod stream;
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Loads Redis's files into a standalone server that serves no client yet. Each key goes through the log as a RESTORE.
+//! Loads Redis's files into a standalone server whose clients reach no data yet. Each key goes through the log as a RESTORE.
+//! For a large collection that has only the first part, and ordinary commands add the others.
 //!
 //! As in Redis, `maxmemory` does not limit the load.
 
@@ -26,6 +27,7 @@ use crate::server::replies::lossy;
 use crate::settings::Setting;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
+use crate::storage::rdb::pieces::Pieces;
 use crate::storage::{aof, rdb};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, text};
@@ -85,7 +87,7 @@ fn describe(db: Db, key: &[u8]) -> String {
     format!("key {} in database {}", text::key(key), db.0)
 }
 
-/// A RESTORE with its database.
+/// A command on one key, with its database.
 type Restore = (Db, Vec<Vec<u8>>);
 
 enum Piece {
@@ -95,7 +97,7 @@ enum Piece {
 }
 
 fn open(file: File) -> Result<FileReader<BufReader<File>>, FileError> {
-    FileReader::new(BufReader::with_capacity(IMPORT_CHUNK_BYTES, file))
+    Ok(FileReader::new(BufReader::with_capacity(IMPORT_CHUNK_BYTES, file))?.in_parts(IMPORT_CHUNK_BYTES))
 }
 
 /// Reads a file to its checksum, so that most refusals come before anything is stored. Blocking.
@@ -168,7 +170,8 @@ async fn store(server: &Server, file: File, mut progress: Progress, last_message
             Piece::Library(code) => change_libraries(server, &[b"FUNCTION", b"LOAD", &code]).await?,
             Piece::Keys(restores, offset) => {
                 restore(server, &restores).await?;
-                keys += restores.len() as u64;
+                server.limit_memory_logs();
+                keys += restores.iter().filter(|(_, args)| args[0] == b"RESTORE").count() as u64;
                 progress.progress(offset, keys);
             }
         }
@@ -190,7 +193,18 @@ fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -
     {
         match record {
             Record::Key(entry) if entry.expires_at.is_some_and(|at| at < now) => expired += 1,
-            Record::Key(entry) => restores.push((entry.db, entry.into_restore(false))),
+            Record::Key(entry) => {
+                let (db, mut restore) = (entry.db, entry.into_restore(false));
+                if reader.has_part() {
+                    // If the key expired in between, the next part would create it again.
+                    let (key, expiry) = (restore[1].clone(), std::mem::replace(&mut restore[2], "0".into()));
+                    send(Piece::Keys(vec![(db, restore)], reader.offset()));
+                    send_parts(&mut reader, (db, &key), pieces)?;
+                    restores.extend((expiry != b"0").then(|| (db, vec!["PEXPIREAT".into(), key, expiry])));
+                } else {
+                    restores.push((db, restore));
+                }
+            }
             Record::Functions(code) => send(Piece::Library(code)),
             // A running Redis may have replaced the file since the check.
             Record::Unsupported(db, key, what) => {
@@ -209,8 +223,31 @@ fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -
     Ok(expired)
 }
 
+/// Sends the commands that add the remaining parts of the last key.
+fn send_parts(
+    reader: &mut FileReader<BufReader<File>>,
+    (db, key): (Db, &[u8]),
+    pieces: &mpsc::Sender<Piece>,
+) -> Result<(), LoadError> {
+    while !pieces.is_closed()
+        && let Some(part) = reader.next_part()?
+    {
+        let object = rdb::decode(part).map_err(|error| unstorable(db, key, &error))?;
+        let Pieces { additions, expiries, .. } = Pieces::of(key, object).expect("only collections have parts");
+        for commands in additions.into_iter().map(|args| vec![args]).chain([expiries]) {
+            let commands = commands.into_iter().map(|args| (db, args)).collect();
+            drop(pieces.blocking_send(Piece::Keys(commands, reader.offset())));
+        }
+    }
+    Ok(())
+}
+
+fn unstorable(db: Db, key: &[u8], cause: &dyn fmt::Display) -> LoadError {
+    LoadError::Store(format!("{} cannot be stored: {cause}", describe(db, key)))
+}
+
 async fn restore(server: &Server, restores: &[Restore]) -> Result<(), LoadError> {
-    let (router, spec) = (server.router(), find(b"RESTORE").expect("it is in the table"));
+    let router = server.router();
     let mut parts = vec![Vec::new(); router.len()];
     for restore @ (db, args) in restores {
         if db.0 >= server.shared().databases {
@@ -222,13 +259,14 @@ async fn restore(server: &Server, restores: &[Restore]) -> Result<(), LoadError>
     let executing = parts.map(|(target, part)| async move {
         let mut batch = CommandBatch::default();
         for (db, args) in &part {
+            let spec = find(&args[0]).expect("it is in the table");
             batch.push_write(spec, *db, &args.iter().map(Vec::as_slice).collect::<Vec<_>>());
         }
         execute(server, target, batch).await.map_err(|(position, error)| {
             let (db, args) = part[position];
             // RESTORE does not say what is wrong with a value.
-            let error = rdb::restore(&args[3]).err().map_or(error, |cause| cause.to_string());
-            LoadError::Store(format!("{} cannot be stored: {error}", describe(*db, &args[1])))
+            let cause = (args[0] == b"RESTORE").then(|| rdb::restore(&args[3]).err()).flatten();
+            unstorable(*db, &args[1], &cause.map_or(error, |cause| cause.to_string()))
         })
     });
     join_all(executing).await.into_iter().collect()

@@ -86,6 +86,13 @@ enum Length {
     Special(u8),
 }
 
+/// The unread items of a collection.
+struct Rest {
+    /// The length of what stands before the count in each part.
+    head_bytes: usize,
+    count: u64,
+}
+
 /// Reads an RDB file.
 pub struct FileReader<R> {
     input: R,
@@ -102,6 +109,8 @@ pub struct FileReader<R> {
     /// Commands may follow.
     is_preamble: bool,
     ended: bool,
+    part_bytes: usize,
+    rest: Option<Rest>,
 }
 
 /// Makes a payload that RESTORE takes at every feature level, if the value allows, of one that a newer server has checked.
@@ -133,7 +142,20 @@ impl<R: Read> FileReader<R> {
     fn at_start(input: R, version: u16) -> Self {
         let (checksum, offset, db, taken, unsupported) = (0, 0, Db(0), Vec::new(), None);
         let (had_metadata, is_preamble, ended) = (false, false, false);
-        Self { input, version, checksum, offset, db, taken, unsupported, had_metadata, is_preamble, ended }
+        Self {
+            input,
+            version,
+            checksum,
+            offset,
+            db,
+            taken,
+            unsupported,
+            had_metadata,
+            is_preamble,
+            ended,
+            part_bytes: usize::MAX,
+            rest: None,
+        }
     }
 
     /// Reads the beginning of a file. Single bytes are asked for, so `input` should be buffered.
@@ -273,6 +295,7 @@ impl<R: Read> FileReader<R> {
         if self.ended {
             return Ok(None);
         }
+        while self.next_part()?.is_some() {}
         if std::mem::take(&mut self.had_metadata) {
             return Ok(Some(Record::ModuleData));
         }

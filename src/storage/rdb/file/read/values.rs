@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::super::super::output::Output;
 use super::super::super::{VALKEY_VERSION, VERSION_HASH_EXPIRY, expiring_hash, kinds, module};
 use super::super::FileError;
-use super::{FileReader, FileResult};
+use super::{FileReader, FileResult, Rest};
 use crate::storage::streams::ProducerLimits;
 
 impl<R: Read> FileReader<R> {
@@ -32,29 +32,9 @@ impl<R: Read> FileReader<R> {
             | kinds::HASH_LISTPACK
             | kinds::ZSET_LISTPACK
             | kinds::SET_LISTPACK => self.skip_string(),
-            kinds::LIST | kinds::SET | kinds::LIST_QUICKLIST => {
+            _ if kinds::COUNTED.contains(&form) => {
                 let count = self.length()?;
-                self.skip_strings(count)
-            }
-            kinds::HASH => {
-                let count = self.length()?;
-                self.skip_strings(count)?;
-                self.skip_strings(count)
-            }
-            kinds::ZSET | kinds::ZSET_2 => {
-                for _ in 0..self.length()? {
-                    self.skip_string()?;
-                    let bytes = if form == kinds::ZSET_2 { 8 } else { self.u8()? };
-                    self.take(if bytes < 253 { u64::from(bytes) } else { 0 })?;
-                }
-                Ok(())
-            }
-            kinds::LIST_QUICKLIST_2 => {
-                for _ in 0..self.length()? {
-                    self.length()?;
-                    self.skip_string()?;
-                }
-                Ok(())
+                self.take_items(1, count)
             }
             kinds::STREAM | kinds::STREAM_2 | kinds::STREAM_3 => self.skip_stream(form).map(drop),
             kinds::STREAM_4 | kinds::STREAM_5 if !is_valkey => self.translate_stream(form),
@@ -68,11 +48,8 @@ impl<R: Read> FileReader<R> {
             }
             kinds::HASH_METADATA => {
                 self.take(8)?;
-                for _ in 0..self.length()? {
-                    self.length()?;
-                    self.skip_strings(2)?;
-                }
-                Ok(())
+                let count = self.length()?;
+                self.take_items(9, count)
             }
             kinds::HASH_LISTPACK_EX => {
                 self.take(8)?;
@@ -93,6 +70,51 @@ impl<R: Read> FileReader<R> {
             }
             _ => Err(self.damaged("unknown value type")),
         }
+    }
+
+    /// Takes the items of a collection, or as many as make a part. `taken` has a head of so many bytes, and then `count`.
+    fn take_items(&mut self, head_bytes: usize, count: u64) -> FileResult<()> {
+        let (form, start) = (self.taken[0], self.taken.len());
+        for done in 0..count {
+            if self.taken.len() - start >= self.part_bytes {
+                let mut length = Vec::new();
+                Output::new(&mut length, false).length(done);
+                self.taken.splice(head_bytes..start, length);
+                self.rest = Some(Rest { head_bytes, count: count - done });
+                break;
+            }
+            if matches!(form, kinds::LIST_QUICKLIST_2 | kinds::HASH_METADATA) {
+                self.length()?;
+            }
+            self.skip_strings(if matches!(form, kinds::HASH | kinds::HASH_METADATA) { 2 } else { 1 })?;
+            if matches!(form, kinds::ZSET | kinds::ZSET_2) {
+                let bytes = if form == kinds::ZSET_2 { 8 } else { self.u8()? };
+                self.take(if bytes < 253 { u64::from(bytes) } else { 0 })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Has large collections come in parts of about this size. A key's record has the first; see [`Self::next_part`].
+    pub fn in_parts(self, part_bytes: usize) -> Self {
+        Self { part_bytes, ..self }
+    }
+
+    /// Whether the last key has another part.
+    pub fn has_part(&self) -> bool {
+        self.rest.is_some()
+    }
+
+    /// More items of the last key, as a value of the same form. Parts that nobody asks for are skipped.
+    ///
+    /// # Errors
+    /// When the file cannot be read, or is damaged.
+    pub fn next_part(&mut self) -> FileResult<Option<&[u8]>> {
+        let Some(Rest { head_bytes, count }) = self.rest.take() else { return Ok(None) };
+        self.taken.truncate(head_bytes);
+        Output::new(&mut self.taken, false).length(count);
+        self.take_items(head_bytes, count)?;
+        Ok(Some(&self.taken))
     }
 
     /// A count, a flag and the position of the next insertion if it is set, and each element as index, tag and value.
