@@ -1,5 +1,6 @@
 //! What every layer needs of a file system: its free space, durable directories, and the node's reserve.
 
+pub mod own_files;
 mod readers;
 mod reserve;
 #[allow(unsafe_code, reason = "a system call that rustix lacks; see the module")]

@@ -362,6 +362,11 @@ impl Group {
         Ok(())
     }
 
+    /// The directory of its snapshots.
+    pub fn dir(&self) -> &std::path::Path {
+        &self.dir
+    }
+
     pub(super) fn io_error(&self, source: io::Error) -> GroupError {
         GroupError::Io { path: self.dir.clone(), source }
     }

@@ -28,6 +28,7 @@ use super::snapshot::sync_dir;
 use super::types::{LeaderId, Vote};
 use super::votes::{note_forgotten, write_marker};
 use crate::codec::{Decode, Encode};
+use crate::disk::own_files;
 use crate::fail_point::FailPoint;
 use crate::types::ShardId;
 
@@ -90,16 +91,7 @@ pub async fn finish_emptying(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> i
     log.group_when_free(id).await?.begin_anew().await?;
     let dir = dir.to_owned();
     let empty = move || {
-        for entry in fs::read_dir(&dir)? {
-            let entry = entry?;
-            if entry.file_type()?.is_dir() {
-                fs::remove_dir_all(entry.path())?;
-            } else if entry.file_name() != MARKER
-                && !entry.file_name().as_encoded_bytes().starts_with(LASTING.as_bytes())
-            {
-                fs::remove_file(entry.path())?;
-            }
-        }
+        own_files::remove(&dir, |name| own_files::is_own(name) && name != MARKER && !name.starts_with(LASTING))?;
         sync_dir(&dir)?;
         fs::remove_file(dir.join(MARKER))?;
         sync_dir(&dir)
@@ -136,7 +128,14 @@ pub async fn finish_removal(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io
     }
     log.group_when_free(id).await?.begin_anew().await?;
     let delete = move || {
-        fs::remove_dir_all(&aside)?;
+        own_files::remove(&aside, own_files::is_own)?;
+        if fs::remove_dir(&aside).is_err() {
+            let name = aside.file_stem().unwrap_or_default().display();
+            let mut places = (1..).map(|number| aside.with_file_name(format!("left-in-{name}-{number}")));
+            let place = places.find(|path| path.symlink_metadata().is_err()).expect("the numbers do not end");
+            fs::rename(&aside, &place)?;
+            tracing::warn!("a deleted replica's folder had unknown files; they are in {}", place.display());
+        }
         // If it reappeared after a power loss, a later replica would lose its log.
         aside.parent().map_or(Ok(()), sync_dir)
     };

@@ -32,6 +32,7 @@ use super::SnapshotJob;
 use super::codec;
 use super::types::{LogId, SnapshotMeta};
 use crate::codec::{DecodeError, Reader};
+use crate::disk::own_files;
 use crate::types::is_damage;
 
 const MAGIC: &[u8; 8] = b"kvorumSS";
@@ -151,7 +152,11 @@ fn list(dir: &Path) -> io::Result<Vec<(Option<u64>, PathBuf)>> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        let Some(stem) = name.to_str().and_then(|name| name.strip_prefix(PREFIX)) else { continue };
+        let Some(stem) =
+            name.to_str().filter(|name| own_files::is_own(name)).and_then(|name| name.strip_prefix(PREFIX))
+        else {
+            continue;
+        };
         if stem.ends_with(".tmp") {
             found.push((None, entry.path()));
         } else if let Some(index) = stem.strip_suffix(SUFFIX).and_then(|digits| digits.parse().ok()) {

@@ -88,7 +88,7 @@ impl Server {
     fn factory(&self) -> ShardFactory {
         ShardFactory {
             settings: Arc::clone(&self.settings),
-            dir: self.settings.dir(),
+            dir: self.data_dir.path().to_owned(),
             log: Arc::clone(&self.log),
             rules: Arc::clone(&self.rules),
             counters: Arc::clone(&self.counters),

@@ -7,6 +7,9 @@ use std::pin::Pin;
 use crate::command::CommandError;
 use crate::resp::{Protocol, Reply};
 
+/// The error while the server loads its data.
+pub(super) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+
 /// The reply to a command that had to wait for something.
 pub struct LateReply {
     /// As the client is sent it.

@@ -245,6 +245,9 @@ impl Server {
         self.used_memory.store(used, Ordering::Relaxed);
         self.stats.peak_memory.fetch_max(used, Ordering::Relaxed);
         self.counters.budget.note_memory(used, || {
+            if self.saves.is_loading.load(Ordering::Relaxed) {
+                return (0, None);
+            }
             let policy = Level::PROGRAMS.is_in_force().then(|| self.settings.eviction_policy());
             (self.limits.memory_max_bytes.load(Ordering::Relaxed), policy)
         });

@@ -11,7 +11,7 @@ use super::spec::Value;
 use super::store::Settings;
 use super::table::Setting;
 use super::toml::TomlFile;
-use crate::datadir::DataDir;
+use crate::datadir::{DataDir, data_directories};
 
 /// What errors call standard input.
 const STANDARD_INPUT: &str = "standard input";
@@ -210,7 +210,7 @@ impl Loader {
 
 /// Data in the directory that the defaults name would seem lost if a configuration file had the server begin in a new one.
 fn check_data_are_found(file: &Path, usual: &Path, dir: &Path) -> Result<(), LoadError> {
-    if dir.exists() || !DataDir::has_data(usual) {
+    if dir.exists() || (!DataDir::has_data(usual) && data_directories(usual).iter().all(|it| !DataDir::has_data(it))) {
         return Ok(());
     }
     Err(LoadError::OtherData { path: file.to_owned(), dir: dir.to_owned(), usual: usual.to_owned() })

@@ -68,7 +68,7 @@ impl Loader {
             settings.store(Setting::Save, Value::Text(points));
         }
         settings.is_fsync_configured.store(self.places.contains_key(&Setting::Appendfsync), Ordering::Relaxed);
-        settings.is_appendonly_configured = self.places.contains_key(&Setting::Appendonly);
+        settings.configured = self.places.keys().copied().collect();
         for spec in SETTINGS.iter().filter(|spec| !self.places.contains_key(&spec.setting)) {
             settings.store(spec.setting, settings.default_of(spec));
         }

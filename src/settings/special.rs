@@ -281,18 +281,10 @@ pub(super) fn file_name(_current: &str, asked: &str) -> Result<String, String> {
     }
 }
 
-/// The server's own files in the data directory. Each is replaced through a file with `.tmp` after its name.
-const OWN_FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK REPLACED RESTORED SAVE-POINTS VERSION clock cluster-id \
-                         cluster-secret cluster-users history log metadata node-id";
-/// How the names of its other files and directories begin. None of them ends with `.rdb`.
-const OWN_PREFIXES: [&str; 4] = ["AOF-", "RDB-", "before-cache-", "shard-"];
-
 /// The name of the RDB file, which stands beside the server's own.
 pub(super) fn rdb_name(current: &str, asked: &str) -> Result<String, String> {
     let name = file_name(current, asked)?;
-    let is_own = OWN_FILES.split(' ').any(|own| own == name.strip_suffix(".tmp").unwrap_or(&name))
-        || (OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !name.ends_with(".rdb"))
-        || name.starts_with(crate::datadir::UNFINISHED_RDB_PREFIX);
+    let is_own = crate::datadir::is_reserved(&name) || name == "cluster-secret";
     if is_own { Err("the name is reserved for the server's own files".to_owned()) } else { Ok(name) }
 }
 

@@ -12,7 +12,7 @@ use super::redis::Rename;
 use super::spec::{Kind, SettingSpec, Value, When};
 use super::special::{self, BindAddress, OutputBufferLimits, SavePoint};
 use super::table::{SETTINGS, Setting};
-use crate::datadir::Persistence;
+use crate::datadir::{Instance, Persistence};
 use crate::storage::{EncodingSettings, EngineKind, KeyspaceRule, KeyspaceRules};
 use crate::types::eviction::Policy;
 use crate::types::glob;
@@ -45,8 +45,8 @@ pub struct Settings {
     was_one_shard: AtomicBool,
     /// The configuration names `appendfsync`.
     pub(super) is_fsync_configured: AtomicBool,
-    /// The configuration names `appendonly`.
-    pub(super) is_appendonly_configured: bool,
+    /// The settings that a file or a flag names.
+    pub(super) configured: BTreeSet<Setting>,
     /// The configuration had save points at the start.
     pub(super) had_save_points: bool,
     pub(super) keyspaces: Vec<KeyspaceRule>,
@@ -75,7 +75,7 @@ impl Default for Settings {
             generation: AtomicU64::new(0),
             was_one_shard: AtomicBool::new(false),
             is_fsync_configured: AtomicBool::new(false),
-            is_appendonly_configured: false,
+            configured: BTreeSet::new(),
             had_save_points: false,
             keyspaces: Vec::new(),
             config_file: None,
@@ -231,9 +231,9 @@ impl Settings {
         self.is_redis_format
     }
 
-    /// Whether a file or a flag names `appendonly`, so that its value is more than a default.
-    pub fn is_appendonly_configured(&self) -> bool {
-        self.is_appendonly_configured
+    /// Whether a file or a flag names a setting, so that its value is more than a default.
+    pub fn is_configured(&self, setting: Setting) -> bool {
+        self.configured.contains(&setting)
     }
 
     /// The configuration that was read from standard input, for a restart in place.
@@ -268,7 +268,18 @@ impl Settings {
         Policy::from_name(self.word(Setting::MaxmemoryPolicy)).expect("the table has the names of policies")
     }
 
-    /// The data directory, absolute.
+    /// What identifies the server's data in `dir`.
+    pub fn instance(&self) -> Instance {
+        Instance {
+            dir: self.dir(),
+            rdb_name: self.get(Setting::Dbfilename),
+            aof_name: format!("{}/{}", self.string(Setting::Appenddirname), self.string(Setting::Appendfilename)),
+            persistence: self.persistence(),
+            is_redis_format: self.is_redis_format,
+        }
+    }
+
+    /// `dir`, absolute. The log and the snapshots may be in a folder inside it.
     pub fn dir(&self) -> PathBuf {
         PathBuf::from(&*self.string(Setting::Dir))
     }

@@ -229,7 +229,8 @@ with_ignored_settings! {
         SentinelMasterName: "sentinel-master-name", Kind::String, "mymaster", CLUSTER_WIDE;
     }
     Storage {
-        /// Data directory. It is created if missing. Only one process can use it at a time.
+        /// Data directory. It is created if missing. Servers can share it if they differ in `dbfilename` and, with
+        /// `appendonly yes`, in `appendfilename`.
         Dir: "dir", one(special::directory, "a directory"), "kvorum-data", START;
         /// Number of databases available to SELECT.
         Databases: "databases", Kind::Int { min: 1, max: 16384 }, "16", START;
@@ -280,6 +281,9 @@ with_ignored_settings! {
         /// Load an append-only file of Redis whose last command is incomplete. kvorum always truncates a torn write at
         /// the end of its own log.
         AofLoadTruncated: "aof-load-truncated", Kind::Bool, "yes", RUNTIME;
+        /// What a start does if Redis has written its files in `dir` since kvorum's first start there. `load` sets kvorum's
+        /// data aside and loads the files; `ignore` keeps kvorum's data.
+        ChangedRedisFiles: "changed-redis-files", Kind::Enum(&["refuse", "load", "ignore"]), "refuse", START;
         /// Size at which the write-ahead log starts a new segment file.
         LogSegmentBytes: "log-segment-bytes", Kind::Bytes { min: MIB / 16, max: 1 << 30 }, "64mb", START;
         /// Disk space reserved so that keys can still be deleted when the disk is full. It is capped at a sixteenth of

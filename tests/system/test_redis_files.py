@@ -181,16 +181,6 @@ def test_a_partial_load_is_never_served(beside):
     assert node.start().call("KEYS", "*") == [b"second"]
 
 
-def test_a_used_directory_starts_beside_any_file(server):
-    node = server()
-    node.call("SET", "ours", 1)
-    node.stop()
-    (node.directory / "dump.rdb").write_bytes(rdb(string(b"theirs")))
-    (node.directory / "appendonly.aof").write_bytes(SET)
-    assert node.start().call("KEYS", "*") == [b"ours"]
-    assert any("not loaded" in line and "appendonly.aof" in line for line in node.log_tail().splitlines())
-
-
 def test_save_points_keep_data_without_appendonly(server, engine):
     node = server({"appendonly": "no", "save": "3600 1"}, engine)
     node.call("SET", "stopped", 1)

@@ -110,7 +110,7 @@ impl ShardFactory {
     /// # Errors
     /// When the data directory cannot be read.
     pub fn stored(&self) -> std::io::Result<Vec<ShardId>> {
-        let number = |path: PathBuf| path.file_stem()?.to_str()?.strip_prefix("shard-")?.parse().ok().map(ShardId);
+        let number = |path: PathBuf| crate::datadir::shard_of(path.file_name()?.to_str()?).filter(|_| path.is_dir());
         std::fs::read_dir(&self.dir)?.filter_map(|entry| entry.map(|entry| number(entry.path())).transpose()).collect()
     }
 

@@ -95,7 +95,8 @@ impl Scrubber {
             Some(node) => Arc::clone(node.metadata()?),
             None => self.alone.as_ref()?.upgrade()?,
         };
-        Some(Owner::Metadata(metadata, self.settings.dir().join("metadata")))
+        let dir = metadata.group().dir().to_owned();
+        Some(Owner::Metadata(metadata, dir))
     }
 
     async fn follow_settings(&self) {

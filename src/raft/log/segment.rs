@@ -29,6 +29,7 @@ use std::path::{Path, PathBuf};
 
 use super::record::Framer;
 use crate::codec::Reader;
+use crate::disk::own_files;
 
 /// Bytes before the first record.
 pub(super) const HEADER_BYTES: usize = 32;
@@ -129,15 +130,7 @@ pub(super) fn damaged_path(dir: &Path, segment: u64) -> PathBuf {
 
 /// The damaged segments that are kept, oldest first.
 pub(super) fn list_damaged(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.to_str().is_some_and(|name| name.ends_with(DAMAGED_SUFFIX)) {
-            found.push(path);
-        }
-    }
-    found.sort_unstable();
-    Ok(found)
+    own_files::list(dir, |name| own_files::is_segment(name) && name.ends_with(DAMAGED_SUFFIX))
 }
 
 /// Numbers of the segments in a directory, in order; deletes unfinished and spare ones.
@@ -146,7 +139,7 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<u64>> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        let Some(name) = name.to_str() else { continue };
+        let Some(name) = name.to_str().filter(|name| own_files::is_own(name)) else { continue };
         if name.ends_with(".tmp") {
             fs::remove_file(entry.path())?;
         } else if let Some(number) = name.strip_suffix(SUFFIX)

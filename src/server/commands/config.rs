@@ -97,6 +97,10 @@ fn set(call: &mut Call<'_>) -> Executed {
                     node.check_cluster_wide(setting).map_err(|why| (setting, why.to_string()))
                 })?;
             }
+            if changed.contains(&Setting::Dbfilename) {
+                let added = server.data_dir.add_rdb_name(&server.settings.string(Setting::Dbfilename));
+                added.map_err(|error| (Setting::Dbfilename, error.to_string()))?;
+            }
             server.reload_tls(&texts)?;
             server.apply_settings();
             // Now, while no change from another node can replace the values.

@@ -68,13 +68,13 @@ async fn pause_after(error: &std::io::Error) {
 
 fn enter(entrance: &Entrance, stream: Stream, peer: SocketAddr) {
     match entrance.server() {
-        Some(server) => welcome(&server, stream, peer),
+        Some(server) => welcome(&server, stream, peer, Vec::new()),
         None => entrance.clone().wait_with(stream, peer),
     }
 }
 
 /// Serves a new connection, if there is a place for it.
-pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer: SocketAddr) {
+pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer: SocketAddr, input: Vec<u8>) {
     server.stats.connections.fetch_add(1, Ordering::Relaxed);
     // Until the client is listed, so that no change of users overlooks it.
     let _users = server.acl.users.read();
@@ -100,8 +100,8 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer:
     if server.clients.insert(Arc::clone(&client), clients_max)
         || password_required && server.clients.insert_for_stranger(Arc::clone(&client), |other| server.admits(other))
     {
-        tokio::spawn(serve::serve(Arc::clone(server), stream, client));
-    } else if loopback {
+        tokio::spawn(serve::serve(Arc::clone(server), stream, client, input));
+    } else if loopback && input.is_empty() {
         let is_known = |other: &Client| server.admits(other) && other.commands.load(Ordering::Relaxed) > 0;
         server.clients.insert_administrator(Arc::clone(&client), is_known);
         tokio::spawn(administrators::serve(Arc::clone(server), stream, client));

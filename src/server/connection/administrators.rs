@@ -39,7 +39,7 @@ pub(super) async fn serve(server: Arc<Server>, mut stream: Stream, client: Arc<C
         let _ = stream.tcp().try_read(&mut [0; FIRST_BYTES]);
         return;
     }
-    let mut serving = std::pin::pin!(serve::serve(server, stream, Arc::clone(&client)));
+    let mut serving = std::pin::pin!(serve::serve(server, stream, Arc::clone(&client), Vec::new()));
     loop {
         tokio::select! {
             () = &mut serving => return,

@@ -63,8 +63,8 @@ pub(super) struct Connection {
     aside: Option<Kept>,
 }
 
-/// Serves a connection until it ends.
-pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>) {
+/// Serves a connection until it ends. `input` has been read from it already.
+pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>, input: Vec<u8>) {
     let authenticated = client.authenticated.load(Ordering::Relaxed);
     let mut session = Session::new(Arc::clone(&client), authenticated);
     session.kind = server.kind_of(&client);
@@ -72,7 +72,7 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>) {
         socket: Socket::new(&server, &client, stream),
         session,
         parser: RequestParser::new(),
-        input: Vec::new(),
+        input,
         router: server.router(),
         batches: PendingBatches::default(),
         read_ahead: ReadAhead::default(),

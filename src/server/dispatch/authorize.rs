@@ -12,7 +12,7 @@ use crate::acl::{Context, Denial};
 use crate::command::{CommandError, CommandSpec, Flags, Group, Handler, ServerCommand, keys_of};
 use crate::server::Server;
 use crate::server::connection::session::Session;
-use crate::server::replies::CANNOT_SERVE_TEXT;
+use crate::server::replies::{CANNOT_SERVE_TEXT, LOADING};
 
 /// Is true for a request that reads or changes keys, messages or functions.
 fn reaches_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
@@ -32,6 +32,13 @@ fn reaches_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
 fn needs_whole_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     matches!(spec.handler, Handler::Server(ServerCommand::Save | ServerCommand::Bgsave))
         || (reaches_data(spec, args) && !spec.flags.has(Flags::PUBSUB))
+}
+
+/// Is true for a command that is served while Redis's files are loaded.
+fn is_served_while_loading(spec: &CommandSpec) -> bool {
+    const NAMES: &str = "ACL AUTH CLIENT COMMAND CONFIG DISCARD ECHO EXEC HELLO INFO LASTSAVE LATENCY MONITOR MULTI PUBSUB \
+                         QUIT RESET ROLE SELECT SLOWLOG TIME UNWATCH WATCH";
+    spec.flags.has(Flags::PUBSUB) || NAMES.split(' ').any(|name| name == spec.name)
 }
 
 impl Dispatcher<'_> {
@@ -57,6 +64,9 @@ impl Dispatcher<'_> {
                 return Some(outcome);
             }
             closed = self.server.restore_refusal(&request.session.client).filter(|_| needs_whole_data(spec, args));
+            if self.server.saves.is_loading.load(Relaxed) && !is_served_while_loading(spec) {
+                closed = Some(LOADING);
+            }
         }
         let is_admitted = spec.flags.has(Flags::NO_AUTH) || self.server.admits(&request.session.client);
         let error = match self.check(request.session, spec, args) {
@@ -96,7 +106,10 @@ impl Dispatcher<'_> {
         };
         request.session.user = Arc::clone(user);
         request.session.authenticated = request.session.client.authenticated.load(Relaxed);
-        if is_confirmed && !self.server.restore_concerns(&request.session.client) {
+        if is_confirmed
+            && !self.server.saves.is_loading.load(Relaxed)
+            && !self.server.restore_concerns(&request.session.client)
+        {
             request.session.user_generation = acl.generation.load(Relaxed);
         }
         None

@@ -91,7 +91,14 @@ pub fn open_log(dir: &Path, options: LogOptions) -> anyhow::Result<Arc<SharedLog
 /// # Errors
 /// When the directory is in use, is not of the kind that the repair is for, or cannot be written.
 pub fn repair(options: &RepairOptions) -> anyhow::Result<String> {
-    let dir = &options.dir;
+    let found = datadir::data_directories(&options.dir);
+    let dir = match &found[..] {
+        [only] => only,
+        [first, ..] if *first != options.dir => {
+            bail!("several servers use {}; pass the folder of one, such as {}", options.dir.display(), first.display())
+        }
+        _ => &options.dir,
+    };
     ensure!(DataDir::has_data(dir), "no kvorum data found in {}", dir.display());
     let data_dir = DataDir::open(dir)?;
     if options.is_restored { mark_restored(&data_dir) } else { accept_damage(&data_dir) }

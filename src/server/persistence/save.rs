@@ -7,6 +7,7 @@
 //! With save points (`save`), files are also written when enough was changed, and at the end of the process. There are
 //! none by default: what makes writes durable is the log, and a file is for others to read.
 
+mod known;
 mod load;
 mod ownership;
 pub(in crate::server) mod progress;
@@ -85,6 +86,8 @@ pub struct Saves {
     pub failed: AtomicBool,
     /// The name of the last file; empty before the first.
     pub last_name: parking_lot::Mutex<String>,
+    /// Redis's files are being loaded: clients may connect, but reach no data.
+    pub is_loading: AtomicBool,
     /// Keys that were loaded from a file at the start.
     pub loaded_keys: AtomicU64,
     /// Keys of that file that had expired.
@@ -109,6 +112,7 @@ impl Saves {
             count: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             last_name: parking_lot::Mutex::default(),
+            is_loading: AtomicBool::new(false),
             loaded_keys: AtomicU64::new(0),
             expired_keys: AtomicU64::new(0),
             started_ms: now_ms,
@@ -277,10 +281,7 @@ impl Server {
         let server = Arc::clone(self);
         let writing = runtime::spawn_blocking(move || {
             let _turn = turn;
-            // SAVE puts the process's id here, which is never 0.
-            let path = server.settings.dir().join(format!("{UNFINISHED_RDB_PREFIX}0.rdb"));
-            let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
-            fs::remove_file(path)?;
+            let file = tempfile::tempfile_in(server.data_dir.path())?;
             // Replicas send PSYNC. `redis-cli --rdb` sends SYNC, and its file is a backup.
             let replica = feed.as_deref().filter(|_| wishes.is_psync);
             let mut file = write_file(file, ("", dialect), &libraries, images, replica, &server.settings)?;
@@ -321,11 +322,11 @@ impl Server {
     async fn write_images(self: &Arc<Self>, images: Vec<ShardImage>, name: &str) -> Result<String, SaveError> {
         let dir = self.settings.dir();
         let path = dir.join(name);
-        let part = dir.join(format!("{UNFINISHED_RDB_PREFIX}{}.rdb", std::process::id()));
+        let part = self.data_dir.path().join(format!("{UNFINISHED_RDB_PREFIX}{}.rdb", std::process::id()));
         let in_file = |source| SaveError::File { path: path.clone(), source };
         let server = Arc::clone(self);
         let written = runtime::spawn_blocking({
-            let (part, name, files) = (part.clone(), name.to_owned(), RdbFiles::of(&self.data_dir));
+            let (part, name, files) = (part.clone(), name.to_owned(), RdbFiles::of(dir, &self.data_dir));
             move || {
                 let libraries = server.known_scripts().libraries.clone();
                 let file = write_file(

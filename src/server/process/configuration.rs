@@ -10,7 +10,7 @@ use crate::command::find;
 use crate::command::renames::{RenameError, Renames};
 use crate::server::access::users;
 use crate::server::network::tls::Tls;
-use crate::settings::{Rename, Settings};
+use crate::settings::{Rename, Setting, Settings};
 use crate::types::text::key;
 
 /// Files of Redis's modules, and what kvorum has of each.
@@ -83,6 +83,15 @@ fn warnings(settings: &Settings, renames: &Renames) -> Vec<String> {
     if !modules.is_empty() {
         let names = modules.join(", ");
         warnings.push(format!("loadmodule is ignored, so the commands of these modules are not available: {names}"));
+    }
+    if !settings.is_redis_format() && settings.save_points().is_empty() {
+        if !settings.is_durable() && !settings.is_configured(Setting::Save) {
+            let text = "with 'appendonly no' and no save points, all data is gone after a restart. Pass --save \"3600 1\" \
+                        to keep it, as Redis does by default, or --save \"\" for a cache";
+            warnings.push(text.to_owned());
+        } else if settings.is_configured(Setting::Save) && !settings.is_configured(Setting::Appendonly) {
+            warnings.push("data is kept on disk despite save \"\"; for a cache, pass --appendonly no too".to_owned());
+        }
     }
     if find(b"CLUSTER").is_some_and(|spec| renames.name_of(spec).is_some()) {
         warnings.push("CLUSTER is renamed or disabled, so 'kvorum cluster' cannot manage this server".to_owned());

@@ -5,6 +5,7 @@
 pub mod banner;
 pub mod configuration;
 pub mod daemon;
+mod directory;
 pub(super) mod ending;
 pub mod restart;
 pub mod run;

@@ -1,6 +1,7 @@
 //! Start and end of the process.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -83,7 +84,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let health = Arc::<Health>::default();
     let _http = serve_http(&settings, &health)?;
     let startup_memory = memory::allocator().allocated;
-    let data_dir = DataDir::open(&settings.dir())?;
+    let data_dir = super::directory::open(&settings)?;
     // Only now, so that a second start by mistake leaves the file of the running server alone.
     runtime_files::write_pidfile(&settings);
     let planning = runtime::spawn_blocking({
@@ -101,9 +102,9 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let clean = data_dir.take_clean_marker()?.is_some();
     data_dir.prepare(settings.persistence())?;
     if let Some(boot_id) = datadir::boot_id() {
-        runtime::spawn(ClockFile::resume(&settings.dir(), boot_id).follow());
+        runtime::spawn(ClockFile::resume(data_dir.path(), boot_id).follow());
     }
-    tracing::info!(dir = %settings.dir().display(), clean, "locked the data directory");
+    tracing::info!(dir = %data_dir.path().display(), clean, "locked the data directory");
     if Level::newest() < Level::OF_BUILD {
         tracing::warn!(
             "KVORUM_NEWEST_LEVEL limits this server to feature level {}; it is for tests only",
@@ -132,7 +133,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     runtime::spawn(crate::server::persistence::disk_space::watch(Arc::clone(&server), alone.clone()));
     runtime::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
     runtime::spawn(crate::server::cross_shard::settle_forever(Arc::clone(&server)));
-    signals.unless_asked_to_end(initial_load.run(&server)).await?;
+    let admit_clients = || drop(server_ready.send_replace(Some(Arc::clone(&server))));
+    signals.unless_asked_to_end(initial_load.run(&server, admit_clients)).await?;
     server.describe_to_backups();
     let facts = BannerFacts {
         addresses: &addresses,
@@ -160,7 +162,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     }
     program_pages.unmap();
     health.server.get_or_init(|| Arc::clone(&server));
-    server_ready.send_replace(Some(Arc::clone(&server)));
+    server.end_loading();
+    admit_clients();
     if let Some(node) = server.cluster.as_ref() {
         node.lifecycle.set_loading(false);
     }
@@ -197,8 +200,8 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     let started = clock::instant();
     let has_copies = data_dir.has_peers()?;
     let log = runtime::spawn_blocking({
-        let settings = Arc::clone(&settings);
-        move || open_log(&settings, machine_went_down, has_copies)
+        let (settings, dir) = (Arc::clone(&settings), data_dir.path().to_owned());
+        move || open_log(&settings, &dir, machine_went_down, has_copies)
     });
     let log = log.await??;
     if !settings.string(Setting::BackupUrl).is_empty() {
@@ -222,7 +225,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     }
     let factory = ShardFactory {
         settings: Arc::clone(&settings),
-        dir: settings.dir(),
+        dir: data_dir.path().to_owned(),
         log: Arc::clone(&log),
         rules: Arc::clone(&rules),
         counters: Arc::clone(&counters),
@@ -259,16 +262,20 @@ async fn open_alone(settings: &Settings, factory: &ShardFactory) -> anyhow::Resu
     Ok((Router::new(1, targets, equal_ranges(count)), Arc::new(metadata)))
 }
 
-fn open_log(settings: &Settings, machine_went_down: bool, has_copies: bool) -> anyhow::Result<Arc<SharedLog>> {
+fn open_log(
+    settings: &Settings,
+    dir: &Path,
+    machine_went_down: bool,
+    has_copies: bool,
+) -> anyhow::Result<Arc<SharedLog>> {
     let policy = fsync_policy(settings.is_durable(), settings.word(Setting::Appendfsync));
     let segment_bytes = settings.unsigned(Setting::LogSegmentBytes);
-    let mut options =
-        LogOptions { segment_bytes, machine_went_down, has_copies, ..repair::log_options(&settings.dir(), policy) };
+    let mut options = LogOptions { segment_bytes, machine_went_down, has_copies, ..repair::log_options(dir, policy) };
     options.reserve_bytes = settings.unsigned(Setting::DiskReserveBytes);
     if settings.bool(Setting::ClusterEnabled) {
         options.task_sync_max_us = 0;
     }
-    repair::open_log(&settings.dir(), options)
+    repair::open_log(dir, options)
 }
 
 fn serve_http(settings: &Settings, health: &Arc<Health>) -> anyhow::Result<Option<HttpPort>> {

@@ -1,4 +1,5 @@
-//! The files that last as long as the process, which are the PID file and the Unix socket, and the umask.
+//! The files that last as long as the process, which are the PID file, the Unix socket and a cache's temporary
+//! directory; and the umask.
 //!
 //! A file is removed at exit only if it is still this process's: another server may have taken its path.
 
@@ -23,6 +24,7 @@ const OWNER_ONLY: Mode = Mode::RWXG.union(Mode::RWXO);
 
 static INHERITED_UMASK: OnceLock<Mode> = OnceLock::new();
 static CREATED: Mutex<Vec<Created>> = Mutex::new(Vec::new());
+static TEMPORARY: Mutex<Option<tempfile::TempDir>> = Mutex::new(None);
 
 enum Created {
     Pidfile(PathBuf),
@@ -98,8 +100,14 @@ pub(in crate::server) fn adopt_socket(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Creates a private directory that is removed at exit.
+pub(super) fn temporary_directory() -> io::Result<PathBuf> {
+    Ok(TEMPORARY.lock().insert(tempfile::TempDir::with_prefix("kvorum-cache-")?).path().to_owned())
+}
+
 /// Removes the files, the newest first.
 pub(in crate::server) fn remove_all() {
+    drop(TEMPORARY.lock().take());
     let created = std::mem::take(&mut *CREATED.lock());
     for file in created.iter().rev() {
         let (Created::Pidfile(path) | Created::Socket(path, _)) = file;

@@ -30,7 +30,8 @@ pub fn serve(settings: Settings) -> anyhow::Result<()> {
 
 fn run_on_threads(settings: Settings) -> anyhow::Result<()> {
     let workers = start_threads("kvorum-worker", settings.io_threads())?;
-    if !settings.bool(Setting::ClusterEnabled) && DataDir::is_converted(&settings.dir()) {
+    let is_converted = || matches!(settings.instance().find(), Ok(Some(path)) if DataDir::is_converted(&path));
+    if !settings.bool(Setting::ClusterEnabled) && is_converted() {
         tracing::warn!("this server was converted to a cluster node and starts as one; set 'cluster-enabled yes'");
         settings.enable_cluster();
     }

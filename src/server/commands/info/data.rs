@@ -7,6 +7,7 @@ use crate::clock;
 use crate::server::Server;
 use crate::server::dispatch::all_shards::KeyCount;
 use crate::server::import::status::{Phase, Status};
+use crate::server::persistence::save::progress;
 use crate::settings::Setting;
 use crate::types::ReadPolicy;
 
@@ -28,7 +29,11 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
     let snapshots_ok = router.shards().all(|shard| shard.stats.snapshot_ok());
     let status = |ok: bool| if ok { "ok" } else { "err" };
     out.title("Persistence");
-    out.field("loading", u8::from(server.restore_record().is_some()));
+    let is_loading = saves.is_loading.load(Relaxed);
+    out.field("loading", u8::from(is_loading || server.restore_record().is_some()));
+    if is_loading {
+        progress::info_fields().into_iter().for_each(|(name, value)| out.field(name, value));
+    }
     out.zeros(&["async_loading", "current_cow_peak", "current_cow_size", "current_cow_size_age"]);
     out.field("current_fork_perc", "0.00");
     out.zeros(&["current_save_keys_processed", "current_save_keys_total"]);

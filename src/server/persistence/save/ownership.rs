@@ -4,6 +4,7 @@
 //! back. Builds of feature level 4 and below wrote no id; their files count as the directory's own unless it has the marker
 //! `RDB-IDS`, which is created with every new directory.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -39,6 +40,7 @@ pub(super) enum Writer {
 pub(super) struct RdbFiles {
     pub(super) dir: PathBuf,
     pub(super) id: String,
+    ids_marker: PathBuf,
 }
 
 /// The name under which the server saves while another program's file has the configured name.
@@ -46,9 +48,31 @@ pub(super) fn fallback_name(name: &str) -> String {
     format!("kvorum-{name}")
 }
 
+/// The auxiliary fields at the start of an RDB file. Any other file has none.
+fn header(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let mut fields = BTreeMap::new();
+    if let Ok(file) = File::open(path)
+        && let Ok(mut reader) = FileReader::new(BufReader::new(file.take(HEADER_MAX_BYTES)))
+    {
+        while let Ok(Some(Record::Aux(name, value))) = reader.next_record() {
+            fields.insert(name, value);
+        }
+    }
+    fields
+}
+
+/// Whether any kvorum server or `kvorum export` wrote a file.
+pub(super) fn is_from_kvorum(path: &Path) -> bool {
+    header(path).contains_key(&b"kvorum-ver"[..])
+}
+
 impl RdbFiles {
-    pub(super) fn of(data_dir: &DataDir) -> Self {
-        Self { dir: data_dir.path().to_owned(), id: data_dir.node_id()[NODE_NUMBER_DIGITS..].to_owned() }
+    pub(super) fn of(dir: PathBuf, data_dir: &DataDir) -> Self {
+        Self {
+            dir,
+            ids_marker: data_dir.path().join(IDS_MARKER),
+            id: data_dir.node_id()[NODE_NUMBER_DIGITS..].to_owned(),
+        }
     }
 
     pub(super) fn writer(&self, name: &str) -> Writer {
@@ -57,24 +81,19 @@ impl RdbFiles {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Writer::Nobody,
             // No file can replace a directory, so saving reports the error.
             Ok(found) if found.is_dir() => Writer::Nobody,
-            _ if path.is_file() && self.is_own(&path) == Some(true) => Writer::ThisServer,
+            _ if path.is_file() && self.is_own(&path) => Writer::ThisServer,
             _ => Writer::Other,
         }
     }
 
-    fn is_own(&self, path: &Path) -> Option<bool> {
-        let mut reader = FileReader::new(BufReader::new(File::open(path).ok()?.take(HEADER_MAX_BYTES))).ok()?;
-        let (mut by_kvorum, mut by_server) = (false, false);
-        while let Ok(Some(Record::Aux(name, value))) = reader.next_record() {
-            match &name[..] {
-                ID_FIELD => return Some(value == self.id.as_bytes()),
-                b"kvorum-ver" => by_kvorum = true,
-                // `kvorum export` does not write it.
-                b"used-mem" => by_server = true,
-                _ => {}
-            }
+    fn is_own(&self, path: &Path) -> bool {
+        let fields = header(path);
+        if let Some(id) = fields.get(ID_FIELD) {
+            return id == self.id.as_bytes();
         }
-        Some(by_kvorum && by_server && !self.dir.join(IDS_MARKER).try_exists().ok()?)
+        // `kvorum export` does not write the second.
+        ["kvorum-ver", "used-mem"].iter().all(|name| fields.contains_key(name.as_bytes()))
+            && matches!(self.ids_marker.try_exists(), Ok(false))
     }
 
     /// Renames a finished file to `name`, or to the fallback name if another program's file has that. Returns the name used.
@@ -126,7 +145,8 @@ mod tests {
     #[test]
     fn only_files_saved_in_this_directory_are_its_own() {
         let dir = tempfile::tempdir().unwrap();
-        let files = RdbFiles { dir: dir.path().to_owned(), id: "ab".to_owned() };
+        let files =
+            RdbFiles { dir: dir.path().to_owned(), id: "ab".to_owned(), ids_marker: dir.path().join(IDS_MARKER) };
         let writer_of = |fields: &[(&str, &str)]| {
             let mut file = FileWriter::new(File::create(dir.path().join("dump.rdb")).unwrap(), true).unwrap();
             fields.iter().for_each(|(name, value)| file.aux(name.as_bytes(), value.as_bytes()).unwrap());

@@ -13,21 +13,21 @@ const LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// The most warnings of a replay that are logged.
 const WARNINGS_MAX: u64 = 20;
 
-/// The start in ms, the size of the files, and the share that is done. Clients ask before there is a server.
+/// The start in ms, the size of the files, and the share that is done.
 static LOADING: Mutex<Option<(i64, u64, f64)>> = Mutex::new(None);
 
-/// The lines of `INFO persistence` about a load in progress.
-pub(in crate::server) fn info_lines() -> String {
-    let Some((began_ms, bytes, share)) = *LOADING.lock() else { return String::new() };
+/// The fields of `INFO persistence` about a load in progress.
+pub(in crate::server) fn info_fields() -> Vec<(&'static str, String)> {
+    let Some((began_ms, bytes, share)) = *LOADING.lock() else { return Vec::new() };
     let elapsed_s = (clock::now().0 - began_ms) as f64 / 1000.0;
     let eta_s = if share > 0.0 { elapsed_s * (1.0 - share) / share } else { 1.0 };
-    format!(
-        "loading_start_time:{}\r\nloading_total_bytes:{bytes}\r\nloading_loaded_bytes:{:.0}\r\nloading_loaded_perc:{:.2}\r\n\
-         loading_eta_seconds:{eta_s:.0}\r\n",
-        began_ms / 1000,
-        bytes as f64 * share,
-        share * 100.0
-    )
+    vec![
+        ("loading_start_time", (began_ms / 1000).to_string()),
+        ("loading_total_bytes", bytes.to_string()),
+        ("loading_loaded_bytes", format!("{:.0}", bytes as f64 * share)),
+        ("loading_loaded_perc", format!("{:.2}", share * 100.0)),
+        ("loading_eta_seconds", format!("{eta_s:.0}")),
+    ]
 }
 
 /// The progress of a load, which has one step, or two for append-only files.

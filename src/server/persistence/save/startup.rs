@@ -5,6 +5,7 @@
 //! | is used for the first time | with `appendonly yes` the append-only files, if there are any; otherwise `dbfilename`. A cluster node refuses to start |
 //! | was a cache, and is durable now | `dbfilename` |
 //! | is a cache's, with a configuration in Redis's format | `dbfilename`, at every start |
+//! | has data of its own, but Redis has written its files since | what `changed-redis-files` says |
 //! | has a log, or stays a cache otherwise | nothing |
 //!
 //! The marker `RDB-LOADING` exists from before the first loaded key until the last one is on disk. A start that finds it
@@ -13,18 +14,18 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
 
+use super::known::KnownFiles;
 use super::load::{self, LoadError};
-use super::ownership::{IDS_MARKER, RdbFiles, Writer, fallback_name};
-use super::replay::AofFiles;
+use super::ownership::{IDS_MARKER, RdbFiles, Writer, fallback_name, is_from_kvorum};
+use super::replay::{AofFiles, ReplayError};
 use crate::datadir::{self, DataDir, DataDirError, Persistence};
 use crate::level::Level;
 use crate::server::Server;
 use crate::settings::{Setting, Settings};
 
 const LOADING_MARKER: &str = "RDB-LOADING";
-/// Any of these shows that a server has stored data here. A folder `log` alone may be another program's.
-const DATA_PATHS: [&str; 4] = ["metadata", "shard-1", "log/LOCK", "cluster-id"];
 
 /// Why the server does not start beside the files in its directory.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +55,25 @@ pub(in crate::server) enum StartError {
         .0.display()
     )]
     AofIgnored(PathBuf),
+    #[error(
+        "{} is new or has changed since kvorum's first start here, so it may have newer data than kvorum. Pass \
+         '--changed-redis-files load' to load Redis's files and set kvorum's data aside, or '--changed-redis-files ignore' to \
+         keep kvorum's data",
+        .0.display()
+    )]
+    Changed(PathBuf),
+    #[error(
+        "the data of {} would be gone after a restart: with 'appendonly no', kvorum has no save points by default. Pass \
+         --save \"3600 1\" to keep the data, or --save \"\" for a cache",
+        .0.display()
+    )]
+    NoSavePoints(PathBuf),
+    #[error(
+        "the server would start empty beside {}, because 'dir' is kvorum-data by default. Pass '--dir .' to load it, or \
+         '--dir kvorum-data' to start without it",
+        .0.display()
+    )]
+    OtherDir(PathBuf),
     #[error(
         "cannot load {}: {cause}. The file is unchanged. To start without it, move it away or choose another 'dir'; \
          'kvorum import' then loads what it can and lists the rest",
@@ -90,59 +110,81 @@ impl Source {
 impl InitialLoad {
     /// Chooses the file to load, and checks it. Call this before a cache's data is deleted. Blocking.
     pub(in crate::server) fn plan(settings: &Settings, data_dir: &DataDir) -> Result<Self, StartError> {
-        let files = RdbFiles::of(data_dir);
+        data_dir.check_persistence(settings.persistence())?;
+        let files = RdbFiles::of(settings.dir(), data_dir);
         let (dir, name) = (data_dir.path(), settings.string(Setting::Dbfilename));
-        // What cannot be ruled out counts as present, so that an I/O error never leads to a load over existing data.
-        let has = |name: &str| !matches!(dir.join(name).try_exists(), Ok(false));
-        let is_after_interruption = dir.join(LOADING_MARKER).is_file();
-        let (has_data, was_cache) = (DATA_PATHS.into_iter().any(has), dir.join("CACHE").is_file());
-        let is_new = !has_data && !was_cache && !has("BOOT");
-        let is_first = is_new || is_after_interruption;
-        let reloads = settings.is_redis_format() && !settings.is_durable();
-        let mut source = if is_first { choose_append_only(settings, &files, &name)?.map(Source::Aof) } else { None };
+        let is_clustered = settings.bool(Setting::ClusterEnabled) || data_dir.cluster_id()?.is_some();
+        let is_after_interruption = datadir::has_marker(dir, LOADING_MARKER);
+        let (has_data, was_cache) = (data_dir.holds_data()? || data_dir.cluster_id()?.is_some(), data_dir.was_cache()?);
+        let is_new = !has_data && !was_cache && data_dir.read("BOOT")?.is_none();
         if is_new {
             set_marker(dir, IDS_MARKER, true)?;
         }
-        if source.is_none() && (is_first || reloads || (settings.is_durable() && (was_cache || !has_data))) {
-            let has_own = [&*name, &fallback_name(&name)].iter().any(|name| files.writer(name) == Writer::ThisServer);
+        let reloads = settings.is_redis_format() && !settings.is_durable();
+        let keeps_log = settings.is_durable() && has_data && !was_cache;
+        let loads_last_save = reloads || (settings.is_durable() && !keeps_log);
+        let own_save =
+            [name.to_string(), fallback_name(&name)].into_iter().find(|it| files.writer(it) == Writer::ThisServer);
+
+        let of_redis = redis_files(settings, &files, &name);
+        let known = KnownFiles::compare(data_dir, &files.dir, &of_redis)?;
+        let has_own_data = !is_new && !is_after_interruption && (keeps_log || (loads_last_save && own_save.is_some()));
+        let starts_over = match (&known.changed, settings.word(Setting::ChangedRedisFiles)) {
+            (Some(path), "refuse") if has_own_data && !is_clustered => return Err(StartError::Changed(path.clone())),
+            (Some(_), "load") => has_own_data && !is_clustered,
+            _ => false,
+        };
+        let is_late_switch =
+            known.changed.is_some() && loads_last_save && own_save.is_none() && !reloads && !is_clustered;
+        let is_first = is_new || is_after_interruption || starts_over || is_late_switch;
+
+        let mut source = if is_first { choose_append_only(settings, &files, &name)?.map(Source::Aof) } else { None };
+        if source.is_none() && starts_over {
+            source = Some(Source::Rdb(checked(settings, files.dir.join(&*name))?));
+        } else if source.is_none() && (is_first || loads_last_save) {
             match choose(settings, &files, &name) {
                 Ok(chosen) => source = chosen.map(Source::Rdb),
-                Err(error) if is_first || reloads || (has_own && !settings.bool(Setting::ClusterEnabled)) => {
-                    return Err(error);
-                }
+                Err(error) if is_first || reloads || (own_save.is_some() && !is_clustered) => return Err(error),
                 Err(error) => tracing::warn!("{error}"),
             }
         }
-        // A cache's data is deleted at the next start anyway. And the start may yet be refused because the directory has durable
-        // data, which the marker would have the next start discard.
+        check_defaults(settings, source.as_ref(), is_new && !is_clustered)?;
+        if starts_over {
+            let place = data_dir.set_aside("before-load")?;
+            if let Some(path) = own_save.map(|own| files.dir.join(own)) {
+                let moved = fs::rename(&path, place.join(&*name)).and_then(|()| crate::disk::sync_dir(&files.dir));
+                moved.map_err(|source| StartError::Marker { path, source })?;
+            }
+        }
+        // A cache's data is deleted at the next start anyway.
         let needs_marker = source.is_some() && (is_first || !reloads);
         if needs_marker {
             // Older builds would take a partial load for the whole data.
             datadir::require_level(dir, Level::newest())?;
             set_marker(dir, LOADING_MARKER, true)?;
         }
-        warn_of_ignored_files(&files, source.as_ref().map(Source::path), is_first);
-        // With these settings Redis loads the file at every start, and its users restore a backup by putting it there.
-        let redis_would_load = settings.persistence() == Persistence::SavePoints;
-        if source.is_none() && redis_would_load && files.writer(&name) == Writer::ThisServer {
-            tracing::warn!(
-                "{name} is not loaded: the data comes from the log. To restore a backup, put it into an empty 'dir'"
-            );
+        match known.record(data_dir).and_then(|()| settings.instance().record(data_dir)) {
+            // A server on a full disk has to start, so that keys can be deleted.
+            Err(error) if error.io_kind() == Some(io::ErrorKind::StorageFull) => {
+                tracing::warn!("{error}: the disk is full")
+            }
+            recorded => recorded?,
         }
-        if files.writer(&name) == Writer::Other {
-            tracing::warn!(
-                "{name} was not written by this server and stays untouched; saves go to {}",
-                fallback_name(&name)
-            );
-        }
+        let mut expected = if has_own_data && known.changed.is_none() { of_redis } else { Vec::new() };
+        expected.extend(source.as_ref().map(|it| it.path().to_owned()));
+        warn_of_ignored_files(&files, &expected);
+        warn_of_saves(settings, &files, &name, source.is_some());
         Ok(Self { source, is_after_interruption, is_marked: needs_marker || is_after_interruption })
     }
 
-    /// Loads the files. No client may be served before this returns.
-    pub(in crate::server) async fn run(self, server: &Server) -> Result<(), StartError> {
+    /// Loads the files. Calls `admit_clients` once clients would reach no data; [`Server::end_loading`] lifts that.
+    pub(in crate::server) async fn run(self, server: &Server, admit_clients: impl Fn()) -> Result<(), StartError> {
         if self.source.is_none() && !self.is_after_interruption {
             return Ok(());
         }
+        server.saves.is_loading.store(true, Relaxed);
+        server.sample_memory();
+        admit_clients();
         let dir = server.data_dir.path();
         let path = self.source.as_ref().map_or(dir, Source::path).to_owned();
         let failed = |cause| StartError::Load { path: path.clone(), cause };
@@ -165,6 +207,79 @@ impl InitialLoad {
     }
 }
 
+impl Server {
+    /// Opens the loaded data to clients, and puts the memory limits in force.
+    pub(in crate::server) fn end_loading(&self) {
+        if !self.saves.is_loading.swap(false, Relaxed) {
+            return;
+        }
+        self.sample_memory();
+        let (used_bytes, max_bytes) = (self.counters.budget.used_bytes(), self.settings.unsigned(Setting::Maxmemory));
+        if max_bytes > 0 && used_bytes > max_bytes {
+            tracing::warn!(
+                used_bytes,
+                max_bytes,
+                "the loaded data exceeds maxmemory: keys will be evicted or writes refused, as maxmemory-policy says"
+            );
+        }
+    }
+}
+
+fn find_append_only(settings: &Settings, dir: &Path) -> Result<Option<AofFiles>, (PathBuf, ReplayError)> {
+    AofFiles::find(dir, &settings.string(Setting::Appenddirname), &settings.string(Setting::Appendfilename))
+}
+
+/// The files that a Redis with these settings has written.
+fn redis_files(settings: &Settings, files: &RdbFiles, name: &str) -> Vec<PathBuf> {
+    let mut paths = match settings.bool(Setting::Appendonly).then(|| find_append_only(settings, &files.dir)) {
+        Some(Ok(Some(found))) => found.parts,
+        Some(Err((path, _))) => vec![path],
+        _ => Vec::new(),
+    };
+    paths.extend(Some(files.dir.join(name)).filter(|path| path.is_file() && !is_from_kvorum(path)));
+    paths
+}
+
+/// Refuses a first start that would lose Redis's data only because kvorum's defaults are not Redis's.
+fn check_defaults(settings: &Settings, source: Option<&Source>, is_new: bool) -> Result<(), StartError> {
+    match source {
+        _ if settings.is_redis_format() => Ok(()),
+        Some(source) if !settings.is_durable() && !settings.is_configured(Setting::Save) => {
+            Err(StartError::NoSavePoints(source.path().to_owned()))
+        }
+        None if !settings.is_configured(Setting::Dir) => {
+            // Redis's default directory is the parent of kvorum's.
+            let names = [Setting::Dbfilename, Setting::Appendfilename, Setting::Appenddirname];
+            let beside = names.map(|name| settings.dir().with_file_name(&*settings.string(name)));
+            match beside.into_iter().find(|path| path.exists()) {
+                Some(path) if is_new => return Err(StartError::OtherDir(path)),
+                Some(path) => {
+                    tracing::warn!("{} is not loaded, because it is outside 'dir'; see --dir", path.display())
+                }
+                None => {}
+            }
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn warn_of_saves(settings: &Settings, files: &RdbFiles, name: &str, loads: bool) {
+    match files.writer(name) {
+        // With these settings Redis loads the file at every start, and its users restore a backup by putting it there.
+        Writer::ThisServer if !loads && settings.persistence() == Persistence::SavePoints => tracing::warn!(
+            "{name} is not loaded: the data comes from the log. To restore a backup, put it into an empty 'dir'"
+        ),
+        Writer::Other => {
+            tracing::warn!(
+                "{name} was not written by this server and stays untouched; saves go to {}",
+                fallback_name(name)
+            );
+        }
+        _ => {}
+    }
+}
+
 /// The file with the newest data, checked.
 fn choose(settings: &Settings, files: &RdbFiles, name: &str) -> Result<Option<PathBuf>, StartError> {
     let fallback = fallback_name(name);
@@ -179,8 +294,12 @@ fn choose(settings: &Settings, files: &RdbFiles, name: &str) -> Result<Option<Pa
     if settings.bool(Setting::ClusterEnabled) {
         return Err(StartError::Clustered(path));
     }
+    checked(settings, path).map(Some)
+}
+
+fn checked(settings: &Settings, path: PathBuf) -> Result<PathBuf, StartError> {
     match load::check(&path, settings.unsigned(Setting::Databases)) {
-        Ok(()) => Ok(Some(path)),
+        Ok(()) => Ok(path),
         Err(cause) => Err(StartError::Load { path, cause }),
     }
 }
@@ -189,8 +308,7 @@ fn choose(settings: &Settings, files: &RdbFiles, name: &str) -> Result<Option<Pa
 fn choose_append_only(settings: &Settings, rdb_files: &RdbFiles, name: &str) -> Result<Option<AofFiles>, StartError> {
     let dir = rdb_files.dir.as_path();
     let has_rdb = rdb_files.writer(name) != Writer::Nobody;
-    let found =
-        AofFiles::find(dir, &settings.string(Setting::Appenddirname), &settings.string(Setting::Appendfilename));
+    let found = find_append_only(settings, dir);
     if !settings.bool(Setting::Appendonly) {
         if let Ok(Some(AofFiles { path, .. })) | Err((path, _)) = found {
             // No later start would load them.
@@ -209,7 +327,9 @@ fn choose_append_only(settings: &Settings, rdb_files: &RdbFiles, name: &str) -> 
             Err(StartError::Clustered(files.path))
         }
         // Their ages do not tell: a Redis that uses both writes the RDB file last, when it shuts down.
-        Some(files) if has_rdb && !settings.is_appendonly_configured() && !settings.bool(Setting::ClusterEnabled) => {
+        Some(files)
+            if has_rdb && !settings.is_configured(Setting::Appendonly) && !settings.bool(Setting::ClusterEnabled) =>
+        {
             Err(StartError::Undecided { aof: files.path, rdb: dir.join(name) })
         }
         files => Ok(files.filter(|_| !settings.bool(Setting::ClusterEnabled))),
@@ -217,7 +337,7 @@ fn choose_append_only(settings: &Settings, rdb_files: &RdbFiles, name: &str) -> 
 }
 
 /// Names the files that look like Redis's data and are not loaded, in one line.
-fn warn_of_ignored_files(files: &RdbFiles, loaded: Option<&Path>, is_first: bool) {
+fn warn_of_ignored_files(files: &RdbFiles, expected: &[PathBuf]) {
     const NAMED_MAX: usize = 10;
     let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let has_extension = |path: &Path, wanted: &str| path.extension().is_some_and(|extension| extension == wanted);
@@ -227,13 +347,8 @@ fn warn_of_ignored_files(files: &RdbFiles, loaded: Option<&Path>, is_first: bool
             || has_extension(path, "aof")
             || list(path).any(|inner| has_extension(&inner, "manifest"))
     };
-    let is_ignored = |path: &PathBuf| loaded.is_none_or(|loaded| !loaded.starts_with(path));
-    let mut found: Vec<_> = list(&files.dir).filter(is_redis_data).filter(is_ignored).collect();
-    // Redis's default directory is the parent of kvorum's.
-    if is_first && files.dir.ends_with(Setting::Dir.spec().default) {
-        let beside = ["dump.rdb", "appendonly.aof", "appendonlydir"].map(|name| files.dir.with_file_name(name));
-        found.extend(beside.into_iter().filter(|path| path.exists()));
-    }
+    let is_ignored = |path: &PathBuf| !expected.iter().any(|file| file.starts_with(path));
+    let found: Vec<_> = list(&files.dir).filter(is_redis_data).filter(is_ignored).collect();
     if !found.is_empty() {
         let names: Vec<_> = found.iter().take(NAMED_MAX).map(|path| path.display().to_string()).collect();
         tracing::warn!("not loaded: {}; 'kvorum import' loads such files", names.join(", "));

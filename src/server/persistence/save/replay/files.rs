@@ -17,7 +17,7 @@ pub struct AofFiles {
     /// Their size.
     pub bytes: u64,
     /// In the order of their replay.
-    pub(super) parts: Vec<PathBuf>,
+    pub parts: Vec<PathBuf>,
 }
 
 impl AofFiles {

@@ -1,4 +1,4 @@
-//! The data directory: one process at a time, one format, one node.
+//! The data directory: one process at a time, one format, one node. It is `dir`, or a folder in it ([`Instance`]).
 //!
 //! | file | content |
 //! |---|---|
@@ -15,16 +15,26 @@
 //! | `REPLACED` | only until the next start: the node has left its cluster, and starts as a new one |
 //! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
 //! | `RDB-IDS`, `RDB-LOADING` | empty markers: which RDB files may be replaced, and that one is being loaded (`server/persistence/save`) |
+//! | `kvorum-instance` | the names of the RDB and append-only files by which a server finds this directory |
+//! | `kvorum-redis-files` | Redis's files, as they were when they were loaded or ignored (`server/persistence/save/known.rs`) |
 //! | `BOOT` | the boot id of the machine at the last start |
 //! | `CLEAN` | only between a clean shutdown and the next start: the boot id of the machine |
 //!
-//! Each file but `cluster-id`, `history` and `cluster-users` is one line. `node-id` and `cluster-id` are a node's identity: with them it finds its cluster
+//! Each file but `cluster-id`, `history`, `cluster-users` and `kvorum-*` is one line. `node-id` and `cluster-id` are a node's identity: with them it finds its cluster
 //! again, and gets back from it whatever else is lost. The operating system drops the lock with the process, however it ends, so
 //! a `LOCK` file that is there means nothing by itself.
 //!
 //! The clean marker answers one question at the start: may the tail of the files be trusted? It may
 //! if the marker is there (everything was synced before it was written) or if the machine has
 //! not rebooted since (the operating system has written what the process gave it).
+
+mod contents;
+mod instance;
+#[cfg(test)]
+mod tests;
+
+pub use contents::{is_reserved, shard_of};
+pub use instance::{Instance, data_directories};
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
@@ -34,7 +44,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use crate::disk;
+use crate::disk::{self, own_files};
 use crate::level::{Level, UnknownLevel};
 use crate::types::NodeId;
 
@@ -42,9 +52,6 @@ const LOCK: &str = "LOCK";
 const VERSION: &str = "VERSION";
 const NODE_ID: &str = "node-id";
 const CLEAN: &str = "CLEAN";
-const CACHE: &str = "CACHE";
-const SAVE_POINTS: &str = "SAVE-POINTS";
-const SET_ASIDE_PREFIX: &str = "before-cache-";
 const CLUSTER_ID: &str = "cluster-id";
 const IMPORT: &str = "IMPORT";
 const BOOT: &str = "BOOT";
@@ -54,10 +61,6 @@ const REPLACED: &str = "REPLACED";
 pub const HISTORY: &str = "history";
 /// The file with a node's copy of its cluster's users.
 const CLUSTER_USERS: &str = "cluster-users";
-/// Everything that holds data.
-const DATA: [&str; 2] = ["log", "metadata"];
-/// Directories of shards begin with this.
-const SHARD_PREFIX: &str = "shard-";
 
 /// Digits of a node's name; as many as Redis's run ids and replication ids have.
 const NODE_ID_DIGITS: usize = 40;
@@ -99,6 +102,18 @@ pub enum DataDirError {
         path: PathBuf,
         /// What is wrong.
         reason: String,
+    },
+    /// A node has lost one of the two files that identify it.
+    #[error(
+        "{} is missing, although the directory holds the data of a cluster node. {advice}; or empty the directory and use \
+         'kvorum cluster replace-node'",
+        path.display()
+    )]
+    NoIdentity {
+        /// The file.
+        path: PathBuf,
+        /// How to get it back.
+        advice: &'static str,
     },
     /// It holds data that a cache would delete.
     #[error(
@@ -144,6 +159,13 @@ pub enum DataDirError {
     },
 }
 
+impl DataDirError {
+    /// What the operating system has refused, if that is the cause.
+    pub fn io_kind(&self) -> Option<io::ErrorKind> {
+        if let Self::Io { source, .. } = self { Some(source.kind()) } else { None }
+    }
+}
+
 /// The proof that everything was on disk when the last process ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CleanMarker {
@@ -163,7 +185,7 @@ pub struct DataDir {
 impl DataDir {
     /// Whether a server has kept data in a directory.
     pub fn has_data(path: &Path) -> bool {
-        path.join(NODE_ID).exists() && DATA.iter().any(|name| path.join(name).is_dir())
+        path.join(NODE_ID).exists() && ["log", "metadata"].iter().any(|name| path.join(name).is_dir())
     }
 
     /// Claims a directory, and creates it when it is missing.
@@ -174,6 +196,7 @@ impl DataDir {
             write_file(path, VERSION, &Level::FIRST.to_string())?;
         }
         forget_replaced_node(path)?;
+        check_identity(path)?;
         let node_id = node_id(path)?;
         remove_unfinished_files(path);
         Ok(Self { path: path.to_owned(), node_id, _lock: lock })
@@ -241,7 +264,7 @@ impl DataDir {
             (Some(id), false) => {
                 Err(DataDirError::Clustered { path: self.path.clone(), cluster: format!("{id:032x}") })
             }
-            (None, true) if self.path.join("metadata").exists() => {
+            (None, true) if self.path.join("metadata").exists() && self.holds_data()? => {
                 Err(DataDirError::Standalone { path: self.path.clone() })
             }
             _ => Ok(()),
@@ -262,84 +285,6 @@ impl DataDir {
             return Ok(());
         }
         write_file(&self.path, BOOT, &now)
-    }
-
-    /// Makes the directory ready for a server with this persistence. A cache starts empty, and so does whatever follows one.
-    pub fn prepare(&self, persistence: Persistence) -> Result<(), DataDirError> {
-        let has = |name: &str| self.path.join(name).try_exists().map_err(failed("look for", &self.path.join(name)));
-        let remove = |name: &str| {
-            if !has(name)? {
-                return Ok(());
-            }
-            sync_directory(&self.path)?;
-            fs::remove_file(self.path.join(name)).map_err(failed("remove", &self.path.join(name)))?;
-            sync_directory(&self.path)
-        };
-        let (was_cache, data) = (has(CACHE)?, self.data()?);
-        let is_empty = was_cache || data.is_empty();
-        if was_cache {
-            for path in data {
-                fs::remove_dir_all(&path).map_err(failed("delete", &path))?;
-            }
-        } else if persistence == Persistence::None {
-            if !is_empty && !has(SAVE_POINTS)? {
-                return Err(DataDirError::HoldsData { path: self.path.clone() });
-            }
-            if !is_empty {
-                self.set_aside(&data)?;
-            }
-            // Before there is any data, so that a cache can never be taken for more than it is.
-            write_file(&self.path, CACHE, "the data here is a cache, and is deleted at every start")?;
-        }
-        if persistence != Persistence::SavePoints {
-            remove(SAVE_POINTS)?;
-        } else if is_empty {
-            write_file(
-                &self.path,
-                SAVE_POINTS,
-                "the data here is set aside at a start without save points or appendonly",
-            )?;
-        }
-        if persistence == Persistence::None { Ok(()) } else { remove(CACHE) }
-    }
-
-    /// Moves the data into a new data directory inside this one.
-    fn set_aside(&self, data: &[PathBuf]) -> Result<(), DataDirError> {
-        let mut places = (1..).map(|number| self.path.join(format!("{SET_ASIDE_PREFIX}{number}")));
-        let place = places.find(|path| !path.exists()).expect("the numbers do not end");
-        disk::create_dir_all(&place).map_err(failed("create", &place))?;
-        for name in [VERSION, NODE_ID] {
-            if let Some(line) = read_line(&self.path.join(name))? {
-                write_file(&place, name, &line)?;
-            }
-        }
-        for path in data {
-            fs::rename(path, place.join(path.file_name().unwrap_or_default())).map_err(failed("move", path))?;
-        }
-        sync_directory(&place)?;
-        tracing::warn!(
-            "without save points this server is a cache, and starts empty. Its earlier data is in {}: delete that, or use it as 'dir'",
-            place.display()
-        );
-        sync_directory(&self.path)
-    }
-
-    /// Directories in it that hold data.
-    fn data(&self) -> Result<Vec<PathBuf>, DataDirError> {
-        let list = || -> io::Result<Vec<PathBuf>> {
-            let mut found = Vec::new();
-            for entry in fs::read_dir(&self.path)? {
-                let entry = entry?;
-                let name = entry.file_name();
-                let holds_data =
-                    name.to_str().is_some_and(|name| DATA.contains(&name) || name.starts_with(SHARD_PREFIX));
-                if holds_data && entry.file_type()?.is_dir() {
-                    found.push(entry.path());
-                }
-            }
-            Ok(found)
-        };
-        list().map_err(failed("list", &self.path))
     }
 
     /// Takes the marker of a clean shutdown, if there is one; once this returns, it is gone from the
@@ -367,6 +312,16 @@ impl DataDir {
             fs::remove_file(&file).map_err(failed("remove", &file))?;
         }
         sync_directory(&self.path)
+    }
+
+    /// The content of a small text file in it. Blocking.
+    pub fn read(&self, name: &str) -> Result<Option<String>, DataDirError> {
+        read_line(&self.path.join(name))
+    }
+
+    /// Replaces a small text file in it atomically, unless it has that content. Blocking.
+    pub fn update(&self, name: &str, text: &str) -> Result<(), DataDirError> {
+        if self.read(name)?.as_deref() == Some(text) { Ok(()) } else { write_file(&self.path, name, text) }
     }
 
     /// Marks a clean shutdown. The caller has synced everything else before.
@@ -417,15 +372,37 @@ pub fn note_replaced(directory: &Path) -> Result<(), DataDirError> {
 
 /// Carries out [`note_replaced`]. The marker goes last, so an interrupted start is completed by the next.
 fn forget_replaced_node(directory: &Path) -> Result<(), DataDirError> {
-    if read_line(&directory.join(REPLACED))?.is_none() {
+    if !has_marker(directory, REPLACED) {
         return Ok(());
     }
-    for name in DATA.into_iter().chain([HISTORY, CLUSTER_USERS, CLUSTER_ID, NODE_ID]) {
+    contents::delete(directory)?;
+    for name in [HISTORY, CLUSTER_USERS, CLUSTER_ID, NODE_ID] {
         remove_if_present(&directory.join(name))?;
     }
     sync_directory(directory)?;
     remove_if_present(&directory.join(REPLACED))?;
     sync_directory(directory)
+}
+
+/// Refuses a node's data without its identity. With a new one, the node would be unknown to its own cluster.
+fn check_identity(directory: &Path) -> Result<(), DataDirError> {
+    let has = |name: &str| !matches!(directory.join(name).try_exists(), Ok(false));
+    let has_log = || own_files::list(&directory.join("log"), own_files::is_segment).is_ok_and(|it| !it.is_empty());
+    let has_history =
+        || read_line(&directory.join(HISTORY)).is_ok_and(|it| it.is_some_and(|it| it.starts_with("kvorum history ")));
+    let (name, advice) = if has(CLUSTER_ID) && !has(NODE_ID) {
+        (NODE_ID, "Write the node's ID into it, which 'kvorum cluster status --json' shows on another node")
+    } else if !has(CLUSTER_ID) && has("metadata") && has_history() && has_log() {
+        (CLUSTER_ID, "Copy it from another node")
+    } else {
+        return Ok(());
+    };
+    Err(DataDirError::NoIdentity { path: directory.join(name), advice })
+}
+
+/// Whether there is an empty file of this name. A file with content is somebody else's.
+pub fn has_marker(directory: &Path, name: &str) -> bool {
+    directory.join(name).metadata().is_ok_and(|found| found.is_file() && found.len() == 0)
 }
 
 /// Creates an empty file durably. Several tasks may do so concurrently.
@@ -436,7 +413,7 @@ fn write_marker(directory: &Path, name: &str) -> Result<(), DataDirError> {
 }
 
 fn remove_if_present(path: &Path) -> Result<(), DataDirError> {
-    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+    match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
         _ => Ok(()),
     }
@@ -523,11 +500,15 @@ fn node_id(directory: &Path) -> Result<String, DataDirError> {
         write_file(directory, NODE_ID, &id)?;
         return Ok(id);
     };
-    if line.len() == NODE_ID_DIGITS && line.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+    if is_hex(&line, NODE_ID_DIGITS) {
         Ok(line)
     } else {
         Err(DataDirError::Damaged { path, reason: format!("it does not hold {NODE_ID_DIGITS} hexadecimal digits") })
     }
+}
+
+fn is_hex(text: &str, digits: usize) -> bool {
+    text.len() == digits && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// A random name for a node or for a run of the server: 40 hexadecimal digits.
@@ -570,149 +551,4 @@ fn sync_directory(directory: &Path) -> Result<(), DataDirError> {
 
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
     move |source| DataDirError::Io { action, path: path.to_owned(), source }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn directory() -> tempfile::TempDir {
-        tempfile::tempdir().expect("a temporary directory")
-    }
-
-    #[test]
-    fn one_at_a_time() {
-        let root = directory();
-        let path = root.path().join("a/b");
-        let first = DataDir::open(&path).expect("first");
-        match DataDir::open(&path) {
-            Err(DataDirError::InUse { holder, .. }) => assert_eq!(holder, std::process::id().to_string()),
-            other => panic!("{other:?}"),
-        }
-        drop(first);
-        DataDir::open(&path).expect("after the first is gone");
-    }
-
-    #[test]
-    fn files_that_a_killed_process_left_are_deleted() {
-        let root = directory();
-        for name in ["temp-kvorum-17.rdb", "temp-17.rdb", "dump.rdb"] {
-            fs::write(root.path().join(name), "REDIS").expect("written");
-        }
-        let _open = DataDir::open(root.path()).expect("open");
-        let is_there = |name: &str| root.path().join(name).exists();
-        assert_eq!(["temp-kvorum-17.rdb", "temp-17.rdb", "dump.rdb"].map(is_there), [false, true, true]);
-    }
-
-    #[test]
-    fn node_id_is_made_once() {
-        let root = directory();
-        let first = DataDir::open(root.path()).expect("open").node_id().to_owned();
-        assert_eq!(first.len(), 40);
-        assert_eq!(DataDir::open(root.path()).expect("open").node_id(), first);
-        assert_ne!(DataDir::open(directory().path()).expect("open").node_id(), first);
-        fs::write(root.path().join(NODE_ID), "short\n").expect("write");
-        assert!(matches!(DataDir::open(root.path()), Err(DataDirError::Damaged { .. })));
-    }
-
-    #[test]
-    fn a_cluster_is_remembered_with_its_nodes() {
-        let root = directory();
-        let data = DataDir::open(root.path()).expect("open");
-        assert_eq!((data.cluster_id().expect("read"), data.peers().expect("read")), (None, vec![]));
-        set_cluster_id(root.path(), 7, &[]).expect("write");
-        assert_eq!((data.cluster_id().expect("read"), data.peers().expect("read")), (Some(7), vec![]));
-        let peers = vec![(NodeId(0xab), "127.0.0.1:7001".to_owned()), (NodeId(3), "[::1]:7002".to_owned())];
-        set_cluster_id(root.path(), 7, &peers).expect("write");
-        assert_eq!((data.cluster_id().expect("read"), data.peers().expect("read")), (Some(7), peers));
-        fs::write(root.path().join(CLUSTER_ID), format!("{:032x}\nnobody\n", 7)).expect("write");
-        assert!(matches!(data.peers(), Err(DataDirError::Damaged { .. })));
-    }
-
-    #[test]
-    fn a_directory_that_needs_a_newer_build_is_refused() {
-        let root = directory();
-        drop(DataDir::open(root.path()).expect("open"));
-        let version = root.path().join(VERSION);
-        assert_eq!(fs::read_to_string(&version).expect("read"), "1\n");
-        for (needed, says) in [(Level::VALUE_CONDITIONS, "2\n"), (Level::FIRST, "2\n")] {
-            require_level(root.path(), needed).expect("write");
-            assert_eq!(fs::read_to_string(&version).expect("read"), says);
-        }
-        drop(DataDir::open(root.path()).expect("open"));
-        fs::write(&version, "99\n").expect("write");
-        let error = DataDir::open(root.path()).expect_err("too new").to_string();
-        assert!(error.contains("needs feature level 99"), "{error}");
-        assert_eq!(fs::read_to_string(&version).expect("read"), "99\n");
-        for damaged in ["", "x", "0", "-1"] {
-            fs::write(&version, damaged).expect("write");
-            assert!(matches!(DataDir::open(root.path()), Err(DataDirError::Damaged { .. })), "{damaged}");
-        }
-    }
-
-    #[test]
-    fn clean_marker_is_taken_once() {
-        let root = directory();
-        let data = DataDir::open(root.path()).expect("open");
-        assert_eq!(data.take_clean_marker().expect("take"), None);
-        data.write_clean_marker().expect("write");
-        let marker = data.take_clean_marker().expect("take").expect("was written");
-        assert_eq!(Some(marker.boot_id), boot_id());
-        assert_eq!(data.take_clean_marker().expect("take"), None);
-    }
-
-    #[test]
-    fn a_cache_is_emptied_and_durable_data_never_is() {
-        let root = directory();
-        let data = DataDir::open(root.path()).expect("open");
-        let fill = || {
-            for name in ["log", "metadata", "shard-1/lsm"] {
-                fs::create_dir_all(root.path().join(name)).expect("make");
-            }
-            fs::write(root.path().join("log/1"), "data").expect("write");
-        };
-        let is_filled = || root.path().join("log/1").exists();
-        data.prepare(Persistence::None).expect("an empty directory can be a cache");
-        fill();
-        data.prepare(Persistence::None).expect("again");
-        assert!(!is_filled() && !root.path().join("shard-1").exists());
-        fill();
-        data.prepare(Persistence::AppendOnly).expect("a cache becomes durable");
-        assert!(!is_filled(), "what a cache held is not taken for durable");
-        fill();
-        data.prepare(Persistence::AppendOnly).expect("again");
-        assert!(is_filled());
-        let error = data.prepare(Persistence::None).expect_err("durable data").to_string();
-        assert!(error.contains("appendonly") && is_filled(), "{error}");
-    }
-
-    #[test]
-    fn only_data_that_never_had_appendonly_becomes_a_cache() {
-        use Persistence::{AppendOnly, None, SavePoints};
-        for (before, may_become_cache) in [
-            (&[SavePoints, SavePoints][..], true),
-            (&[None, SavePoints], true),
-            (&[SavePoints, AppendOnly], false),
-            (&[AppendOnly, SavePoints], false),
-            (&[SavePoints, AppendOnly, SavePoints], false),
-        ] {
-            let root = directory();
-            let (data, log) = (DataDir::open(root.path()).expect("open"), root.path().join("log"));
-            for persistence in before {
-                data.prepare(*persistence).expect("prepare");
-                fs::create_dir_all(&log).expect("make");
-            }
-            assert_eq!((data.prepare(None).is_ok(), !log.exists()), (may_become_cache, may_become_cache), "{before:?}");
-            assert_eq!(root.path().join("before-cache-1/log").exists(), may_become_cache, "{before:?}");
-        }
-    }
-
-    #[test]
-    fn a_file_in_the_way_is_named() {
-        let root = directory();
-        let path = root.path().join("file");
-        fs::write(&path, "").expect("write");
-        let error = DataDir::open(&path).expect_err("not a directory").to_string();
-        assert!(error.starts_with("cannot create the directory") && error.contains("file"), "{error}");
-    }
 }

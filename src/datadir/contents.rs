@@ -1,0 +1,138 @@
+//! The data in a data directory, and the starts that delete it or set it aside. Files of other names stay where they are.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::{
+    DataDir, DataDirError, IMPORT, NODE_ID, Persistence, UNFINISHED_RDB_PREFIX, VERSION, failed, read_line,
+    remove_if_present, sync_directory, write_file,
+};
+use crate::disk::{self, own_files};
+use crate::types::ShardId;
+
+/// A marker's name and content. Only the content proves that a server wrote it.
+type Marker = (&'static str, &'static str);
+const CACHE: Marker = ("CACHE", "the data here is a cache, and is deleted at every start");
+const SAVE_POINTS: Marker = ("SAVE-POINTS", "the data here is set aside at a start without save points or appendonly");
+
+/// Each is replaced through a file with `.tmp` after its name.
+const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED RESTORED SAVE-POINTS VERSION clock \
+                     cluster-id cluster-users history kvorum-instance kvorum-redis-files node-id";
+
+/// Whether a server may create, replace or delete an entry of this name in its data directory.
+pub fn is_reserved(name: &str) -> bool {
+    FILES.split(' ').any(|own| own == name.strip_suffix(".tmp").unwrap_or(name))
+        || is_data_folder(name)
+        || name.starts_with(UNFINISHED_RDB_PREFIX)
+}
+
+/// The shard that a folder of this name holds, possibly half deleted.
+pub fn shard_of(name: &str) -> Option<ShardId> {
+    let digits = name.strip_suffix(".removed").unwrap_or(name).strip_prefix("shard-")?;
+    digits.parse().ok().map(ShardId).filter(|id| id.0.to_string() == digits)
+}
+
+pub(super) fn is_data_folder(name: &str) -> bool {
+    matches!(name, "log" | "metadata") || shard_of(name).is_some()
+}
+
+fn is_marked(directory: &Path, (name, text): Marker) -> Result<bool, DataDirError> {
+    let path = directory.join(name);
+    Ok(!path.is_dir() && read_line(&path)?.is_some_and(|line| line == text))
+}
+
+pub(super) fn is_cache(directory: &Path) -> Result<bool, DataDirError> {
+    is_marked(directory, CACHE)
+}
+
+fn folders(directory: &Path) -> Result<Vec<PathBuf>, DataDirError> {
+    own_files::list(directory, is_data_folder).map_err(failed("list", directory))
+}
+
+fn own_entries(folder: &Path) -> Result<Vec<PathBuf>, DataDirError> {
+    own_files::list(folder, own_files::is_own).map_err(failed("list", folder))
+}
+
+/// Deletes the log, the metadata and all shards.
+pub(super) fn delete(directory: &Path) -> Result<(), DataDirError> {
+    for folder in folders(directory)? {
+        own_files::remove(&folder, own_files::is_own).map_err(failed("delete the data in", &folder))?;
+        // It stays if it has other files, or is a mount point or a link.
+        let _ = fs::remove_dir(folder);
+    }
+    sync_directory(directory)
+}
+
+impl DataDir {
+    /// Whether the last server here was a cache.
+    pub fn was_cache(&self) -> Result<bool, DataDirError> {
+        is_cache(&self.path)
+    }
+
+    /// Whether it has a log, a snapshot or an engine's files.
+    pub fn holds_data(&self) -> Result<bool, DataDirError> {
+        folders(&self.path)?.iter().try_fold(false, |found, folder| Ok(found || !own_entries(folder)?.is_empty()))
+    }
+
+    /// Refuses to make a cache of data that was written under `appendonly yes`.
+    pub fn check_persistence(&self, persistence: Persistence) -> Result<(), DataDirError> {
+        let may_start_empty = self.was_cache()? || is_marked(&self.path, SAVE_POINTS)? || !self.holds_data()?;
+        if persistence == Persistence::None && !may_start_empty {
+            return Err(DataDirError::HoldsData { path: self.path.clone() });
+        }
+        Ok(())
+    }
+
+    /// Makes the directory ready for a server with this persistence. A cache starts empty, and so does whatever follows one.
+    pub fn prepare(&self, persistence: Persistence) -> Result<(), DataDirError> {
+        self.check_persistence(persistence)?;
+        if self.was_cache()? {
+            delete(&self.path)?;
+        } else if persistence == Persistence::None && self.holds_data()? {
+            tracing::warn!("without save points this server is a cache, and does not keep its log");
+            self.set_aside("before-cache")?;
+        }
+        if persistence != Persistence::SavePoints || !self.holds_data()? {
+            self.mark(SAVE_POINTS, persistence == Persistence::SavePoints)?;
+        }
+        // Before there is any data, so that a cache can never be taken for more than it is.
+        self.mark(CACHE, persistence == Persistence::None)
+    }
+
+    fn mark(&self, marker @ (name, text): Marker, is_set: bool) -> Result<(), DataDirError> {
+        let path = self.path.join(name);
+        match (is_marked(&self.path, marker)?, is_set) {
+            (false, true) if path.symlink_metadata().is_ok() => {
+                Err(failed("create", &path)(std::io::ErrorKind::AlreadyExists.into()))
+            }
+            (false, true) => write_file(&self.path, name, text),
+            (true, false) => remove_if_present(&path).and_then(|()| sync_directory(&self.path)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Moves the data into a new data directory inside this one, named `prefix-N`, and returns its path. A cache's data is
+    /// deleted instead.
+    pub fn set_aside(&self, prefix: &str) -> Result<PathBuf, DataDirError> {
+        let mut places = (1..).map(|number| self.path.join(format!("{prefix}-{number}")));
+        let place = places.find(|path| path.symlink_metadata().is_err()).expect("the numbers do not end");
+        disk::create_dir_all(&place).map_err(failed("create", &place))?;
+        for name in [VERSION, NODE_ID, IMPORT] {
+            if let Some(line) = self.read(name)? {
+                write_file(&place, name, &line)?;
+            }
+        }
+        for folder in if self.was_cache()? { Vec::new() } else { folders(&self.path)? } {
+            let target = place.join(folder.file_name().unwrap_or_default());
+            disk::create_dir_all(&target).map_err(failed("create", &target))?;
+            for path in own_entries(&folder)? {
+                fs::rename(&path, target.join(path.file_name().unwrap_or_default())).map_err(failed("move", &path))?;
+            }
+            sync_directory(&target)?;
+        }
+        delete(&self.path)?;
+        self.note_import(false)?;
+        tracing::warn!("the earlier data is in {}: delete that, or use it as 'dir'", place.display());
+        Ok(place)
+    }
+}

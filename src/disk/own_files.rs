@@ -1,0 +1,62 @@
+//! The names of the files in the folders `log`, `metadata` and `shard-N`.
+//!
+//! Those folders have common names, and may be in a directory that people use too. So they are never deleted or moved as a whole.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// Markers and small records. Each may have a temporary file, whose name ends in `.tmp`.
+const RECORDS: &str = "DAMAGED FORGOTTEN LOCK MOUNT OTHER-HISTORY OUTDATED REBUILD RESTORED RESTORED-ALONE UNTRUSTED \
+                       failed-parts last-departure lasting-no-sweeps panics reserve slow-scripts";
+
+/// Whether the name is that of a log segment, finished or not.
+pub fn is_segment(name: &str) -> bool {
+    let Some((number, "log" | "tmp" | "spare.tmp" | "damaged")) = name.split_once('.') else { return false };
+    number.len() == 16 && number.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Whether the log, a raft group or an engine creates an entry of this name.
+pub fn is_own(name: &str) -> bool {
+    let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
+    if let Some(index) = stem.strip_prefix("snapshot-") {
+        let is_index = index.len() == 20 && index.bytes().all(|byte| byte.is_ascii_digit());
+        return is_index && (extension == "kvs" || extension.ends_with("tmp"));
+    }
+    matches!((stem, extension), ("lsm" | "btree", "" | "new" | "old" | "dead"))
+        || (matches!(extension, "" | "tmp") && RECORDS.split(' ').any(|record| record == stem))
+        || is_segment(name)
+}
+
+/// The entries of a directory whose names pass a test. A missing directory has none.
+///
+/// # Errors
+/// When it cannot be read.
+pub fn list(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            return Ok(Vec::new());
+        }
+        entries => entries?,
+    };
+    let mut found = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(is_wanted) {
+            found.push(entry.path());
+        }
+    }
+    found.sort_unstable();
+    Ok(found)
+}
+
+/// Deletes the entries of a folder whose names pass a test, durably.
+///
+/// # Errors
+/// When it cannot be read or written.
+pub fn remove(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<()> {
+    let paths = list(dir, is_wanted)?;
+    for path in &paths {
+        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+    }
+    if paths.is_empty() { Ok(()) } else { super::sync_dir(dir) }
+}

@@ -1,0 +1,79 @@
+//! Notices that Redis has written its files since the server loaded them, or was told to ignore them.
+//!
+//! `kvorum-redis-files` has a line for each file: its XXH3-64 in hexadecimal, its size, its modification time in nanoseconds, and
+//! its quoted path in `dir`. The time only saves reading the file: a copied directory has other times.
+
+use std::fs::File;
+use std::hash::Hasher;
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use twox_hash::XxHash3_64;
+
+use crate::datadir::{DataDir, DataDirError};
+use crate::disk::own_files;
+use crate::limits::IMPORT_CHUNK_BYTES;
+
+const RECORD: &str = "kvorum-redis-files";
+/// Files whose times differ by less may just have been copied together.
+const COPY_SLACK: Duration = Duration::from_secs(1);
+
+/// Redis's files, compared with the record. All methods block.
+pub(super) struct KnownFiles {
+    lines: Vec<String>,
+    /// A file that is new, or has other content.
+    pub(super) changed: Option<PathBuf>,
+}
+
+impl KnownFiles {
+    pub(super) fn compare(data_dir: &DataDir, dir: &Path, paths: &[PathBuf]) -> Result<Self, DataDirError> {
+        let record = data_dir.read(RECORD)?;
+        let mut lines: Vec<String> = record.iter().flat_map(|text| text.lines()).map(str::to_owned).collect();
+        let mut changed = None;
+        for path in paths {
+            let Ok(metadata) = path.metadata() else { continue };
+            let relative = path.strip_prefix(dir).unwrap_or(path);
+            let name = format!(" \"{}\"", relative.as_os_str().as_encoded_bytes().escape_ascii());
+            let stamp = format!(" {} {}{name}", metadata.len(), modified(path).as_nanos());
+            if lines.iter().any(|line| line.ends_with(&stamp)) {
+                continue;
+            }
+            let before = lines.iter().position(|line| line.ends_with(&name)).map(|at| lines.remove(at));
+            let checksum = checksum(path).map(|sum| format!("{sum:016x}")).ok();
+            let is_known = match record {
+                Some(_) => before.zip(checksum.as_ref()).is_some_and(|(line, sum)| line.starts_with(sum)),
+                // Releases before 0.6.0 kept no record.
+                None => modified(path) <= last_use(data_dir) + COPY_SLACK,
+            };
+            changed = changed.or((!is_known).then(|| path.clone()));
+            lines.push(format!("{}{stamp}", checksum.as_deref().unwrap_or("unreadable")));
+        }
+        Ok(Self { lines, changed })
+    }
+
+    /// Has later starts accept the files as they were when they were compared.
+    pub(super) fn record(&self, data_dir: &DataDir) -> Result<(), DataDirError> {
+        data_dir.update(RECORD, &self.lines.join("\n"))
+    }
+}
+
+fn modified(path: &Path) -> Duration {
+    let time = path.metadata().and_then(|found| found.modified());
+    time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default()
+}
+
+fn last_use(data_dir: &DataDir) -> Duration {
+    let log = own_files::list(&data_dir.path().join("log"), own_files::is_own).unwrap_or_default();
+    let markers = ["BOOT", "CLEAN"].map(|name| data_dir.path().join(name));
+    log.iter().chain(&markers).map(|path| modified(path)).max().unwrap_or_default()
+}
+
+fn checksum(path: &Path) -> io::Result<u64> {
+    let (mut input, mut hasher) = (BufReader::with_capacity(IMPORT_CHUNK_BYTES, File::open(path)?), XxHash3_64::new());
+    while !input.fill_buf()?.is_empty() {
+        hasher.write(input.buffer());
+        input.consume(input.buffer().len());
+    }
+    Ok(hasher.finish())
+}
