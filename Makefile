@@ -312,7 +312,7 @@ differential-kvrocks: setup $(if $(KVORUM_BIN),,build) ## random JSON and Bloom 
 .PHONY: faults-backup
 BACKUP_MARKS ?= 100
 faults-backup: setup build ## restore random marks of fault rounds into other shapes (BACKUP_MARKS=100)
-	KVORUM_MARKS=$(BACKUP_MARKS) $(PYTEST) tests/system/test_backup_faults.py -s --timeout 1800 $(ARGS)
+	KVORUM_MARKS=$(BACKUP_MARKS) $(PYTEST) tests/system/test_backup_faults.py tests/system/test_backup_archive.py -s --timeout 1800 $(ARGS)
 
 .PHONY: random
 random: setup build ## every command with random arguments, on three engines side by side (RANDOM_SECONDS=1800)

@@ -18,7 +18,7 @@
 //! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
 //! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
 //! | 5 | see below |
-//! | 6 | reports name the bugs that `DEBUG PLANT` has planted |
+//! | 6 | reports name the bugs that `DEBUG PLANT` has planted; backups have one writer (`backup/writer` in the metadata), numbered chains, kept marks and encryption; exact JSON arithmetic above 2^63 |
 //!
 //! Level 5 brought:
 //!
@@ -56,6 +56,9 @@ pub struct Level(pub u8);
 /// A process is one server or one node.
 static IN_FORCE: AtomicU8 = AtomicU8::new(Level::FIRST.0);
 
+/// `max-feature-level`
+static HELD: AtomicU8 = AtomicU8::new(u8::MAX);
+
 /// With this variable, tests make this build act as an older one.
 static NEWEST: LazyLock<Level> = LazyLock::new(|| {
     let older = std::env::var("KVORUM_NEWEST_LEVEL").ok().and_then(|text| text.parse().ok()).map(Level);
@@ -85,13 +88,22 @@ impl Level {
     pub const FEW_MIGRATIONS: Self = Self(5);
     /// A node's report names its planted bugs.
     pub const PLANTED_BUGS: Self = Self(6);
+    /// Archives record their writer, the order of their chains and more settings, and can be encrypted.
+    pub const ARCHIVE_WRITER: Self = Self(6);
+    /// JSON arithmetic is exact above 2^63, and JSON.GET refuses FORMAT.
+    pub const JSON_UNSIGNED: Self = Self(6);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(6);
 
-    /// The newest level that this process supports: [`Self::OF_BUILD`], unless `KVORUM_NEWEST_LEVEL` lowers it.
+    /// The newest level that this process supports: [`Self::OF_BUILD`], unless `max-feature-level` or `KVORUM_NEWEST_LEVEL` lowers it.
     pub fn newest() -> Self {
-        *NEWEST
+        Self(NEWEST.0.min(HELD.load(Relaxed)))
+    }
+
+    /// Keeps this process from supporting any later level. Call it before a level is enforced.
+    pub fn hold(self) {
+        HELD.store(self.0, Relaxed);
     }
 
     /// What this process may use now.
@@ -135,7 +147,11 @@ impl fmt::Display for Level {
 
 /// Something needs a level that this build does not know. The words follow the name of what needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("needs feature level {0}, and this build supports levels up to {newest}", newest = Level::newest())]
+#[error(
+    "needs feature level {0}, and {limit} levels up to {newest}",
+    limit = if Level::newest() < *NEWEST { "max-feature-level allows" } else { "this build supports" },
+    newest = Level::newest()
+)]
 pub struct UnknownLevel(pub Level);
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ const ROLE_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
     ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", AmazonS3ConfigKey::ContainerAuthorizationTokenFile),
 ];
 
-/// How to reach an `s3://` URL. A directory needs none of it.
+/// How to reach an archive. A directory needs only the keys.
 #[derive(Clone, Default)]
 pub struct Access {
     /// The server's `http://` or `https://` URL; `None` for Amazon S3.
@@ -63,6 +63,8 @@ pub struct Access {
     pub ca_file: Option<PathBuf>,
     /// Who signs the requests.
     pub credentials: Credentials,
+    /// What encrypts and decrypts the objects.
+    pub keys: super::keys::Keys,
 }
 
 /// The credentials for S3.

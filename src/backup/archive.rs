@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use object_store::PutMode;
 use parking_lot::Mutex;
@@ -10,9 +11,10 @@ use super::access::{Access, Retries};
 use super::envelope::short_digest;
 use super::error::{ArchiveError, Result};
 use super::names::{BatchRef, LabelRef, Name};
-use super::objects::{ArchiveId, Break, ChainId, Manifest, MetaId};
+use super::objects::{ArchiveId, Break, ChainId, Manifest, MetaId, Writer};
 use super::store::{Store, encode};
 use crate::codec::{Decode, Encode};
+use crate::level::Level;
 use crate::types::UnixMs;
 
 /// What a writer had uploaded before a batch of marks. It lets a reader notice that one of these objects is gone.
@@ -60,8 +62,27 @@ impl Archive {
         self.store.optional(Name::Id).await
     }
 
-    pub(super) async fn existing_id(&self) -> Result<ArchiveId> {
-        self.id().await?.ok_or_else(|| ArchiveError::NoArchive(self.store.url_of(Name::Id)))
+    /// The same for a reader, which does without an ID that a bucket's expiry rule has deleted.
+    pub(super) async fn existing_id(&self) -> Result<Option<ArchiveId>> {
+        match self.id().await? {
+            None if self.chains().await?.is_empty() => Err(ArchiveError::NoArchive(self.store.url_of(Name::Id))),
+            id => Ok(id),
+        }
+    }
+
+    /// The archive's ID, and its writer if one has signed in.
+    pub async fn owner(&self) -> Result<Option<(ArchiveId, Option<Writer>)>> {
+        self.store.extended(Name::Id).await
+    }
+
+    /// Replaces the archive's ID and writer.
+    pub async fn put_owner(&self, id: ArchiveId, writer: Writer) -> Result<()> {
+        self.store.put_bytes(Name::Id, encode(&(id, writer))?).await
+    }
+
+    /// Makes all writes and deletions fail from an instant on, except those of the owner.
+    pub fn write_until(&self, lease_end: Instant) {
+        *self.store.lease_end.lock() = Some(lease_end);
     }
 
     /// Gives the archive this ID unless it has one, and returns the one that it has.
@@ -80,7 +101,8 @@ impl Archive {
         self.store.chains().await
     }
 
-    /// Stores users, functions and settings. A coordinator repeats this in each term, because retention deletes older copies.
+    /// Stores users, functions and settings. A coordinator repeats this in each term and for each full backup, because
+    /// retention and expiry rules delete older copies.
     pub async fn put_meta(&self, chain: ChainId, now: UnixMs, content: Vec<u8>) -> Result<MetaId> {
         let id = MetaId { time: now, digest: short_digest(&content) };
         self.store.put_bytes(Name::Meta(chain, id), content).await.map(|()| id)
@@ -96,18 +118,45 @@ impl Archive {
         if !manifest.images.keys().eq(manifest.mark.shards.keys()) {
             return Err(ArchiveError::Invalid("a full backup whose images and mark have different shards"));
         }
+        self.store.require(Name::Meta(chain, manifest.mark.meta)).await?;
         self.plan_shards(chain, manifest, &manifest.mark).await?;
-        self.store.put_bytes(Name::Manifest(chain, manifest.started), encode(manifest)?).await
+        // A node of an earlier build may begin the next chain, and would give it no number.
+        let number = if Level::in_force() == Level::BACKUP { 0 } else { self.number_for(chain).await? };
+        self.store.put_bytes(Name::Manifest(chain, manifest.started), encode(&(manifest, number))?).await
+    }
+
+    /// The number that puts a chain after all others.
+    async fn number_for(&self, chain: ChainId) -> Result<u64> {
+        let mut highest = 0;
+        for other in self.chains().await?.into_iter().filter(|other| *other != chain) {
+            for object in self.store.list(format!("{other}/full"), 0).await? {
+                match self.store.extended::<Manifest, u64>(object.name).await {
+                    Ok(found) => highest = highest.max(found.and_then(|(_, number)| number).unwrap_or(0)),
+                    Err(error @ ArchiveError::Storage { .. }) => return Err(error),
+                    // An old chain that cannot be read must not prevent new backups.
+                    Err(_) => {}
+                }
+            }
+        }
+        Ok(highest.saturating_add(1))
     }
 
     /// The full backups of a chain, oldest first.
     pub async fn manifests(&self, chain: ChainId) -> Result<Vec<Manifest>> {
-        let mut manifests = Vec::new();
+        Ok(self.numbered_manifests(chain).await?.1)
+    }
+
+    /// The same with the chain's number, which is 0 if it was written before feature level 6.
+    pub(super) async fn numbered_manifests(&self, chain: ChainId) -> Result<(u64, Vec<Manifest>)> {
+        let (mut highest, mut manifests) = (0, Vec::new());
         for object in self.store.list(format!("{chain}/full"), 0).await? {
             // Retention may delete one meanwhile.
-            manifests.extend(self.store.optional::<Manifest>(object.name).await?);
+            if let Some((manifest, number)) = self.store.extended::<Manifest, u64>(object.name).await? {
+                highest = highest.max(number.unwrap_or(0));
+                manifests.push(manifest);
+            }
         }
-        Ok(manifests)
+        Ok((highest, manifests))
     }
 
     /// Records why a chain has ended.

@@ -6,6 +6,7 @@ use super::archive::Archive;
 use super::error::Result;
 use super::names::Name;
 use super::objects::{ArchiveId, Break, ChainId, Manifest, Mark};
+use super::segments::cover;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
 /// The most labelled marks that a chain shows. A restore finds all.
@@ -14,8 +15,8 @@ const LABELLED_MAX: usize = 100;
 /// An overview of an archive.
 #[derive(Clone, Debug)]
 pub struct Catalog {
-    /// The archive.
-    pub id: ArchiveId,
+    /// The archive, unless its `id` is lost.
+    pub id: Option<ArchiveId>,
     /// Oldest first. Those without a full backup come last.
     pub chains: Vec<Chain>,
 }
@@ -33,6 +34,8 @@ pub struct Chain {
     pub broken: Option<Break>,
     /// Its newest restorable marks with a label, oldest first.
     pub labelled: Vec<Mark>,
+    /// Its marks that are exempt from retention.
+    pub kept: Vec<Manifest>,
 }
 
 impl Catalog {
@@ -54,23 +57,32 @@ impl Chain {
 /// By shard, its first image and the last entry that it can be brought to; `None` without an image.
 type Ends = BTreeMap<ShardId, Option<(LogIndex, LogIndex)>>;
 
+/// Whether a mark counts although a segment before it has disappeared.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// It does, so that a restore fails instead of quietly giving an older state.
+    Ever,
+    Now,
+}
+
 impl Archive {
-    /// The chains with their full backups and breaks only.
+    /// The chains with their full backups, kept marks and breaks only.
     pub(super) async fn outline(&self) -> Result<Catalog> {
         let (id, mut chains) = (self.existing_id().await?, Vec::new());
         for id in self.chains().await? {
-            let (fulls, broken) = (self.manifests(id).await?, self.store.optional(Name::Break(id)).await?);
-            chains.push(Chain { id, fulls, broken, restorable: None, labelled: Vec::new() });
+            let ((number, fulls), kept) = (self.numbered_manifests(id).await?, self.kept(id).await?);
+            let broken = self.store.optional(Name::Break(id)).await?;
+            chains.push((number, Chain { id, fulls, kept, broken, restorable: None, labelled: Vec::new() }));
         }
-        chains.sort_by_key(|chain| chain.fulls.first().map_or(UnixMs(i64::MAX), |full| full.mark.time));
-        Ok(Catalog { id, chains })
+        chains.sort_by_key(|(number, it)| (it.fulls.is_empty(), *number, it.fulls.first().map(|full| full.mark.time)));
+        Ok(Catalog { id, chains: chains.into_iter().map(|(_, chain)| chain).collect() })
     }
 
     /// Reads the overview. It trusts the names of images and segments; [`Archive::verify`] reads them.
     pub async fn catalog(&self) -> Result<Catalog> {
         let mut catalog = self.outline().await?;
         for chain in &mut catalog.chains {
-            let Some(newest) = self.newest_mark(chain).await? else { continue };
+            let Some(newest) = self.newest_mark(chain, Reach::Now).await? else { continue };
             let range = chain.fulls[0].mark.time..=newest.time;
             let mut labels = self.labels(chain.id).await?;
             labels.retain(|label| range.contains(&label.time));
@@ -82,8 +94,8 @@ impl Archive {
         Ok(catalog)
     }
 
-    /// The newest mark that the segments reach, or once reached. `None` without a full backup.
-    pub(super) async fn newest_mark(&self, chain: &Chain) -> Result<Option<Mark>> {
+    /// The newest mark that the segments reach. `None` without a full backup.
+    pub(super) async fn newest_mark(&self, chain: &Chain, reach: Reach) -> Result<Option<Mark>> {
         let Some(full) = chain.fulls.last() else { return Ok(None) };
         let (mut best, mut reached, mut ends) = (full.mark.clone(), None, Ends::new());
         for name in self.batches(chain.id, full.mark.time).await?.into_iter().rev() {
@@ -91,11 +103,11 @@ impl Archive {
                 break;
             }
             let batch = self.batch(chain.id, name).await?;
-            reached = reached.max(batch.reached);
+            reached = reached.max(batch.reached.filter(|_| reach == Reach::Ever));
             for mark in batch.marks.into_iter().rev() {
                 if mark.time > best.time
                     && mark.time <= chain.limit()
-                    && (Some(mark.time) <= reached || self.reaches(chain.id, full, &mark, &mut ends).await?)
+                    && (Some(mark.time) <= reached || self.reaches(chain.id, full, &mark, reach, &mut ends).await?)
                 {
                     best = mark;
                 }
@@ -104,11 +116,18 @@ impl Archive {
         Ok(Some(best))
     }
 
-    async fn reaches(&self, chain: ChainId, full: &Manifest, mark: &Mark, ends: &mut Ends) -> Result<bool> {
+    async fn reaches(
+        &self,
+        chain: ChainId,
+        full: &Manifest,
+        mark: &Mark,
+        reach: Reach,
+        ends: &mut Ends,
+    ) -> Result<bool> {
         for (&shard, id) in &mark.shards {
             let range = match ends.get(&shard).copied() {
                 Some(known) => known,
-                None => self.range_of(chain, full, shard).await?,
+                None => self.range_of(chain, full, shard, reach).await?,
             };
             ends.insert(shard, range);
             if !range.is_some_and(|(first, last)| (first..=last).contains(&id.index)) {
@@ -118,12 +137,21 @@ impl Archive {
         Ok(true)
     }
 
-    async fn range_of(&self, chain: ChainId, full: &Manifest, shard: ShardId) -> Result<Option<(LogIndex, LogIndex)>> {
+    async fn range_of(
+        &self,
+        chain: ChainId,
+        full: &Manifest,
+        shard: ShardId,
+        reach: Reach,
+    ) -> Result<Option<(LogIndex, LogIndex)>> {
         let images = match full.images.get(&shard) {
             Some(index) => vec![*index],
             None => self.images(chain, shard).await?.iter().map(|image| image.index).collect(),
         };
         let (Some(&first), Some(&last)) = (images.first(), images.last()) else { return Ok(None) };
-        Ok(Some((first, self.segments(chain, shard, last).await?.last().map_or(last, |segment| segment.last))))
+        let segments = self.segments(chain, shard, last).await?;
+        let end = segments.last().map_or(last, |segment| segment.last);
+        let hole = cover(&segments, last, end).err().filter(|_| reach == Reach::Now);
+        Ok(Some((first, hole.map_or(end, |(missing, _)| LogIndex(missing - 1)))))
     }
 }

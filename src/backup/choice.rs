@@ -1,7 +1,7 @@
 //! Chooses the mark for a restore, and the objects that lead to it.
 
 use super::archive::Archive;
-use super::catalog::Chain;
+use super::catalog::{Chain, Reach};
 use super::error::{ArchiveError, Result};
 use super::marks::name_key;
 use super::names::{FLUSH_KEY, ImageRef, Name};
@@ -23,6 +23,18 @@ pub enum Target {
     BeforeFlush,
 }
 
+/// Narrows what a restore reads.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Scope {
+    /// The only chain to look at.
+    pub chain: Option<ChainId>,
+    /// Users, functions and settings are not needed.
+    pub is_keys_only: bool,
+}
+
+/// An earlier chain with a mark this soon after a time has passed through that time. Otherwise its clock may have jumped over it.
+const PASSED_MS: i64 = 3_600_000;
+
 /// A mark, and all that is needed to restore it.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -41,15 +53,45 @@ pub struct Plan {
 impl Archive {
     /// Finds the mark, and checks that all objects exist that it needs. An older mark than the one asked for comes with a warning.
     pub async fn choose(&self, target: &Target) -> Result<Plan> {
-        let (chains, mut warnings) = (self.outline().await?.chains, Vec::new());
+        self.choose_in(target, Scope::default()).await
+    }
+
+    /// The same within a scope.
+    pub async fn choose_in(&self, target: &Target, scope: Scope) -> Result<Plan> {
+        let mut chains = self.outline().await?.chains;
+        chains.retain(|chain| scope.chain.is_none_or(|only| only == chain.id));
+        if let Some(only) = scope.chain.filter(|_| chains.is_empty()) {
+            return Err(ArchiveError::NoMark(format!("{} has no chain {only}", self.url())));
+        }
+        let is_wanted = |kept: &&Manifest| matches!(target, Target::Named(name) if kept.is_named(name));
+        let kept = chains.iter().find_map(|chain| Some((chain.id, chain.kept.iter().find(is_wanted)?)));
+        let plan = match kept {
+            Some((chain, manifest)) => {
+                let (shards, mark) = (self.plan_shards(chain, manifest, &manifest.mark).await?, manifest.mark.clone());
+                Plan { chain, mark, manifest: manifest.clone(), shards, warnings: Vec::new() }
+            }
+            None => self.plan(&chains, target).await?,
+        };
+        match self.store.require(Name::Meta(plan.chain, plan.mark.meta)).await {
+            _ if scope.is_keys_only => Ok(plan),
+            Err(error @ ArchiveError::Missing(_)) => {
+                let why = format!("{error}; --keys-only restores it without users, functions and settings");
+                Err(ArchiveError::not_restorable(plan.mark.time, why))
+            }
+            found => found.map(|()| plan),
+        }
+    }
+
+    async fn plan(&self, chains: &[Chain], target: &Target) -> Result<Plan> {
+        let mut warnings = Vec::new();
         let Some(newest) = chains.iter().rfind(|chain| !chain.fulls.is_empty()) else {
             return Err(ArchiveError::NoMark(format!("{} has no complete full backup", self.url())));
         };
         let found = match target {
-            Target::Latest => self.newest_mark(newest).await?.map(|mark| (newest, mark)),
-            Target::At(time) => self.mark_at(&chains, newest, *time, None, &mut warnings).await?,
-            Target::Named(name) => self.labelled(&chains, name_key(name)).await?,
-            Target::BeforeFlush => self.labelled(&chains, FLUSH_KEY).await?,
+            Target::Latest => self.newest_mark(newest, Reach::Ever).await?.map(|mark| (newest, mark)),
+            Target::At(time) => self.mark_at(chains, newest, *time, None, &mut warnings).await?,
+            Target::Named(name) => self.labelled(chains, name_key(name)).await?,
+            Target::BeforeFlush => self.labelled(chains, FLUSH_KEY).await?,
         };
         let Some((chain, mut mark)) = found else { return Err(self.no_mark(target).await?) };
         let Some(manifest) = chain.fulls.iter().rfind(|full| full.mark.time <= mark.time).cloned() else {
@@ -60,6 +102,9 @@ impl Archive {
                 mark.time,
                 format_args!("its chain broke before: {}", end.reason),
             ));
+        }
+        if let Target::At(time) = target {
+            warnings.extend(self.check_unambiguous(chains, chain.id, *time).await?);
         }
         if *target == Target::Latest {
             warnings.extend(chain.broken.iter().map(|end| format!("the newest chain has ended: {}", end.reason)));
@@ -76,7 +121,7 @@ impl Archive {
         }
         while let Some(shard) = self.shard_without_image(chain.id, &manifest, &mark).await? {
             let why = format!("shard {} was new and had no image yet", shard.0);
-            let earlier = self.mark_at(&chains, newest, mark.time, Some(shard), &mut Vec::new()).await?;
+            let earlier = self.mark_at(chains, newest, mark.time, Some(shard), &mut Vec::new()).await?;
             let is_by_time = matches!(target, Target::Latest | Target::At(_));
             let Some((_, earlier)) = earlier.filter(|(of, _)| is_by_time && of.id == chain.id) else {
                 let why = format!("{why}; pass that time to --at for the last point before it");
@@ -87,12 +132,37 @@ impl Archive {
         }
         let planned = self.plan_shards(chain.id, &manifest, &mark).await;
         if let Err(missing @ ArchiveError::Missing(_)) = &planned
-            && let Some(last) = self.newest_mark(chain).await?.filter(|last| last.time < mark.time)
+            && let Some(last) = self.newest_mark(chain, Reach::Now).await?.filter(|last| last.time < mark.time)
         {
             let why = format!("{missing}, or is not uploaded yet; the newest restorable point is {}", utc(last.time));
             return Err(ArchiveError::not_restorable(mark.time, why));
         }
         Ok(Plan { chain: chain.id, mark, manifest, shards: planned?, warnings })
+    }
+
+    /// After the clock was set back, two chains have the same times. Returns a warning if that is only possible.
+    async fn check_unambiguous(&self, chains: &[Chain], chosen: ChainId, time: UnixMs) -> Result<Option<String>> {
+        let mut warning = None;
+        for other in chains.iter().filter(|it| it.id != chosen && time <= it.limit()) {
+            if other.fulls.first().is_none_or(|full| full.mark.time > time) {
+                continue;
+            }
+            let batches = self.batches(other.id, time).await?;
+            let fulls = other.fulls.iter().map(|full| full.mark.time).filter(|at| *at >= time);
+            let later = batches.iter().map(|it| if it.first >= time { it.first } else { it.last }).chain(fulls);
+            let Some(next) = later.chain(other.broken.as_ref().map(|end| end.time)).min() else { continue };
+            let text = format!(
+                "the archive covers {} twice, because the clock was set back or the writer changed; pass --chain {} for \
+                 the first time, or --chain {chosen} for the second",
+                utc(time),
+                other.id
+            );
+            if next.0 - time.0 <= PASSED_MS {
+                return Err(ArchiveError::NoMark(text));
+            }
+            warning = Some(text);
+        }
+        Ok(warning)
     }
 
     /// A warning if the chain has marks after its newest restorable one. Nothing records that the very last objects were uploaded.
@@ -124,7 +194,9 @@ impl Archive {
     async fn no_mark(&self, target: &Target) -> Result<ArchiveError> {
         Ok(ArchiveError::NoMark(match target {
             Target::Latest => "the archive has no restorable mark".to_owned(),
-            Target::Named(name) => format!("the archive has no mark named {name:?}"),
+            Target::Named(name) => {
+                format!("the archive has no mark named {name:?}; without --keep, a mark expires with backup-retention")
+            }
             Target::BeforeFlush => "the archive has no mark that was taken before a flush".to_owned(),
             Target::At(time) => {
                 let ranges = self.catalog().await?.chains.into_iter().filter_map(|chain| chain.restorable);
@@ -146,6 +218,9 @@ impl Archive {
                 found.extend(flush.filter(|it| it.time >= oldest.mark.time).map(|it| (it, chain)));
             }
         }
+        // Only a full backup gives a chain its place in the order.
+        let last = found.iter().rfind(|(_, chain)| !chain.fulls.is_empty()).map(|(_, chain)| chain.id);
+        found.retain(|(_, chain)| chain.fulls.is_empty() || Some(chain.id) == last);
         let Some((label, chain)) = found.into_iter().max_by_key(|(label, _)| *label) else { return Ok(None) };
         Ok(Some((chain, self.store.value(Name::Label(chain.id, label)).await?)))
     }
@@ -159,8 +234,7 @@ impl Archive {
         without: Option<ShardId>,
         warnings: &mut Vec<String>,
     ) -> Result<Option<(&'a Chain, Mark)>> {
-        let fulls = chains.iter().flat_map(|chain| chain.fulls.iter().map(move |full| (chain, full)));
-        let base = fulls.filter(|(_, full)| full.mark.time <= time).max_by_key(|(_, full)| full.mark.time);
+        let base = chains.iter().rev().find_map(|it| Some((it, it.fulls.iter().rfind(|full| full.mark.time <= time)?)));
         let Some((chain, full)) = base.filter(|(chain, _)| time <= chain.limit()) else { return Ok(None) };
         let (batches, mut best) = (self.batches(chain.id, full.mark.time).await?, full.mark.clone());
         let next = batches.iter().find(|batch| batch.last > time).copied();
@@ -196,7 +270,6 @@ impl Archive {
     }
 
     pub(super) async fn plan_shards(&self, chain: ChainId, full: &Manifest, mark: &Mark) -> Result<Vec<ShardPlan>> {
-        self.store.require(Name::Meta(chain, mark.meta)).await?;
         let mut plans = Vec::new();
         for (&shard, &end) in &mark.shards {
             let image = match full.images.get(&shard) {

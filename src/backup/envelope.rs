@@ -10,6 +10,8 @@
 //! check          SHA-256 of all that precedes
 //! ```
 //!
+//! Version 2 is [encrypted](super::keys): a key ID and a salt precede the attributes, and a tag follows each block and the end.
+//!
 //! Numbers are little endian; a run is a varint length and that many bytes. Only images have attributes. The name binds an object
 //! to its place. **A later version must keep the header's frame and its first two fields**: they tell it from a damaged object.
 
@@ -18,12 +20,14 @@ use std::time::Duration;
 
 use ring::digest::{Context, SHA256};
 
+use super::keys::{Cipher, Keys, SEAL_BYTES, TAG_BYTES};
 use super::objects::Origin;
 use crate::codec::{DecodeError, Reader, push_sized};
 use crate::level::Level;
 
 const MAGIC: &[u8; 8] = b"kvorumBK";
 const VERSION: u32 = 1;
+const VERSION_ENCRYPTED: u32 = 2;
 const BLOCK_BYTES: usize = 1 << 20;
 /// The encoder writes short blocks and sleeps between them. Otherwise a thread that serves clients on the same core waits for
 /// the encoder's whole time slice.
@@ -37,6 +41,7 @@ pub(super) const HEADER_MAX_BYTES: usize = 256 << 10;
 pub(super) enum Fault {
     Damaged(String),
     TooNew { build: String, reason: String },
+    NoKey,
     Read(io::Error),
     Write(io::Error),
 }
@@ -71,18 +76,22 @@ pub(super) struct Encoder<W> {
     out: W,
     hash: Context,
     block: Vec<u8>,
+    cipher: Option<Cipher>,
 }
 
 impl<W: Write> Encoder<W> {
-    pub(super) fn new(out: W, name: &str, origin: &Origin, attributes: &[u8]) -> io::Result<Self> {
-        let mut header = VERSION.to_le_bytes().to_vec();
+    pub(super) fn new(out: W, name: &str, origin: &Origin, attributes: &[u8], keys: &Keys) -> io::Result<Self> {
+        let seal = keys.new_seal()?;
+        let mut header = if seal.is_some() { VERSION_ENCRYPTED } else { VERSION }.to_le_bytes().to_vec();
         push_sized(&mut header, origin.build.as_bytes());
         header.push(origin.level);
         push_sized(&mut header, origin.architecture.as_bytes());
         push_sized(&mut header, name.as_bytes());
+        header.extend(seal.iter().flatten());
         header.extend_from_slice(attributes);
         assert!(header.len() <= HEADER_MAX_BYTES, "a header has a bounded size");
-        let mut encoder = Self { out, hash: Context::new(&SHA256), block: Vec::new() };
+        let cipher = seal.map(|seal| keys.cipher(&seal, &header).expect("it names the first key"));
+        let mut encoder = Self { out, cipher, hash: Context::new(&SHA256), block: Vec::new() };
         encoder.emit(&[MAGIC, &(header.len() as u32).to_le_bytes(), &header])?;
         encoder.emit_check()?;
         Ok(encoder)
@@ -100,11 +109,19 @@ impl<W: Write> Encoder<W> {
         self.emit(&[check.as_ref()])
     }
 
+    fn emit_sealed(&mut self, length: u32, stored: &mut Vec<u8>) -> io::Result<()> {
+        if let Some(cipher) = &mut self.cipher {
+            cipher.seal(length, stored);
+        }
+        self.emit(&[stored])
+    }
+
     fn emit_block(&mut self) -> io::Result<()> {
         let mut block = std::mem::take(&mut self.block);
-        let packed = lz4_flex::block::compress(&block);
-        let stored = if packed.len() < block.len() { &packed } else { &block };
-        self.emit(&[&(block.len() as u32).to_le_bytes(), &(stored.len() as u32).to_le_bytes(), stored])?;
+        let (length, mut packed) = (block.len() as u32, lz4_flex::block::compress(&block));
+        let stored = if packed.len() < block.len() { &mut packed } else { &mut block };
+        self.emit(&[&length.to_le_bytes(), &(stored.len() as u32).to_le_bytes()])?;
+        self.emit_sealed(length, stored)?;
         block.clear();
         self.block = block;
         Ok(())
@@ -115,6 +132,7 @@ impl<W: Write> Encoder<W> {
             self.emit_block()?;
         }
         self.emit(&[&0u32.to_le_bytes()])?;
+        self.emit_sealed(0, &mut Vec::new())?;
         self.emit_check()?;
         Ok(self.out)
     }
@@ -147,11 +165,12 @@ pub(super) struct Header {
 pub(super) struct Decoder<R> {
     input: R,
     hash: Context,
+    cipher: Option<Cipher>,
 }
 
 impl<R: Read> Decoder<R> {
     pub(super) fn new(input: R) -> Self {
-        Self { input, hash: Context::new(&SHA256) }
+        Self { input, cipher: None, hash: Context::new(&SHA256) }
     }
 
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), Fault> {
@@ -178,7 +197,7 @@ impl<R: Read> Decoder<R> {
         if self.array::<32>()? == expected.as_ref() { Ok(()) } else { Err(damaged("its SHA-256 does not match")) }
     }
 
-    pub(super) fn header(&mut self, name: &str) -> Result<Header, Fault> {
+    pub(super) fn header(&mut self, name: &str, keys: &Keys) -> Result<Header, Fault> {
         if self.array()? != *MAGIC {
             return Err(damaged("it does not begin like an object of a kvorum backup"));
         }
@@ -188,7 +207,7 @@ impl<R: Read> Decoder<R> {
         let mut reader = Reader::new(&header, "header");
         let text = |reader: &mut Reader<'_>| reader.sized().map(crate::types::text::key);
         let (version, build) = (reader.u32()?, text(&mut reader)?);
-        if version != VERSION {
+        if version != VERSION && version != VERSION_ENCRYPTED {
             let reason = format!("has format version {version}, which this build cannot read");
             return Err(Fault::TooNew { build, reason });
         }
@@ -200,15 +219,25 @@ impl<R: Read> Decoder<R> {
         if written_as != name.as_bytes() {
             return Err(Fault::Damaged(format!("it was written as {}", written_as.escape_ascii())));
         }
+        if version == VERSION_ENCRYPTED {
+            self.cipher = Some(keys.cipher(reader.bytes(SEAL_BYTES)?, &header).ok_or(Fault::NoKey)?);
+        }
         Ok(Header { origin: Origin { level, build, architecture }, attributes: reader.take_rest().to_vec() })
+    }
+
+    fn open(&mut self, length: usize, stored_bytes: usize, stored: &mut Vec<u8>) -> Result<(), Fault> {
+        stored.resize(stored_bytes + if self.cipher.is_some() { TAG_BYTES } else { 0 }, 0);
+        self.fill(stored)?;
+        let is_authentic = self.cipher.as_mut().is_none_or(|cipher| cipher.open(length as u32, stored));
+        if is_authentic { Ok(()) } else { Err(damaged("a block cannot be decrypted")) }
     }
 
     /// What `out` has received may be used only if this succeeds.
     pub(super) fn body(mut self, out: &mut dyn Write) -> Result<(), Fault> {
         let (mut stored, mut block) = (Vec::new(), Vec::new());
         while let length @ 1.. = self.length(BLOCK_BYTES)? {
-            stored.resize(self.length(length)?, 0);
-            self.fill(&mut stored)?;
+            let stored_bytes = self.length(length)?;
+            self.open(length, stored_bytes, &mut stored)?;
             if stored.len() < length {
                 block.resize(length, 0);
                 if lz4_flex::block::decompress_into(&stored, &mut block).ok() != Some(length) {
@@ -217,6 +246,7 @@ impl<R: Read> Decoder<R> {
             }
             out.write_all(if stored.len() < length { &block } else { &stored }).map_err(Fault::Write)?;
         }
+        self.open(0, 0, &mut stored)?;
         self.check()?;
         match self.input.read(&mut [0]).map_err(Fault::Read)? {
             0 => Ok(()),

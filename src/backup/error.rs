@@ -45,6 +45,11 @@ pub enum ArchiveError {
         /// What this build lacks.
         reason: String,
     },
+    /// The key that encrypted an object was not given.
+    #[error(
+        "{0} is encrypted with a key that was not given; see --encryption-key-file, or backup-encryption-key-file on a server"
+    )]
+    NoKey(String),
     /// The archive has no restorable mark that fits the request.
     #[error("{0}")]
     NoMark(String),

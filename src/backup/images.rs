@@ -102,12 +102,13 @@ impl Archive {
         let name = Name::Image(ImageRef { chain, shard: header.shard, index: header.last.index });
         let (store, attributes) = (&self.store, encode(&header)?);
         let failed = |error: object_store::Error| store.failed("write", name, &error);
-        let mut unfinished = Unfinished(None);
+        store.check_writable(name)?;
+        let (mut unfinished, keys) = (Unfinished(None), store.keys.clone());
         let upload = unfinished.0.insert(store.client().put_multipart(&store.path(name)).await.map_err(failed)?);
         let (sender, mut parts) = mpsc::channel(1);
         let written = blocking(move || {
             let parts = Parts { sender, part: Vec::new(), sent: 0 };
-            let mut encoder = Encoder::new(parts, &name.to_string(), &Origin::of_this_build(), &attributes)?;
+            let mut encoder = Encoder::new(parts, &name.to_string(), &Origin::of_this_build(), &attributes, &keys)?;
             write(&mut encoder)?;
             encoder.finish()?.send()
         });
@@ -118,6 +119,7 @@ impl Archive {
             progress(stored);
         }
         written.await.map_err(|source| ArchiveError::Local { object: store.url_of(name), source })?;
+        store.check_writable(name)?;
         upload.complete().await.map_err(failed)?;
         unfinished.0 = None;
         Ok(stored)
@@ -135,7 +137,9 @@ impl Archive {
         let options = GetOptions { range: Some((0..2 * HEADER_MAX_BYTES as u64).into()), ..GetOptions::default() };
         let read = async { store.client().get_opts(&store.path(name), options).await?.bytes().await };
         let bytes = read.await.map_err(|error| store.unreadable(name, &error))?;
-        let header = Decoder::new(&bytes[..]).header(&name.to_string()).map_err(|fault| store.fault(name, fault))?;
+        let header = Decoder::new(&bytes[..])
+            .header(&name.to_string(), &store.keys)
+            .map_err(|fault| store.fault(name, fault))?;
         codec::decode(&header.attributes).map_err(|error| store.damaged(name, error))
     }
 
@@ -168,9 +172,10 @@ impl Archive {
             GetResultPayload::Stream(stream) => (Box::new(Chunks(chunks, Bytes::new())), Some(stream)),
         };
         let (counter, mut count) = watch::channel(0);
+        let keys = store.keys.clone();
         let decoded = blocking(move || {
             let mut decoder = Decoder::new(Counted(input, counter));
-            let header = decoder.header(&name.to_string())?;
+            let header = decoder.header(&name.to_string(), &keys)?;
             decoder.body(&mut out).map(|()| header)
         });
         let feed = async move {

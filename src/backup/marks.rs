@@ -50,6 +50,12 @@ impl Archive {
         Ok(())
     }
 
+    /// The chain's newest mark, if that is not before `from`.
+    pub async fn last_mark_from(&self, chain: ChainId, from: UnixMs) -> Result<Option<Mark>> {
+        let Some(name) = self.batches(chain, from).await?.pop() else { return Ok(None) };
+        Ok(self.batch(chain, name).await?.marks.pop())
+    }
+
     /// The batches with a mark at or after `from`, sorted by their last mark.
     pub(super) async fn batches(&self, chain: ChainId, from: UnixMs) -> Result<Vec<BatchRef>> {
         let objects = self.store.list(format!("{chain}/marks"), from.0.max(0).unsigned_abs()).await?;

@@ -23,20 +23,31 @@ pub struct Meta {
     pub databases: u16,
 }
 
+/// What follows [`Meta`] in its object. 0.5.0 neither writes nor reads it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Details {
+    /// All cluster-wide settings, and those of the coordinator that decide what is stored and how safely.
+    pub settings: Vec<(String, String)>,
+    /// Each keyspace with its policies, as a TOML table.
+    pub keyspaces: Vec<String>,
+    /// How far the times of marks are ahead of the expiry clock, which follows a step of the wall clock slowly.
+    pub clock_step_ms: i64,
+}
+
 impl Meta {
     /// The bytes to store.
     ///
     /// # Errors
     /// When they cannot be encoded.
-    pub fn to_bytes(&self) -> io::Result<Vec<u8>> {
-        codec::encode(self)
+    pub fn to_bytes(&self, details: &Details) -> io::Result<Vec<u8>> {
+        codec::encode(&(self, details))
     }
 
     /// Reads what [`to_bytes`](Self::to_bytes) wrote.
     ///
     /// # Errors
     /// When the bytes are something else.
-    pub fn from_bytes(bytes: &[u8]) -> io::Result<Self> {
-        codec::decode(bytes)
+    pub fn from_bytes(bytes: &[u8]) -> io::Result<(Self, Option<Details>)> {
+        super::store::decode_extended(bytes)
     }
 }

@@ -63,6 +63,8 @@ pub(super) enum Name {
     Label(ChainId, LabelRef),
     Meta(ChainId, MetaId),
     Break(ChainId),
+    /// With the hash of the mark's name.
+    Kept(ChainId, u64),
 }
 
 impl fmt::Display for Name {
@@ -77,6 +79,7 @@ impl fmt::Display for Name {
             }
             Self::Label(chain, it) => write!(f, "{chain}/labels/{:020}-{:016x}-{:016x}", it.time.0, it.key, it.digest),
             Self::Meta(chain, it) => write!(f, "{chain}/meta/{:020}-{:016x}", it.time.0, it.digest),
+            Self::Kept(chain, key) => write!(f, "{chain}/kept/{key:016x}"),
             Self::Break(chain) => write!(f, "{chain}/break"),
         }
     }
@@ -114,6 +117,7 @@ impl Name {
                 Self::Label(chain, LabelRef { time: time(at)?, key: hex(key)?, digest: hex(digest)? })
             }
             ["meta", at, digest] => Self::Meta(chain, MetaId { time: time(at)?, digest: hex(digest)? }),
+            ["kept", key] => Self::Kept(chain, hex(key)?),
             ["break"] => Self::Break(chain),
             _ => return None,
         };

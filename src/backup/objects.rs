@@ -12,6 +12,17 @@ use crate::types::{LogIndex, ShardId, SlotSet, UnixMs};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ArchiveId(pub u64);
 
+/// Who writes to an archive. It follows the ID in the object `id`, which the writer keeps renewing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Writer {
+    /// A random number from the writer's metadata.
+    pub token: u64,
+    /// Another random number at each renewal.
+    pub renewal: u64,
+    /// The writer stops if it cannot renew the object for so long.
+    pub lease_ms: u64,
+}
+
 /// The random ID of a chain: a stretch of history without a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ChainId(pub u64);

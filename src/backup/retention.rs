@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::archive::Archive;
+use super::catalog::Chain;
 use super::error::Result;
 use super::names::Name;
 use super::objects::{ChainId, Manifest};
@@ -24,11 +25,24 @@ pub struct Removed {
     pub objects: u64,
 }
 
-/// The time of the oldest full backup to keep: the newest one at or before the window's start.
-pub(super) fn oldest_kept(mut times: Vec<UnixMs>, window_start: UnixMs) -> Option<UnixMs> {
-    times.sort_unstable();
-    let covering = times.iter().rposition(|time| *time <= window_start).unwrap_or(0);
-    times.get(covering.min(times.len().saturating_sub(FULLS_MIN))).copied()
+/// How much history stays restorable.
+#[derive(Clone, Copy, Debug)]
+pub struct Window {
+    /// `backup-retention`
+    pub length: Duration,
+    /// A longer time without a full backup counts as only this long: it was an outage, or the clock has jumped.
+    pub step_max: Duration,
+}
+
+/// How many of the full backups with these times, in the order in which they were taken, have expired.
+pub(super) fn count_expired(times: &[UnixMs], now: UnixMs, window: Window) -> usize {
+    let (mut age, mut later) = (Duration::ZERO, now);
+    let covering = times.iter().rposition(|time| {
+        age += Duration::from_millis(later.0.saturating_sub(time.0).max(0).unsigned_abs()).min(window.step_max);
+        later = later.min(*time);
+        age >= window.length
+    });
+    covering.unwrap_or(0).min(times.len().saturating_sub(FULLS_MIN))
 }
 
 /// Where the needed objects of a chain begin.
@@ -50,7 +64,7 @@ impl Floor {
             images.entry(*shard).or_insert(LogIndex(0));
         }
         let meta = kept.iter().map(|full| full.mark.meta.time).min()?;
-        Some(Self { started: base.started, marks: base.mark.time, meta, images })
+        Some(Self { started: base.started.min(base.mark.time), marks: base.mark.time, meta, images })
     }
 
     /// `objects` are one folder of marks, labels or meta objects, or the images and segments of one shard.
@@ -64,7 +78,7 @@ impl Floor {
             Name::Batch(_, batch) => batch.last < self.marks,
             Name::Label(_, label) => label.time < self.marks,
             Name::Meta(_, meta) => meta.time < self.meta,
-            Name::Id | Name::Manifest(..) | Name::Break(_) => false,
+            Name::Id | Name::Manifest(..) | Name::Break(_) | Name::Kept(..) => false,
         };
         objects.iter().map(|object| object.name).filter(is_unneeded).collect()
     }
@@ -73,53 +87,53 @@ impl Floor {
 impl Archive {
     /// Keeps the newest full backup that is older than `window`, all after it, and always the last two. `current` is the chain
     /// that is being written. A run that was interrupted is completed by a later one.
-    pub async fn retain(&self, now: UnixMs, window: Duration, current: Option<ChainId>) -> Result<Removed> {
+    pub async fn retain(&self, now: UnixMs, window: Window, current: Option<ChainId>) -> Result<Removed> {
         let chains = self.outline().await?.chains;
-        let start = UnixMs(now.0.saturating_sub(i64::try_from(window.as_millis()).unwrap_or(i64::MAX)));
-        let times = chains.iter().flat_map(|chain| &chain.fulls).map(|full| full.mark.time).collect();
-        let mut removed = Removed::default();
-        let Some(oldest) = oldest_kept(times, start) else { return Ok(removed) };
-        for chain in chains {
+        let start = UnixMs(now.0.saturating_sub(i64::try_from(window.length.as_millis()).unwrap_or(i64::MAX)));
+        let times: Vec<_> = chains.iter().flat_map(|chain| &chain.fulls).map(|full| full.mark.time).collect();
+        let (mut removed, mut left) = (Removed::default(), count_expired(&times, now, window));
+        for chain in chains.iter().filter(|_| !times.is_empty()) {
             let id = chain.id;
-            // The current chain keeps a base for its next marks, even if the clock has gone back.
+            // The current chain keeps a base for its next marks.
             let expiring = chain.fulls.len().saturating_sub(usize::from(current == Some(id)));
-            let (expired, kept) =
-                chain.fulls.split_at(chain.fulls[..expiring].iter().take_while(|it| it.mark.time < oldest).count());
+            let (expired, kept) = chain.fulls.split_at(expiring.min(left));
+            left = left.saturating_sub(chain.fulls.len());
             for full in expired {
-                removed.objects += self.remove(id, vec![Name::Manifest(id, full.started)]).await?;
+                removed.objects += self.remove(chain, vec![Name::Manifest(id, full.started)]).await?;
                 removed.fulls += 1;
             }
             if let Some(floor) = Floor::of(kept) {
-                removed.objects += self.trim(id, &floor).await?;
+                removed.objects += self.trim(chain, &floor).await?;
             } else if current != Some(id) {
                 // A chain that never had a full backup may be a new one, of which the caller has not heard.
                 let objects = self.store.list(id.to_string(), 0).await?;
                 let is_abandoned = objects.iter().all(|it| it.modified.0 < start.0.saturating_sub(SKEW_MS));
                 let has_manifest = objects.iter().any(|it| matches!(it.name, Name::Manifest(..)));
                 if !has_manifest && (is_abandoned || !expired.is_empty()) {
-                    removed.objects += self.remove(id, objects.iter().map(|it| it.name).collect()).await?;
+                    removed.objects += self.remove(chain, objects.iter().map(|it| it.name).collect()).await?;
                 }
             }
         }
         Ok(removed)
     }
 
-    async fn trim(&self, chain: ChainId, floor: &Floor) -> Result<u64> {
-        let (store, mut count) = (&self.store, 0);
+    async fn trim(&self, chain: &Chain, floor: &Floor) -> Result<u64> {
+        let (store, id, mut count) = (&self.store, chain.id, 0);
         for folder in ["labels", "marks", "meta"] {
-            count += self.remove(chain, floor.unneeded(&store.list(format!("{chain}/{folder}"), 0).await?)).await?;
+            count += self.remove(chain, floor.unneeded(&store.list(format!("{id}/{folder}"), 0).await?)).await?;
         }
-        let mut shards = BTreeSet::from_iter(store.folders(format!("{chain}/image")).await?);
-        shards.extend(store.folders(format!("{chain}/log")).await?);
+        let mut shards = BTreeSet::from_iter(store.folders(format!("{id}/image")).await?);
+        shards.extend(store.folders(format!("{id}/log")).await?);
         for shard in shards {
-            let mut objects = store.list(format!("{chain}/image/{shard}"), 0).await?;
-            objects.extend(store.list(format!("{chain}/log/{shard}"), 0).await?);
+            let mut objects = store.list(format!("{id}/image/{shard}"), 0).await?;
+            objects.extend(store.list(format!("{id}/log/{shard}"), 0).await?);
             count += self.remove(chain, floor.unneeded(&objects)).await?;
         }
         Ok(count)
     }
 
-    async fn remove(&self, chain: ChainId, names: Vec<Name>) -> Result<u64> {
-        self.store.delete(&chain.to_string(), &names).await.map(|()| names.len() as u64)
+    async fn remove(&self, chain: &Chain, mut names: Vec<Name>) -> Result<u64> {
+        names.retain(|name| !chain.kept.iter().any(|kept| kept.needs(*name)));
+        self.store.delete(&chain.id.to_string(), &names).await.map(|()| names.len() as u64)
     }
 }

@@ -20,6 +20,11 @@ use super::objects::{ChainId, Entry, EntryId, Origin, Segment};
 use crate::codec::{DecodeError, Reader, push_varint};
 use crate::types::{LogIndex, ShardId};
 
+/// Requests in flight. Segments are closed at 16 MiB, so this bounds memory too.
+pub(super) const FETCHES_MAX: usize = 16;
+
+type Fetch = tokio::task::JoinHandle<Result<(Segment, Origin)>>;
+
 /// The objects that bring a shard to one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardPlan {
@@ -31,10 +36,11 @@ pub struct ShardPlan {
     pub end: EntryId,
 }
 
-/// Reads the entries of a [`ShardPlan`], one segment at a time.
+/// Reads the entries of a [`ShardPlan`], one segment at a time. The next ones are fetched meanwhile.
 pub struct LogReader {
     archive: Archive,
     segments: VecDeque<SegmentRef>,
+    fetching: VecDeque<(SegmentRef, Fetch)>,
     /// The last entry returned, and the object that had it.
     position: (EntryId, Name),
     end: EntryId,
@@ -149,7 +155,13 @@ impl Archive {
     /// The entries of a plan after `from`, which is the last entry in its image.
     pub fn log(&self, plan: &ShardPlan, from: EntryId) -> LogReader {
         let segments = plan.segments.iter().filter(|segment| segment.last > from.index).copied().collect();
-        LogReader { archive: self.clone(), segments, position: (from, Name::Image(plan.image)), end: plan.end }
+        LogReader {
+            archive: self.clone(),
+            segments,
+            fetching: VecDeque::new(),
+            position: (from, Name::Image(plan.image)),
+            end: plan.end,
+        }
     }
 }
 
@@ -157,18 +169,24 @@ impl LogReader {
     /// The next entries, or `None` after the plan's last. Fails unless the log IDs form one history that ends there.
     pub async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
         let (store, (position, source), end) = (&self.archive.store, self.position, self.end);
-        let Some(next) = self.segments.front().copied().filter(|_| position.index < end.index) else {
+        while self.fetching.len() < FETCHES_MAX
+            && let Some(segment) = self.segments.pop_front()
+        {
+            let archive = self.archive.clone();
+            self.fetching.push_back((segment, crate::runtime::spawn(async move { archive.segment(segment).await })));
+        }
+        let Some((next, fetch)) = self.fetching.pop_front().filter(|_| position.index < end.index) else {
             let reason = || format!("it has {position}, but {end} is needed");
             return if position == end { Ok(None) } else { Err(store.damaged(source, reason())) };
         };
-        let (segment, name) = (self.archive.segment(next).await?.0, Name::Segment(next));
+        let name = Name::Segment(next);
+        let (segment, _) = fetch.await.map_err(|error| store.failed("read", name, &error))??;
         if segment.id_at(position.index) != Some(position) {
             return Err(store.damaged(name, format_args!("it does not continue from {position} in {source}")));
         }
         let mut entries = segment.entries;
         entries.retain(|entry| entry.id.index > position.index && entry.id.index <= end.index);
         self.position = (entries.last().map_or(position, |entry| entry.id), name);
-        self.segments.pop_front();
         Ok(Some(entries))
     }
 }

@@ -2,17 +2,21 @@
 
 use std::fmt::Display;
 use std::io;
+use std::time::Instant;
 
 use futures_util::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use parking_lot::Mutex;
 
 use super::access::{Access, Location, Retries, causes, locate};
 use super::envelope::{Decoder, Encoder, Fault};
 use super::error::{ArchiveError, Result};
+use super::keys::Keys;
 use super::names::{Name, parse_chain};
 use super::objects::{ChainId, Origin};
 use crate::codec::{self, Decode, Encode};
+use crate::level::Level;
 use crate::runtime;
 use crate::types::UnixMs;
 use crate::types::text::one_line;
@@ -33,6 +37,9 @@ pub(super) struct Store {
     pub(super) location: Location,
     pub(super) url: String,
     secrets: Vec<String>,
+    pub(super) keys: Keys,
+    /// From then on, another server may be the writer.
+    pub(super) lease_end: Mutex<Option<Instant>>,
 }
 
 /// Starts `work` immediately, on a thread where it delays no other task.
@@ -52,6 +59,13 @@ pub(super) fn encode(value: &impl Encode) -> Result<Vec<u8>> {
     codec::encode(value).map_err(|_| ArchiveError::Invalid("a value that has no encoding"))
 }
 
+/// A value, and the one that may follow it. Earlier builds read the first and ignore the rest.
+pub(super) fn decode_extended<T: Decode<()>, E: Decode<()>>(bytes: &[u8]) -> io::Result<(T, Option<E>)> {
+    codec::decode::<(T, E)>(bytes)
+        .map(|(value, more)| (value, Some(more)))
+        .or_else(|_| Ok((codec::decode(bytes)?, None)))
+}
+
 /// S3 repeats the signed request in some errors, with the key's ID and the token. Only the code and the message are kept.
 pub(super) fn without_secrets(text: &str, secrets: &[String]) -> String {
     let element = |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
@@ -69,7 +83,25 @@ impl Store {
     pub(super) fn open(url: &str, access: &Access, retries: Retries) -> Result<Self> {
         let location = locate(url, access, retries)?;
         let secrets = if location.directory.is_some() { Vec::new() } else { access.credentials.secrets() };
-        Ok(Self { location, url: one_line(url.trim_end_matches('/')).to_string(), secrets })
+        Ok(Self {
+            location,
+            url: one_line(url.trim_end_matches('/')).to_string(),
+            secrets,
+            keys: access.keys.clone(),
+            lease_end: Mutex::default(),
+        })
+    }
+
+    /// Fails if this process must not change an object now. `id` is exempt from the lease, which is kept in it.
+    pub(super) fn check_writable(&self, name: Name) -> Result<()> {
+        let cause = if !self.keys.is_empty() && !Level::ARCHIVE_WRITER.is_in_force() {
+            format!("encryption requires feature level {}", Level::ARCHIVE_WRITER)
+        } else if name != Name::Id && self.lease_end.lock().is_some_and(|end| !end.elapsed().is_zero()) {
+            "this server has not been able to confirm that it is still the archive's writer".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(ArchiveError::Storage { action: "write", object: self.url_of(name), cause })
     }
 
     pub(super) fn client(&self) -> &dyn ObjectStore {
@@ -116,6 +148,7 @@ impl Store {
         match fault {
             Fault::Damaged(reason) => self.damaged(name, reason),
             Fault::TooNew { build, reason } => ArchiveError::TooNew { object: self.url_of(name), build, reason },
+            Fault::NoKey => ArchiveError::NoKey(self.url_of(name)),
             Fault::Read(error) => self.failed("read", name, &error),
             Fault::Write(source) => ArchiveError::Local { object: self.url_of(name), source },
         }
@@ -128,12 +161,14 @@ impl Store {
         mode: PutMode,
         write: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send + 'static,
     ) -> Result<u64> {
+        let keys = self.keys.clone();
         let wrap = move || {
-            let mut encoder = Encoder::new(Vec::new(), &name.to_string(), &Origin::of_this_build(), &[])?;
+            let mut encoder = Encoder::new(Vec::new(), &name.to_string(), &Origin::of_this_build(), &[], &keys)?;
             write(&mut encoder)?;
             encoder.finish()
         };
         let bytes = blocking(wrap).await.map_err(|error| self.failed("encode", name, &error))?;
+        self.check_writable(name)?;
         let (size, may_exist) = (bytes.len() as u64, mode == PutMode::Create);
         match self.client().put_opts(&self.path(name), bytes.into(), mode.into()).await {
             Ok(_) => Ok(size),
@@ -150,9 +185,10 @@ impl Store {
     pub(super) async fn get(&self, name: Name) -> Result<(Vec<u8>, Origin)> {
         let read = async { self.client().get(&self.path(name)).await?.bytes().await };
         let bytes = read.await.map_err(|error| self.unreadable(name, &error))?;
+        let keys = self.keys.clone();
         let unwrap = move || {
             let (mut decoder, mut body) = (Decoder::new(&bytes[..]), Vec::new());
-            let header = decoder.header(&name.to_string())?;
+            let header = decoder.header(&name.to_string(), &keys)?;
             decoder.body(&mut body).map(|()| (body, header.origin))
         };
         blocking(unwrap).await.map_err(|fault| self.fault(name, fault))
@@ -166,6 +202,14 @@ impl Store {
         match self.value(name).await {
             Err(ArchiveError::Missing(_)) => Ok(None),
             other => other.map(Some),
+        }
+    }
+
+    /// An optional value, and what feature level 6 has appended to it.
+    pub(super) async fn extended<T: Decode<()>, E: Decode<()>>(&self, name: Name) -> Result<Option<(T, Option<E>)>> {
+        match self.get(name).await {
+            Err(ArchiveError::Missing(_)) => Ok(None),
+            read => decode_extended(&read?.0).map(Some).map_err(|error| self.damaged(name, error)),
         }
     }
 
@@ -214,6 +258,7 @@ impl Store {
 
     /// An object that is gone already counts as deleted.
     pub(super) async fn delete(&self, folder: &str, names: &[Name]) -> Result<()> {
+        names.first().map_or(Ok(()), |name| self.check_writable(*name))?;
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
         let mut results = self.client().delete_stream(stream::iter(paths).boxed());
         while let Some(result) = results.next().await {

@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use futures_util::{StreamExt, stream};
+
 use super::archive::Archive;
+use super::catalog::{Chain, Reach};
 use super::error::{ArchiveError, Result};
-use super::marks::label_of;
+use super::marks::{Batch, label_of};
 use super::names::{ImageRef, Name};
-use super::objects::{ArchiveId, Break, ChainId, EntryId, Manifest, Mark};
-use super::segments::cover;
+use super::objects::{ArchiveId, Break, ChainId, EntryId, Manifest, Mark, Segment};
+use super::segments::{FETCHES_MAX, cover};
 use super::store::Listed;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
@@ -59,6 +62,13 @@ impl Links {
     }
 }
 
+/// The content of an object of which there are many.
+#[derive(Default)]
+struct Fetched {
+    segment: Option<Segment>,
+    batch: Option<Batch>,
+}
+
 impl Archive {
     /// Checks all checksums, and that nothing is missing that a restore needs. `progress` gets the bytes read and their total.
     /// Fails only if the storage does; damage is in the result.
@@ -76,9 +86,11 @@ impl Archive {
         for (chain, objects) in &chains {
             let mut links = Links::default();
             // Names sort by kind: manifests, images, segments, marks.
+            let mut ahead = stream::iter(objects).map(|object| self.fetch(object.name)).buffered(FETCHES_MAX);
             for object in objects {
-                let before = verified.bytes;
-                match self.verify_object(object.name, &mut links, &|done, _| progress(before + done, total)).await {
+                let (before, fetched) = (verified.bytes, ahead.next().await.expect("there is one for each object"));
+                let report = |done, _| progress(before + done, total);
+                match async { self.verify_object(object.name, fetched?, &mut links, &report).await }.await {
                     // Retention has deleted it meanwhile. If it is needed, that is found below.
                     Ok(()) | Err(ArchiveError::Missing(_)) => {}
                     Err(error @ ArchiveError::Storage { .. }) => return Err(error),
@@ -92,9 +104,23 @@ impl Archive {
         Ok(verified)
     }
 
+    /// In a task of its own, so that the request does not time out while an image is read.
+    async fn fetch(&self, name: Name) -> Result<Fetched> {
+        let archive = self.clone();
+        let fetching = crate::runtime::spawn(async move {
+            Ok(match name {
+                Name::Segment(it) => Fetched { segment: Some(archive.segment(it).await?.0), batch: None },
+                Name::Batch(chain, it) => Fetched { segment: None, batch: Some(archive.batch(chain, it).await?) },
+                _ => Fetched::default(),
+            })
+        });
+        fetching.await.map_err(|error| self.store.failed("read", name, &error))?
+    }
+
     async fn verify_object(
         &self,
         name: Name,
+        fetched: Fetched,
         links: &mut Links,
         progress: &(dyn Fn(u64, u64) + Send + Sync),
     ) -> Result<()> {
@@ -119,7 +145,7 @@ impl Archive {
             }
             Name::Segment(it) => {
                 links.note_reached(it.shard, it.last);
-                let segment = self.segment(it).await?.0;
+                let segment = fetched.segment.expect("segments are fetched");
                 let image = |index| ImageRef { chain: it.chain, shard: it.shard, index };
                 let images = links.images.range(image(segment.previous.index.min(it.last))..=image(it.last));
                 let previous = links.previous.filter(|(shard, _)| *shard == it.shard).map(|(_, id)| id);
@@ -130,8 +156,18 @@ impl Archive {
                     return Err(store.damaged(name, format_args!("it contradicts {other} in an image or segment")));
                 }
             }
-            Name::Batch(chain, it) => {
-                let batch = self.batch(chain, it).await?;
+            Name::Kept(chain, _) => {
+                let kept: Manifest = store.value(name).await?;
+                links.needed.insert(Name::Meta(chain, kept.mark.meta));
+                match self.plan_shards(chain, &kept, &kept.mark).await {
+                    Err(error @ ArchiveError::Missing(_)) => {
+                        return Err(ArchiveError::not_restorable(kept.mark.time, error));
+                    }
+                    planned => drop(planned?),
+                }
+            }
+            Name::Batch(chain, _) => {
+                let batch = fetched.batch.expect("batches are fetched");
                 let before = batch.trail.batch.filter(|before| links.is_restorable(before.last));
                 links.needed.extend(before.map(|before| Name::Batch(chain, before)));
                 for mark in &batch.marks {
@@ -162,8 +198,8 @@ impl Archive {
             }
         }
         let (fulls, broken) = (links.fulls.clone(), self.store.optional(Name::Break(chain)).await.unwrap_or(None));
-        let outline = super::catalog::Chain { id: chain, fulls, broken, restorable: None, labelled: Vec::new() };
-        match self.newest_mark(&outline).await {
+        let outline = Chain { id: chain, kept: Vec::new(), fulls, broken, restorable: None, labelled: Vec::new() };
+        match self.newest_mark(&outline, Reach::Ever).await {
             Ok(mark) => {
                 mark.iter().flat_map(|it| &it.shards).for_each(|(shard, id)| links.note_reached(*shard, id.index))
             }
@@ -171,6 +207,7 @@ impl Archive {
             Err(error) if error.is_damage() => {}
             Err(error) => return Err(error),
         }
+        let kept = self.kept(chain).await.unwrap_or_default();
         for (shard, end) in links.reached {
             let segments = self.segments(chain, shard, LogIndex(0)).await?;
             // Retention deletes a manifest before its log, so one that exists after the listing needs all of its log in it.
@@ -178,6 +215,7 @@ impl Archive {
             // A shard that the oldest full backup lacks is restored from its own images, if at all.
             let image = match base.images.get(&shard) {
                 Some(&index) => Some(ImageRef { chain, shard, index }),
+                None if kept.iter().any(|it| it.mark.time < base.mark.time && it.images.contains_key(&shard)) => None,
                 None => self.images(chain, shard).await?.first().copied(),
             };
             let Some(image) = image else { continue };

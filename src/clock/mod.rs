@@ -155,6 +155,17 @@ pub fn cluster_time_us() -> Option<i64> {
     Some(steady_us() + offset)
 }
 
+/// The time as people read it: that of the machine, or of a cluster's majority. Unlike [`now`], it follows a step at once.
+pub fn wall() -> UnixMs {
+    UnixMs(now().0.saturating_add(pending_step_ms()))
+}
+
+/// How far [`wall`] is ahead of [`now`]. A difference that the next [`pull`] removes counts as none.
+pub fn pending_step_ms() -> i64 {
+    let gap_us = target_us(steady_us()).zip(offset_us()).map_or(0, |(target, offset)| target.saturating_sub(offset));
+    if gap_us.saturating_abs() > PULL_PERIOD_US { gap_us / 1_000 } else { 0 }
+}
+
 /// How far the expiry clock is ahead of the wall clock, in milliseconds.
 pub fn ahead_ms() -> i64 {
     now().0 - time_of_day_us().div_euclid(1_000)

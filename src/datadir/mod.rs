@@ -15,6 +15,7 @@
 //! | `REPLACED` | only until the next start: the node has left its cluster, and starts as a new one |
 //! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
 //! | `RDB-IDS`, `RDB-LOADING` | empty markers: which RDB files may be replaced, and that one is being loaded (`server/persistence/save`) |
+//! | `kvorum-backup-place` | only with backups: tells a copy of the directory from the original (`cluster/backup/writer.rs`) |
 //! | `kvorum-instance` | the names of the RDB and append-only files by which a server finds this directory |
 //! | `kvorum-redis-files` | Redis's files, as they were when they were loaded or ignored (`server/persistence/save/known.rs`) |
 //! | `BOOT` | the boot id of the machine at the last start |

@@ -6,7 +6,7 @@ use toml_edit::{Item, Table};
 
 use super::table::Setting;
 use super::{bytes, suggest};
-use crate::storage::{EngineKind, KeyspaceRule};
+use crate::storage::{EngineKind, KeyspaceRule, KeyspaceRules};
 use crate::types::eviction::{KeyspaceLimit, Policy};
 use crate::types::{Db, ReadPolicy};
 
@@ -20,6 +20,30 @@ const KEYS: [&str; 7] = ["name", "database", "prefix", "engine", "read-policy", 
 pub(super) struct Problem {
     pub(super) message: String,
     pub(super) span: Option<Range<usize>>,
+}
+
+impl KeyspaceRules {
+    /// Each keyspace as a configuration file would declare it.
+    pub fn tables(&self) -> Vec<String> {
+        self.rules().iter().map(table).collect()
+    }
+}
+
+fn table(rule: &KeyspaceRule) -> String {
+    // A JSON string is a TOML string, and has only one line.
+    let quoted = |text: &str| serde_json::Value::from(text).to_string();
+    let policy = Policy::NAMED.into_iter().find(|(_, policy)| Some(*policy) == rule.memory.policy);
+    let values = [
+        Some(quoted(&rule.name)),
+        Some(rule.db.0.to_string()),
+        Some(quoted(&String::from_utf8_lossy(&rule.prefix))),
+        Some(quoted(rule.engine.name())),
+        rule.read_policy.map(|policy| quoted(policy.name())),
+        (rule.memory.max_bytes > 0).then(|| rule.memory.max_bytes.to_string()),
+        policy.map(|(name, _)| quoted(name)),
+    ];
+    let lines = KEYS.iter().zip(values).filter_map(|(key, value)| Some(format!("{key} = {}\n", value?)));
+    std::iter::once("[[keyspace]]\n".to_owned()).chain(lines).collect()
 }
 
 /// Reads one table. `databases` is the number of databases.

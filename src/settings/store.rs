@@ -464,6 +464,16 @@ impl Settings {
         changed.map(|spec| (spec.setting, self.get(spec.setting))).collect()
     }
 
+    /// The names and values of the settings in which a restore's target should not differ unnoticed.
+    pub fn compared_by_restores(&self) -> Vec<(String, String)> {
+        use Setting::{Appendfsync, Appendonly, Databases, DefaultEngine, Maxmemory};
+        let is_compared = |spec: &&SettingSpec| {
+            (spec.cluster_wide && !spec.sensitive)
+                || [Appendfsync, Appendonly, Databases, DefaultEngine, Maxmemory].contains(&spec.setting)
+        };
+        SETTINGS.iter().filter(is_compared).map(|spec| (spec.name.to_owned(), self.get(spec.setting))).collect()
+    }
+
     /// Whether a setting of `no`, `yes` and `local` (such as `enable-debug-command`) allows a client.
     pub fn consents(&self, setting: Setting, origin: Origin) -> bool {
         match self.word(setting) {

@@ -232,6 +232,8 @@ with_ignored_settings! {
         /// Data directory. It is created if missing. Servers can share it if they differ in `dbfilename` and, with
         /// `appendonly yes`, in `appendfilename`.
         Dir: "dir", one(special::directory, "a directory"), "kvorum-data", START;
+        /// Highest feature level to use. Set it to the old version's level before an upgrade, so that you can roll back.
+        MaxFeatureLevel: "max-feature-level", Kind::Int { min: 5, max: 255 }, "255", START;
         /// Number of databases available to SELECT.
         Databases: "databases", Kind::Int { min: 1, max: 16384 }, "16", START;
         /// Number of shards of a standalone server. Shards execute writes in parallel. The number is fixed when the
@@ -318,6 +320,8 @@ with_ignored_settings! {
         /// How far back a restore can go, in seconds. Older objects are deleted, but never the last two full backups.
         /// With 0, nothing is deleted.
         BackupRetention: "backup-retention", SMALL_COUNT, "604800", START;
+        /// File with the keys that encrypt the archive, one on each line. The first encrypts, and all decrypt.
+        BackupEncryptionKeyFile: "backup-encryption-key-file", Kind::String, "", START;
         /// URL of an S3-compatible service. Empty means Amazon S3.
         BackupS3Endpoint: "backup-s3-endpoint", Kind::String, "", START;
         /// Region of the bucket.

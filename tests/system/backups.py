@@ -45,7 +45,8 @@ class Archive:
         return json.loads(kvorum("backup", "list", self.url, "--json"))
 
     def objects(self):
-        return sorted(path for path in self.path.rglob("*") if path.is_file())
+        """Without the temporary files of uploads in progress."""
+        return sorted(path for path in self.path.rglob("*") if path.is_file() and "#" not in path.name)
 
 
 def fields(flat):

@@ -243,9 +243,14 @@ def test_a_hung_mount_does_not_use_up_threads(server, archive):
     identifier, pipe = archive.path / "id", archive.work_dir / "pipe"
     saved = Path(shutil.copy(identifier, archive.work_dir))
     os.mkfifo(pipe)
-    (link := archive.work_dir / "link").symlink_to(pipe)
-    link.replace(identifier)
-    wait_until("the status shows it", lambda: "does not answer" in backup_status(node)["storage_error"])
+
+    def hangs():
+        # A renewal that is under way replaces the link.
+        (link := archive.work_dir / "link").symlink_to(pipe)
+        link.replace(identifier)
+        return "does not answer" in backup_status(node)["storage_error"]
+
+    wait_until("the status shows it", hangs)
     # Another check would be due after a second.
     time.sleep(3)
     write(node)
@@ -285,8 +290,10 @@ def roll_back(node):
     write(node)
     wait_until("the later writes are archived", lambda: node.call("BACKUP", "MARK", "lost"))
     node.stop()
-    shutil.rmtree(node.directory)
-    copy.rename(node.directory)
+    # In place, as a file system's rollback does it, so that only the log shows it.
+    for path in node.directory.iterdir():
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    shutil.copytree(copy, node.directory, dirs_exist_ok=True)
     node.start()
 
 

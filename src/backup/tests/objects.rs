@@ -8,12 +8,17 @@ use crate::backup::images::part_bytes;
 
 #[test]
 fn every_flipped_bit_and_every_cut_is_damage() {
-    let mut encoder = Encoder::new(Vec::new(), "name", &Origin::of_this_build(), b"attributes").unwrap();
+    check_damage(&Keys::default());
+    check_damage(&Keys::parse(&"k".repeat(32)).unwrap());
+}
+
+fn check_damage(keys: &Keys) {
+    let mut encoder = Encoder::new(Vec::new(), "name", &Origin::of_this_build(), b"attributes", keys).unwrap();
     encoder.write_all(&b"compressible ".repeat(20)).unwrap();
     let bytes = encoder.finish().unwrap();
     let read = |bytes: &[u8]| {
         let mut decoder = Decoder::new(bytes);
-        decoder.header("name")?;
+        decoder.header("name", keys)?;
         decoder.body(&mut io::sink())
     };
     read(&bytes).unwrap();
@@ -26,11 +31,36 @@ fn every_flipped_bit_and_every_cut_is_damage() {
     assert!(matches!(read(&[&bytes[..], b"x"].concat()), Err(Fault::Damaged(_))));
 }
 
+#[test]
+fn an_encrypted_object_cannot_be_changed_with_a_new_checksum() {
+    let keys = Keys::parse(&"k".repeat(32)).unwrap();
+    let mut encoder = Encoder::new(Vec::new(), "name", &Origin::of_this_build(), &[], &keys).unwrap();
+    encoder.write_all(b"content").unwrap();
+    let mut bytes = encoder.finish().unwrap();
+    bytes.truncate(bytes.len() - 32);
+    // Two lengths, the content and its tag; then the end and its tag.
+    let block = bytes.len() - 20 - 31..bytes.len() - 20;
+    let (mut flipped, mut cut) = (bytes.clone(), bytes.clone());
+    flipped[block.start + 8] ^= 1;
+    cut.drain(block);
+    let is_read = [bytes, flipped, cut].map(|mut bytes| {
+        bytes.extend_from_slice(ring::digest::digest(&ring::digest::SHA256, &bytes).as_ref());
+        let mut decoder = Decoder::new(&bytes[..]);
+        decoder.header("name", &keys).unwrap();
+        decoder.body(&mut io::sink()).is_ok()
+    });
+    assert_eq!(is_read, [true, false, false]);
+}
+
 #[tokio::test]
 async fn an_unknown_level_names_the_build() {
     let sample = Sample::new().await;
     let origin = Origin { level: 99, build: "9.0.0".to_owned(), architecture: "x86_64".to_owned() };
-    fs::write(sample.file(Name::Id), Encoder::new(Vec::new(), "id", &origin, &[]).unwrap().finish().unwrap()).unwrap();
+    fs::write(
+        sample.file(Name::Id),
+        Encoder::new(Vec::new(), "id", &origin, &[], &Keys::default()).unwrap().finish().unwrap(),
+    )
+    .unwrap();
     let error = sample.archive.id().await.unwrap_err().to_string();
     assert!(error.contains("/id was written by kvorum 9.0.0 and needs feature level 99"), "{error}");
 }

@@ -4,13 +4,24 @@ use std::time::Duration;
 
 use super::*;
 use crate::backup::envelope::short_digest;
-use crate::backup::retention::oldest_kept;
+use crate::backup::retention::count_expired;
+
+fn window_of(ms: u64) -> Window {
+    Window { length: Duration::from_millis(ms), step_max: Duration::MAX }
+}
 
 #[test]
 fn the_window_and_the_last_two_are_kept() {
-    let oldest = |start| oldest_kept([40, 10, 30, 20].map(UnixMs).to_vec(), UnixMs(start)).unwrap().0;
-    assert_eq!([5, 10, 19, 20, 35, 99].map(oldest), [10, 10, 10, 20, 30, 30]);
-    assert_eq!(oldest_kept(Vec::new(), UnixMs(5)), None);
+    let expired = |start: u64| count_expired(&[10, 20, 30, 40].map(UnixMs), UnixMs(100), window_of(100 - start));
+    assert_eq!([5, 10, 19, 20, 35, 99].map(expired), [0, 0, 0, 1, 2, 2]);
+    assert_eq!(count_expired(&[], UnixMs(5), window_of(1)), 0);
+}
+
+#[test]
+fn a_jump_of_the_clock_neither_expires_history_nor_keeps_it_forever() {
+    let window = Window { step_max: Duration::from_millis(20), ..window_of(70) };
+    assert_eq!(count_expired(&[10, 20, 30, 40, 9000].map(UnixMs), UnixMs(9000), window), 0);
+    assert_eq!(count_expired(&[40, 9000, 50, 70, 90, 110, 130].map(UnixMs), UnixMs(130), window), 2);
 }
 
 #[tokio::test]
@@ -39,7 +50,7 @@ async fn random_histories_stay_restorable_within_the_window() {
                 }
             }
             end = last;
-            let removed = sample.archive.retain(UnixMs(end as i64), Duration::from_millis(window), Some(chain)).await;
+            let removed = sample.archive.retain(UnixMs(end as i64), window_of(window), Some(chain)).await;
             deleted += removed.unwrap().fulls;
             marks.retain(|mark| mark + window >= end);
             for time in marks.first().into_iter().chain(marks.last()).map(|mark| *mark as i64) {
@@ -61,7 +72,7 @@ async fn only_our_unneeded_objects_are_deleted() {
     let foreign = sample.dir.path().join(format!("{CHAIN}/marks/notes.txt"));
     fs::write(&foreign, "not ours").unwrap();
     // A manifest, its image, the first segment, two batches and three labels.
-    let removed = sample.archive.retain(UnixMs(1000), Duration::ZERO, Some(CHAIN)).await.unwrap();
+    let removed = sample.archive.retain(UnixMs(1000), window_of(0), Some(CHAIN)).await.unwrap();
     assert_eq!(removed, Removed { fulls: 1, objects: 8 });
     assert!(foreign.exists());
     assert_eq!(sample.archive.images(CHAIN, new).await.unwrap().len(), 1);
@@ -72,7 +83,7 @@ async fn only_our_unneeded_objects_are_deleted() {
     let late = 1 << 50;
     sample.full(CHAIN, late, late).await;
     sample.full(CHAIN, late + 1, late + 1).await;
-    sample.archive.retain(UnixMs(late as i64 + 9), Duration::ZERO, Some(CHAIN)).await.unwrap();
+    sample.archive.retain(UnixMs(late as i64 + 9), window_of(0), Some(CHAIN)).await.unwrap();
     assert_eq!(sample.archive.images(CHAIN, new).await.unwrap(), []);
     assert_eq!(sample.archive.chains().await.unwrap(), [CHAIN]);
 }

@@ -1,5 +1,6 @@
 //! The command lines of `kvorum backup` and `kvorum restore`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::builder::ValueParser;
@@ -8,10 +9,11 @@ use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command};
 use super::restore::{Destination, Restore};
 use super::storage::Storage;
 use super::{BackupCommand, BackupOptions, time};
-use crate::backup::Target;
+use crate::backup::{ChainId, Scope, Target};
 use crate::cli::{Credentials, Node};
 use crate::clock;
-use crate::types::UnixMs;
+use crate::server::restore::Selection;
+use crate::types::{Db, UnixMs};
 
 const BACKUP_AFTER: &str = "\
 Examples:
@@ -28,9 +30,11 @@ Examples:
   kvorum restore file:///mnt/backup --before-flush --node 10.0.0.1:6379
   kvorum restore s3://bucket/kvorum --at '2026-03-14 09:26 UTC' --node 10.0.1.1:6379
   kvorum restore s3://bucket/kvorum --at '15 minutes ago' --rdb earlier.rdb
+  kvorum restore s3://bucket/kvorum --mark nightly --prefix user: --node 10.0.0.1:6379
 
 Without --at, --mark or --before-flush, the newest restorable point is restored.
 The target is a server or a cluster of any shape. It answers LOADING to other clients until the restore is complete.
+With --prefix or --db, the target stays open and keeps its other keys.
 If the restore is interrupted, repeat it, or give up with --abort.
 Exit codes: 0 if everything was restored, 1 if not, 2 on a usage error.";
 
@@ -71,7 +75,10 @@ pub(in crate::cli) fn backup_command() -> Command {
         .args(Credentials::arguments())
         .subcommands([
             asking("now", "Takes a full backup").arg(flag("no-wait", "Return without waiting for it to finish")),
-            asking("mark", "Names the present instant, and waits until it is restorable").arg(name),
+            asking("mark", "Names the present instant, and waits until it is restorable")
+                .args([name.clone(), flag("keep", "Keep the mark beyond backup-retention")]),
+            asking("release", "Lets retention delete a kept mark").arg(name),
+            asking("take-over", "Continues an archive that another server or cluster has written"),
             asking("status", "Shows whether backups work, and the age of the newest restorable point"),
             reading("list", "Lists the restorable times, full backups and marks").arg(flag("json", "Print JSON")),
             reading("verify", "Checks that no object of the archive is damaged or missing")
@@ -97,12 +104,18 @@ pub(in crate::cli) fn restore_command() -> Command {
             flag("before-flush", "The instant before the last FLUSHALL, FLUSHDB or SWAPDB"),
             option("node", "HOST:PORT", "Restore into this server, or into the cluster of this node"),
             option("rdb", "FILE", "Write an RDB file").value_parser(ValueParser::path_buf()),
-            of_node("replace", "Delete the target's keys if it is not empty"),
+            option("chain", "ID", "Look only at this chain, for a time that the archive covers twice")
+                .value_parser(|text: &str| u64::from_str_radix(text, 16).map(ChainId)),
+            option("prefix", "TEXT", "Only the keys that begin with this").value_parser(ValueParser::os_string()),
+            option("db", "NUMBER", "Only the keys of this database").value_parser(clap::value_parser!(u16)),
+            flag("keys-only", "Restore no users, functions, scripts or settings"),
+            of_node("replace", "Delete the target's keys; with --prefix or --db, overwrite those of the same name"),
+            of_node("ignore-keyspaces", "Go on although the target may evict keys that the source protected"),
             of_node("keep-users", "Leave the target's users as they are"),
             of_node("keep-settings", "Leave the target's settings as they are"),
             flag("shift-expiry", "Give keys and hash fields the time to live that they had at the restored instant"),
             flag("dry-run", "Show which instant would be restored, and change nothing"),
-            abort.conflicts_with_all(["rdb", "dry-run"]),
+            abort.conflicts_with_all(["rdb", "dry-run", "prefix", "db"]),
             work_dir(),
         ])
         .group(ArgGroup::new("point").args(["at", "mark", "before-flush"]))
@@ -124,11 +137,12 @@ fn work_dir_of(matches: &ArgMatches) -> PathBuf {
 pub(in crate::cli) fn backup_options(matches: &ArgMatches) -> BackupOptions {
     let (name, matches) = matches.subcommand().expect("clap insists on a subcommand");
     let node = node_of(matches);
+    let mark = || matches.get_one::<String>("name").cloned().expect("it is required");
     BackupOptions(match name {
         "now" => BackupCommand::Now { node, waits: !matches.get_flag("no-wait") },
-        "mark" => {
-            BackupCommand::Mark { node, name: matches.get_one::<String>("name").cloned().expect("it is required") }
-        }
+        "mark" => BackupCommand::Mark { node, name: mark(), is_kept: matches.get_flag("keep") },
+        "release" => BackupCommand::Release { node, name: mark() },
+        "take-over" => BackupCommand::TakeOver { node },
         "status" => BackupCommand::Status { node },
         "list" => BackupCommand::List { storage: Storage::of(matches, Some(node)), json: matches.get_flag("json") },
         "verify" => BackupCommand::Verify {
@@ -155,6 +169,12 @@ pub(in crate::cli) fn restore_options(matches: &ArgMatches) -> BackupOptions {
     BackupOptions(BackupCommand::Restore(Box::new(Restore {
         storage: Storage::of(matches, None),
         point,
+        scope: Scope { chain: matches.get_one("chain").copied(), is_keys_only: matches.get_flag("keys-only") },
+        selection: Selection {
+            db: matches.get_one("db").copied().map(Db),
+            prefix: matches.get_one::<OsString>("prefix").cloned().map(OsString::into_encoded_bytes),
+        },
+        ignores_keyspaces: matches.get_flag("ignore-keyspaces"),
         destination: file.map_or_else(|| Destination::Node(node_of(matches)), Destination::File),
         work_dir: work_dir_of(matches),
         replaces: matches.get_flag("replace"),

@@ -37,7 +37,10 @@ fn as_text(url: &str, catalog: &Catalog) -> String {
     for chain in &catalog.chains {
         let full = |it: &Manifest| format!("full backup: {} shards, {}", it.images.len(), human::bytes(it.bytes));
         events.extend(chain.fulls.iter().map(|it| (it.mark.time, full(it))));
-        events.extend(chain.labelled.iter().filter_map(|mark| Some((mark.time, describe(mark.label.as_ref()?)))));
+        let kept = || chain.kept.iter().map(|it| &it.mark);
+        events.extend(kept().filter_map(|mark| Some((mark.time, describe(mark.label.as_ref()?) + ", kept"))));
+        let expiring = chain.labelled.iter().filter(|mark| !kept().any(|it| it == *mark));
+        events.extend(expiring.filter_map(|mark| Some((mark.time, describe(mark.label.as_ref()?)))));
         events.extend(chain.broken.iter().map(|it| (it.time, format!("archiving was interrupted: {}", it.reason))));
     }
     events.sort();
@@ -66,12 +69,13 @@ fn as_json(url: &str, catalog: &Catalog) -> Value {
             "restorable": chain.restorable.map(range),
             "full_backups": chain.fulls.iter().map(full).collect::<Value>(),
             "marks": chain.labelled.iter().map(mark).collect::<Value>(),
+            "kept_marks": chain.kept.iter().map(|it| mark(&it.mark)).collect::<Value>(),
             "break": chain.broken.as_ref().map(|it| json!({ "time_ms": it.time.0, "reason": it.reason })),
         })
     };
     json!({
         "url": url,
-        "id": catalog.id.to_string(),
+        "id": catalog.id.map(|id| id.to_string()),
         "chains": catalog.chains.iter().map(chain).collect::<Value>(),
         "gaps": catalog.gaps().into_iter().map(range).collect::<Value>(),
     })

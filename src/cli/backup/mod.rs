@@ -1,8 +1,9 @@
 //! `kvorum backup …` and `kvorum restore`.
 //!
-//! `now`, `mark` and `status` ask a node. The others read the archive themselves, so they work when the cluster is gone.
+//! `list`, `verify` and `restore` read the archive themselves, so they work when the cluster is gone.
 
 mod arguments;
+mod differences;
 mod inspect;
 mod orders;
 mod restore;
@@ -24,7 +25,9 @@ pub struct BackupOptions(BackupCommand);
 #[derive(Debug)]
 enum BackupCommand {
     Now { node: Node, waits: bool },
-    Mark { node: Node, name: String },
+    Mark { node: Node, name: String, is_kept: bool },
+    Release { node: Node, name: String },
+    TakeOver { node: Node },
     Status { node: Node },
     List { storage: Storage, json: bool },
     Verify { storage: Storage, replays: bool, work_dir: PathBuf },
@@ -40,7 +43,9 @@ impl BackupOptions {
     pub fn execute(&self) -> anyhow::Result<(String, u8)> {
         let done = match &self.0 {
             BackupCommand::Now { node, waits } => orders::now(node, *waits),
-            BackupCommand::Mark { node, name } => orders::mark(node, name),
+            BackupCommand::Mark { node, name, is_kept } => orders::mark(node, name, *is_kept),
+            BackupCommand::Release { node, name } => orders::release(node, name),
+            BackupCommand::TakeOver { node } => orders::take_over(node),
             BackupCommand::Status { node } => return orders::status(node),
             BackupCommand::List { storage, json } => inspect::list(storage, *json),
             BackupCommand::Verify { storage, replays, work_dir } => {

@@ -1,4 +1,4 @@
-//! `kvorum backup now`, `mark` and `status`: the subcommands of BACKUP, sent to any node.
+//! The subcommands of `kvorum backup` that send BACKUP to a node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -103,9 +103,38 @@ pub(super) fn now(node: &Node, waits: bool) -> anyhow::Result<String> {
 }
 
 /// Names the present instant.
-pub(super) fn mark(node: &Node, name: &str) -> anyhow::Result<String> {
-    let time = order(&mut open(node)?, &["MARK", name])?;
-    Ok(format!("mark '{name}' is restorable: {}\n", shown(time)))
+pub(super) fn mark(node: &Node, name: &str, is_kept: bool) -> anyhow::Result<String> {
+    let mut connection = open(node)?;
+    let time = order(&mut connection, &["MARK", name, "KEEP"][..2 + usize::from(is_kept)])?;
+    let retention = connection.call(&["CONFIG", "GET", "backup-retention"]).ok();
+    let lifetime = match retention.and_then(|reply| reply.text().rsplit(' ').next()?.parse::<u64>().ok()) {
+        _ if is_kept => "it is kept until 'kvorum backup release'".to_owned(),
+        Some(0) => "it does not expire while backup-retention is 0".to_owned(),
+        Some(seconds) => format!("it expires after {}; --keep prevents that", shown(time + seconds * 1000)),
+        None => "it expires with backup-retention; --keep prevents that".to_owned(),
+    };
+    // Scripts read the time from the end of the standard output.
+    crate::cli::terminal::print(format_args!("mark '{name}' is restorable: {}\n", shown(time)));
+    crate::cli::terminal::print_error(format_args!("{lifetime}\n"));
+    Ok(String::new())
+}
+
+/// Leaves a kept mark to retention.
+pub(super) fn release(node: &Node, name: &str) -> anyhow::Result<String> {
+    open(node)?.call(&["BACKUP", "RELEASE", name])?;
+    Ok(format!("mark '{name}' now expires with backup-retention\n"))
+}
+
+/// Makes a server or cluster the archive's writer, and waits for its full backup.
+pub(super) fn take_over(node: &Node) -> anyhow::Result<String> {
+    open(node)?.call(&["BACKUP", "TAKEOVER"])?;
+    now(node, true)
+}
+
+/// Why a node has no backups, if it should have.
+pub(super) fn storage_error(node: &Node) -> Option<String> {
+    let status = Status::of(&mut open(node).ok()?).ok()?;
+    Some(status.text("storage_error").to_owned()).filter(|error| !error.is_empty())
 }
 
 /// The state of backups for people. The exit code says whether they work.

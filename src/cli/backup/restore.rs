@@ -9,13 +9,14 @@ use anyhow::ensure;
 use super::inspect::describe;
 use super::storage::{Storage, work_directory};
 use super::target::{self, Definitions, Dump};
-use crate::backup::{Mark, Meta, Target, utc};
-use crate::cli::Node;
+use super::{differences, orders};
+use crate::backup::{Details, Mark, Meta, Scope, Target, utc};
 use crate::cli::progress::StatusLine;
 use crate::cli::terminal::print;
+use crate::cli::{ImportOptions, Node, import};
 use crate::clock;
-use crate::server::restore::{RdbOptions, write_rdb};
-use crate::types::human;
+use crate::server::restore::{RdbOptions, Selection, write_rdb};
+use crate::types::{UnixMs, human};
 
 /// A mark that is older than the requested time by more than this is pointed out.
 const CLOSE_MS: i64 = 5000;
@@ -32,6 +33,9 @@ pub(super) enum Destination {
 pub(super) struct Restore {
     pub(super) storage: Storage,
     pub(super) point: Target,
+    pub(super) scope: Scope,
+    pub(super) selection: Selection,
+    pub(super) ignores_keyspaces: bool,
     pub(super) destination: Destination,
     pub(super) work_dir: PathBuf,
     /// The target's keys may be deleted.
@@ -45,20 +49,28 @@ pub(super) struct Restore {
 impl Restore {
     pub(super) fn execute(&self) -> anyhow::Result<String> {
         let (runtime, archive) = self.storage.open()?;
-        let plan = runtime.block_on(archive.choose(&self.point))?;
+        let plan = runtime.block_on(archive.choose_in(&self.point, self.scope))?;
         let label = plan.mark.label.as_ref().map(|label| format!(" ({})", describe(label))).unwrap_or_default();
         let description = format!("the state of {}", utc(plan.mark.time));
         print(format_args!("{} {description}{label}\n", if self.is_dry_run { "would restore" } else { "restoring" }));
         plan.warnings.iter().chain(&self.distance(&plan.mark)).for_each(warn);
+        let (mut meta, mut details) = (Meta::default(), None);
+        if !self.scope.is_keys_only {
+            (meta, details) = Meta::from_bytes(&runtime.block_on(archive.meta(plan.chain, plan.mark.meta))?)?;
+            details = Some(details.map_or_else(|| differences::details_of(&meta), Ok)?);
+        }
+        if self.keeps_settings || self.is_partial() {
+            meta.settings.clear();
+        }
         match &self.destination {
-            Destination::Node(node) => target::check(node, self.replaces)?,
+            Destination::Node(node) => self.check_target(node, &meta, details.as_ref())?,
             Destination::File(path) => ensure!(!path.exists(), "{} exists already", path.display()),
         }
         if self.is_dry_run {
             return Ok(String::new());
         }
 
-        let meta = Meta::from_bytes(&runtime.block_on(archive.meta(plan.chain, plan.mark.meta))?)?;
+        let expiry_time = UnixMs(plan.mark.time.0 - details.map_or(0, |it| it.clock_step_ms));
         let work = work_directory(&self.work_dir)?;
         let options = RdbOptions {
             path: match &self.destination {
@@ -66,8 +78,10 @@ impl Restore {
                 Destination::File(path) => path.clone(),
             },
             work_dir: work.path().to_owned(),
-            shift_expiry_ms: if self.shifts_expiry { (clock::now().0 - plan.mark.time.0).max(0) } else { 0 },
-            libraries: meta.libraries,
+            shift_expiry_ms: if self.shifts_expiry { clock::now().0 - expiry_time.0 } else { 0 },
+            libraries: if self.is_partial() { Vec::new() } else { meta.libraries },
+            selection: self.selection.clone(),
+            expiry_time,
         };
         let line = StatusLine::begin();
         let written = runtime.block_on(write_rdb(&archive, &plan, &options, &|progress| line.show(progress)))?;
@@ -79,14 +93,50 @@ impl Restore {
             let (keys, bytes, path) = (written.keys, human::bytes(written.bytes), options.path.display());
             return Ok(format!("wrote {keys} keys to {path} ({bytes}); an RDB file has no users or settings\n"));
         };
+        if self.is_partial() {
+            ensure!(written.keys > 0, "the backup has no such keys; the target is unchanged");
+            return self.merge(node, options.path);
+        }
         let definitions = Definitions {
-            users: Some(meta.users).filter(|_| !self.keeps_users),
-            settings: meta.settings.into_iter().filter(|_| !self.keeps_settings).collect(),
+            keeps_libraries: self.scope.is_keys_only,
+            users: Some(meta.users).filter(|_| !self.keeps_users && !self.scope.is_keys_only),
+            settings: meta.settings,
             scripts: meta.scripts,
         };
         let (path, bytes, databases) = (&options.path, written.bytes, written.databases);
         let dump = Dump { description: &description, path, bytes, databases, definitions };
-        Ok(target::restore(node, &dump, self.replaces)?.join("\n") + "\n")
+        // Before the users are replaced.
+        let without_backups =
+            orders::storage_error(node).map(|why| format!("warning: the target has no backups: {why}"));
+        let lines = target::restore(node, &dump, self.replaces)?.into_iter().chain(without_backups);
+        Ok(lines.map(|line| line + "\n").collect())
+    }
+
+    fn is_partial(&self) -> bool {
+        self.selection != Selection::default()
+    }
+
+    /// Checks that the target may be restored into, and prints how it differs from the source.
+    fn check_target(&self, node: &Node, meta: &Meta, details: Option<&Details>) -> anyhow::Result<()> {
+        let (mut connection, keyspaces) = target::check(node, self.replaces || self.is_partial())?;
+        let Some(details) = details else { return Ok(()) };
+        let found = differences::compare(details, &meta.settings, &mut connection, &keyspaces)?;
+        found.lines.iter().for_each(|line| print(format_args!("{line}\n")));
+        ensure!(
+            !found.endangers_keys || self.ignores_keyspaces,
+            "the target could evict keys that a keyspace of the source protected. Add the keyspaces above to its \
+             configuration, or pass --ignore-keyspaces"
+        );
+        Ok(())
+    }
+
+    /// Adds the keys of a file to a target that stays open.
+    fn merge(&self, node: &Node, file: PathBuf) -> anyhow::Result<String> {
+        let (node, replace) = (node.clone(), self.replaces);
+        let (summary, is_complete) =
+            import(&ImportOptions { file, node, db: None, replace, check: false, renames: Vec::new() })?;
+        ensure!(is_complete, "{}", summary.trim_end());
+        Ok(summary)
     }
 
     /// A warning if the mark is not close to the time that was asked for.

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use super::orders;
-use crate::backup::{Access, Archive, Credentials};
+use crate::backup::{Access, Archive, Credentials, Keys};
 use crate::cli::Node;
 use crate::cli::pipeline::Pipeline;
 use crate::runtime::start_threads;
@@ -29,6 +29,7 @@ pub(super) struct Storage {
     access_key_id: Option<String>,
     secret_file: Option<PathBuf>,
     uses_instance: bool,
+    key_file: Option<PathBuf>,
 }
 
 impl Storage {
@@ -38,6 +39,8 @@ impl Storage {
             Arg::new(name).long(name).value_name(value).help(help).hide_env_values(true)
         };
         let file = |name, help| option(name, "FILE", help).value_parser(ValueParser::path_buf());
+        let keys =
+            file("encryption-key-file", "File with the keys of an encrypted archive").env("KVORUM_BACKUP_KEY_FILE");
         let instance = Arg::new("s3-instance-credentials")
             .long("s3-instance-credentials")
             .action(ArgAction::SetTrue)
@@ -51,6 +54,8 @@ impl Storage {
             instance,
         ]
         .map(|arg| arg.help_heading("S3"))
+        .into_iter()
+        .chain([keys])
     }
 
     /// The values of those options, and of the operand `url`.
@@ -65,6 +70,7 @@ impl Storage {
             ca_file: file("s3-ca-cert-file"),
             access_key_id: text("s3-access-key-id"),
             secret_file: file("s3-secret-access-key-file"),
+            key_file: file("encryption-key-file"),
             uses_instance: matches.get_flag("s3-instance-credentials"),
         }
     }
@@ -77,7 +83,8 @@ impl Storage {
             (None, None) => bail!("the archive's URL is empty"),
         };
         let is_s3 = url.get(..3).is_some_and(|scheme| scheme.eq_ignore_ascii_case("s3:"));
-        let access = if is_s3 { self.access()? } else { Access::default() };
+        let mut access = if is_s3 { self.access()? } else { Access::default() };
+        access.keys = self.key_file.as_deref().map(Keys::read).transpose()?.unwrap_or_default();
         let runtime = start_threads("kvorum-backup", THREADS)?;
         let archive = runtime.block_on(Archive::connect(&url, &access))?;
         Ok((runtime, archive))
@@ -108,7 +115,7 @@ impl Storage {
             endpoint = Some(configured).filter(|it| !it.is_empty());
             region = region.or(connection.setting("backup-s3-region")?.filter(|it| !it.is_empty()));
         }
-        Ok(Access { endpoint, region, ca_file: self.ca_file.clone(), credentials })
+        Ok(Access { endpoint, region, ca_file: self.ca_file.clone(), credentials, keys: Keys::default() })
     }
 }
 

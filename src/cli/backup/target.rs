@@ -26,6 +26,7 @@ pub(super) struct Definitions {
     pub(super) users: Option<Vec<u8>>,
     pub(super) settings: Vec<(String, String)>,
     pub(super) scripts: Vec<Vec<u8>>,
+    pub(super) keeps_libraries: bool,
 }
 
 /// A replayed backup.
@@ -48,6 +49,7 @@ struct Status {
     /// 0 if no limit is known.
     capacity_bytes: u64,
     is_cluster: bool,
+    keyspaces: String,
 }
 
 fn status(connection: &mut Pipeline) -> Result<Status, AdminError> {
@@ -65,6 +67,7 @@ fn status(connection: &mut Pipeline) -> Result<Status, AdminError> {
         databases: number("databases")?,
         capacity_bytes: number("capacity_bytes")?,
         is_cluster: number("cluster")? > 0,
+        keyspaces: fields.get("keyspaces").cloned().unwrap_or_default(),
     })
 }
 
@@ -81,9 +84,9 @@ fn connect(node: &Node, replaces: bool) -> anyhow::Result<(Pipeline, Status)> {
     Ok((connection, status))
 }
 
-/// Fails now what would otherwise fail only after the replay.
-pub(super) fn check(node: &Node, replaces: bool) -> anyhow::Result<()> {
-    connect(node, replaces).map(drop)
+/// Fails now what would otherwise fail only after the replay. Returns a connection, and the target's keyspaces.
+pub(super) fn check(node: &Node, may_have_keys: bool) -> anyhow::Result<(Pipeline, String)> {
+    connect(node, may_have_keys).map(|(connection, status)| (connection, status.keyspaces))
 }
 
 /// Closes the target, loads the backup and opens the target. Returns the lines to print.
@@ -112,9 +115,11 @@ pub(super) fn restore(node: &Node, dump: &Dump<'_>, replaces: bool) -> anyhow::R
 }
 
 fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool) -> anyhow::Result<Vec<String>> {
-    let Definitions { users, settings, scripts } = &dump.definitions;
+    let Definitions { users, settings, scripts, keeps_libraries } = &dump.definitions;
     empty(&mut connection)?;
-    connection.insist(&[b"FUNCTION", b"FLUSH"], true)?;
+    if !keeps_libraries {
+        connection.insist(&[b"FUNCTION", b"FLUSH"], true)?;
+    }
     let (mut connection, loaded) = load(connection, node, dump.path)?;
     let mut lines = vec![format!("restored {} keys into {}", loaded.stored, node.address)];
     if loaded.expired > 0 {

@@ -13,7 +13,7 @@ use super::progress::Point;
 use super::record::{FullDone, FullJob, Record};
 use super::state::Backups;
 use super::{marks, schedule, storage};
-use crate::backup::{Break, ChainId, Manifest, Mark};
+use crate::backup::{Break, ChainId, Manifest, Mark, Window};
 use crate::clock;
 use crate::level::Level;
 use crate::runtime;
@@ -75,13 +75,16 @@ impl Jobs {
         if let Some(job) = record.running {
             return self.advance(backups, job).await;
         }
+        if let Some(seen) = record.time_after(clock::wall()) {
+            return backups.follow_clock_back(record.chain_id(), seen).await;
+        }
         let options = &backups.options;
         if record.chain.is_some() && !options.is_continuous {
             // Continuous archiving was turned off at a restart.
             backups.change(Record::end_idle_chain).await?;
-        } else if schedule::next_full(&record, options, Level::in_force()).is_some_and(|due| due <= clock::now()) {
+        } else if schedule::next_full(&record, options, Level::in_force()).is_some_and(|due| due <= clock::wall()) {
             let fresh = ChainId(clock::entropy());
-            backups.change(|record| record.begin(fresh, clock::now())).await?;
+            backups.change(|record| record.begin(fresh, clock::wall())).await?;
             tracing::info!("a full backup has started");
         }
         self.retain(backups, &record).await;
@@ -113,16 +116,18 @@ impl Jobs {
             tracing::warn!("cannot delete expired backups: {error}");
             self.retained = self.retained.map(|(job, _)| (job, Instant::now() + RETENTION_RETRY));
         }
-        let Some((window, last)) = backups.options.retention.zip(record.last_full) else { return };
+        let Some((length, last)) = backups.options.retention.zip(record.last_full) else { return };
         let is_due = self.retained.is_none_or(|(job, due)| job != last.job || Instant::now() >= due);
         if !is_due || self.retaining.is_some() {
             return;
         }
         self.retained = Some((last.job, Instant::now() + RETENTION_INTERVAL));
+        let two_intervals = backups.options.full_interval_ms.map(|ms| Duration::from_millis(2 * ms.unsigned_abs()));
+        let window = Window { length, step_max: two_intervals.unwrap_or(Duration::MAX).max(RETENTION_INTERVAL) };
         let backups = Arc::clone(backups);
         self.retaining = Some(runtime::spawn(async move {
             let current = backups.record().and_then(|record| record.chain_id());
-            let removed = backups.archive.retain(clock::now(), window, current).await?;
+            let removed = backups.archive.retain(clock::wall(), window, current).await?;
             if removed.objects > 0 {
                 tracing::info!(fulls = removed.fulls, objects = removed.objects, "deleted expired backups");
             }
@@ -158,7 +163,7 @@ async fn prepare(backups: &Arc<Backups>, job: FullJob) -> Result<Option<Manifest
 }
 
 async fn finish(backups: &Backups, job: FullJob, manifest: &Manifest) -> Result<(), BackupError> {
-    let (finished, level) = (clock::now(), Level::in_force().0);
+    let (finished, level) = (clock::wall(), Level::in_force().0);
     let done = FullDone { job, mark: manifest.mark.time, finished, bytes: manifest.bytes, level };
     backups.change(|record| record.finish(done, backups.options.is_continuous)).await?;
     tracing::info!(chain = %job.chain, size = human::bytes(done.bytes), "the full backup is complete");

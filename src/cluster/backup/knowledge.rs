@@ -19,6 +19,10 @@ pub(super) enum Found {
     Own,
     Missing,
     Foreign(ArchiveId),
+    /// The ID is right, but another copy may hold the lease.
+    Leased,
+    /// Another copy was seen to hold it.
+    Superseded,
 }
 
 /// What this node knows about the storage.

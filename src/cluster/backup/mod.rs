@@ -11,6 +11,7 @@
 //! | `knowledge` | what this node has learned from the storage and the coordinator |
 //! | `state` | what the tasks of one process share |
 //! | `storage` | claims the archive, and checks on each node that it is the right one |
+//! | `lease`, `writer` | only one copy of a server or cluster writes to it |
 //! | `archiver` | holds the logs, and uploads segments and images |
 //! | `marks` | the instants that can be restored |
 //! | `jobs`, `orders` | full backups and retention; an operator's requests |
@@ -18,7 +19,8 @@
 //!
 //! # Invariants
 //! - No write of a client waits for the storage, and neither does the start of a server.
-//! - A node writes to an archive only after it has read the record's ID there.
+//! - A node writes to an archive only for one lease after it has read the record's ID and its cluster's token there.
+//! - Times never go back within a chain: a new one begins instead.
 //! - The manifest of a full backup is written after everything that it needs.
 //! - Each step of a job can be repeated, so the next coordinator continues from the record.
 
@@ -27,6 +29,7 @@ mod error;
 mod exchange;
 mod jobs;
 mod knowledge;
+mod lease;
 mod marks;
 mod options;
 mod orders;
@@ -37,6 +40,7 @@ mod start;
 pub(super) mod state;
 mod status;
 mod storage;
+mod writer;
 
 pub use archiver::hold_from_start;
 pub use error::BackupError;

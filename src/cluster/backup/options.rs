@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::backup::{Access, Archive, ArchiveError, Credentials};
+use crate::backup::{Access, Archive, ArchiveError, Credentials, Keys};
 use crate::settings::{Setting, Settings, minute_of_day};
 
 /// The settings that the tasks use.
@@ -86,7 +86,11 @@ impl Configured {
         if full_at_ms.is_some() && full_interval_ms.is_none() {
             return Err(OptionsError::NoSchedule);
         }
-        let access = if is_s3(&url) { access(settings)? } else { Access::default() };
+        let mut access = if is_s3(&url) { access(settings)? } else { Access::default() };
+        if !settings.string(Setting::BackupEncryptionKeyFile).is_empty() {
+            access.keys =
+                Keys::read(&settings.path(Setting::BackupEncryptionKeyFile)).map_err(OptionsError::Archive)?;
+        }
         let archive = Archive::open(&url, &access).map_err(OptionsError::Archive)?;
         let options = Options {
             url: archive.url().trim_end_matches('/').to_owned(),
@@ -112,6 +116,7 @@ fn access(settings: &Settings) -> Result<Access, OptionsError> {
         region: text(Setting::BackupS3Region),
         ca_file: text(Setting::BackupS3CaCertFile).map(|_| settings.path(Setting::BackupS3CaCertFile)),
         credentials: credentials(settings)?,
+        keys: Keys::default(),
     })
 }
 

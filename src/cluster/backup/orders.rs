@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 use super::error::BackupError;
 use super::record::Record;
 use super::state::Backups;
-use super::{jobs, storage};
+use super::{jobs, storage, writer};
 use crate::backup::ChainId;
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
@@ -72,6 +72,36 @@ impl Backups {
         }
     }
 
+    /// Takes a named mark, and exempts it from retention if it `is_kept`.
+    ///
+    /// # Errors
+    /// See [`BackupError`]. The name of a kept mark cannot be used again.
+    pub async fn name_mark(self: &Arc<Self>, name: &str, is_kept: bool) -> Result<UnixMs, BackupError> {
+        if is_kept {
+            writer::require_level()?;
+        }
+        if Level::ARCHIVE_WRITER.is_in_force() && self.options.is_continuous {
+            self.wait_for_archive().await?;
+            if self.archive.keeper_of(name).await?.is_some() {
+                return Err(BackupError::Mark("a kept mark has this name; release it, or choose another".to_owned()));
+            }
+        }
+        let time = self.order(Order::Mark(name.to_owned())).await?;
+        if is_kept {
+            self.archive.keep(name).await?;
+        }
+        Ok(time)
+    }
+
+    /// Leaves a kept mark to retention.
+    ///
+    /// # Errors
+    /// When there is none of this name, or this node may not write to the archive.
+    pub async fn release(&self, name: &str) -> Result<(), BackupError> {
+        self.wait_for_archive().await?;
+        Ok(self.archive.release(name).await?)
+    }
+
     async fn ask_coordinator(self: &Arc<Self>, request: Request) -> Result<Answer, BackupError> {
         let Some(node) = self.node() else { return self.answer(request).await };
         let leader = || node.metadata()?.group().leadership().borrow().leader;
@@ -103,7 +133,7 @@ impl Backups {
     async fn request_full(&self) -> Result<UnixMs, BackupError> {
         storage::forget_lost_archive(self).await?;
         self.wait_for_archive().await?;
-        let id = self.change(|record| record.request(clock::now())).await?;
+        let id = self.change(|record| record.request(clock::wall())).await?;
         id.ok_or(BackupError::NoCoordinator)
     }
 

@@ -1,6 +1,7 @@
 //! What all nodes agree on about backups: the metadata value `backup/record`, and its transitions. Pure.
 
 use crate::backup::{ArchiveId, ChainId};
+use crate::clock::SKEW_MAX_MS;
 use crate::codec::{Decode, Encode};
 use crate::types::UnixMs;
 
@@ -105,6 +106,12 @@ impl Record {
         self.last_full.is_some_and(|full| Some(full.job.chain) == self.chain_id())
     }
 
+    /// A time of the last full backup or break that the clock has not reached, unless a new full backup is under way.
+    pub(super) fn time_after(&self, now: UnixMs) -> Option<UnixMs> {
+        let times = self.last_full.map(|full| full.mark.max(full.finished)).max(self.gap.as_ref().map(|gap| gap.at));
+        times.filter(|time| time.0 - now.0 > SKEW_MAX_MS && self.requested.is_none() && self.running.is_none())
+    }
+
     /// Starts over with an archive that has none of the backups that this record knows.
     pub(super) fn start_over(&mut self, url: String, now: UnixMs) {
         let unfinished = self.requested.or(self.running.map(|job| job.started));
@@ -149,7 +156,7 @@ impl Record {
         let Some((_, began)) = self.chain.take_if(|(id, _)| *id == chain) else { return };
         let has_lasted = now.0 - began.0 >= LASTING_MS && self.last_full.is_some_and(|full| full.job.chain == chain);
         self.breaks = if has_lasted { 1 } else { self.breaks.saturating_add(1) };
-        self.restorable_before_gap = self.restorable_before_gap.max(restorable);
+        self.restorable_before_gap = restorable.or(self.restorable_before_gap);
         self.gap = Some(Gap { chain, at: now, reason: reason.to_owned() });
         if let Some(job) = self.running.take() {
             self.last_failure = Some((job.started, reason.to_owned()));

@@ -29,7 +29,8 @@ pub(super) fn next_full(record: &Record, options: &Options, level: Level) -> Opt
     if (options.is_continuous && record.chain.is_none()) || last.level < level.0 {
         return Some(AT_ONCE);
     }
-    let (started_ms, interval_ms) = (last.job.started.0, options.full_interval_ms?);
+    // The ID keeps growing when the clock goes back.
+    let (started_ms, interval_ms) = (last.job.started.min(last.finished).0, options.full_interval_ms?);
     let since_slot_ms = options.full_at_ms.map_or(0, |at_ms| (started_ms - at_ms).rem_euclid(interval_ms));
     Some(UnixMs(started_ms - since_slot_ms + interval_ms))
 }

@@ -1,5 +1,6 @@
 //! What the backup tasks of one process share.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -19,6 +20,7 @@ use crate::backup::{Archive, ChainId, Mark};
 use crate::clock;
 use crate::cluster::metadata::{Metadata, MetadataError, Transaction};
 use crate::cluster::node::{ClusterNode, OptionalNode};
+use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::raft::SharedLog;
 use crate::runtime;
@@ -32,6 +34,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The parts of a server that backups use.
 pub struct Parts {
+    /// The data directory.
+    pub dir: PathBuf,
     /// All settings.
     pub settings: Arc<Settings>,
     /// The counters of the process.
@@ -74,6 +78,7 @@ pub struct Backups {
     pub counters: Arc<Counters>,
     /// The write-ahead log.
     pub log: Arc<SharedLog>,
+    pub(super) dir: PathBuf,
     cluster: OptionalNode,
     /// Given up at a conversion, after which replicas may leave this node.
     standalone: Mutex<Option<Standalone>>,
@@ -82,7 +87,7 @@ pub struct Backups {
     progress: Mutex<(Progress, Pending)>,
     changed: Notify,
     is_ending: AtomicBool,
-    pub(super) started: UnixMs,
+    pub(super) started: Instant,
     pub(super) storage: StorageState,
     pub(super) exchange: ExchangeState,
     pub(super) archiver: Turns,
@@ -95,9 +100,10 @@ pub struct Backups {
 /// The server.
 impl Backups {
     pub(super) fn new(archive: Archive, options: Options, parts: Parts) -> Self {
-        let Parts { settings, counters, log, cluster, standalone } = parts;
+        let Parts { dir, settings, counters, log, cluster, standalone } = parts;
         Self {
             archive: Arc::new(archive),
+            dir,
             options,
             settings,
             counters,
@@ -108,7 +114,7 @@ impl Backups {
             progress: Mutex::default(),
             changed: Notify::new(),
             is_ending: AtomicBool::new(false),
-            started: clock::now(),
+            started: Instant::now(),
             storage: StorageState::default(),
             exchange: ExchangeState::default(),
             archiver: Turns::default(),
@@ -191,7 +197,7 @@ impl Backups {
         let (epoch, mut cached) = (metadata.epoch(), self.cached.lock());
         if cached.0 != epoch {
             // The coordinator reports a damaged record when it tries to change it.
-            *cached = (epoch, read(&metadata).ok().flatten().map(Arc::new));
+            *cached = (epoch, read(&metadata, record::NAME).ok().flatten().map(Arc::new));
         }
         cached.1.clone()
     }
@@ -229,11 +235,35 @@ impl Backups {
     pub async fn break_chain(&self, chain: ChainId, why: String) -> Result<(), BackupError> {
         let current = self.record().filter(|record| record.chain_id() == Some(chain));
         let restorable = current.as_ref().and_then(|record| self.restorable(record));
-        self.change(|record| record.break_chain(chain, &why, restorable, clock::now())).await?;
+        self.change(|record| record.break_chain(chain, &why, restorable, clock::wall())).await?;
         if current.is_some() {
             tracing::error!(%chain, "the backup has a gap until the next full backup: {why}");
         }
         Ok(())
+    }
+
+    /// Ends the chain `old`, if that is still the current one, and has the next begin without delay. Its marks up to `end` stay
+    /// restorable.
+    pub(super) async fn begin_chain(&self, old: Option<ChainId>, why: &str, end: UnixMs) -> Result<(), BackupError> {
+        let restart = |record: &mut Record| {
+            if record.chain_id() == old {
+                old.into_iter().for_each(|chain| record.break_chain(chain, why, None, end));
+                record.request(clock::wall());
+            }
+        };
+        self.change(restart).await?;
+        tracing::warn!("the backup has a gap until the next full backup: {why}");
+        Ok(())
+    }
+
+    /// Begins a new chain because the clock is before `seen`, a time that the old one has reached.
+    pub(super) async fn follow_clock_back(&self, old: Option<ChainId>, seen: UnixMs) -> Result<(), BackupError> {
+        let last = match old {
+            Some(chain) => self.archive.last_mark_from(chain, seen).await?,
+            None => None,
+        };
+        let end = last.map_or(seen, |mark| mark.time);
+        self.begin_chain(old, &format!("the clock was set back from {}", crate::backup::utc(end)), end).await
     }
 
     /// Changes the record, if there is one. `edit` may be called again on a record that has its change already.
@@ -243,16 +273,28 @@ impl Backups {
 
     /// The same for a record that may not exist yet. Returns when this node has the change.
     pub(super) async fn replace<T>(&self, edit: impl Fn(&mut Option<Record>) -> T) -> Result<T, BackupError> {
+        self.edit_value(record::NAME, edit).await
+    }
+
+    /// The same for any value of the metadata.
+    pub(super) async fn edit_value<V, T>(
+        &self,
+        name: &str,
+        edit: impl Fn(&mut Option<V>) -> T,
+    ) -> Result<T, BackupError>
+    where
+        V: Clone + PartialEq + Encode + Decode<()>,
+    {
         let metadata = self.metadata().ok_or(BackupError::NoCluster)?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let retrying = async {
             loop {
                 let epoch = metadata.epoch();
-                let before = read(&metadata)?;
+                let before = read::<V>(&metadata, name)?;
                 let mut after = before.clone();
                 let result = edit(&mut after);
                 let Some(after) = after.filter(|after| Some(after) != before.as_ref()) else { return Ok(result) };
-                let changes = vec![(record::NAME.to_owned(), Some(crate::codec::encode(&after)?))];
+                let changes = vec![(name.to_owned(), Some(crate::codec::encode(&after)?))];
                 let is_accepted = self.commit(&metadata, Transaction::new(Some(epoch), changes), deadline).await?;
                 let _ = metadata.watch().wait_for(|state| state.epoch > epoch).await.map(drop);
                 if is_accepted {
@@ -281,8 +323,8 @@ impl Backups {
     }
 }
 
-fn read(metadata: &Metadata) -> std::io::Result<Option<Record>> {
-    metadata.get(record::NAME).map(|value| crate::codec::decode(&value)).transpose()
+fn read<V: Decode<()>>(metadata: &Metadata, name: &str) -> std::io::Result<Option<V>> {
+    metadata.get(name).map(|value| crate::codec::decode(&value)).transpose()
 }
 
 /// The progress. Notes about another chain or full backup than the current one are ignored.

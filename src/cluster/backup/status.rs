@@ -59,11 +59,12 @@ impl Backups {
     /// The time of the newest point that can be restored.
     pub(super) fn restorable(&self, record: &Record) -> Option<UnixMs> {
         let reached = self.progress().reached.filter(|_| record.has_base());
-        [record.last_full.map(|full| full.mark), reached, record.restorable_before_gap].into_iter().max().flatten()
+        let before_gap = record.restorable_before_gap.filter(|_| record.gap.is_some());
+        [record.last_full.map(|full| full.mark), reached, before_gap].into_iter().max().flatten()
     }
 
     fn status_with(&self, problem_elsewhere: Option<String>) -> BackupStatus {
-        let (now, summary) = (clock::now(), self.exchange.summary());
+        let (now, summary) = (clock::wall(), self.exchange.summary());
         let mut status = BackupStatus {
             is_enabled: true,
             mark_pause_us: self.mark_pause_us(),
@@ -75,7 +76,7 @@ impl Backups {
         };
         let grace_ms = schedule::point_age_max_ms(&self.options);
         // After a start it takes a round of uploads to learn the newest point.
-        let has_settled = now.0 - self.started.0 > grace_ms;
+        let has_settled = self.started.elapsed().as_millis() as i64 > grace_ms;
         match self.record() {
             Some(record) => {
                 self.fill(&mut status, &record, summary.image_bytes);
@@ -94,12 +95,15 @@ impl Backups {
                 age(full)
             ),
         };
+        let is_in_future = status.restorable_ms - clock::wall().0 > clock::SKEW_MAX_MS;
         let problems = [
             is_held_back.then(|| BackupError::LevelTooLow.to_string()),
             status.storage_error.clone(),
             summary.job_problem.filter(|_| status.storage_error.is_none()),
             status.gap.as_ref().map(|reason| format!("gap until the next full backup: {reason}")),
             status.is_stale.then(stale),
+            is_in_future
+                .then(|| "the clock was set back: new writes are restorable after the next full backup".to_owned()),
         ];
         status.problems = problems.into_iter().flatten().collect();
         status
@@ -116,7 +120,7 @@ impl Backups {
         }
         let Some(job) = record.running else {
             status.next_full_ms =
-                schedule::next_full(record, &self.options, Level::in_force()).map_or(0, |at| at.max(clock::now()).0);
+                schedule::next_full(record, &self.options, Level::in_force()).map_or(0, |at| at.max(clock::wall()).0);
             return;
         };
         let shards = self.shard_ids();
@@ -144,7 +148,7 @@ pub(in crate::cluster) async fn of_cluster(node: &ClusterNode, state: &ClusterSt
 }
 
 fn age(time_ms: i64) -> String {
-    human::duration((clock::now().0 - time_ms).max(0) as f64 / 1e3)
+    human::duration((clock::wall().0 - time_ms).max(0) as f64 / 1e3)
 }
 
 impl BackupStatus {

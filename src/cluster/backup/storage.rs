@@ -12,12 +12,12 @@ use super::knowledge::Found;
 use super::options::is_s3;
 use super::record::Record;
 use super::state::Backups;
+use super::writer::{CHECK_MIN, Claim};
 use crate::backup::ArchiveId;
 use crate::clock;
 
-/// The time between two checks is the upload interval, within these bounds. After a failure it is the lower one.
-const CHECK_MIN: Duration = Duration::from_secs(1);
-const CHECK_MAX: Duration = Duration::from_secs(60);
+/// How long the error of an upload is shown, beyond two upload intervals.
+const ERROR_LASTS: Duration = Duration::from_secs(60);
 /// A check that takes longer has failed, whatever retries are left.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(200);
@@ -39,7 +39,7 @@ impl Backups {
             ));
         }
         // Failed calls are retried, so an old error is that of work which another node has taken over.
-        let lasts = CHECK_MAX + 2 * self.options.upload_interval;
+        let lasts = ERROR_LASTS + 2 * self.options.upload_interval;
         let call_error = self.storage.call_error.lock().clone().filter(|(_, at)| at.elapsed() < lasts);
         let check_error = self.storage.check_error.lock().clone();
         check_error.or_else(|| match self.storage.found(&record)? {
@@ -49,7 +49,15 @@ impl Backups {
                  one with 'kvorum backup now'"
             )),
             Found::Foreign(id) => Some(format!(
-                "{url} holds the archive {id} of another server or cluster; choose an empty directory or prefix"
+                "{url} holds the archive {id} of another server or cluster; choose an empty directory or prefix, or \
+                 continue that archive with 'kvorum backup take-over'"
+            )),
+            Found::Leased => Some(format!(
+                "waiting to learn whether another copy of this server or cluster writes to {url}; that takes up to 30 seconds"
+            )),
+            Found::Superseded => Some(format!(
+                "another server or cluster writes to {url}. Give a copy a backup-url of its own, and run 'kvorum backup \
+                 take-over' on the one that should keep this archive"
             )),
         })
     }
@@ -58,14 +66,15 @@ impl Backups {
 /// Checks the archive until the process ends.
 pub(super) async fn check_forever(backups: Arc<Backups>) {
     let (mut due, mut checked, mut logged) = (Instant::now(), None, None);
+    let mut claim = Claim::of(&backups.dir);
     while !backups.is_ending() {
         let record = backups.record().filter(|record| record.url == backups.options.url);
-        let version = record.as_ref().map(|record| (record.since, record.is_claimed));
+        let version = record.as_ref().map(|record| (record.since, record.is_claimed, backups.tokens().ok()));
         if let Some(record) = record.filter(|_| version != checked || Instant::now() >= due) {
-            let error = check_in_time(&backups, &record).await;
+            let error = check_in_time(&backups, &record, &mut claim).await;
             *backups.storage.check_error.lock() = error;
-            let pause = if backups.may_write() { backups.options.upload_interval } else { CHECK_MIN };
-            (due, checked) = (Instant::now() + pause.clamp(CHECK_MIN, CHECK_MAX), version);
+            let pause = if backups.may_write() { backups.check_interval() } else { CHECK_MIN };
+            (due, checked) = (Instant::now() + pause, version);
             backups.wake();
         }
         let problem = backups.storage_problem();
@@ -80,8 +89,8 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
 }
 
 /// Returns why the check has failed.
-async fn check_in_time(backups: &Backups, record: &Record) -> Option<String> {
-    let mut checking = std::pin::pin!(check(backups, record));
+async fn check_in_time(backups: &Backups, record: &Record, claim: &mut Claim) -> Option<String> {
+    let mut checking = std::pin::pin!(check(backups, record, claim));
     if let Ok(result) = tokio::time::timeout(CHECK_TIMEOUT, &mut checking).await {
         return result.err().map(|error| error.to_string());
     }
@@ -95,19 +104,26 @@ async fn check_in_time(backups: &Backups, record: &Record) -> Option<String> {
     checking.await.err().map(|error| error.to_string())
 }
 
-async fn check(backups: &Backups, record: &Record) -> Result<(), BackupError> {
-    let id = match (record.is_claimed, backups.is_coordinator()) {
-        (true, _) => backups.archive.id().await?,
-        (false, true) => Some(backups.archive.claim(record.archive).await?),
+async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<(), BackupError> {
+    match (record.is_claimed, backups.is_coordinator()) {
+        (true, _) => {}
+        (false, true) => drop(backups.archive.claim(record.archive).await?),
         (false, false) => return Ok(()),
+    }
+    let asked = Instant::now();
+    let found = match backups.archive.owner().await? {
+        None => Found::Missing,
+        Some((id, writer)) if id == record.archive => claim.check(backups, record, writer, asked).await?,
+        Some((id, _)) => Found::Foreign(id),
     };
-    let found = id.map_or(Found::Missing, |id| if id == record.archive { Found::Own } else { Found::Foreign(id) });
     let was_verified = backups.storage.is_verified(record);
     *backups.storage.found.lock() = Some((record.since, found));
     if found == Found::Own && !record.is_claimed {
         backups.change(|now| now.is_claimed |= now.since == record.since).await?;
     }
-    if let Some(chain) = record.chain_id().filter(|_| was_verified && found != Found::Own) {
+    if let Some(chain) =
+        record.chain_id().filter(|_| was_verified && matches!(found, Found::Missing | Found::Foreign(_)))
+    {
         // Uploads since the last check may have gone into whatever is there now.
         let why = "the archive disappeared while it was being written";
         while backups.break_chain(chain, why.to_owned()).await.is_err() && !backups.is_ending() {
@@ -125,7 +141,7 @@ pub(super) async fn adopt_url(backups: &Backups) -> Result<(), BackupError> {
         let label = backups.node().and_then(|node| node.state()).map(|state| state.label(*other)).unwrap_or_default();
         return Err(BackupError::NotReady(format!("backups to {url} start when node {label} has the same backup-url")));
     }
-    let (id, now) = (ArchiveId(clock::entropy()), clock::now());
+    let (id, now) = (ArchiveId(clock::entropy()), clock::wall());
     let adopt = |record: &mut Option<Record>| match record {
         Some(record) if record.url == *url => {}
         Some(record) => record.start_over(url.clone(), now),
@@ -144,7 +160,7 @@ pub(super) async fn forget_lost_archive(backups: &Backups) -> Result<(), BackupE
         tracing::warn!("starting a new backup archive at {}", lost.url);
         let start_over = |record: &mut Record| {
             if record.since == lost.since {
-                record.start_over(lost.url.clone(), clock::now());
+                record.start_over(lost.url.clone(), clock::wall());
             }
         };
         backups.change(start_over).await?;

@@ -27,11 +27,11 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
         Subcommand {
             name: "MARK",
             since: "0.1.0",
-            arity: Arity::exactly(3),
+            arity: Arity::at_least(3),
             flags: CHANGE,
             summary: "Names the current state, waits until it can be restored, and returns its time.",
             complexity: "O(1)",
-            args: &[Arg::string("name")],
+            args: &[Arg::string("name"), Arg::word("keep", "KEEP").optional()],
             tips: &["nondeterministic_output"],
             ..Subcommand::BASE
         },
@@ -46,6 +46,16 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             ..Subcommand::BASE
         },
         Subcommand {
+            name: "RELEASE",
+            since: "0.6.0",
+            arity: Arity::exactly(3),
+            flags: CHANGE,
+            summary: "Lets retention delete a mark that was taken with KEEP.",
+            complexity: "O(1)",
+            args: &[Arg::string("name")],
+            ..Subcommand::BASE
+        },
+        Subcommand {
             name: "STATUS",
             since: "0.1.0",
             arity: Arity::at_least(2),
@@ -54,6 +64,15 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
             complexity: "O(1)",
             args: &[Arg::word("text", "TEXT").optional()],
             tips: &["nondeterministic_output"],
+            ..Subcommand::BASE
+        },
+        Subcommand {
+            name: "TAKEOVER",
+            since: "0.6.0",
+            arity: Arity::exactly(2),
+            flags: CHANGE,
+            summary: "Makes this server or cluster the writer of the archive.",
+            complexity: "O(1)",
             ..Subcommand::BASE
         },
     ],

@@ -84,13 +84,15 @@ fn status(call: &Call<'_>) -> Executed {
         ];
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, protocol);
-        reply.map(numbers.len() + 1);
+        reply.map(numbers.len() + 2);
         for (name, number) in numbers {
             reply.bulk(name.as_bytes());
             reply.integer(i64::try_from(number).unwrap_or(i64::MAX));
         }
         reply.bulk(b"source");
         reply.bulk(record.map(|record| record.source).unwrap_or_default().as_bytes());
+        reply.bulk(b"keyspaces");
+        reply.bulk(server.rules.tables().join("\n").as_bytes());
         Ok(bytes.into())
     })
 }

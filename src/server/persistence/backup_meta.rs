@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 
-use crate::backup::Meta;
+use crate::backup::{Details, Meta};
 use crate::server::Server;
 use crate::server::scripts::{LIBRARY, SCRIPT};
 
@@ -18,11 +18,14 @@ impl Server {
         backups.describe_with(Box::new(move || {
             let server = server.upgrade().ok_or_else(|| io::Error::other("the server is shutting down"))?;
             let epoch = server.metadata().map_or(0, |metadata| metadata.epoch());
+            let clock_step_ms = crate::clock::pending_step_ms() / 1000 * 1000;
             // Read first, so that a change during the encoding is seen next time.
-            let versions = Some((epoch, server.settings.generation(), server.acl.generation.load(Relaxed)));
+            let versions =
+                Some((epoch, clock_step_ms, server.settings.generation(), server.acl.generation.load(Relaxed)));
             let mut cached = cached.lock();
             if cached.0 != versions {
-                let bytes = server.meta().to_bytes()?;
+                let (settings, keyspaces) = (server.settings.compared_by_restores(), server.rules.tables());
+                let bytes = server.meta().to_bytes(&Details { settings, keyspaces, clock_step_ms })?;
                 if *cached.1 != bytes {
                     cached.1 = Arc::new(bytes);
                 }

@@ -15,6 +15,7 @@ impl Server {
         standalone: Option<Arc<Metadata>>,
     ) {
         let parts = Parts {
+            dir: self.data_dir.path().to_owned(),
             settings: Arc::clone(&self.settings),
             counters: Arc::clone(&self.counters),
             log: Arc::clone(&self.log),

@@ -105,7 +105,9 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         runtime::spawn(ClockFile::resume(data_dir.path(), boot_id).follow());
     }
     tracing::info!(dir = %data_dir.path().display(), clean, "locked the data directory");
-    if Level::newest() < Level::OF_BUILD {
+    if settings.int(Setting::MaxFeatureLevel) < Level::OF_BUILD.0.into() {
+        tracing::warn!("max-feature-level holds this server at level {}; newer features are off", Level::newest());
+    } else if Level::newest() < Level::OF_BUILD {
         tracing::warn!(
             "KVORUM_NEWEST_LEVEL limits this server to feature level {}; it is for tests only",
             Level::newest()

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::daemon::{self, Role};
 use super::{run::run, runtime_files};
 use crate::datadir::DataDir;
+use crate::level::Level;
 use crate::runtime::{RAFT_THREADS, start_threads};
 use crate::server::monitoring::logging;
 use crate::settings::{Setting, Settings};
@@ -19,6 +20,7 @@ const LAST_WAIT: Duration = Duration::from_secs(5);
 /// # Errors
 /// When it cannot start, or had to end.
 pub fn serve(settings: Settings) -> anyhow::Result<()> {
+    Level(u8::try_from(settings.int(Setting::MaxFeatureLevel)).expect("the table bounds it")).hold();
     logging::start(&settings)?;
     if daemon::detach(&settings)? == Role::Parent {
         return Ok(());

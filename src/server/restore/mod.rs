@@ -14,6 +14,7 @@ mod replay;
 mod verify;
 
 pub use error::RestoreError;
+pub use output::Selection;
 pub use rdb::{RdbOptions, Written, write_rdb};
 pub use replay::{Progress, Stage};
 pub use verify::{Replayed, verify_replay};

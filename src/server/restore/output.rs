@@ -10,10 +10,25 @@ use crate::shard::ShardImage;
 use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::{FIELD_EXPIRY_MAX_MS, SaveOptions};
 use crate::storage::{ExpiringField, Object};
-use crate::types::UnixMs;
+use crate::types::{Db, UnixMs};
 
 /// Progress is reported after so many keys.
 const KEYS_PER_REPORT: u64 = 4096;
+
+/// The keys to restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// Only those of this database.
+    pub db: Option<Db>,
+    /// Only those that begin with this.
+    pub prefix: Option<Vec<u8>>,
+}
+
+impl Selection {
+    fn contains(&self, db: Db, key: &[u8]) -> bool {
+        self.db.is_none_or(|only| only == db) && self.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix))
+    }
+}
 
 /// What becomes of expiry times.
 #[derive(Clone, Copy)]
@@ -50,6 +65,7 @@ pub(super) struct Output {
     path: PathBuf,
     writer: FileWriter<NamedTempFile>,
     expiries: Expiries,
+    pub(super) selection: Selection,
     pub(super) keys: u64,
     /// One more than the highest database with a key.
     pub(super) databases: u16,
@@ -72,7 +88,7 @@ impl Output {
         writer.aux(b"ctime", (expiries.now.0 / 1000).to_string().as_bytes())?;
         writer.aux(b"kvorum-ver", KVORUM_VERSION.as_bytes())?;
         libraries.iter().try_for_each(|text| writer.library(text))?;
-        Ok(Self { path: path.to_owned(), writer, expiries, keys: 0, databases: 0 })
+        Ok(Self { path: path.to_owned(), writer, expiries, selection: Selection::default(), keys: 0, databases: 0 })
     }
 
     /// Adds the keys of a shard. `report` is told how many have been read.
@@ -91,7 +107,10 @@ impl Output {
             } else {
                 Some(object)
             };
-            let Some(object) = object.filter(|_| expiries.is_live(expires_at)) else { return Ok(()) };
+            let Some(object) = object.filter(|_| expiries.is_live(expires_at) && self.selection.contains(db, key))
+            else {
+                return Ok(());
+            };
             self.keys += 1;
             self.databases = self.databases.max(db.0 + 1);
             self.writer.select(db)?;

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use super::output::{Expiries, Output};
+use super::output::{Expiries, Output, Selection};
 use super::replay::{Opened, Replayer, on_large_stack};
 use super::{Progress, RestoreError, Stage};
 use crate::backup::{Archive, Plan};
 use crate::shard::resolution::{Share, Standing, resolve};
+use crate::types::UnixMs;
 
 /// Where and how the file is written.
 #[derive(Clone, Debug)]
@@ -16,6 +17,10 @@ pub struct RdbOptions {
     pub path: PathBuf,
     /// An existing directory for temporary files.
     pub work_dir: PathBuf,
+    /// The keys to write.
+    pub selection: Selection,
+    /// The expiry clock at the mark.
+    pub expiry_time: UnixMs,
     /// Added to the expiry times of keys and hash fields.
     pub shift_expiry_ms: i64,
     /// The texts of the function libraries.
@@ -51,9 +56,10 @@ pub async fn write_rdb(
     options: &RdbOptions,
     progress: &(dyn Fn(Progress) + Send + Sync),
 ) -> Result<Written, RestoreError> {
-    let expiries = Expiries { now: plan.mark.time, shift_ms: options.shift_expiry_ms };
+    let expiries = Expiries { now: options.expiry_time, shift_ms: options.shift_expiry_ms };
     let output = Output::create(&options.path, &options.libraries, expiries);
     let mut output = output.map_err(RestoreError::of_file(&options.path))?;
+    output.selection = options.selection.clone();
     let mut replayer = Replayer::new(archive, &options.work_dir, plan.shards.len(), progress)?;
     let (mut standings, mut waiting) = (BTreeMap::new(), Vec::new());
     for shard_plan in &plan.shards {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::replay::{Opened, Replayer, on_large_stack};
 use super::{Progress, RestoreError};
-use crate::backup::{Archive, ArchiveError, ChainId};
+use crate::backup::{Archive, ArchiveError, ChainId, ImageRef};
 use crate::shard::resolution::Standing;
 use crate::storage::digest::Digest;
 use crate::types::ShardId;
@@ -40,17 +40,23 @@ pub async fn verify_replay(
     let (mut replayer, mut compared) = (Replayer::new(archive, work_dir, shards.len(), progress)?, 0);
     for (chain, shard) in shards {
         compared += loop {
-            let oldest = archive.images(chain, shard).await?.into_iter().next();
+            let oldest = images_with_log(archive, chain, shard).await?.into_iter().next();
             let outcome = verify_shard(archive, &mut replayer, chain, shard).await;
             // Retention may have deleted the oldest image and its log meanwhile.
             let is_missing = matches!(outcome, Err(RestoreError::Archive(ArchiveError::Missing(_))));
-            if !is_missing || archive.images(chain, shard).await?.first() == oldest.as_ref() {
+            if !is_missing || images_with_log(archive, chain, shard).await?.first() == oldest.as_ref() {
                 break outcome?;
             }
         };
         replayer.shards_done += 1;
     }
     Ok(Replayed { compared, entries: replayer.entries, warnings: replayer.warnings.into_iter().collect() })
+}
+
+/// An image before the oldest full backup belongs to a kept mark, and the log after that is gone.
+async fn images_with_log(archive: &Archive, chain: ChainId, shard: ShardId) -> Result<Vec<ImageRef>, ArchiveError> {
+    let first = archive.manifests(chain).await?.first().and_then(|full| full.images.get(&shard).copied());
+    Ok(archive.images(chain, shard).await?.into_iter().filter(|image| Some(image.index) >= first).collect())
 }
 
 /// Returns the number of comparisons.
@@ -60,7 +66,7 @@ async fn verify_shard(
     chain: ChainId,
     shard: ShardId,
 ) -> Result<usize, RestoreError> {
-    let (images, log_end) = (archive.images(chain, shard).await?, archive.log_end(chain, shard).await?);
+    let (images, log_end) = (images_with_log(archive, chain, shard).await?, archive.log_end(chain, shard).await?);
     let (mut replayed, mut compared) = (None, 0);
     for (position, &image) in images.iter().enumerate() {
         let mut opened = replayer.load(image).await?;

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::agreement::{Backoff, Positions};
 use super::outbox::{Outbox, Taken};
 use crate::backup::{ChainId, MetaId};
+use crate::cluster::backup::record::FullJob;
 
 /// Encodes the [`Meta`](crate::backup::Meta) in force. It returns the same allocation until something changes.
 pub(super) type Describe = Box<dyn Fn() -> io::Result<Arc<Vec<u8>>> + Send + Sync>;
@@ -54,6 +55,8 @@ pub(super) struct Uploader(pub(super) Option<Stored>);
 pub(super) struct Stored {
     /// The chain, and the term of the metadata. Another coordinator may have deleted the object.
     pub(super) place: (ChainId, u64),
+    /// The newest full backup. None may depend on an object that is older than itself.
+    pub(super) full: Option<FullJob>,
     pub(super) content: Arc<Vec<u8>>,
     pub(super) id: MetaId,
 }

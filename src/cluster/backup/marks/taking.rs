@@ -34,6 +34,9 @@ pub(in crate::cluster::backup) enum MarkError {
     /// A shard has come or gone.
     #[error("the list of shards has changed")]
     ShardsChanged,
+    /// The mark would be out of order.
+    #[error("the clock was set back; try again after the next full backup")]
+    ClockWentBack,
     /// The data is incomplete.
     #[error("a restore is in progress")]
     Restoring,
@@ -68,17 +71,25 @@ async fn attempt(backups: &Backups, asked: Instant, cause: Cause) -> Result<Take
     if let Some((_, mark)) = taker.last.as_ref().filter(|(began, _)| *began > asked) {
         return Ok(mark.clone());
     }
-    // The time identifies a mark, so no two have the same.
-    let previous = taker.last.as_ref().map_or(UnixMs(0), |(_, mark)| mark.time);
-    if clock::now() <= previous {
-        sleep(Duration::from_millis(1)).await;
-    }
     check(backups)?;
     let chain = backups.recorded_chain().ok_or(MarkError::NotCoordinator)?;
+    // The time identifies a mark within its chain, and orders it.
+    let own = taker.last.as_ref().filter(|(_, mark)| mark.chain == chain).map(|(_, mark)| mark.time);
+    let full = backups.record().and_then(|record| record.last_full).filter(|full| full.job.chain == chain);
+    let previous = own.max(full.map(|full| full.mark)).max(backups.progress().reached).unwrap_or(UnixMs(0));
+    if previous.0 - clock::wall().0 > clock::SKEW_MAX_MS {
+        // The waiting marks would be dropped with their chain. A failure shows in the status.
+        drop(upload(backups, None).await);
+        drop(backups.follow_clock_back(Some(chain), previous).await);
+        return Err(MarkError::ClockWentBack);
+    }
+    if clock::wall() <= previous {
+        sleep(Duration::from_millis(1)).await;
+    }
     let (began, ids) = (Instant::now(), backups.shard_ids());
     let cut = taker.cutter.cut(backups, &ids, cause).await;
     backups.marks.pause_us.store(taker.cutter.pause.as_micros() as u64, Relaxed);
-    let (shards, time) = (cut?, clock::now().max(UnixMs(previous.0 + 1)));
+    let (shards, time) = (cut?, clock::wall().max(UnixMs(previous.0 + 1)));
     // Under the lease of the metadata, the list is current.
     check(backups)?;
     if backups.shard_ids() != ids {

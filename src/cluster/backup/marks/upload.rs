@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::outbox::Taken;
 use super::state::{Stored, Uploader};
 use crate::backup::{ArchiveError, ChainId, Mark};
+use crate::clock;
 use crate::cluster::backup::state::Backups;
 
 /// Labelled marks that follow each other within this time share an object.
@@ -15,20 +16,48 @@ const SPACING: Duration = Duration::from_millis(50);
 /// The pause after a failed upload of labelled marks.
 const RETRY: Duration = Duration::from_secs(1);
 
+fn place_of(backups: &Backups, chain: ChainId) -> (ChainId, u64) {
+    (chain, backups.metadata().map_or(0, |metadata| metadata.group().applied_term()))
+}
+
 impl Uploader {
+    /// A new coordinator's clock may be behind that of the last one. Then the chain ends, because a later state would get an
+    /// earlier time.
+    async fn check_order(&self, backups: &Backups, chain: ChainId, batch: &[Taken]) -> Result<(), ArchiveError> {
+        if self.0.as_ref().is_some_and(|stored| stored.place == place_of(backups, chain)) {
+            return Ok(());
+        }
+        let Some(last) = backups.archive.last_mark_from(chain, batch[0].time).await? else { return Ok(()) };
+        let is_later = |own: &Taken| {
+            last.shards.iter().any(|(shard, id)| own.shards.get(shard).is_some_and(|it| it.index > id.index))
+        };
+        if last.time <= clock::wall() && !batch.iter().any(|own| own.time <= last.time && is_later(own)) {
+            return Ok(());
+        }
+        // The next upload tries again.
+        drop(backups.follow_clock_back(Some(chain), last.time).await);
+        Err(ArchiveError::Invalid("marks from a clock that was set back"))
+    }
+
     async fn complete(&mut self, backups: &Backups, taken: &Taken) -> Result<Mark, ArchiveError> {
-        let place = (taken.chain, backups.metadata().map_or(0, |metadata| metadata.group().applied_term()));
-        let meta = match self.0.as_ref().filter(|stored| stored.place == place && stored.content == taken.meta) {
+        let place = place_of(backups, taken.chain);
+        let full = backups.record().and_then(|record| record.running.or(record.last_full.map(|full| full.job)));
+        let meta = match self
+            .0
+            .as_ref()
+            .filter(|stored| (stored.place, stored.full) == (place, full) && stored.content == taken.meta)
+        {
             Some(stored) => stored.id,
             None => {
                 let id = backups.archive.put_meta(taken.chain, taken.time, taken.meta.to_vec()).await?;
-                self.0.insert(Stored { place, content: Arc::clone(&taken.meta), id }).id
+                self.0.insert(Stored { place, full, content: Arc::clone(&taken.meta), id }).id
             }
         };
         Ok(Mark { time: taken.time, label: taken.label.clone(), shards: taken.shards.clone(), meta })
     }
 
     async fn put(&mut self, backups: &Backups, chain: ChainId, batch: &[Taken]) -> Result<Vec<Mark>, ArchiveError> {
+        self.check_order(backups, chain, batch).await?;
         let mut marks = Vec::with_capacity(batch.len());
         for taken in batch {
             marks.push(self.complete(backups, taken).await?);

@@ -1,0 +1,108 @@
+//! Encryption with the operator's keys.
+//!
+//! Each object has a key of its own: HKDF-SHA256 of the operator's key and a random salt. Its blocks are sealed with AES-256-GCM,
+//! with their number as the nonce. The last block is empty, so an object cannot be cut short either.
+
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
+use ring::hkdf::{HKDF_SHA256, Salt};
+use ring::hmac;
+use ring::rand::{SecureRandom, SystemRandom};
+
+use super::error::{ArchiveError, Result};
+
+pub(super) const TAG_BYTES: usize = 16;
+const KEY_ID_BYTES: usize = 8;
+/// A key's ID, and then the salt.
+pub(super) const SEAL_BYTES: usize = KEY_ID_BYTES + 32;
+const KEY_MIN_BYTES: usize = 32;
+const FILE_MAX_BYTES: usize = 64 << 10;
+
+/// The operator's keys. The first encrypts; without any, objects are written unencrypted.
+#[derive(Clone, Default)]
+pub struct Keys(Arc<[String]>);
+
+/// Encrypts or decrypts the blocks of one object, in order.
+pub(super) struct Cipher {
+    key: LessSafeKey,
+    blocks: u64,
+}
+
+fn key_id(key: &str) -> Vec<u8> {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), b"kvorum backup key ID").as_ref()[..KEY_ID_BYTES]
+        .to_vec()
+}
+
+impl Keys {
+    /// Reads a file with one key on each line.
+    pub fn read(path: &Path) -> Result<Self> {
+        let refuse = |why: &dyn std::fmt::Display| {
+            let advice = "create a key with 'openssl rand -hex 32'";
+            ArchiveError::Configuration(format!(
+                "cannot use the encryption key file {}: {why}; {advice}",
+                path.display()
+            ))
+        };
+        let text = std::fs::File::open(path).and_then(|file| io::read_to_string(file.take(FILE_MAX_BYTES as u64 + 1)));
+        Self::parse(&text.map_err(|error| refuse(&error))?).map_err(|why| refuse(&why))
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let keys: Arc<[String]> =
+            lines.filter(|it| !it.is_empty() && !it.starts_with('#')).map(str::to_owned).collect();
+        let is_key = |key: &String| key.len() >= KEY_MIN_BYTES && key.bytes().all(|byte| byte.is_ascii_graphic());
+        if text.len() > FILE_MAX_BYTES {
+            Err("it is larger than 64 KiB")
+        } else if keys.is_empty() || !keys.iter().all(is_key) {
+            Err("each line must be a key of at least 32 ASCII characters without spaces")
+        } else {
+            Ok(Self(keys))
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// What the header of a new object says about its encryption.
+    pub(super) fn new_seal(&self) -> io::Result<Option<Vec<u8>>> {
+        let Some(mut seal) = self.0.first().map(|key| key_id(key)) else { return Ok(None) };
+        seal.resize(SEAL_BYTES, 0);
+        SystemRandom::new().fill(&mut seal[KEY_ID_BYTES..]).map_err(|_| io::Error::other("no random numbers"))?;
+        Ok(Some(seal))
+    }
+
+    /// `None` if the seal is another key's. The whole header goes into the object's key, and so is authenticated.
+    pub(super) fn cipher(&self, seal: &[u8], header: &[u8]) -> Option<Cipher> {
+        let (id, salt) = seal.split_at(KEY_ID_BYTES);
+        let secret = Salt::new(HKDF_SHA256, salt).extract(self.0.iter().find(|key| key_id(key) == id)?.as_bytes());
+        let key = secret.expand(&[header], &AES_256_GCM).expect("a key is shorter than HKDF's limit").into();
+        Some(Cipher { key: LessSafeKey::new(key), blocks: 0 })
+    }
+}
+
+impl Cipher {
+    fn next_nonce(&mut self) -> Nonce {
+        let mut nonce = [0; 12];
+        nonce[..8].copy_from_slice(&self.blocks.to_le_bytes());
+        self.blocks += 1;
+        Nonce::assume_unique_for_key(nonce)
+    }
+
+    /// Encrypts a block whose uncompressed size is `length`, and appends the tag.
+    pub(super) fn seal(&mut self, length: u32, block: &mut Vec<u8>) {
+        let nonce = self.next_nonce();
+        self.key.seal_in_place_append_tag(nonce, Aad::from(length.to_le_bytes()), block).expect("a block is short");
+    }
+
+    /// Undoes [`Self::seal`]. Returns whether the block is authentic.
+    pub(super) fn open(&mut self, length: u32, block: &mut Vec<u8>) -> bool {
+        let nonce = self.next_nonce();
+        let opened = self.key.open_in_place(nonce, Aad::from(length.to_le_bytes()), block).map(|plain| plain.len());
+        opened.map(|bytes| block.truncate(bytes)).is_ok()
+    }
+}

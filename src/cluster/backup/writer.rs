@@ -1,0 +1,192 @@
+//! Keeps, checks and takes over the archive's [lease](super::lease).
+//!
+//! The file `kvorum-backup-place` has the data directory's inode and birth time, and the machine's boot ID, as they were when this
+//! node last wrote. If one of them differs, the directory may be a copy.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use tokio::time::Instant;
+
+use super::error::BackupError;
+use super::knowledge::Found;
+use super::lease::{self, Tokens, Verdict, Watch};
+use super::record::Record;
+use super::state::Backups;
+use crate::backup::{ArchiveId, Writer};
+use crate::level::Level;
+use crate::{clock, datadir};
+
+const PLACE: &str = "kvorum-backup-place";
+/// The archive is checked at the upload interval, within these bounds.
+pub(super) const CHECK_MIN: Duration = Duration::from_secs(1);
+const CHECK_MAX: Duration = Duration::from_secs(10);
+/// A lease lasts two checks and this long.
+const LEASE_SLACK: Duration = Duration::from_secs(10);
+
+/// What a node knows about its right to write.
+pub(super) struct Claim {
+    /// The present place, until the file has it.
+    unsaved_place: Option<String>,
+    may_be_copy: bool,
+    /// Not just rebooted.
+    is_moved: bool,
+    /// The token that it has added to the metadata because it may be a copy.
+    awaited: Option<u64>,
+    watch: Watch,
+}
+
+impl Claim {
+    pub(super) fn of(dir: &Path) -> Self {
+        let metadata = dir.metadata().ok();
+        let birth = metadata.as_ref().and_then(|it| it.created().ok()?.duration_since(UNIX_EPOCH).ok());
+        let identity = format!("{} {} ", metadata.map_or(0, |it| it.ino()), birth.unwrap_or_default().as_nanos());
+        let place = identity.clone() + &datadir::boot_id().unwrap_or_default();
+        let saved = std::fs::read_to_string(dir.join(PLACE)).ok();
+        Self {
+            may_be_copy: saved.as_ref().is_some_and(|saved| *saved != place),
+            is_moved: saved.as_ref().is_some_and(|saved| !saved.is_empty() && !saved.starts_with(&identity)),
+            unsaved_place: (saved.as_ref() != Some(&place)).then_some(place),
+            awaited: None,
+            watch: Watch::default(),
+        }
+    }
+
+    /// Decides whether this node may write, given the writer that a read begun at `asked` has found under the record's ID.
+    pub(super) async fn check(
+        &mut self,
+        backups: &Backups,
+        record: &Record,
+        writer: Option<Writer>,
+        asked: Instant,
+    ) -> Result<Found, BackupError> {
+        if !Level::ARCHIVE_WRITER.is_in_force() {
+            return Ok(Found::Own);
+        }
+        let is_coordinator = backups.is_coordinator();
+        if self.may_be_copy && self.awaited.is_none() {
+            self.awaited = Some(backups.add_token().await?);
+        }
+        let tokens = backups.tokens()?;
+        if tokens.superseded == Some(record.since) {
+            self.watch = Watch::default();
+            return Ok(Found::Superseded);
+        }
+        if let Some(writer) = writer.filter(|it| !tokens.admit(it.token, self.awaited)) {
+            backups.archive.write_until(asked.into_std());
+            if is_coordinator {
+                self.contend(backups, record, writer, asked).await?;
+            } else {
+                self.watch = Watch::default();
+            }
+            return Ok(Found::Leased);
+        }
+        self.watch = Watch::default();
+        if let Some(place) = &self.unsaved_place {
+            // Without the file, a copy would pass for the original. On a full disk, uploads must still free the log.
+            let saved = std::fs::write(backups.dir.join(PLACE), place);
+            self.unsaved_place.take_if(|_| saved.is_ok());
+        }
+        (self.may_be_copy, self.is_moved, self.awaited) = (false, false, None);
+        if is_coordinator {
+            let token = match writer.zip(tokens.known.last()) {
+                Some((writer, newest)) => {
+                    backups.edit_tokens(|it| it.forget_before(writer.token)).await.map(|()| *newest)
+                }
+                None => backups.add_token().await,
+            };
+            if asked.elapsed() > LEASE_SLACK {
+                return Err(BackupError::ArchiveBehind);
+            }
+            backups.sign(record.archive, token?).await?;
+        }
+        backups.archive.write_until((asked + backups.lease()).into_std());
+        Ok(Found::Own)
+    }
+
+    async fn contend(
+        &mut self,
+        backups: &Backups,
+        record: &Record,
+        writer: Writer,
+        asked: Instant,
+    ) -> Result<(), BackupError> {
+        match self.watch.observe(writer, asked, Instant::now()) {
+            Verdict::Undecided => Ok(()),
+            Verdict::Live => backups.edit_tokens(|tokens| tokens.superseded = Some(record.since)).await,
+            Verdict::Expired => {
+                if self.is_moved || !backups.tokens()?.known.contains(&writer.token) {
+                    let why = "the archive's writer has changed: this is a moved, copied or restored data directory";
+                    backups.begin_chain(record.chain_id(), why, clock::wall()).await?;
+                }
+                self.watch = Watch::default();
+                backups.sign(record.archive, backups.add_token().await?).await
+            }
+        }
+    }
+}
+
+impl Backups {
+    pub(super) fn check_interval(&self) -> Duration {
+        self.options.upload_interval.clamp(CHECK_MIN, CHECK_MAX)
+    }
+
+    fn lease(&self) -> Duration {
+        2 * self.check_interval() + LEASE_SLACK
+    }
+
+    pub(super) fn tokens(&self) -> Result<Tokens, BackupError> {
+        let value = self.metadata().ok_or(BackupError::NoCluster)?.get(lease::NAME);
+        Ok(value.map(|value| crate::codec::decode(&value)).transpose()?.unwrap_or_default())
+    }
+
+    async fn edit_tokens(&self, edit: impl Fn(&mut Tokens)) -> Result<(), BackupError> {
+        self.edit_value(lease::NAME, |tokens: &mut Option<Tokens>| edit(tokens.get_or_insert_default())).await
+    }
+
+    async fn add_token(&self) -> Result<u64, BackupError> {
+        let token = clock::entropy();
+        self.edit_tokens(|tokens| tokens.add(token)).await.map(|()| token)
+    }
+
+    async fn sign(&self, archive: ArchiveId, token: u64) -> Result<(), BackupError> {
+        let writer = Writer { token, renewal: clock::entropy(), lease_ms: self.lease().as_millis() as u64 };
+        Ok(self.archive.put_owner(archive, writer).await?)
+    }
+
+    /// Makes this server or cluster the writer of the archive at its `backup-url`, in a new chain. The old history stays.
+    ///
+    /// # Errors
+    /// When the storage or the metadata cannot be changed, or the other writer's renewal has crossed this one.
+    pub async fn take_over(&self) -> Result<(), BackupError> {
+        require_level()?;
+        let record = self.record().ok_or(BackupError::NoCoordinator)?;
+        let (id, url) = (self.archive.id().await?.unwrap_or(record.archive), &self.options.url);
+        let token = self.add_token().await?;
+        self.edit_tokens(|tokens| tokens.forget_before(token)).await?;
+        let adopt = |now: &mut Record| {
+            if now.since == record.since {
+                now.start_over(url.clone(), clock::wall());
+                now.archive = id;
+            }
+        };
+        self.change(adopt).await?;
+        self.sign(id, token).await?;
+        tokio::time::sleep(CHECK_MIN).await;
+        match self.archive.owner().await? {
+            Some((_, Some(writer))) if self.tokens()?.admit(writer.token, None) => {
+                tracing::warn!("took over the backup archive at {url}");
+                Ok(())
+            }
+            _ => Err(BackupError::NotReady(
+                "another server still writes to the archive; stop it, or try again".to_owned(),
+            )),
+        }
+    }
+}
+
+pub(super) fn require_level() -> Result<(), BackupError> {
+    let refusal = || BackupError::NotReady(format!("this requires feature level {}", Level::ARCHIVE_WRITER));
+    Level::ARCHIVE_WRITER.is_in_force().then_some(()).ok_or_else(refusal)
+}
