@@ -231,6 +231,14 @@ def test_a_full_cache_loads(instance, home, policy, file):
             wait_until("eviction", lambda: 0 < client.call("DBSIZE") < 1300)
 
 
+def test_json_commands_of_redis_keep_their_meaning(instance, home):
+    write(home, {"appendonly.aof": aof(f"JSON.SET a $ [{2**63},{2**64 - 1}]", "JSON.NUMINCRBY a $[*] -1")})
+    node = instance("appendonly yes").start()
+    assert node.call("JSON.GET", "a") == b"[%d,%d]" % (2**63 - 1, 2**64 - 2)
+    with pytest.raises(ReplyError, match="FORMAT"):
+        node.call("JSON.GET", "a", "FORMAT", "EXPAND", "$")
+
+
 def test_a_full_keyspace_loads(instance, home):
     write(home, {"dump.rdb": rdb(*(b"\0" + text(b"k%d" % n) + text(os.urandom(10000)) for n in range(400)))})
     conf = 'dir = "."\n[[keyspace]]\nname = "k"\nprefix = "k"\nengine = "hash"\nmaxmemory = "1mb"'

@@ -9,6 +9,7 @@ use super::access::{document, is_legacy, reply_each};
 use super::errors::{NO_PATH, wrong_arity};
 use crate::command::context::ReadContext;
 use crate::command::error::{CommandError, CommandResult};
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::StorageError;
 use crate::types::json::limits::{LimitError, REPLY_MAX_BYTES};
@@ -29,6 +30,9 @@ pub(super) fn get(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) 
             _ if is(b"SPACE") => style.space = value()?,
             // An option of RedisJSON 1, which clients still send.
             _ if is(b"NOESCAPE") => {}
+            _ if is(b"FORMAT") && ctx.level >= Level::JSON_UNSIGNED && rest.clone().next().is_some_and(is_format) => {
+                return Err(CommandError::Static("ERR the FORMAT option is not supported"));
+            }
             path => paths.push(path),
         }
     }
@@ -44,6 +48,11 @@ pub(super) fn get(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) 
     };
     reply.bulk(&text);
     Ok(())
+}
+
+/// Before any other word, `format` is the path of a member.
+fn is_format(word: &[u8]) -> bool {
+    ["STRING", "STRINGS", "EXPAND", "EXPAND1"].iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// `None` if a legacy path has no match.

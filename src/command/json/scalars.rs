@@ -5,21 +5,33 @@ use super::errors::{EXPECTED_STRING, NO_BOOL, NO_NUMBER, NO_STRING, invalid_oper
 use super::inspect::reply_value;
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult};
+use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::types::json::{Style, Value, parse};
 
-/// An arithmetic command. The result is an integer if both operands fit into an `i64`.
+/// An arithmetic command. The result is an integer if both operands are.
 struct Arithmetic {
     event: &'static str,
-    integers: fn(i64, i64) -> Option<i64>,
+    integers: fn(i128, i128) -> Option<i128>,
     floats: fn(f64, f64) -> f64,
 }
 
 impl Arithmetic {
-    fn apply(&self, left: &Value, right: &Value) -> Result<Value, CommandError> {
+    fn apply(&self, left: &Value, right: &Value, level: Level) -> Result<Value, CommandError> {
         if let (&Value::Int(left), &Value::Int(right)) = (left, right) {
-            let result = (self.integers)(left, right).map(Value::Int);
+            let result = (self.integers)(left.into(), right.into()).and_then(|it| it.try_into().ok()).map(Value::Int);
             return result.ok_or(CommandError::Static("ERR numeric overflow"));
+        }
+        let wide = |value: &Value| match *value {
+            Value::Int(number) => Some(i128::from(number)),
+            Value::UInt(number) => Some(i128::from(number)),
+            _ => None,
+        };
+        if level >= Level::JSON_UNSIGNED
+            && let Some(exact) = wide(left).zip(wide(right)).and_then(|(left, right)| (self.integers)(left, right))
+            && let Ok(result) = exact.try_into().map(Value::Int).or_else(|_| exact.try_into().map(Value::UInt))
+        {
+            return Ok(result);
         }
         let (left, right) = left.as_f64().zip(right.as_f64()).ok_or(CommandError::Static("bad input number"))?;
         let result = (self.floats)(left, right);
@@ -27,10 +39,10 @@ impl Arithmetic {
     }
 
     fn run(self, ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-        let operand = parse(args[3]);
+        let (operand, level) = (parse(args[3]), ctx.level);
         let edit = Edit { event: self.event, accepts: |value| value.as_f64().is_some(), growth_bytes: 0 };
         let edited = edit.run(ctx, Target::of(args), |node| {
-            let result = self.apply(node.value(), operand.as_ref().map_err(invalid_operand)?)?;
+            let result = self.apply(node.value(), operand.as_ref().map_err(invalid_operand)?, level)?;
             node.replace(&result)?;
             Ok(Some(result))
         })?;
@@ -53,18 +65,18 @@ impl Arithmetic {
 /// `JSON.NUMINCRBY key path value`
 pub(super) fn numincrby(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let floats = |left, right| left + right;
-    Arithmetic { event: "json.numincrby", integers: i64::checked_add, floats }.run(ctx, args, reply)
+    Arithmetic { event: "json.numincrby", integers: i128::checked_add, floats }.run(ctx, args, reply)
 }
 
 /// `JSON.NUMMULTBY key path value`
 pub(super) fn nummultby(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let floats = |left, right| left * right;
-    Arithmetic { event: "json.nummultby", integers: i64::checked_mul, floats }.run(ctx, args, reply)
+    Arithmetic { event: "json.nummultby", integers: i128::checked_mul, floats }.run(ctx, args, reply)
 }
 
 /// `JSON.NUMPOWBY key path value`. Unlike `f64::powf`, `libm` gives the same result on every platform.
 pub(super) fn numpowby(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let integers = |base: i64, exponent: i64| base.checked_pow(exponent.try_into().ok()?);
+    let integers = |base: i128, exponent: i128| base.checked_pow(exponent.try_into().ok()?);
     Arithmetic { event: "json.numpowby", integers, floats: libm::pow }.run(ctx, args, reply)
 }
 
