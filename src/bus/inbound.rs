@@ -207,6 +207,9 @@ async fn greet(shared: &Shared, socket: Socket) -> Result<Greeted, GreetingError
     let (reader, mut writer) = tokio::io::split(stream);
     let mut reader = FrameReader::new(reader, GREETING_MAX_BYTES);
     let peer = greeting::answer(&mut reader, &mut writer, &own).await?;
+    if own.cluster == 0 && peer.class == super::Class::Raft {
+        *shared.missed_at.lock() = Some(tokio::time::Instant::now());
+    }
     reader.set_limit(peer.frame_max_bytes());
     Ok((reader, writer, peer))
 }

@@ -241,6 +241,8 @@ struct Shared {
     links: RwLock<BTreeMap<(Target, Class), Arc<Link>>>,
     inbound: Mutex<Vec<Arc<Inbound>>>,
     strangers: Mutex<Strangers>,
+    /// When a guest last came with raft's messages.
+    missed_at: Mutex<Option<Instant>>,
     tls: Option<Tls>,
     secrets: Secrets,
 }
@@ -332,6 +334,7 @@ impl Bus {
             links: RwLock::default(),
             inbound: Mutex::default(),
             strangers: Mutex::default(),
+            missed_at: Mutex::default(),
             tls,
             secrets,
         });
@@ -367,6 +370,11 @@ impl Bus {
     /// This node.
     pub fn node(&self) -> NodeId {
         self.shared.identity.read().node
+    }
+
+    /// When a cluster last looked for one of its members at this address, while this node was in none.
+    pub fn missed_at(&self) -> Option<Instant> {
+        *self.shared.missed_at.lock()
     }
 
     /// The cluster this node is in; 0 when in none.

@@ -104,6 +104,43 @@ def test_an_empty_majority_creates_no_second_cluster(peers):
             node.call("GET", "key")
 
 
+def test_a_wiped_seed_creates_no_second_cluster(peers):
+    seed, second, _ = nodes = peers(3, 1)
+    for node in nodes:
+        node.start()
+    wait_ready(nodes)
+    wait_until("three voters", lambda: (now := status(second))["healthy"] and len(now["nodes"]) == 3)
+    wipe(seed)
+    wait_for(seed.start(), "an existing cluster has a member at this address")
+    assert not (seed.directory / "cluster-id").exists()
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(("addresses", "cause"), [(2, "addresses of several nodes"), (1, "has only the name")])
+def test_one_name_for_all_nodes_creates_nothing(peers, tmp_path, addresses, cause):
+    hosts, resolver = tmp_path / "hosts", tmp_path / "host.conf"
+    hosts.write_text("".join(f"127.0.0.{number + 1} nodes\n" for number in range(addresses)))
+    resolver.write_text("multi on\n")
+    [node] = peers(1, 1)
+    node.settings["cluster-peers"] = "nodes"
+    private_hosts = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', hosts]
+    node.prefix = [*private_hosts, "env", f"RESOLV_HOST_CONF={resolver}"]
+    wait_for(node.start(), cause)
+    assert not (node.directory / "cluster-id").exists()
+
+
+def test_status_names_the_remedy_for_rotated_addresses(cluster):
+    nodes = cluster().nodes
+    directories = [node.directory for node in nodes]
+    for node in nodes:
+        node.stop()
+    for node, directory in zip(nodes, directories[1:] + directories[:1], strict=True):
+        node.directory = directory
+        node.launch()
+    problems = wait_until("the advice", lambda: "add-node" in (text := str(status(nodes[0])["problems"])) and text)
+    assert "start the nodes that are down" not in problems
+
+
 def test_different_lists_create_nothing(peers):
     first, second = peers(2, 2)
     second.settings["cluster-peers"] = ",".join(reversed(first.settings["cluster-peers"].split(",")))

@@ -6,6 +6,7 @@
 //! # Invariants
 //! - A cluster is created only if *every* listed peer has said that it is not a member of one. A majority would not do: two
 //!   of three nodes that lost their disks would create an empty cluster beside the data of the third.
+//! - Nor is one created while a listed name may lead to several nodes, or an unlisted member looks for the creator.
 //! - An empty node at a member's address is not added. The coordinator replaces the member, if `replace-wiped-nodes` allows it.
 //! - Only nodes without metadata send these messages, and a build that does not know them counts as silent. So they need no
 //!   feature level.
@@ -37,6 +38,10 @@ use crate::types::text::one_line;
 
 /// Pause between two attempts.
 const ROUND: Duration = Duration::from_millis(250);
+/// With fewer peers than replicas there may be unlisted members. The creator listens for them for so many rounds.
+const LISTEN_ROUNDS: usize = 12;
+/// How long the call of such a member keeps it from creating a cluster.
+const MISSED_FOR: Duration = Duration::from_secs(30);
 /// The reason for waiting is logged at most this often.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
 
@@ -57,6 +62,19 @@ enum Waiting {
     TwoClusters(String, String),
     #[error("{0} has a different cluster-peers; a new cluster needs the same list on all its nodes")]
     OtherList(String),
+    #[error("{0} in cluster-peers has the addresses of several nodes; list each node under a name of its own")]
+    SharedName(String),
+    #[error(
+        "cluster-peers has only the name {0}, which other nodes may take for theirs; list every node, or set \
+         cluster-initial-replicas to create a cluster of this node alone"
+    )]
+    OnlyName(String),
+    #[error(
+        "listening for members of an existing cluster, because cluster-peers has fewer nodes than a shard has replicas"
+    )]
+    Listening,
+    #[error("an existing cluster has a member at this address; add its other nodes to cluster-peers on all nodes")]
+    Missed,
     #[error("{0} has not admitted this node: {1}")]
     NotAdmitted(String, NodeError),
     #[error("an empty node replaces the member at its address after node-timeout, if replace-wiped-nodes is set")]
@@ -183,7 +201,12 @@ async fn take_step(node: &ClusterNode, round: usize) -> Result<(), Waiting> {
     let mut answers = join_all(asking).await;
     let stages: Vec<_> = answers.iter().map(|answer| Some(answer.as_ref()?.as_ref().ok()?.stage)).collect();
     match decide(&stages, position) {
-        Decision::Create => create(node, &list, answers.into_iter().flatten().flatten().collect()).await,
+        Decision::Create => {
+            if own.stage == Stage::Empty {
+                check_only_creator(node, &list, round).await?;
+            }
+            create(node, &list, answers.into_iter().flatten().flatten().collect()).await
+        }
         // This node itself has become a member meanwhile.
         Decision::Join(_) if matches!(own.stage, Stage::Member(_)) => Ok(()),
         Decision::Join(members) => {
@@ -203,6 +226,25 @@ async fn take_step(node: &ClusterNode, round: usize) -> Result<(), Waiting> {
         Decision::AwaitCreator(creator) => Err(Waiting::Creator(list.address(creator))),
         Decision::Conflict(one, other) => Err(Waiting::TwoClusters(list.address(one), list.address(other))),
     }
+}
+
+/// Fails if another node could take itself for the first of the list too, or a cluster exists outside of the list.
+async fn check_only_creator(node: &ClusterNode, list: &PeerList, round: usize) -> Result<(), Waiting> {
+    let (settings, first) = (&node.factory.settings, list.host(0));
+    if list.first_leads_elsewhere(node).await {
+        return Err(Waiting::SharedName(first.to_owned()));
+    }
+    // A headless service may show each node only its own address at first.
+    let is_announced = Introduction::of(node).host.is_some_and(|own| own.eq_ignore_ascii_case(first));
+    let is_own_name = is_announced || first == "localhost" || first.parse::<std::net::IpAddr>().is_ok();
+    if list.len() == 1 && !is_own_name && !settings.is_configured(Setting::ClusterInitialReplicas) {
+        return Err(Waiting::OnlyName(first.to_owned()));
+    }
+    if node.bus.missed_at().is_some_and(|at| at.elapsed() < MISSED_FOR) {
+        return Err(Waiting::Missed);
+    }
+    let is_short = (list.len() as u64) < settings.unsigned(Setting::ClusterInitialReplicas);
+    if is_short && round < LISTEN_ROUNDS { Err(Waiting::Listening) } else { Ok(()) }
 }
 
 /// `peers` has the answer of each listed peer.

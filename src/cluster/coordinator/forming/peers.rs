@@ -1,5 +1,6 @@
 //! The list in `cluster-peers`, this node's place in it, and what peers tell each other.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
 
 use futures_util::future::join_all;
@@ -62,16 +63,28 @@ impl PeerList {
         if let Some(at) = self.0.iter().position(is_announced) {
             return Some(at);
         }
-        let bound = node.bus.local_address().ip();
-        let is_local = |ip: IpAddr| if bound.is_unspecified() { UdpSocket::bind((ip, 0)).is_ok() } else { ip == bound };
         let resolving = self.0.iter().map(|(host, port)| async move {
             *port == node.bus_port
                 && tokio::net::lookup_host((host.as_str(), *port))
                     .await
-                    .is_ok_and(|mut found| found.any(|it| is_local(it.ip())))
+                    .is_ok_and(|mut found| found.any(|it| is_local(node, it.ip())))
         });
         join_all(resolving).await.into_iter().position(|is_own| is_own)
     }
+
+    /// Whether the first entry has several addresses of one family, and not all of them are this node's.
+    pub(super) async fn first_leads_elsewhere(&self, node: &ClusterNode) -> bool {
+        let found = tokio::net::lookup_host((self.host(0), self.bus_port(0))).await;
+        let (v4, v6): (BTreeSet<IpAddr>, _) = found.into_iter().flatten().map(|it| it.ip()).partition(IpAddr::is_ipv4);
+        let family = if v4.is_empty() || (node.bus.local_address().is_ipv6() && v4.len() == 1) { v6 } else { v4 };
+        family.len() > 1 && !family.into_iter().all(|ip| is_local(node, ip))
+    }
+}
+
+/// Whether this node's bus listens at an address.
+fn is_local(node: &ClusterNode, ip: IpAddr) -> bool {
+    let bound = node.bus.local_address().ip();
+    if bound.is_unspecified() { UdpSocket::bind((ip, 0)).is_ok() } else { ip == bound }
 }
 
 /// A node as it describes itself.

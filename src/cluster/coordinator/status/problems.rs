@@ -58,6 +58,9 @@ fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Stri
             let remedy = match healthy * 2 > all {
                 true => "an election is in progress",
                 false if voters.iter().all(|voter| facts.reports().has(*voter)) => "repair the other replicas",
+                false if facts.found_instead.values().any(|it| facts.state.nodes.contains_key(it)) => {
+                    "correct the addresses of the nodes"
+                }
                 false => "start the nodes that are down",
             };
             Some(format!("{name} has no leader: {healthy} of {all} voters are healthy; {remedy}"))
@@ -152,6 +155,11 @@ fn silence(facts: &Facts, links: &BrokenLinks, node: NodeId) -> Option<String> {
             "node {label} does not answer: the process at its address has another or an empty data directory; \
              if its volume is missing, stop it and mount the volume before the empty node replaces it; \
              otherwise see 'kvorum cluster replace'"
+        )),
+        Some(other) if state.nodes.contains_key(other) => Some(format!(
+            "node {label} is not at its address: the member that had {} runs there. Give the nodes their former addresses, \
+             or name each new address with 'kvorum cluster add-node'",
+            state.address(*other)
         )),
         // The broken link has a line of its own.
         _ if links.contains(facts.asked, node) => {
