@@ -45,6 +45,10 @@ tolerations: []
 priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
+# The pod of the upgrade hook gets both too. These override its annotations, for example to turn a sidecar off.
+hookAnnotations: {}
+# The user and group ID of all pods.
+user: 999
 # An existing service account, for example one that may write to the backup bucket. Its token is not mounted.
 serviceAccountName: ""
 

@@ -33,9 +33,9 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 999
-  runAsGroup: 999
-  fsGroup: 999
+  runAsUser: {{ int (.Values.user | default 999) }}
+  runAsGroup: {{ int (.Values.user | default 999) }}
+  fsGroup: {{ int (.Values.user | default 999) }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 {{- with .Values.image.pullSecrets }}

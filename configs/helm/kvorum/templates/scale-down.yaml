@@ -11,8 +11,9 @@ spec:
   backoffLimit: 0
   template:
     metadata:
-      labels: {{- include "kvorum.labels" . | nindent 8 }}
-        app.kubernetes.io/component: scale-down
+      {{- $component := dict "app.kubernetes.io/component" "scale-down" }}
+      labels: {{ merge $component (include "kvorum.labels" . | fromYaml) .Values.podLabels | toJson }}
+      annotations: {{ merge (dict) (.Values.hookAnnotations | default dict) .Values.podAnnotations | toJson }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
       restartPolicy: Never

@@ -102,6 +102,9 @@ spec:
             - {name: bus, containerPort: 16379}
             - {name: member, containerPort: 26379}
             - {name: http, containerPort: 9121}
+          # Services send new connections for a moment after a pod is told to stop.
+          lifecycle:
+            preStop: {exec: {command: [sleep, "5"]}}
           # It passes while the data loads and while there is no majority, so no startup probe is needed.
           livenessProbe:
             httpGet: {path: /healthz, port: http}
