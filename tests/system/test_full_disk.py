@@ -221,7 +221,8 @@ def test_idle_servers_give_back_all_the_space_of_deleted_keys(server):
         assert stored_bytes(node) > 32 << 20
         node.call("DEL", *values)
     for node, values in zip(nodes, kept, strict=True):
-        wait_until("the space is back", lambda node=node: stored_bytes(node) < 8 << 20, 60)
+        # A server leaves its files alone below 16 MiB and four times its data, where an ordinary snapshot may have put them.
+        wait_until("the space is back", lambda node=node: stored_bytes(node) < 19 << 20, 60)
         node.kill()
         node.start()
         assert_holds(node, values)
@@ -246,3 +247,19 @@ def test_idle_servers_give_back_the_space_of_small_shards_and_overwritten_values
         node.kill()
         node.start()
         assert node.call("MGET", *values) == list(values.values())
+
+
+@pytest.mark.root
+def test_only_small_deletions_use_the_reserve(server, small_disk):
+    disk = small_disk(96)
+    node = start_on(disk, server({"shards": 4, "cross-shard-max-ms": 30000}, start=False)).start()
+    node.call("MSET", "a", os.urandom(8 << 20), "b", 1, "c", 1, "d", 1)
+    wait_until("the disk is full", lambda: fill_from_outside(disk) or "MISCONF" in answer(node, "SET", "probe", 1))
+    for request in [
+        ("EVAL", "return redis.call('SET', ARGV[1], 1)", 0, "new"),
+        ("EVAL", "redis.call('DEL', ARGV[1]) return redis.call('SET', ARGV[2], 1)", 0, "c", "new"),
+        ("RENAME", "a", "b"),
+        ("HDEL", "hash", os.urandom(40 << 20)),
+    ]:
+        assert "MISCONF" in str(answer(node, *request)), request[:2]
+    assert node.call("DEL", "c", "d") == 2

@@ -30,6 +30,13 @@ impl SharedLog {
         self.policy() == FsyncPolicy::Memory || self.reserve().admit(bytes)
     }
 
+    /// Whether a deletion is small enough for a full disk. One that used up the reserve would stall the log, and all others.
+    pub fn fits_reserve(&self, bytes: usize) -> bool {
+        const SMALL_BYTES: u64 = 64 << 10;
+        let room_bytes = || self.reserve().held_bytes().saturating_add(self.reserve().free_bytes()) / 2;
+        self.policy() == FsyncPolicy::Memory || bytes as u64 <= room_bytes().max(SMALL_BYTES)
+    }
+
     /// Deletes the spare files. Blocking.
     pub fn drop_spares(&self) {
         if self.stats().spare_bytes > 0 {

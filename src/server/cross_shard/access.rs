@@ -151,7 +151,7 @@ impl Access {
                     self.watches.insert(shard, watch);
                     all.insert(shard, outcomes);
                 }
-                // It may be the watch that is too large, and a trial needs none.
+                // It may be the watch that is too large or cannot cover the keys, and a trial needs none.
                 (Response::TooLarge, _, None) => failure = Some(Failure::Strayed(None).or_worse(failure)),
                 (response, ..) => failure = Some(Failure::of(shard, response, self.limits.1).or_worse(failure)),
             }

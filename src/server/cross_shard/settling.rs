@@ -11,6 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::routes::Routes;
 use crate::clock;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::participants::Patience;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::runtime;
@@ -63,7 +64,12 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
         let (overdue_after, were_lost) = (server.counters.cross_shard.overdue_after(), std::mem::take(&mut lost));
         for shard in server.replicas() {
             let mut overdue = shard.locks.open_transactions(OVERDUE_MIN);
-            overdue.retain(|it| (it.phase != Phase::Committed || it.age >= FORGET_AFTER) && shard.is_leader());
+            overdue.retain(|it| match it.phase {
+                // The leader cannot tell that this node has restarted. `Settle` is safe however far this replica lags.
+                Phase::Locked => shard.is_leader() || is_of_earlier_process(&server, it.id),
+                Phase::Prepared => shard.is_leader(),
+                Phase::Committed => shard.is_leader() && it.age >= FORGET_AFTER,
+            });
             lost.extend(overdue.iter().map(|it| it.id).filter(|&id| has_lost_driver(&server, id)));
             overdue.retain(|it| it.age >= overdue_after || (lost.contains(&it.id) && were_lost.contains(&it.id)));
             for transaction in overdue {
@@ -77,8 +83,19 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
     running.values().for_each(JoinHandle::abort);
 }
 
-/// Whether this node has no connection to any node that may drive a transaction.
+/// Whether a transaction was begun on this node before its last restart.
+fn is_of_earlier_process(server: &Server, id: TransactionId) -> bool {
+    let is_only_candidate = |node: &ClusterNode| {
+        node.state().is_some_and(|state| state.nodes.keys().filter(|&&it| id.may_come_from(it)).eq([&node.number]))
+    };
+    !id.is_of_process(server.driver.random) && server.cluster.as_deref().is_none_or(is_only_candidate)
+}
+
+/// Whether a transaction's driver has ended, or this node has no connection to any node that may be it.
 fn has_lost_driver(server: &Server, id: TransactionId) -> bool {
+    if is_of_earlier_process(server, id) {
+        return true;
+    }
     let Some(node) = server.cluster.as_deref() else { return false };
     // A node that is newer than the metadata here is not listed.
     node.state().is_some_and(|state| {
@@ -95,6 +112,9 @@ async fn settle_one(routes: Routes, shard: Arc<Shard>, transaction: OpenTransact
     let votes = ask_votes(&routes, id, &others, patience).await;
     let Some(step) = settle(id, phase, time, votes.into_values()) else { return };
     let is_commit = matches!(step, Step::Commit { .. });
+    if phase == Phase::Locked && !shard.is_leader() {
+        return drop(routes.call_all(vec![(shard.id(), step.into())], patience, None).await);
+    }
     let response = shard.participate(step.into()).await;
     if phase != Phase::Committed
         && matches!(first_answer(&response), Some(Answer::Done | Answer::No | Answer::Forgotten))

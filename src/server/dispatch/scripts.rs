@@ -92,10 +92,10 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Routes a script that may leave the slots of its declared keys.
+    /// Routes a script that may leave the slots or the engine of its declared keys.
     fn route_undoable(&mut self, request: &mut Request<'_>) -> Outcome {
         let habit = Habit::of(request.args);
-        if habit == Habit::Leaves {
+        if habit == Habit::Leaves && !self.router.is_undivided() {
             return self.to_driver(request);
         }
         let commands = request.batches.len();
@@ -192,8 +192,10 @@ impl Server {
         let names_are_plain = !renames.is_some_and(|it| it.reuses_names());
         let only_reads = program.only_reads && names_are_plain;
         let may_use_keys = !program.uses_no_keys || !names_are_plain;
-        let is_undoable = may_use_keys && !router.is_undivided() && !router.is_empty() && self.may_transact(session);
         let is_read_only = !spec.is_write() || has(ScriptFlags::NO_WRITES) || only_reads;
+        // With one shard it has all slots, but in the log it can write to only one engine.
+        let may_leave = !router.is_undivided() || (self.has_several_engines() && !is_read_only);
+        let is_undoable = may_use_keys && may_leave && !router.is_empty() && self.may_transact(session);
         let renames = renames.map(|it| it.encode());
         let is_over_memory = !has(ScriptFlags::ALLOW_OOM) && self.lacks_memory_for(router, session, keys);
         if is_over_memory && declares_writes {

@@ -136,6 +136,11 @@ impl CommandBatch {
         self.scope.is_none() && self.ops.iter().any(|op| matches!(op, Op::Write { spec } if spec.is_about_all_keys()))
     }
 
+    /// Whether it has a command about all keys.
+    pub(in crate::shard) fn is_about_all_keys(&self) -> bool {
+        self.ops.iter().any(|op| matches!(op, Op::Write { spec } | Op::Read { spec, .. } if spec.is_about_all_keys()))
+    }
+
     fn needs_of_keys(&self) -> Needs {
         let (mut log, mut local) = (Records::over(&self.log), Records::over(&self.local));
         let (mut needs, mut args, mut inner) = (Needs::default(), Vec::new(), 0u32);
@@ -226,10 +231,8 @@ impl Shard {
     /// Whether a batch has a command about all keys that names no slots, although some have migrated. Only a node that has not
     /// heard of migrations yet sends one.
     pub fn lacks_scope(&self, batch: &CommandBatch) -> bool {
-        let is_about_all =
-            |op: &Op| matches!(op, Op::Write { spec } | Op::Read { spec, .. } if spec.is_about_all_keys());
         batch.scope.is_none()
-            && batch.ops.iter().any(is_about_all)
+            && batch.is_about_all_keys()
             && !self.slots.has_first_holdings()
             && !self.slots.owned().is_all()
     }

@@ -84,7 +84,7 @@ pub struct Steps {
     pub client: Client,
     /// The trial's notifications. They are published when a `Commit` or a `Release` answers `Done`.
     pub events: Vec<Event>,
-    /// Whether a `Prepare` may add data above `maxmemory` or on a full disk, because the request was checked when it began.
+    /// Whether a `Prepare` may add data above `maxmemory`, as Redis lets RENAME, or a script that began with a deletion.
     pub is_admitted: bool,
 }
 

@@ -14,7 +14,8 @@
 //! # Invariants
 //! - The locks depend only on the log. The line and the trials are in memory, and only advisory.
 //! - Nothing but its `Commit` changes the keys of a locked slot that are alive at the transaction's time.
-//! - Only `stale` reads, reads about all keys, and trials read past a lock.
+//! - Only `stale` reads, reads about all keys, and trials read past a lock. Reads about all keys first wait for prepared
+//!   transactions.
 //! - The shard's time does not go back while a slot is locked, and no key moves to another engine.
 
 mod actions;

@@ -10,10 +10,12 @@ use super::call::{Action, Client, Outcome, Response, SLOTS_LOCKED};
 use super::command::{Command, INVALID};
 use super::line::Mode;
 use crate::clock;
+use crate::command::Group;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::shard::events::key_events::is_there;
 use crate::shard::{Shard, WatchId};
 use crate::stats::planted::Bug;
+use crate::storage::Address;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, UnixMs};
 
@@ -126,7 +128,15 @@ impl Setting<'_> {
         actions: &[Action],
     ) -> Response {
         let names: Vec<&[u8]> = keys.iter().map(|&(_, key)| key).collect();
-        if !self.shard.events.watches().has_room(watch, &names) {
+        // A watch does not notice that a field expires. After either refusal the driver takes locks, which fix one time.
+        let reads_fields = |action: &Action| match action {
+            Action::Command { db, args } => Command::parse(*db, args).is_some_and(|it| it.spec.group == Group::Hash),
+            Action::Fetch { .. } | Action::Put { .. } => false,
+        };
+        let has_expiring_fields = |&(db, key): &(Db, &[u8])| matches!(self.store.engine(db, key).hash(Address::new(db, key), self.time), Ok(Some(it)) if it.has_expiries());
+        if !self.shard.events.watches().has_room(watch, &names)
+            || (actions.iter().any(reads_fields) && keys.iter().any(has_expiring_fields))
+        {
             return Response::TooLarge;
         }
         let mut outcomes = Vec::with_capacity(actions.len());

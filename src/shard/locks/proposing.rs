@@ -145,7 +145,7 @@ impl StepAdmission<'_> {
         while work_bytes > 0 && shard.waiting_bytes() > PROPOSAL_QUEUE_MAX_BYTES {
             shard.room().await;
         }
-        let has_room = shard.space.admit_steps_to_disk(encoded.len(), adds_data);
+        let has_room = shard.space.admit_steps_to_disk(encoded.len(), demand.adds_data);
         if has_room { Ok(encoded) } else { Err(Response::refused(DISK_FULL)) }
     }
 

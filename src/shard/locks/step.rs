@@ -22,6 +22,11 @@ impl TransactionId {
         Self { origin: (node.0 << Self::RANDOM_BITS) | (random % (1 << Self::RANDOM_BITS)), number }
     }
 
+    /// Whether it is an attempt of the process with these random bits.
+    pub fn is_of_process(self, random: u64) -> bool {
+        (self.origin ^ random).trailing_zeros() >= Self::RANDOM_BITS
+    }
+
     /// Whether its driver may be on a node. Now and then two nodes qualify.
     pub fn may_come_from(self, node: NodeId) -> bool {
         (self.origin ^ (node.0 << Self::RANDOM_BITS)) >> Self::RANDOM_BITS == 0

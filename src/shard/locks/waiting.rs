@@ -1,10 +1,12 @@
 //! How commands and steps wait in the line.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use super::Phase;
 use super::line::{Mode, Ticket};
 use crate::clock;
+use crate::limits::LOCK_WAIT_MAX;
 use crate::raft::Role;
 use crate::shard::{CommandBatch, Shard, WatchId};
 use crate::stats::planted::Bug;
@@ -23,6 +25,22 @@ impl Shard {
             self.events.watches().slots(watch)
         } else {
             Vec::new()
+        }
+    }
+
+    /// Waits for the end of the transactions that are prepared now, whose clients may have been answered. A read of all keys
+    /// passes locks, and would miss their writes. Returns false if they last too long.
+    pub(in crate::shard) async fn outwait_prepared(&self) -> bool {
+        const POLL: Duration = Duration::from_millis(1);
+        let until = clock::instant() + LOCK_WAIT_MAX;
+        let mut ids: Vec<_> = self.locks.with_locks(|locks| locks.transactions().map(|it| it.id).collect());
+        loop {
+            self.locks
+                .with_locks(|locks| ids.retain(|id| locks.get(*id).is_some_and(|it| it.phase == Phase::Prepared)));
+            if ids.is_empty() || clock::instant() >= until {
+                return ids.is_empty();
+            }
+            tokio::time::sleep(POLL).await;
         }
     }
 

@@ -165,7 +165,7 @@ impl CommandBatch {
         let Some((invocation, request)) = Invocation::split(args).filter(|(it, _)| it.refusal.is_empty()) else {
             return;
         };
-        if invocation.is_undoable && !invocation.may_cross_slots {
+        if invocation.is_undoable {
             let keys = split_keys(request).map(|(keys, _)| keys).unwrap_or_default();
             self.undoable.push((self.ops.len() - 1, HabitKey::new(&invocation, keys)));
         }

@@ -295,7 +295,13 @@ impl Shard {
             let is_free = policy == ReadPolicy::Stale || (policy == ReadPolicy::Lease && self.leads());
             let barrier_at = (!is_free).then(clock::instant);
             return match self.barrier(policy).await {
-                Ok(told) => self.read_batch(batch, (term, asked_at, told), barrier_at, mailbox, options).await,
+                Ok(told) => {
+                    let may_miss = self.locks.has_locks() && policy != ReadPolicy::Stale && batch.is_about_all_keys();
+                    if may_miss && !Box::pin(self.outwait_prepared()).await {
+                        return Executed::Refused(SLOTS_LOCKED);
+                    }
+                    self.read_batch(batch, (term, asked_at, told), barrier_at, mailbox, options).await
+                }
                 Err(ReadError::NotLeader { leader }) => Executed::NotLeader(leader),
                 Err(ReadError::Leader(_) | ReadError::NoQuorum | ReadError::Stopped) => Executed::NotLeader(None),
             };

@@ -126,12 +126,17 @@ impl Space {
     /// Counts a batch against the free space; returns whether it may be logged.
     #[inline]
     pub(in crate::shard) fn admit_to_disk(&self, batch: &CommandBatch) -> bool {
-        (!self.refuses_growth() && self.log.admit(batch.log.len())) || self.takes_batch_from_reserve(batch)
+        self.admit_bytes(batch.log.len(), || self.takes_batch_from_reserve(batch))
     }
 
     /// The same for the locks or the work of a transaction. What adds no data is let through like a deletion.
     pub(in crate::shard) fn admit_steps_to_disk(&self, bytes: usize, adds_data: bool) -> bool {
-        (!self.refuses_growth() && self.log.admit(bytes)) || (!adds_data && self.takes_deletions())
+        self.admit_bytes(bytes, || !adds_data && self.takes_deletions())
+    }
+
+    #[inline]
+    fn admit_bytes(&self, bytes: usize, may_use_reserve: impl FnOnce() -> bool) -> bool {
+        (!self.refuses_growth() && self.log.admit(bytes)) || (may_use_reserve() && self.log.fits_reserve(bytes))
     }
 
     /// Whether deletions can be logged: those of clients, expiry and eviction.

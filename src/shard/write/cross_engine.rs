@@ -187,17 +187,18 @@ impl DryRun<'_> {
         let mut waiting = &waiting[..waiting.len().min(DRY_RUN_MAX_COMMANDS)];
         let mut asked = BTreeSet::new();
         let mut why = "the command follows too many key references across storage engines".to_owned();
-        for _ in 0..DRY_RUNS_MAX {
+        let may_leave = matches!(&waiting[0].steps[..], [step] if is_undoable(step.spec, &step.borrowed()));
+        for run in 1..=DRY_RUNS_MAX {
             match self.run_once(waiting, &asked) {
                 Ok(plan) => return plan,
                 // Those before it are decided without it. What it did is on the scratch store, so they are run again.
                 Err((position, _)) if position > 0 => waiting = &waiting[..position],
-                Err((_, Stop::Asks(more))) => asked.extend(more),
+                Err((_, Stop::Asks(more))) if run < DRY_RUNS_MAX || !may_leave => asked.extend(more),
                 Err((_, Stop::Refused(text))) => {
                     let refusal = Replies::error(text, 1, waiting[0].submitted.protocol);
                     return Plan { replies: vec![refusal], ..Plan::default() };
                 }
-                Err((_, Stop::Left)) => {
+                Err((_, Stop::Left | Stop::Asks(_))) => {
                     self.shard.counters.cross_shard.undone_scripts.fetch_add(1, Ordering::Relaxed);
                     waiting[0].submitted.mailbox.hand_back(1);
                     return Plan { replies: vec![Replies::default()], ..Plan::default() };
@@ -402,10 +403,14 @@ impl<'a> ScratchRun<'a> {
                 let environment =
                     Environment { db, now, seed: rng.next_u64(), level: Level::in_force(), shared, full_keyspaces };
                 let mut growth = ScriptGrowth::new(args, &environment);
-                let how = (environment, Occasion::DryRun);
+                let (how, may_leave) = ((environment, Occasion::DryRun), is_undoable(spec, args));
                 let ran = shard.run_script(args, how, reply, &mut |spec, db, args, reply| {
                     if !matches!(spec.handler, Handler::Server(_)) && spec.keys.is_empty() {
-                        return Ok(CommandOutcome::Failed(ALL_KEYS_IN_SCRIPT));
+                        return if may_leave {
+                            Err(Abort::Left)
+                        } else {
+                            Ok(CommandOutcome::Failed(ALL_KEYS_IN_SCRIPT))
+                        };
                     }
                     let command = (spec, db, args);
                     growth.before(self.scratch, command)?;
@@ -516,6 +521,11 @@ pub(in crate::shard) fn refusal(steps: &[Step]) -> Option<String> {
             step.spec.name
         )
     })
+}
+
+/// Whether a request is a script that the driver of transactions may take over.
+fn is_undoable(spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    spec.flags.has(Flags::SCRIPT) && crate::script::Invocation::split(args).is_some_and(|(it, _)| it.is_undoable)
 }
 
 /// Gives a client its reply.

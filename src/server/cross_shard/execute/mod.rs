@@ -52,7 +52,7 @@ pub(super) struct Results {
     pub events: Vec<(Slot, Event)>,
     /// The PUBLISH and SPUBLISH commands of scripts.
     pub messages: Vec<Step>,
-    /// A write outside of scripts may add data.
+    /// Redis would refuse one of the writes above `maxmemory`.
     pub needs_memory: bool,
     /// The commands of scripts, for the statistics and MONITOR.
     pub calls: Calls,

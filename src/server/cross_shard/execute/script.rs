@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 
 use super::{Command, Scene, encoded};
 use crate::clock;
-use crate::command::{CommandError, CommandOutcome, CommandSpec, Handler};
+use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler};
 use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer, ReplyReader};
 use crate::runtime::block_in_place;
@@ -31,6 +31,9 @@ const SHOWN_MAX: usize = 128;
 /// Most scripts that run at a time. Each has a thread and an interpreter.
 const THREADS_MAX: usize = 32;
 
+/// Reads whose replies change with the time alone.
+const TELL_TIME: [&str; 4] = ["TTL", "PTTL", "XINFO", "XPENDING"];
+
 /// No client sees it: the [`Stop`] takes its place.
 const STOPPED: &str = "ERR the run of the transaction was stopped";
 
@@ -45,6 +48,7 @@ struct Run<'r> {
     begun: Instant,
     /// The time of the last command.
     command_ns: u64,
+    has_written: bool,
     long: Option<Arc<LongScript>>,
     /// Why the run is void.
     stop: Option<Stop>,
@@ -79,7 +83,17 @@ impl Scene {
         let (protocol, mut buffer) = (self.client.protocol(), ReplyBuffer::default());
         buffer.limit(self.reply_max_bytes());
         let (runtime, begun) = (Handle::current(), clock::instant());
-        let mut run = Run { scene: self, runtime, invocation, request, begun, command_ns: 0, long: None, stop: None };
+        let mut run = Run {
+            scene: self,
+            runtime,
+            invocation,
+            request,
+            begun,
+            command_ns: 0,
+            has_written: false,
+            long: None,
+            stop: None,
+        };
         let result = script::run(&args, environment, &mut run, &mut buffer.reply(protocol));
         if let Some(stop) = run.stop.take() {
             return Err(stop);
@@ -137,6 +151,15 @@ impl Host for Run<'_> {
             // As in the log, the number of receivers is not known yet.
             reply.integer(0);
             return Ok(CommandOutcome::Done);
+        }
+        // Without locks, each call is served at a later time.
+        if !self.scene.access.may_write() && TELL_TIME.contains(&spec.name) {
+            return Err(self.abort(Stop::NeedsLocks));
+        }
+        if spec.is_write() && !std::mem::replace(&mut self.has_written, true) {
+            // As in Redis, only a script's first write counts, and none with `allow-oom`.
+            let adds_data = spec.judged_as(args).flags.has(Flags::DENYOOM);
+            self.scene.results.needs_memory |= adds_data && self.invocation.obeys_keyspace_limits;
         }
         let (begun, client) = (clock::instant(), self.scene.client);
         // A reply that is only somewhat too long ends the script at `script-max-memory`, as on one shard.

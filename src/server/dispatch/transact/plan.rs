@@ -3,7 +3,7 @@
 use super::{NO_SWAP, abort_because};
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS};
 use crate::command::error::OUT_OF_MEMORY;
-use crate::command::{CommandError, Flags, Handler, ServerCommand, keys_of};
+use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, keys_of};
 use crate::server::connection::session::Session;
 use crate::server::dispatch::across::positions_of;
 use crate::server::dispatch::all_keys::is_indivisible;
@@ -65,6 +65,8 @@ impl Dispatcher<'_> {
         let list = session.watches.lock();
         let position = if self.crosses_shards(session) {
             self.place_anywhere(transaction, &list)?
+        } else if self.needs_driver_for_engines(session, transaction, &databases) {
+            DRIVER
         } else {
             self.place_in_one_slot(transaction, &list)?
         };
@@ -75,6 +77,18 @@ impl Dispatcher<'_> {
         // Watches at two shards that may be one shard's transaction have a migration between them.
         let lost = list.lost || (position != DRIVER && list.shards.len() > 1);
         Ok(Plan { position, databases, mixed, writes, watch, watches: !list.is_empty(), lost })
+    }
+
+    /// Whether a block on the only shard is more than a dry run across engines can execute.
+    fn needs_driver_for_engines(&self, session: &Session, transaction: &Transaction, databases: &[Db]) -> bool {
+        let has = |is_it: fn(&CommandSpec) -> bool| reads_and_writes(transaction).any(|queued| is_it(queued.spec));
+        let spans = |(queued, &db): (&Queued, &Db)| self.server.spans_engines(queued.spec, db, &queued.borrowed());
+        self.server.has_several_engines()
+            && self.router.is_undivided()
+            && self.server.may_transact(session)
+            && !has(is_indivisible)
+            && (has(|spec| spec.flags.has(Flags::SCRIPT) && spec.is_write())
+                || (has(CommandSpec::is_about_all_keys) && reads_and_writes(transaction).zip(databases).any(spans)))
     }
 
     /// The position of a transaction whose keys must share a slot, unless one shard has all.

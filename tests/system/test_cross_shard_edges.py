@@ -1,0 +1,92 @@
+"""Scripts and blocks at the edges: other engines, another node's memory limit, restarts, and the passing of time."""
+
+import os
+import signal
+import time
+
+import pytest
+from harness import Client, Disconnected, ReplyError, wait_until
+
+DEBUG = {"enable-debug-command": "yes"}
+KEYS = [f"key{number}" for number in range(8)]
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_a_second_engine_changes_no_result(server, tmp_path, shards):
+    (config := tmp_path / "two.toml").write_text('[[keyspace]]\nname = "disk"\nprefix = "d:"\nengine = "lsm"\n')
+    node, redis = server({"config": config, "shards": shards, "cross-shard-max-ms": 30000}), server(kind="redis8")
+    both = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) "
+    transfer = ("EVAL", "redis.call('DECRBY', KEYS[1], 30) return redis.call('INCRBY', 'd:b', 30)", 1, "a")
+    follow = "redis.call('INCR', KEYS[2]) local key = KEYS[1] for _ = 1, 20 do key = redis.call('GET', key) end return key"
+    requests = [
+        ("EVAL", both + "redis.call('FLUSHDB')", 2, "a", "d:b"),
+        *[("SET", "a", 1), ("MULTI",), ("RENAME", "a", "d:b"), ("DBSIZE",), ("EXEC",)],
+        ("EVAL", both + "return redis.call('DBSIZE')", 2, "a", "d:b"),
+        *[transfer, ("INCR", "a"), transfer, ("GET", "d:b")],
+        *[("WATCH", "a"), ("MULTI",), transfer, ("INCR", "a"), ("EXEC",)],
+        *[("WATCH", "a"), ("INCR", "a"), ("MULTI",), transfer, ("EXEC",)],
+        ("MSET", *(f"{{c}}{number + step}" for number in range(20) for step in (0, 1))),
+        ("EVAL", follow, 2, "{c}0", "d:{c}"),
+        ("MGET", "a", "d:b", "d:{c}"),
+    ]
+    with node.client() as ours, redis.client() as theirs:
+        assert ours.pipeline(requests) == (expected := theirs.pipeline(requests))
+    node.kill()
+    assert node.start().call(*requests[-1]) == expected[-1]
+
+
+def test_a_script_obeys_the_memory_limit_of_the_node_that_stores_the_key(cluster):
+    made = cluster(shards=3, settings={"cross-shard-max-ms": 30000})
+    made.wait_leaders_at_home()
+    node, keys = made.nodes[0], [f"key{number}" for number in range(30)]
+    made.nodes[1].call("CONFIG", "SET", "maxmemory", 1000)
+
+    def free_and_full():
+        with node.client() as client:
+            found = {str(client.pipeline([("SET", key, "")])[0])[:3]: key for key in keys}
+        return found.keys() == {"OK", "OOM"} and (found["OK"], found["OOM"])
+
+    free, full = wait_until("one leader is full", free_and_full)
+    append = "return redis.call('APPEND', KEYS[2], 'x')"
+    with pytest.raises(ReplyError, match="OOM"):
+        node.call("EVAL", append, 2, free, full)
+    assert node.call("EVAL", "#!lua flags=allow-oom\n" + append, 2, free, full) == 1
+    assert node.call("EVAL", "redis.call('DEL', KEYS[1]) " + append, 2, free, full) == 2
+
+
+@pytest.mark.parametrize("is_cluster", [False, True])
+def test_a_restart_frees_the_locks_of_the_earlier_process(server, cluster, is_cluster):
+    settings = DEBUG | {"cross-shard-max-ms": 60000}
+    node = cluster(shards=4, settings=settings).nodes[0] if is_cluster else server(settings | {"shards": 4})
+    node.call("SET", KEYS[0], 1)
+    node.call("DEBUG", "FAIL", "driver-tried", "KILL")
+    with pytest.raises(Disconnected):
+        node.call("EVAL", "return redis.call('DEL', unpack(redis.call('KEYS', '*')))", 0)
+    node.kill()
+    node.start()
+    wait_until("the keys are served", lambda: node.call("EXISTS", *KEYS) == 1, 45)
+
+
+def test_reads_of_all_keys_wait_for_a_prepared_transaction(cluster):
+    made = cluster(nodes=4, shards=4, settings=DEBUG | {"cross-shard-max-ms": 4000})
+    driver, other = made.nodes[:2]
+    driver.call("DEBUG", "FAIL", "driver-all-prepared", "STOP")
+    with driver.client() as client:
+        client.send(Client.encode(("MSET", *(word for key in KEYS for word in (key, 1)))))
+        os.waitid(os.P_PID, driver.process.pid, os.WSTOPPED)
+        assert wait_until("an answer", lambda: [other.call("DBSIZE")]) == [len(KEYS)]
+        driver.process.send_signal(signal.SIGCONT)
+
+
+def test_time_stands_still_in_a_script_that_only_reads(server):
+    node = server({"shards": 4, "cross-shard-max-ms": 30000})
+    twice = "local before = {0} for _ = 1, 3e6 do end return {{before, {0}}}".format
+    node.call("HSET", KEYS[0], "field", 1, "other", 1)
+    node.call("EXPIRE", KEYS[0], 1000)
+    before, after = node.call("EVAL_RO", twice("redis.call('PTTL', KEYS[1])"), len(KEYS), *KEYS)
+    assert before == after
+    for _ in range(5):
+        node.call("HSETEX", KEYS[0], "PXAT", int(time.time() * 1000) + 200, "FIELDS", 1, "field", 1)
+        while (seen := node.call("EVAL_RO", twice("redis.call('HEXISTS', KEYS[1], 'field')"), len(KEYS), *KEYS)) == [1, 1]:
+            pass
+        assert seen == [0, 0]
