@@ -4,6 +4,7 @@
 //! by the names of their files, so each data directory records those names, one on each line of `kvorum-instance`:
 //!
 //! ```text
+//! port 6379
 //! aof "appendonlydir/appendonly.aof"     only with appendonly yes
 //! rdb "dump.rdb"                         dbfilename at the last start
 //! rdb "other.rdb"                        other values that it has had, the newest first
@@ -39,6 +40,8 @@ pub struct Instance {
     pub rdb_name: String,
     /// `appenddirname/appendfilename`
     pub aof_name: String,
+    /// `port`
+    pub port: i64,
     /// What makes the data outlive the process.
     pub persistence: Persistence,
     /// The configuration has Redis's format, so `dir` is probably not the server's alone.
@@ -90,9 +93,29 @@ impl Instance {
     pub fn record(&self, data_dir: &DataDir) -> Result<(), DataDirError> {
         let (before, own) = (data_dir.read(RECORD)?.unwrap_or_default(), line("rdb", &self.rdb_name));
         let earlier = before.lines().filter(|it| it.starts_with("rdb ") && *it != own).take(RDB_NAMES_MAX - 1);
-        let aof = self.aof_line();
-        let lines: Vec<&str> = aof.as_deref().into_iter().chain([own.as_str()]).chain(earlier).collect();
+        if let Some(last) = before.lines().find(|it| it.starts_with("rdb ")).filter(|it| *it != own) {
+            tracing::warn!(
+                "serving the data in {}, which last had the dbfilename {}",
+                data_dir.path.display(),
+                &last[4..]
+            );
+        }
+        let (port, aof) = (self.port_line(), self.aof_line());
+        let lines: Vec<&str> =
+            [port.as_str()].into_iter().chain(aof.as_deref()).chain([own.as_str()]).chain(earlier).collect();
         data_dir.update(RECORD, &lines.join("\n"))
+    }
+
+    fn port_line(&self) -> String {
+        format!("port {}", self.port)
+    }
+
+    /// Whether this is a cache, and would set aside writes that a crashed server on another port has only in its log.
+    fn would_displace(&self, path: &Path, record: &str) -> bool {
+        self.persistence == Persistence::None
+            && !record.lines().any(|it| it == self.port_line() || it.starts_with("aof "))
+            && matches!(contents::is_cache(path), Ok(false))
+            && !path.join(super::CLEAN).exists()
     }
 
     fn aof_line(&self) -> Option<String> {
@@ -115,6 +138,7 @@ impl Instance {
                 Ok(true) => {}
             }
             let found = match read_line(&path.join(RECORD))? {
+                Some(record) if self.is_redis_format && self.would_displace(&path, &record) => None,
                 Some(record) => self.compare(&record, path == self.dir),
                 None => is_usual.then_some(Match::Unrecorded),
             };
@@ -141,8 +165,7 @@ impl Instance {
             (Some(0), _) => Some(Match::SameRdbName),
             (Some(_), _) => Some(Match::EarlierRdbName),
             (None, Some(true)) => Some(Match::Renamed),
-            (None, Some(false)) => None,
-            (None, None) => (owns_dir && !self.dir.join(&self.rdb_name).exists()).then_some(Match::Renamed),
+            (None, _) => (owns_dir && !self.dir.join(&self.rdb_name).exists()).then_some(Match::Renamed),
         }
     }
 

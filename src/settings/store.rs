@@ -274,6 +274,7 @@ impl Settings {
             dir: self.dir(),
             rdb_name: self.get(Setting::Dbfilename),
             aof_name: format!("{}/{}", self.string(Setting::Appenddirname), self.string(Setting::Appendfilename)),
+            port: self.int(Setting::Port),
             persistence: self.persistence(),
             is_redis_format: self.is_redis_format,
         }

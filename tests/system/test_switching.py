@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from harness import ROOT, ReplyError, info, kvorum_binary, wait_until
+from harness import ROOT, ReplyError, free_port, info, kvorum_binary, wait_until
 from test_configuration import Configured, check
 from test_redis_files import INCR, MANIFEST, SET, aof, kvorum, listing, rdb, refusal, string
 
@@ -73,8 +73,11 @@ def test_other_peoples_files_stay_unchanged(instance, home, conf, seed):
     early = draw.sample(INSIDE_FOLDERS + RESERVED, 12) if seed % 2 else []
     files = write(home, {name: draw.randbytes(30) for name in early} | {"dump.rdb": rdb(string(b"theirs"))})
     modes = [*draw.choices(["cache", "save points"], k=2), "save points", "cache", "cache", "append only", "append only"]
+    port = free_port()
     for number, mode in enumerate(modes):
-        node = instance(conf, "--dir", home, "--default-engine", engine, *MODES[mode]).start()
+        node = instance(conf, "--dir", home, "--default-engine", engine, *MODES[mode])
+        node.port = port
+        node.start()
         if number == 0:
             assert node.call("GET", "theirs") == b"v"
         else:
@@ -125,6 +128,33 @@ def test_caches_share_a_dir_but_durable_twins_do_not(instance):
     for node in nodes:
         node.kill()
     assert [node.start().call("INCR", "count") for node in reversed(nodes)] == [2, 1, 1]
+
+
+def test_a_cache_leaves_the_log_of_a_crashed_instance_alone(instance):
+    durable = instance("").start()
+    durable.call("SET", "key", 1)
+    durable.kill()
+    instance('save ""').start()
+    assert durable.start().call("GET", "key") == b"1"
+
+
+def test_an_upgrade_gives_no_instance_the_data_of_another(instance, server, home):
+    write(home, {f"{name}.rdb": rdb(string(b"who", name.encode())) for name in "ab"})
+    old = server({"dbfilename": "a.rdb", "save": "3600 1", "appendonly": "no"}, directory=home)
+    old.call("APPEND", "who", "!")
+    old.stop()
+    for name in ("kvorum-instance", "kvorum-redis-files"):
+        (home / name).unlink()
+    assert "kvorum-a.rdb" in refusal(instance("dbfilename b.rdb"))
+    assert [instance(f"dbfilename {name}.rdb").start().call("GET", "who") for name in "ab"] == [b"a!", b"b"]
+
+
+def test_old_append_only_files_are_not_new_but_an_export_is(instance, server, home):
+    write(home, {"dump.rdb": rdb(string(b"dump")), "appendonly.aof": SET})
+    instance("").start().stop()
+    assert instance("appendonly yes").start().stop() == 0
+    assert kvorum("export", home / "dump.rdb", "--force", "--port", server().port)[0] == 0
+    assert "--changed-redis-files" in refusal(instance(""))
 
 
 def test_data_follows_a_renamed_dump(instance):
@@ -181,6 +211,10 @@ def test_files_that_redis_wrote_after_a_trial_need_a_choice(instance, server, ho
     if choice == "load":
         (aside,) = home.glob("*/before-load-1")
         assert server(directory=aside).call("GET", "trial") == b"1"
+        node.start().call("SAVE")
+        node.stop()
+        write(home, {"dump.rdb": rdb()})
+        assert "move it away" in refusal(instance(conf, "--changed-redis-files", "load"))
 
 
 @pytest.mark.parametrize(

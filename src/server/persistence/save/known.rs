@@ -22,6 +22,8 @@ const COPY_SLACK: Duration = Duration::from_secs(1);
 /// Redis's files, compared with the record. All methods block.
 pub(super) struct KnownFiles {
     lines: Vec<String>,
+    /// An earlier start has left a record.
+    pub(super) was_recorded: bool,
     /// A file that is new, or has other content.
     pub(super) changed: Option<PathBuf>,
 }
@@ -49,7 +51,7 @@ impl KnownFiles {
             changed = changed.or((!is_known).then(|| path.clone()));
             lines.push(format!("{}{stamp}", checksum.as_deref().unwrap_or("unreadable")));
         }
-        Ok(Self { lines, changed })
+        Ok(Self { lines, changed, was_recorded: record.is_some() })
     }
 
     /// Has later starts accept the files as they were when they were compared.

@@ -61,9 +61,11 @@ fn header(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
     fields
 }
 
-/// Whether any kvorum server or `kvorum export` wrote a file.
+/// Whether a kvorum server saved a file. Several of them may share a `dbfilename`.
 pub(super) fn is_from_kvorum(path: &Path) -> bool {
-    header(path).contains_key(&b"kvorum-ver"[..])
+    let fields = header(path);
+    // `kvorum export` does not write the second.
+    ["kvorum-ver", "used-mem"].iter().all(|name| fields.contains_key(name.as_bytes()))
 }
 
 impl RdbFiles {
@@ -87,13 +89,17 @@ impl RdbFiles {
     }
 
     fn is_own(&self, path: &Path) -> bool {
-        let fields = header(path);
-        if let Some(id) = fields.get(ID_FIELD) {
-            return id == self.id.as_bytes();
+        match header(path).get(ID_FIELD) {
+            Some(id) => id == self.id.as_bytes(),
+            None => is_from_kvorum(path) && matches!(self.ids_marker.try_exists(), Ok(false)),
         }
-        // `kvorum export` does not write the second.
-        ["kvorum-ver", "used-mem"].iter().all(|name| fields.contains_key(name.as_bytes()))
-            && matches!(self.ids_marker.try_exists(), Ok(false))
+    }
+
+    /// The name of some file that this server has saved.
+    pub(super) fn any_own(&self) -> Option<String> {
+        let mut names =
+            fs::read_dir(&self.dir).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        names.find(|name| self.writer(name) == Writer::ThisServer)
     }
 
     /// Renames a finished file to `name`, or to the fallback name if another program's file has that. Returns the name used.

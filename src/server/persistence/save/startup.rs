@@ -62,6 +62,13 @@ pub(in crate::server) enum StartError {
         .0.display()
     )]
     Changed(PathBuf),
+    #[error("{} has the data that an earlier 'changed-redis-files load' set aside; move it away to load again", .0.display())]
+    LoadedBefore(PathBuf),
+    #[error(
+        "the data in 'dir' belongs to the server that saved {0}, which has another dbfilename. Start that server once with \
+         this version first, or pass '--changed-redis-files ignore' if the data is this server's"
+    )]
+    OtherInstance(String),
     #[error(
         "the data of {} would be gone after a restart: with 'appendonly no', kvorum has no save points by default. Pass \
          --save \"3600 1\" to keep the data, or --save \"\" for a cache",
@@ -126,14 +133,18 @@ impl InitialLoad {
         let own_save =
             [name.to_string(), fallback_name(&name)].into_iter().find(|it| files.writer(it) == Writer::ThisServer);
 
-        let of_redis = redis_files(settings, &files, &name);
+        let of_redis = redis_files(settings, &files, &name, is_new);
         let known = KnownFiles::compare(data_dir, &files.dir, &of_redis)?;
         let has_own_data = !is_new && !is_after_interruption && (keeps_log || (loads_last_save && own_save.is_some()));
-        let starts_over = match (&known.changed, settings.word(Setting::ChangedRedisFiles)) {
-            (Some(path), "refuse") if has_own_data && !is_clustered => return Err(StartError::Changed(path.clone())),
-            (Some(_), "load") => has_own_data && !is_clustered,
-            _ => false,
-        };
+        let is_unsure = !known.was_recorded && own_save.is_none() && files.writer(&name) == Writer::Other;
+        let starts_over = has_own_data
+            && !is_clustered
+            && must_start_over(settings, dir, &known, is_unsure.then(|| files.any_own()).flatten())?;
+        if !starts_over && settings.word(Setting::ChangedRedisFiles) == "load" {
+            tracing::warn!(
+                "remove 'changed-redis-files load': if Redis writes its files again, they would replace the data"
+            );
+        }
         let is_late_switch =
             known.changed.is_some() && loads_last_save && own_save.is_none() && !reloads && !is_clustered;
         let is_first = is_new || is_after_interruption || starts_over || is_late_switch;
@@ -170,7 +181,8 @@ impl InitialLoad {
             }
             recorded => recorded?,
         }
-        let mut expected = if has_own_data && known.changed.is_none() { of_redis } else { Vec::new() };
+        let mut expected =
+            if has_own_data && known.was_recorded && known.changed.is_none() { of_redis } else { Vec::new() };
         expected.extend(source.as_ref().map(|it| it.path().to_owned()));
         warn_of_ignored_files(&files, &expected);
         warn_of_saves(settings, &files, &name, source.is_some());
@@ -225,13 +237,31 @@ impl Server {
     }
 }
 
+/// Whether Redis's files replace the server's data. `other_save` suggests that an earlier release kept another instance here.
+fn must_start_over(
+    settings: &Settings,
+    dir: &Path,
+    known: &KnownFiles,
+    other_save: Option<String>,
+) -> Result<bool, StartError> {
+    let aside = dir.join("before-load-1");
+    match (settings.word(Setting::ChangedRedisFiles), other_save, &known.changed) {
+        ("ignore", ..) | (_, None, None) => Ok(false),
+        (_, Some(name), _) => Err(StartError::OtherInstance(name)),
+        ("load", ..) if aside.exists() => Err(StartError::LoadedBefore(aside)),
+        ("load", ..) => Ok(true),
+        (.., Some(path)) => Err(StartError::Changed(path.clone())),
+    }
+}
+
 fn find_append_only(settings: &Settings, dir: &Path) -> Result<Option<AofFiles>, (PathBuf, ReplayError)> {
     AofFiles::find(dir, &settings.string(Setting::Appenddirname), &settings.string(Setting::Appendfilename))
 }
 
-/// The files that a Redis with these settings has written.
-fn redis_files(settings: &Settings, files: &RdbFiles, name: &str) -> Vec<PathBuf> {
-    let mut paths = match settings.bool(Setting::Appendonly).then(|| find_append_only(settings, &files.dir)) {
+/// The files that a Redis with these settings has written. A first start notes all, since `appendonly` may change later.
+fn redis_files(settings: &Settings, files: &RdbFiles, name: &str, is_new: bool) -> Vec<PathBuf> {
+    let mut paths = match (is_new || settings.bool(Setting::Appendonly)).then(|| find_append_only(settings, &files.dir))
+    {
         Some(Ok(Some(found))) => found.parts,
         Some(Err((path, _))) => vec![path],
         _ => Vec::new(),
