@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::access::{Access, Retries};
 use super::envelope::short_digest;
 use super::error::{ArchiveError, Result};
-use super::names::{BatchRef, LabelRef, Name};
+use super::names::{BatchRef, ImageRef, LabelRef, Name};
 use super::objects::{ArchiveId, Break, ChainId, Manifest, MetaId, Writer};
 use super::store::{Store, encode};
 use crate::codec::{Decode, Encode};
@@ -125,20 +125,30 @@ impl Archive {
         self.store.put_bytes(Name::Manifest(chain, manifest.started), encode(&(manifest, number))?).await
     }
 
-    /// The number that puts a chain after all others.
+    /// The number that a chain has, or else one that puts it after all others.
     async fn number_for(&self, chain: ChainId) -> Result<u64> {
         let mut highest = 0;
-        for other in self.chains().await?.into_iter().filter(|other| *other != chain) {
+        for other in self.chains().await? {
             for object in self.store.list(format!("{other}/full"), 0).await? {
                 match self.store.extended::<Manifest, u64>(object.name).await {
+                    Ok(Some((_, Some(own @ 1..)))) if other == chain => return Ok(own),
                     Ok(found) => highest = highest.max(found.and_then(|(_, number)| number).unwrap_or(0)),
-                    Err(error @ ArchiveError::Storage { .. }) => return Err(error),
-                    // An old chain that cannot be read must not prevent new backups.
-                    Err(_) => {}
+                    // No reader will see its number either.
+                    Err(error) if error.is_damage() => {}
+                    Err(error) => return Err(error),
                 }
             }
         }
         Ok(highest.saturating_add(1))
+    }
+
+    /// Checks that the manifest and the images of a full backup still exist.
+    pub async fn check_full(&self, chain: ChainId, started: UnixMs) -> Result<()> {
+        let manifest: Manifest = self.store.value(Name::Manifest(chain, started)).await?;
+        for (shard, index) in manifest.images {
+            self.store.require(Name::Image(ImageRef { chain, shard, index })).await?;
+        }
+        Ok(())
     }
 
     /// The full backups of a chain, oldest first.

@@ -5,7 +5,7 @@ use super::catalog::{Chain, Reach};
 use super::error::{ArchiveError, Result};
 use super::marks::name_key;
 use super::names::{FLUSH_KEY, ImageRef, Name};
-use super::objects::{ChainId, Manifest, Mark};
+use super::objects::{Break, ChainId, Manifest, Mark};
 use super::segments::ShardPlan;
 use super::time::utc;
 use crate::types::{ShardId, UnixMs};
@@ -103,6 +103,11 @@ impl Archive {
                 format_args!("its chain broke before: {}", end.reason),
             ));
         }
+        let before = chains.iter().take_while(|it| it.id != chain.id);
+        warnings.extend(before.filter_map(|it| {
+            let end = it.broken.as_ref().filter(|end| end.reason == Break::OTHER_WRITER)?;
+            Some(format!("{} at {}; for the original's data, pass --chain {}", end.reason, utc(end.time), it.id))
+        }));
         if let Target::At(time) = target {
             warnings.extend(self.check_unambiguous(chains, chain.id, *time).await?);
         }

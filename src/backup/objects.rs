@@ -142,6 +142,11 @@ pub struct Break {
     pub reason: String,
 }
 
+impl Break {
+    /// The reason when another copy of the data directory has become the writer without an operator.
+    pub const OTHER_WRITER: &str = "a moved, copied or restored data directory took over the archive";
+}
+
 impl fmt::Display for ArchiveId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)

@@ -97,12 +97,49 @@ def test_a_server_whose_copy_took_over_says_so_and_can_take_the_archive_back(ser
     staging = copy_of(server, production).start()
     save(archive, staging, "moved")
     assert restored() == b"moved"
+    assert "for the original's data, pass --chain" in archive.restore(restored.target, "--replace")
     wait_superseded(production.start())
     staging.stop()
     kvorum("backup", "take-over", "--node", production.address)
     wait_superseded(staging.start())
     assert (restored(), restored("--mark", "moved")) == (b"production", b"moved")
     kvorum("backup", "verify", archive.url)
+
+
+def test_an_upgraded_copy_leaves_the_archive_to_a_busy_older_server(server, archive, restored):
+    production = server(archive.settings, prefix=["env", "KVORUM_NEWEST_LEVEL=5"])
+    save(archive, production, "production")
+    production.stop()
+    staging = copy_of(server, production)
+    production.start()
+    staging.start().call("SET", "key", "staging")
+    wait_until("it gives up", lambda: production.call("INCR", "busy") and "take-over" in backup_status(staging)["storage_error"])
+    assert restored() == b"production"
+
+
+def test_of_two_servers_that_both_pass_for_the_original_one_gives_up(server, archive, restored):
+    original, clone = server(archive.settings), server(Archive(archive.path.parent, "unused").settings)
+    save(archive, original, "first")
+    wait_until("its place", (clone.directory / "kvorum-backup-place").exists)
+    for node in (original, clone):
+        node.stop()
+    for folder in ("log", "metadata", "shard-1"):
+        shutil.rmtree(clone.directory / folder)
+        shutil.copytree(original.directory / folder, clone.directory / folder)
+    clone.settings = original.settings
+    nodes = [original.start(), clone.start()]
+    [loser] = wait_until("one gives up", lambda: [it for it in nodes if "take-over" in backup_status(it)["storage_error"]])
+    loser.call("SET", "key", "loser")
+    save(archive, clone if loser is original else original, "winner")
+    assert restored() == b"winner"
+
+
+def test_a_deleted_full_backup_is_replaced(server, archive, restored):
+    node = server(archive.settings)
+    save(archive, node, "old")
+    shutil.rmtree(*archive.path.glob("*/image"))
+    save(archive, node, "new")
+    assert restored() == b"new"
 
 
 def test_rebooted_nodes_continue_their_chain(cluster, archive, restored):

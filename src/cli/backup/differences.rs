@@ -17,7 +17,7 @@ pub(super) struct Differences {
 }
 
 /// What an archive of 0.5.0 tells of its source. It lacks the policies of keyspaces, and the settings of single nodes.
-pub(super) fn details_of(meta: &Meta) -> anyhow::Result<Details> {
+fn details_of(meta: &Meta) -> anyhow::Result<Details> {
     let (rules, defaults) = (KeyspaceRules::decode(&meta.keyspaces)?, Settings::default());
     let mut settings = meta.settings.clone();
     let is_default = |name: &str| meta.settings.iter().all(|(changed, _)| changed != name);
@@ -31,11 +31,12 @@ pub(super) fn details_of(meta: &Meta) -> anyhow::Result<Details> {
 
 /// `restored` are the settings that the restore will set. `keyspaces` are the target's tables, with empty lines between them.
 pub(super) fn compare(
-    source: &Details,
+    (meta, details): &(Meta, Option<Details>),
     restored: &[(String, String)],
     target: &mut Pipeline,
     keyspaces: &str,
 ) -> anyhow::Result<Differences> {
+    let source = details.clone().map_or_else(|| details_of(meta), Ok)?;
     let (mut lines, mut unknown, mut policy) = (Vec::new(), 0, "noeviction".to_owned());
     for (name, theirs) in &source.settings {
         let (own, is_restored) = (target.setting(name)?, restored.iter().any(|(it, _)| it == name));
@@ -59,9 +60,17 @@ pub(super) fn compare(
     lines
         .extend(theirs.difference(&own).map(|table| format!("the target lacks this keyspace of the source:\n{table}")));
     lines.extend(own.difference(&theirs).map(|table| format!("only the target has this keyspace:\n{table}")));
+    if details.is_none() && !theirs.is_empty() {
+        lines.push(
+            "an archive of 0.5.0 lacks the policies and limits of keyspaces; take them from the source".to_owned(),
+        );
+    }
     let protects = |table: &&str| {
         let is_milder =
             |own: &str| own.starts_with("noeviction") || (own.starts_with("volatile") && policy.starts_with("allkeys"));
+        if details.is_none() {
+            return !own.iter().any(|it| it.starts_with(table));
+        }
         !table.contains("\nengine = \"hash\"")
             || table.split_once("\nmaxmemory-policy = \"").is_some_and(|(_, own)| is_milder(own))
     };

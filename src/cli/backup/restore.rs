@@ -54,16 +54,17 @@ impl Restore {
         let description = format!("the state of {}", utc(plan.mark.time));
         print(format_args!("{} {description}{label}\n", if self.is_dry_run { "would restore" } else { "restoring" }));
         plan.warnings.iter().chain(&self.distance(&plan.mark)).for_each(warn);
-        let (mut meta, mut details) = (Meta::default(), None);
-        if !self.scope.is_keys_only {
-            (meta, details) = Meta::from_bytes(&runtime.block_on(archive.meta(plan.chain, plan.mark.meta))?)?;
-            details = Some(details.map_or_else(|| differences::details_of(&meta), Ok)?);
-        }
+        let source = match runtime.block_on(archive.meta(plan.chain, plan.mark.meta)) {
+            Err(error) if error.is_damage() && self.scope.is_keys_only => None,
+            read => Some(Meta::from_bytes(&read?)?),
+        };
+        let (meta, details) = source.clone().unwrap_or_default();
+        let mut meta = if self.scope.is_keys_only { Meta::default() } else { meta };
         if self.keeps_settings || self.is_partial() {
             meta.settings.clear();
         }
         match &self.destination {
-            Destination::Node(node) => self.check_target(node, &meta, details.as_ref())?,
+            Destination::Node(node) => self.check_target(node, &meta, source.as_ref())?,
             Destination::File(path) => ensure!(!path.exists(), "{} exists already", path.display()),
         }
         if self.is_dry_run {
@@ -117,10 +118,10 @@ impl Restore {
     }
 
     /// Checks that the target may be restored into, and prints how it differs from the source.
-    fn check_target(&self, node: &Node, meta: &Meta, details: Option<&Details>) -> anyhow::Result<()> {
+    fn check_target(&self, node: &Node, meta: &Meta, source: Option<&(Meta, Option<Details>)>) -> anyhow::Result<()> {
         let (mut connection, keyspaces) = target::check(node, self.replaces || self.is_partial())?;
-        let Some(details) = details else { return Ok(()) };
-        let found = differences::compare(details, &meta.settings, &mut connection, &keyspaces)?;
+        let Some(source) = source else { return Ok(()) };
+        let found = differences::compare(source, &meta.settings, &mut connection, &keyspaces)?;
         found.lines.iter().for_each(|line| print(format_args!("{line}\n")));
         ensure!(
             !found.endangers_keys || self.ignores_keyspaces,

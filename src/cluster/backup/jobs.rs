@@ -28,6 +28,9 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const RETENTION_INTERVAL: Duration = Duration::from_secs(3600);
 const RETENTION_RETRY: Duration = Duration::from_secs(300);
 
+/// The last full backup is looked for once in so many checks of the archive.
+const CHECKS_PER_LOOK: u32 = 30;
+
 /// What a coordinator remembers between steps. Its successor does without.
 #[derive(Default)]
 struct Jobs {
@@ -37,6 +40,8 @@ struct Jobs {
     ended: Option<ChainId>,
     /// The last full backup that retention has seen, and when it is due again.
     retained: Option<(FullJob, Instant)>,
+    /// When the last full backup was last found in the archive.
+    checked: Option<Instant>,
     retaining: Option<JoinHandle<Result<(), BackupError>>>,
 }
 
@@ -88,6 +93,10 @@ impl Jobs {
             tracing::info!("a full backup has started");
         }
         self.retain(backups, &record).await;
+        if self.checked.is_none_or(|at| at.elapsed() >= backups.check_interval() * CHECKS_PER_LOOK) {
+            check_last_full(backups).await?;
+            self.checked = Some(Instant::now());
+        }
         Ok(())
     }
 
@@ -101,6 +110,8 @@ impl Jobs {
             backups.hurry();
             return Ok(());
         }
+        // The manifest gives the chain its place in the order.
+        backups.confirm_writer().await?;
         match backups.archive.put_manifest(job.chain, manifest).await {
             Ok(()) => finish(backups, job, manifest).await,
             Err(error) if error.is_damage() => backups.break_chain(job.chain, error.to_string()).await,
@@ -123,7 +134,7 @@ impl Jobs {
         }
         self.retained = Some((last.job, Instant::now() + RETENTION_INTERVAL));
         let two_intervals = backups.options.full_interval_ms.map(|ms| Duration::from_millis(2 * ms.unsigned_abs()));
-        let window = Window { length, step_max: two_intervals.unwrap_or(Duration::MAX).max(RETENTION_INTERVAL) };
+        let window = Window { length, step_max: two_intervals.unwrap_or(length / 2).max(RETENTION_INTERVAL) };
         let backups = Arc::clone(backups);
         self.retaining = Some(runtime::spawn(async move {
             let current = backups.record().and_then(|record| record.chain_id());
@@ -133,6 +144,18 @@ impl Jobs {
             }
             Ok(())
         }));
+    }
+}
+
+/// Begins a new chain if an expiry rule or a person has deleted the last full backup.
+pub(super) async fn check_last_full(backups: &Backups) -> Result<(), BackupError> {
+    let idle = backups.record().filter(|it| it.running.is_none() && it.requested.is_none() && it.gap.is_none());
+    let Some((job, chain)) = idle.and_then(|it| Some((it.last_full?.job, it.chain_id()))) else { return Ok(()) };
+    match backups.archive.check_full(job.chain, job.started).await {
+        Err(error) if error.is_damage() && backups.archive.id().await?.is_some() => {
+            backups.begin_chain(chain, &error.to_string(), clock::wall()).await
+        }
+        checked => Ok(checked?),
     }
 }
 

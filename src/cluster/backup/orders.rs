@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::BackupError;
+use super::knowledge::Found;
 use super::record::Record;
 use super::state::Backups;
 use super::{jobs, storage, writer};
@@ -20,6 +21,7 @@ use crate::types::UnixMs;
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a mark may take to become restorable.
 const MARK_TIMEOUT: Duration = Duration::from_secs(30);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL: Duration = Duration::from_millis(25);
 
 /// What an operator can ask for.
@@ -57,6 +59,7 @@ impl Backups {
         if !Level::BACKUP.is_in_force() {
             return Err(BackupError::LevelTooLow);
         }
+        self.outwait_lease().await;
         let (mut request, deadline) = (Request::Order(order), Instant::now() + MARK_TIMEOUT);
         loop {
             let answer = timeout_at(deadline + READY_TIMEOUT, self.ask_coordinator(request.clone())).await;
@@ -81,6 +84,7 @@ impl Backups {
             writer::require_level()?;
         }
         if Level::ARCHIVE_WRITER.is_in_force() && self.options.is_continuous {
+            self.outwait_lease().await;
             self.wait_for_archive().await?;
             if self.archive.keeper_of(name).await?.is_some() {
                 return Err(BackupError::Mark("a kept mark has this name; release it, or choose another".to_owned()));
@@ -142,6 +146,7 @@ impl Backups {
             return Err(BackupError::NotContinuous);
         }
         self.wait_for_archive().await?;
+        jobs::check_last_full(self).await?;
         let based = || self.record().filter(|record| record.has_base()).as_deref().and_then(Record::chain_id);
         wait_until(|| based().is_some()).await;
         let chain = based().ok_or(BackupError::NoBase)?;
@@ -154,6 +159,16 @@ impl Backups {
         let mark = jobs::take_mark(self, Some(name)).await?;
         let has_new_shard = mark.shards.keys().any(|shard| !shards.contains(shard));
         Ok(if has_new_shard { Answer::NotYet } else { Answer::Pending(chain, mark.time) })
+    }
+
+    /// After a reboot or an upgrade, the first check of the archive takes a lease.
+    async fn outwait_lease(&self) {
+        let (found, deadline) =
+            (|| self.record().and_then(|record| self.storage.found(&record)), Instant::now() + LEASE_TIMEOUT);
+        wait_until(|| found().is_some() || self.storage_problem().is_some()).await;
+        while found() == Some(Found::Leased) && Instant::now() < deadline {
+            tokio::time::sleep(POLL).await;
+        }
     }
 
     async fn wait_for_archive(&self) -> Result<(), BackupError> {

@@ -50,7 +50,7 @@ impl Backups {
             )),
             Found::Foreign(id) => Some(format!(
                 "{url} holds the archive {id} of another server or cluster; choose an empty directory or prefix, or \
-                 continue that archive with 'kvorum backup take-over'"
+                 restore that archive here and then continue it with 'kvorum backup take-over'"
             )),
             Found::Leased => Some(format!(
                 "waiting to learn whether another copy of this server or cluster writes to {url}; that takes up to 30 seconds"

@@ -1,6 +1,6 @@
 //! Keeps, checks and takes over the archive's [lease](super::lease).
 //!
-//! The file `kvorum-backup-place` has the data directory's inode and birth time, and the machine's boot ID, as they were when this
+//! The file `kvorum-backup-place` has the data directory's inode and birth time, its device, and the boot ID, as they were when this
 //! node last wrote. If one of them differs, the directory may be a copy.
 
 use std::os::unix::fs::MetadataExt;
@@ -14,10 +14,15 @@ use super::knowledge::Found;
 use super::lease::{self, Tokens, Verdict, Watch};
 use super::record::Record;
 use super::state::Backups;
-use crate::backup::{ArchiveId, Writer};
+use crate::backup::{ArchiveId, Break, Writer};
 use crate::level::Level;
 use crate::{clock, datadir};
 
+const NO_TOKEN: u64 = 0;
+/// That of a take-over, which any node may write.
+const FIRST_RENEWAL: u64 = 0;
+/// A renewal that has failed may still arrive, so several are remembered.
+const RENEWALS_MAX: usize = 16;
 const PLACE: &str = "kvorum-backup-place";
 /// The archive is checked at the upload interval, within these bounds.
 pub(super) const CHECK_MIN: Duration = Duration::from_secs(1);
@@ -35,20 +40,30 @@ pub(super) struct Claim {
     /// The token that it has added to the metadata because it may be a copy.
     awaited: Option<u64>,
     watch: Watch,
+    has_place: bool,
+    /// This process has been allowed to write.
+    has_written: bool,
+    /// The term of the metadata, and the last renewals that this coordinator has sent in it.
+    renewals: (u64, Vec<u64>),
 }
 
 impl Claim {
     pub(super) fn of(dir: &Path) -> Self {
         let metadata = dir.metadata().ok();
         let birth = metadata.as_ref().and_then(|it| it.created().ok()?.duration_since(UNIX_EPOCH).ok());
-        let identity = format!("{} {} ", metadata.map_or(0, |it| it.ino()), birth.unwrap_or_default().as_nanos());
-        let place = identity.clone() + &datadir::boot_id().unwrap_or_default();
+        let identity =
+            format!("{} {} ", metadata.as_ref().map_or(0, |it| it.ino()), birth.unwrap_or_default().as_nanos());
+        let place =
+            format!("{identity}{} {}", metadata.map_or(0, |it| it.dev()), datadir::boot_id().unwrap_or_default());
         let saved = std::fs::read_to_string(dir.join(PLACE)).ok();
         Self {
             may_be_copy: saved.as_ref().is_some_and(|saved| *saved != place),
             is_moved: saved.as_ref().is_some_and(|saved| !saved.is_empty() && !saved.starts_with(&identity)),
             unsaved_place: (saved.as_ref() != Some(&place)).then_some(place),
             awaited: None,
+            has_place: saved.is_some(),
+            has_written: false,
+            renewals: (0, Vec::new()),
             watch: Watch::default(),
         }
     }
@@ -62,9 +77,12 @@ impl Claim {
         asked: Instant,
     ) -> Result<Found, BackupError> {
         if !Level::ARCHIVE_WRITER.is_in_force() {
+            self.has_written = true;
             return Ok(Found::Own);
         }
         let is_coordinator = backups.is_coordinator();
+        // A node that has just joined has no such file either.
+        self.may_be_copy |= !self.has_place && !self.has_written && writer.is_some() && backups.node().is_none();
         if self.may_be_copy && self.awaited.is_none() {
             self.awaited = Some(backups.add_token().await?);
         }
@@ -73,7 +91,21 @@ impl Claim {
             self.watch = Watch::default();
             return Ok(Found::Superseded);
         }
-        if let Some(writer) = writer.filter(|it| !tokens.admit(it.token, self.awaited)) {
+        let other = match (writer, record.chain_id()) {
+            // A writer of feature level 5 holds no lease. Only its marks show that it runs.
+            (None, Some(chain)) if !self.has_written => {
+                let from = record.last_full.map(|full| full.mark).unwrap_or_default();
+                let renewal =
+                    backups.archive.last_mark_from(chain, from).await?.map_or(0, |it| it.time.0.unsigned_abs());
+                Some(Writer { token: NO_TOKEN, renewal, lease_ms: backups.lease().as_millis() as u64 })
+            }
+            _ => writer.filter(|it| !tokens.admit(it.token, self.awaited)),
+        };
+        let term = backups.metadata().map_or(0, |metadata| metadata.group().applied_term());
+        if other.is_some() || self.renewals.0 != term {
+            self.renewals = (term, Vec::new());
+        }
+        if let Some(writer) = other {
             backups.archive.write_until(asked.into_std());
             if is_coordinator {
                 self.contend(backups, record, writer, asked).await?;
@@ -88,21 +120,47 @@ impl Claim {
             let saved = std::fs::write(backups.dir.join(PLACE), place);
             self.unsaved_place.take_if(|_| saved.is_ok());
         }
-        (self.may_be_copy, self.is_moved, self.awaited) = (false, false, None);
+        (self.may_be_copy, self.is_moved, self.awaited, self.has_written) = (false, false, None, true);
         if is_coordinator {
-            let token = match writer.zip(tokens.known.last()) {
-                Some((writer, newest)) => {
-                    backups.edit_tokens(|it| it.forget_before(writer.token)).await.map(|()| *newest)
-                }
-                None => backups.add_token().await,
-            };
-            if asked.elapsed() > LEASE_SLACK {
-                return Err(BackupError::ArchiveBehind);
-            }
-            backups.sign(record.archive, token?).await?;
+            self.renew(backups, record, writer.zip(tokens.known.last().copied()), asked).await?;
         }
         backups.archive.write_until((asked + backups.lease()).into_std());
         Ok(Found::Own)
+    }
+
+    /// `found` is the writer in the archive, with the newest token of the metadata.
+    async fn renew(
+        &mut self,
+        backups: &Backups,
+        record: &Record,
+        found: Option<(Writer, u64)>,
+        asked: Instant,
+    ) -> Result<(), BackupError> {
+        let own = &mut self.renewals.1;
+        let token = match found {
+            // Its first renewal may have crossed the last one of the previous coordinator.
+            Some((writer, _)) if own.len() > 2 && writer.renewal != FIRST_RENEWAL && !own.contains(&writer.renewal) => {
+                backups
+                    .begin_chain(record.chain_id(), "a clone of this machine has written to the archive", clock::wall())
+                    .await?;
+                backups.add_token().await?
+            }
+            Some((writer, newest)) => {
+                // It stays known for as long as renewals fail.
+                own.retain(|it| *it != writer.renewal);
+                own.push(writer.renewal);
+                backups.edit_tokens(|it| it.forget_before(writer.token)).await?;
+                newest
+            }
+            None => backups.add_token().await?,
+        };
+        if asked.elapsed() > LEASE_SLACK {
+            return Err(BackupError::ArchiveBehind);
+        }
+        let renewal = clock::entropy();
+        own.drain(..own.len().saturating_sub(RENEWALS_MAX));
+        own.push(renewal);
+        backups.sign(record.archive, token, renewal).await
     }
 
     async fn contend(
@@ -116,12 +174,11 @@ impl Claim {
             Verdict::Undecided => Ok(()),
             Verdict::Live => backups.edit_tokens(|tokens| tokens.superseded = Some(record.since)).await,
             Verdict::Expired => {
-                if self.is_moved || !backups.tokens()?.known.contains(&writer.token) {
-                    let why = "the archive's writer has changed: this is a moved, copied or restored data directory";
-                    backups.begin_chain(record.chain_id(), why, clock::wall()).await?;
+                if self.is_moved || (writer.token != NO_TOKEN && !backups.tokens()?.known.contains(&writer.token)) {
+                    backups.begin_chain(record.chain_id(), Break::OTHER_WRITER, clock::wall()).await?;
                 }
                 self.watch = Watch::default();
-                backups.sign(record.archive, backups.add_token().await?).await
+                backups.sign(record.archive, backups.add_token().await?, FIRST_RENEWAL).await
             }
         }
     }
@@ -150,9 +207,19 @@ impl Backups {
         self.edit_tokens(|tokens| tokens.add(token)).await.map(|()| token)
     }
 
-    async fn sign(&self, archive: ArchiveId, token: u64) -> Result<(), BackupError> {
-        let writer = Writer { token, renewal: clock::entropy(), lease_ms: self.lease().as_millis() as u64 };
+    async fn sign(&self, archive: ArchiveId, token: u64, renewal: u64) -> Result<(), BackupError> {
+        let writer = Writer { token, renewal, lease_ms: self.lease().as_millis() as u64 };
         Ok(self.archive.put_owner(archive, writer).await?)
+    }
+
+    /// Reads the archive's writer now, and fails unless that is this server or cluster.
+    pub(super) async fn confirm_writer(&self) -> Result<(), BackupError> {
+        match self.archive.owner().await? {
+            Some((_, Some(writer))) if !self.tokens()?.admit(writer.token, None) => Err(BackupError::NotReady(
+                "another server writes to the archive; stop it, and take the archive over".to_owned(),
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Makes this server or cluster the writer of the archive at its `backup-url`, in a new chain. The old history stays.
@@ -172,17 +239,9 @@ impl Backups {
             }
         };
         self.change(adopt).await?;
-        self.sign(id, token).await?;
+        self.sign(id, token, FIRST_RENEWAL).await?;
         tokio::time::sleep(CHECK_MIN).await;
-        match self.archive.owner().await? {
-            Some((_, Some(writer))) if self.tokens()?.admit(writer.token, None) => {
-                tracing::warn!("took over the backup archive at {url}");
-                Ok(())
-            }
-            _ => Err(BackupError::NotReady(
-                "another server still writes to the archive; stop it, or try again".to_owned(),
-            )),
-        }
+        self.confirm_writer().await.inspect(|()| tracing::warn!("took over the backup archive at {url}"))
     }
 }
 
