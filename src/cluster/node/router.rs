@@ -4,11 +4,9 @@
 //! command. With several,
 //!
 //! - a command whose keys are in one slot goes to the slot's shard;
-//! - MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by shard, and their replies put together. Each part is
-//!   atomic, the whole is not;
+//! - MGET, MSET, DEL, UNLINK, EXISTS and TOUCH are split by shard, and their replies put together;
 //! - commands about the whole keyspace go to all shards;
-//! - any other command with keys in different slots is refused, even if one shard has both slots today: what a
-//!   program may do must not depend on where slots happen to be.
+//! - any other command with keys in different slots has no route here. The caller runs it as a transaction, or refuses it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
