@@ -92,6 +92,8 @@ impl Level {
     pub const ARCHIVE_WRITER: Self = Self(6);
     /// JSON arithmetic is exact above 2^63, and JSON.GET refuses FORMAT.
     pub const JSON_UNSIGNED: Self = Self(6);
+    /// A single shard hands the scripts and blocks that it cannot run across its engines to the driver of transactions.
+    pub const ENGINE_TRANSACTIONS: Self = Self(6);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(6);

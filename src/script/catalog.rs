@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::analysis::{only_reads, uses_no_keys};
+use super::analysis::{keeps_to_declared_keys, only_reads, uses_no_keys};
 use super::header::{Declaration, ScriptFlags, flags_of_script, name_of_library};
 use super::host::IsLate;
 use super::interpreter::compile;
@@ -26,6 +26,8 @@ pub struct Program {
     pub only_reads: bool,
     /// Its text shows that it calls no command that concerns keys.
     pub uses_no_keys: bool,
+    /// Its text shows that it uses no key but those in KEYS.
+    pub keeps_to_declared_keys: bool,
 }
 
 fn source_of(text: &[u8]) -> Result<Arc<Source>, String> {
@@ -50,6 +52,7 @@ impl Program {
             name,
             function: 0,
             flags,
+            keeps_to_declared_keys: keeps_to_declared_keys(text),
             only_reads: only_reads(text),
             uses_no_keys: uses_no_keys(text),
         }))
@@ -154,6 +157,7 @@ impl Libraries {
                 flags: *flags,
                 only_reads,
                 uses_no_keys: library.uses_no_keys,
+                keeps_to_declared_keys: false,
             };
             self.functions.insert(name.as_bytes().to_ascii_lowercase(), Arc::new(program));
         }

@@ -106,7 +106,7 @@ impl Record {
         self.last_full.is_some_and(|full| Some(full.job.chain) == self.chain_id())
     }
 
-    /// A time of the last full backup or break that the clock has not reached, unless a new full backup is under way.
+    /// A time of the last full backup or break that the clock has not reached, unless a new full backup is in progress.
     pub(super) fn time_after(&self, now: UnixMs) -> Option<UnixMs> {
         let times = self.last_full.map(|full| full.mark.max(full.finished)).max(self.gap.as_ref().map(|gap| gap.at));
         times.filter(|time| time.0 - now.0 > SKEW_MAX_MS && self.requested.is_none() && self.running.is_none())

@@ -73,7 +73,7 @@ impl Dispatcher<'_> {
             return Outcome::FlushFirst;
         }
         match program
-            .and_then(|program| self.server.prepare_script(self.router, request.session, program, (spec, args)))
+            .and_then(|program| self.server.prepare_script(self.router, request.session, program, (spec, args), true))
         {
             Ok(prepared) => {
                 let args = prepared.request(args);
@@ -162,13 +162,14 @@ impl Server {
         self.pause_concerns(spec) && !(spec.flags.has(Flags::SCRIPT) && is_exempt(Kind::of(spec)))
     }
 
-    /// Decides what the script of a request may do.
+    /// Decides what the script of a request may do. `may_change_engine` is false within a block that goes to the log.
     fn prepare_script(
         self: &Arc<Self>,
         router: &Router,
         session: &mut Session,
         program: Arc<Program>,
         (spec, args): (&'static CommandSpec, &[&[u8]]),
+        may_change_engine: bool,
     ) -> Result<Prepared, CommandError> {
         let kind = Kind::of(spec);
         if kind.is_function() && parse_i64(args[2]).is_none() {
@@ -194,7 +195,12 @@ impl Server {
         let may_use_keys = !program.uses_no_keys || !names_are_plain;
         let is_read_only = !spec.is_write() || has(ScriptFlags::NO_WRITES) || only_reads;
         // With one shard it has all slots, but in the log it can write to only one engine.
-        let may_leave = !router.is_undivided() || (self.has_several_engines() && !is_read_only);
+        let may_leave = !router.is_undivided()
+            || (self.has_several_engines()
+                && may_change_engine
+                && !is_read_only
+                && !(program.keeps_to_declared_keys && names_are_plain)
+                && Level::ENGINE_TRANSACTIONS.is_in_force());
         let is_undoable = may_use_keys && may_leave && !router.is_empty() && self.may_transact(session);
         let renames = renames.map(|it| it.encode());
         let is_over_memory = !has(ScriptFlags::ALLOW_OOM) && self.lacks_memory_for(router, session, keys);
@@ -257,6 +263,7 @@ impl Server {
         router: &Router,
         session: &mut Session,
         transaction: &mut Transaction,
+        is_driven: bool,
     ) -> Vec<Prepared> {
         let mut all = Vec::new();
         let Some(last) = transaction.commands.iter().rposition(|queued| queued.spec.flags.has(Flags::SCRIPT)) else {
@@ -276,21 +283,22 @@ impl Server {
             };
             let uncached = program.as_ref().ok().filter(|_| staged.is_some() && kind.has_text());
             let script = uncached.map(|program| Arc::clone(&program.source));
-            let mut invoked =
-                match program.and_then(|program| self.prepare_script(router, session, program, (spec, &sent))) {
-                    Ok(prepared) => {
-                        // The transaction is planned already.
-                        let prepared = Prepared { spec: queued.spec, ..prepared };
-                        let invoked = Queued::new(queued.spec, &prepared.request(&sent));
-                        all.push(prepared);
-                        invoked
-                    }
-                    Err(error) => {
-                        let text = error.to_string();
-                        let refusal = Invocation { kind, refusal: text.as_bytes(), ..Invocation::default() }.encode();
-                        Queued::new(queued.spec, &[&sent[..], &[&refusal]].concat())
-                    }
-                };
+            let mut invoked = match program
+                .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), is_driven))
+            {
+                Ok(prepared) => {
+                    // The transaction is planned already.
+                    let prepared = Prepared { spec: queued.spec, ..prepared };
+                    let invoked = Queued::new(queued.spec, &prepared.request(&sent));
+                    all.push(prepared);
+                    invoked
+                }
+                Err(error) => {
+                    let text = error.to_string();
+                    let refusal = Invocation { kind, refusal: text.as_bytes(), ..Invocation::default() }.encode();
+                    Queued::new(queued.spec, &[&sent[..], &[&refusal]].concat())
+                }
+            };
             drop(sent);
             invoked.script = script;
             *queued = invoked;

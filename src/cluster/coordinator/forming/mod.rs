@@ -62,7 +62,7 @@ enum Waiting {
     TwoClusters(String, String),
     #[error("{0} has a different cluster-peers; a new cluster needs the same list on all its nodes")]
     OtherList(String),
-    #[error("{0} in cluster-peers has the addresses of several nodes; list each node under a name of its own")]
+    #[error("{0} in cluster-peers has the addresses of several nodes; list each node by its own name or IP address")]
     SharedName(String),
     #[error(
         "cluster-peers has only the name {0}, which other nodes may take for theirs; list every node, or set \

@@ -4,6 +4,7 @@ use super::{NO_SWAP, abort_because};
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, keys_of};
+use crate::level::Level;
 use crate::server::connection::session::Session;
 use crate::server::dispatch::across::positions_of;
 use crate::server::dispatch::all_keys::is_indivisible;
@@ -84,11 +85,12 @@ impl Dispatcher<'_> {
         let has = |is_it: fn(&CommandSpec) -> bool| reads_and_writes(transaction).any(|queued| is_it(queued.spec));
         let spans = |(queued, &db): (&Queued, &Db)| self.server.spans_engines(queued.spec, db, &queued.borrowed());
         self.server.has_several_engines()
+            && Level::ENGINE_TRANSACTIONS.is_in_force()
             && self.router.is_undivided()
             && self.server.may_transact(session)
             && !has(is_indivisible)
-            && (has(|spec| spec.flags.has(Flags::SCRIPT) && spec.is_write())
-                || (has(CommandSpec::is_about_all_keys) && reads_and_writes(transaction).zip(databases).any(spans)))
+            && has(CommandSpec::is_about_all_keys)
+            && reads_and_writes(transaction).zip(databases).any(spans)
     }
 
     /// The position of a transaction whose keys must share a slot, unless one shard has all.
