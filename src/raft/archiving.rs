@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;
 
 use super::blocking::blocking;
-use super::group::{Group, SnapshotError};
+use super::errors::SnapshotError;
+use super::group::Group;
 use super::lease::Gate;
 use super::types::LogId;
 use crate::types::LogIndex;

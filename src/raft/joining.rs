@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use super::group::{Group, GroupError};
+use super::errors::GroupError;
+use super::group::Group;
 use super::peers::{Member, Registry};
 use super::reads::ReadIndex;
 use super::tally::Tally;

@@ -48,6 +48,7 @@ pub mod clock;
 pub mod codec;
 mod copies;
 mod demand;
+mod errors;
 pub mod group;
 mod hold;
 mod joining;
@@ -88,7 +89,8 @@ use std::path::Path;
 use bytes::Bytes;
 
 pub use copies::CopyProgress;
-pub use group::{Group, GroupError, GroupStatus, ProposeError, SnapshotError};
+pub use errors::{GroupError, ProposeError, SnapshotError};
+pub use group::{Group, GroupStatus};
 pub use lease::Leadership;
 pub use log::{FsyncPolicy, LogError, LogOptions, LogStats, SharedLog, StallReason};
 pub use members::{Members, MembershipError};
