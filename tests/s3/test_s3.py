@@ -2,6 +2,7 @@
 
 import random
 import re
+import shutil
 import time
 
 import peers
@@ -193,3 +194,15 @@ def test_writes_go_on_while_the_storage_is_away(place):
     wait_until("the archive has caught up", lambda: state_after_a_write() == "ok", within_s=120)
     assert backup_status(source)["chain"] == chain
     place.check_restore(source)
+
+
+def test_a_copy_of_the_directory_does_not_take_the_archive(place):
+    production = place.source()
+    wait_for_full_backup(production)
+    production.stop()
+    staging = Server("kvorum", shutil.copytree(production.directory, place.tmp_path / "copy"), production.settings)
+    place.servers.append(staging)
+    production.start().call("SET", "key", "production")
+    staging.start().call("SET", "key", "staging")
+    wait_until("the copy gives up", lambda: "another server or cluster writes" in backup_status(staging)["storage_error"])
+    place.check_restore(production)
