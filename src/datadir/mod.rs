@@ -107,7 +107,7 @@ pub enum DataDirError {
     /// A node has lost one of the two files that identify it.
     #[error(
         "{} is missing, although the directory holds the data of a cluster node. {advice}; or empty the directory and use \
-         'kvorum cluster replace-node'",
+         'kvorum cluster replace'",
         path.display()
     )]
     NoIdentity {

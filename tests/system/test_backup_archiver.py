@@ -245,7 +245,7 @@ def test_a_hung_mount_does_not_use_up_threads(server, archive):
     os.mkfifo(pipe)
 
     def hangs():
-        # A renewal that is under way replaces the link.
+        # A renewal in progress replaces the link.
         (link := archive.work_dir / "link").symlink_to(pipe)
         link.replace(identifier)
         return "does not answer" in backup_status(node)["storage_error"]
