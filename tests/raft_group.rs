@@ -1,5 +1,7 @@
 //! Raft groups of one voter: proposals, restarts, crashes, snapshots.
 
+mod crash_image;
+
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -148,20 +150,6 @@ async fn propose(group: &Group, payload: Bytes) -> Result<LogIndex, ProposeError
     result
 }
 
-fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
-    fs::create_dir_all(to)?;
-    for file in fs::read_dir(from)? {
-        let file = file?;
-        let target = to.join(file.file_name());
-        if file.file_type()?.is_dir() {
-            copy_tree(&file.path(), &target)?;
-        } else {
-            fs::copy(file.path(), target)?;
-        }
-    }
-    Ok(())
-}
-
 /// The task that publishes the leadership closes the gate, just after the raft core has stopped.
 async fn assert_reads_end(group: &Group) {
     let mut leadership = group.leadership();
@@ -225,11 +213,7 @@ async fn everything_acknowledged_survives_a_crash() {
             }
         }
         let expected = acknowledged.lock().clone();
-        // The log deletes its purged segments meanwhile. A copy that has met that is of no one moment.
-        while let Err(error) = copy_tree(&live, &copy) {
-            assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{error}");
-            fs::remove_dir_all(&copy).expect("the copy is removed");
-        }
+        crash_image::copy_dir(&live, &copy);
         drop(node);
         let node = start(&copy, policy).await;
         let numbers = node.numbers();

@@ -2,6 +2,7 @@
 
 #[path = "raft_log/anew.rs"]
 mod anew;
+mod crash_image;
 #[path = "raft_log/damage.rs"]
 mod damage;
 #[path = "raft_log/power.rs"]
@@ -20,6 +21,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use crash_image::copy_dir;
 use kvorum::raft::log::{GroupLog, LogFile, LogFiles, OsFiles, check_segment};
 use kvorum::raft::types::{Entry, EntryPayload, Flushed, LeaderId, LogId, Payload, TypeConfig, Vote};
 use kvorum::raft::{FsyncPolicy, LogError, LogOptions, SharedLog, StallReason};
@@ -90,14 +92,6 @@ fn options(policy: FsyncPolicy) -> LogOptions {
 
 fn small_segments(policy: FsyncPolicy) -> LogOptions {
     LogOptions { segment_bytes: 4096, cache_bytes: 2000, ..LogOptions::new(policy) }
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a directory");
-    for file in fs::read_dir(from).expect("a directory") {
-        let file = file.expect("a file");
-        fs::copy(file.path(), to.join(file.file_name())).expect("a copy");
-    }
 }
 
 fn segments(dir: &Path) -> Vec<PathBuf> {

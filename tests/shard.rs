@@ -1,5 +1,7 @@
 //! A shard from the outside: runs in, replies out, restarts, snapshots, engines that recover apart.
 
+mod crash_image;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -537,14 +539,6 @@ async fn a_snapshot_under_writes_is_the_state_at_its_index() {
     node.close().await;
 }
 
-fn copy_dir(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a directory");
-    for entry in std::fs::read_dir(from).expect("a directory") {
-        let entry = entry.expect("an entry");
-        std::fs::copy(entry.path(), to.join(entry.file_name())).expect("a copy");
-    }
-}
-
 /// With `everysec` a crash of the machine costs the log its end, but not what an engine had written by then.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_kept_when_an_engine_is_ahead_of_the_end_of_the_log() {
@@ -555,7 +549,7 @@ async fn writes_are_kept_when_an_engine_is_ahead_of_the_end_of_the_log() {
         node.shard.shutdown().await;
         node.log.close().expect("the log closes");
         drop(node);
-        copy_dir(&dir.path().join("log"), &dir.path().join("log.old"));
+        crash_image::copy_dir(&dir.path().join("log"), &dir.path().join("log.old"));
 
         let node = open(dir.path(), three_engines()).await;
         let value = "x".repeat(20_000);

@@ -3,6 +3,8 @@
 //! Each node reaches each other node through a proxy of its own, so every direction can be cut.
 
 mod anew;
+#[path = "../../../tests/crash_image/mod.rs"]
+mod crash_image;
 mod disk;
 mod elections;
 mod leases;

@@ -1,7 +1,7 @@
 //! Replicas whose files are an older copy, and peers that are screened off.
 
 use super::anew::founded;
-use super::votes::copy_dir;
+use super::crash_image::copy_dir;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

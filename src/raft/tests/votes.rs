@@ -2,6 +2,7 @@
 
 use super::super::types::{LeaderId, LogId, Vote};
 use super::super::wire;
+use super::crash_image::copy_dir;
 use super::*;
 use crate::bus::{BusError, Class, services};
 
@@ -185,20 +186,6 @@ async fn of_two_one_that_lost_nothing_is_enough() {
         cluster.open(lost, How { may_have_lost: true, ..USUAL }).await;
         cluster.agree_on(&[0, 1, 2, 3, 4]).await;
         eventually("it is trusted again", || !cluster.group(lost).status().untrusted).await;
-    }
-}
-
-/// Copies a directory that holds files and such directories.
-pub(super) fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("made");
-    for entry in fs::read_dir(from).expect("listed") {
-        let entry = entry.expect("listed");
-        let to = to.join(entry.file_name());
-        if entry.file_type().expect("known").is_dir() {
-            copy_dir(&entry.path(), &to);
-        } else {
-            fs::copy(entry.path(), to).expect("copied");
-        }
     }
 }
 
