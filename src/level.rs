@@ -1,6 +1,6 @@
 //! Feature levels: builds of different age work together, and nobody uses what one of them does not know.
 //!
-//! A level is a number that stands foreverything that is written and sent. A build knows the levels up to its newest. The level *in
+//! A level is a number that stands for everything that is written and sent. A build knows the levels up to its newest. The level *in
 //! force* is what a process may use now: for a standalone server its newest, in a cluster the one in the metadata, which is raised when
 //! the builds of all nodes know a higher one (`cluster/shared/levels.rs`). It never falls.
 //!
@@ -18,7 +18,7 @@
 //! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
 //! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
 //! | 5 | see below |
-//! | 6 | reports name the bugs that `DEBUG PLANT` has planted; backups have one writer (`backup/writer` in the metadata), numbered chains, kept marks and encryption; exact JSON arithmetic above 2^63 |
+//! | 6 | reports name the bugs that `DEBUG PLANT` has planted, and count error replies; backups have one writer (`backup/writer` in the metadata), numbered chains, kept marks and encryption; exact JSON arithmetic above 2^63; requests are undone across engines; SWAPDB in prepared work; a write removes a hash without live fields; invocations and feeds name a script's tracker; cluster-wide settings can be unset |
 //!
 //! Level 5 brought:
 //!
@@ -94,6 +94,16 @@ impl Level {
     pub const JSON_UNSIGNED: Self = Self(6);
     /// A single shard hands the scripts and blocks that it cannot run across its engines to the driver of transactions.
     pub const ENGINE_TRANSACTIONS: Self = Self(6);
+
+    /// A hash whose fields have all expired is absent, even before a sweep removes it.
+    pub const EXPIRED_HASHES: Self = Self(6);
+    /// The keys that a script reads are tracked for its client's cache.
+    pub const SCRIPT_TRACKING: Self = Self(6);
+    /// A transaction across shards can swap databases.
+    pub const ATOMIC_SWAP: Self = Self(6);
+
+    /// CLUSTER ADOPT and ACCEPT-LOSS; CLUSTER UNSET, by which settings leave the metadata.
+    pub const RECOVERY_COMMANDS: Self = Self(6);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(6);

@@ -277,6 +277,9 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 pub const SNAPSHOT_CHUNKS_IN_FLIGHT_MAX: usize = 4;
 /// Bytes that the batches of one connection may add by offsets and copies before they end, where `maxmemory` may apply.
 pub const BATCH_GROWTH_MAX_BYTES: u64 = 128 * 1024 * 1024;
+
+/// A write that stores more may take long: the first use of a page of memory can be slow.
+pub const SHORT_WRITE_MAX_BYTES: usize = 4 << 20;
 /// Concurrent TLS handshakes of clients. One more evicts the oldest of the address that has the most.
 pub const TLS_HANDSHAKES_MAX: u64 = 1024;
 /// The time that a client has for its TLS handshake.

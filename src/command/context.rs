@@ -9,7 +9,7 @@ use crate::level::Level;
 use crate::storage::store::Store;
 use crate::storage::streams::StreamView;
 use crate::storage::{
-    Address, Engine, Expiry, HashRead, KeyMeta, ListRead, SetRead, StorageResult, StringValue, ZsetRead,
+    Address, Engine, Expiry, HashRead, KeyMeta, Kind, ListRead, SetRead, StorageResult, StringValue, ZsetRead,
 };
 use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
@@ -131,14 +131,22 @@ impl<'a> ReadContext<'a> {
 
     /// Kind and expiry of a key; counts nothing.
     pub fn meta(&self, key: &[u8]) -> StorageResult<Option<KeyMeta>> {
-        let at = self.at(key);
-        self.engine(at).meta(at, self.now)
+        self.meta_at(self.at(key))
+    }
+
+    fn meta_at(&self, at: Address<'_>) -> StorageResult<Option<KeyMeta>> {
+        let meta = self.engine(at).meta(at, self.now)?;
+        let is_expired = meta.as_ref().is_some_and(|meta| meta.kind == Kind::Hash)
+            && self.level >= Level::EXPIRED_HASHES
+            && self.store.may_have_due_fields(at.db, self.now)
+            && self.store.is_expired_hash(at, self.now)?;
+        Ok(meta.filter(|_| !is_expired))
     }
 
     /// Kind and expiry of a key, counting a hit or a miss.
     pub fn lookup_meta(&self, key: &[u8]) -> StorageResult<Option<KeyMeta>> {
         let at = self.at(key);
-        let found = self.count(self.engine(at).meta(at, self.now)?);
+        let found = self.count(self.meta_at(at)?);
         if self.touch && found.is_some() {
             self.engine(at).touch(at, self.now);
         }

@@ -79,6 +79,11 @@ impl CommandSpec {
     pub fn is_flush(&self) -> bool {
         matches!(self.name, "FLUSHDB" | "FLUSHALL")
     }
+
+    /// Whether it is SWAPDB, which must take effect on all slots at once.
+    pub fn is_swap(&self) -> bool {
+        self.name == "SWAPDB"
+    }
 }
 
 /// `DBSIZE`

@@ -5,6 +5,7 @@ use smallvec::SmallVec;
 
 use super::error::{CommandError, CommandResult};
 use crate::level::Level;
+use crate::limits::SHORT_WRITE_MAX_BYTES;
 use crate::resp::Reply;
 use crate::storage::Kind;
 use crate::types::Db;
@@ -100,8 +101,20 @@ impl CommandSpec {
         self.flags.has(Flags::FAST) || self.complexity == "O(1)"
     }
 
+    /// Whether the arguments can make a [short](Self::is_short) command long.
+    pub fn depends_on_arguments(&self) -> bool {
+        self.pops_a_count() || !matches!(self.growth, Growth::Arguments)
+    }
+
+    /// Whether it is [short](Self::is_short) with these arguments.
+    pub fn is_short_with(&self, args: &[&[u8]]) -> bool {
+        self.is_short()
+            && !(args.len() > 2 && self.pops_a_count())
+            && self.growth.bytes(args) <= SHORT_WRITE_MAX_BYTES as u64
+    }
+
     /// Whether it takes as many elements out of its key as an argument says, such as LPOP.
-    pub fn pops_a_count(&self) -> bool {
+    fn pops_a_count(&self) -> bool {
         self.flags.has(Flags::ANSWERS_VALUE) && self.args.iter().any(|arg| arg.name == "count")
     }
 }

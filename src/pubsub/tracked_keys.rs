@@ -62,7 +62,8 @@ impl TrackedKeys {
             TrackedKey { key: SmallVec::from_slice(key), readers: SmallVec::new() }
         };
         let readers = &mut entry.or_insert_with(new).into_mut().readers;
-        if readers.binary_search_by_key(&reader.tracker, |other| other.tracker).is_ok() {
+        if let Ok(at) = readers.binary_search_by_key(&reader.tracker, |other| other.tracker) {
+            readers[at].writes = readers[at].writes.min(reader.writes);
             return;
         }
         self.readers -= readers.len();

@@ -8,6 +8,7 @@
 //! ```text
 //! all keys   0 u8
 //! some keys  1 u8 | the writer's tracker u64 | keys: varint | for each: length varint, key
+//! a script has read a key (since level 6)  2 u8 | its tracker u64 | length varint, key
 //! ```
 
 use std::collections::BTreeMap;
@@ -118,9 +119,19 @@ impl Tracking {
     pub fn note_read<'k>(&self, tracker: &Tracker, keys: impl Iterator<Item = &'k [u8]>) {
         let reader = KeyReader { tracker: tracker.id, writes: tracker.writes.load(Relaxed) };
         for key in keys {
-            let state = &mut *self.state.lock();
-            state.keys.insert(key, reader, |id| state.trackers.contains_key(&id));
-            state.evict();
+            self.state.lock().insert(key, reader);
+        }
+    }
+
+    /// Notes a key that a script is about to read. Its client may be on any node.
+    pub fn note_script_read(&self, tracker: TrackerId, key: &[u8]) {
+        let mut state = self.state.lock();
+        if !state.note_script_read(tracker, key) {
+            PeerQueue::push_to_all(state.feeds.iter().map(Arc::as_ref), || {
+                let mut record = [&[2][..], &tracker.0.to_le_bytes()].concat();
+                push_sized(&mut record, key);
+                record
+            });
         }
     }
 
@@ -177,12 +188,15 @@ impl Tracking {
     pub fn receive(&self, records: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(records, "invalidations");
         while reader.remaining() > 0 {
-            if reader.flag()? {
-                let writer = TrackerId(reader.u64()?);
-                let keys = (0..reader.varint()?).map(|_| reader.sized()).collect::<Result<Vec<_>, _>>()?;
-                self.state.lock().invalidate(writer, &keys, false);
-            } else {
-                self.invalidate_all_here();
+            match reader.u8()? {
+                0 => self.invalidate_all_here(),
+                1 => {
+                    let writer = TrackerId(reader.u64()?);
+                    let keys = (0..reader.varint()?).map(|_| reader.sized()).collect::<Result<Vec<_>, _>>()?;
+                    self.state.lock().invalidate(writer, &keys, false);
+                }
+                2 => _ = self.state.lock().note_script_read(TrackerId(reader.u64()?), reader.sized()?),
+                _ => return Err(reader.error("an unknown kind of record")),
             }
         }
         Ok(())
@@ -196,6 +210,21 @@ impl Tracking {
 }
 
 impl State {
+    fn insert(&mut self, key: &[u8], reader: KeyReader) {
+        self.keys.insert(key, reader, |id| self.trackers.contains_key(&id));
+        self.evict();
+    }
+
+    /// Returns whether the tracker is on this node.
+    fn note_script_read(&mut self, tracker: TrackerId, key: &[u8]) -> bool {
+        let is_here = self.trackers.contains_key(&tracker);
+        if is_here {
+            // Any write that the client has begun may follow the read.
+            self.insert(key, KeyReader { tracker, writes: 0 });
+        }
+        is_here
+    }
+
     /// The tracked prefixes that a key starts with.
     fn prefixes_matching<'s>(&'s self, key: &[u8]) -> impl Iterator<Item = &'s [u8]> {
         let matching = prefixes_of(key, move |bound| {

@@ -37,8 +37,15 @@ const ALL_SHARDS: CommandError =
 
 /// Below level 5 these are not allowed at all, and other commands not when they would block.
 const BLOCKING_POPS: [&str; 6] = ["BLMOVE", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZPOPMAX", "BZPOPMIN"];
-/// Subcommands that are unknown below level 5.
-const NEW_SUBCOMMANDS: &[(&str, &str)] = &[("CLIENT", "CAPA")];
+/// Subcommands that are unknown below a level.
+const NEW_SUBCOMMANDS: &[(&str, &str, Level)] = &[
+    ("CLIENT", "CAPA", Level::REDIS_8),
+    ("BACKUP", "RELEASE", Level::ARCHIVE_WRITER),
+    ("BACKUP", "TAKEOVER", Level::ARCHIVE_WRITER),
+    ("CLUSTER", "ACCEPT-LOSS", Level::RECOVERY_COMMANDS),
+    ("CLUSTER", "ADOPT", Level::RECOVERY_COMMANDS),
+    ("CLUSTER", "UNSET", Level::RECOVERY_COMMANDS),
+];
 
 /// The commands of one call.
 pub(super) struct Commands<'c> {
@@ -267,6 +274,9 @@ impl<'c> Commands<'c> {
         const SLACK_BYTES: usize = 16 << 20;
         let (db, max_bytes) = (self.environment.db, self.invocation.budget.memory_bytes.saturating_add(SLACK_BYTES));
         self.has_written |= spec.is_write();
+        if let (Some(tracker), Handler::Read(_)) = (self.invocation.tracker, spec.handler) {
+            keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.host.track(tracker, args[at]));
+        }
         buffer.limit(max_bytes);
         let outcome = match spec.handler {
             Handler::Server(command) if !spec.flags.has(Flags::MAY_REPLICATE) => {
@@ -331,8 +341,9 @@ impl<'c> Commands<'c> {
 fn flags_of(spec: &CommandSpec, args: &[&[u8]], level: Level) -> Result<Flags, CommandError> {
     let (arity, flags) = match args.get(1).filter(|_| !spec.subcommands.is_empty()) {
         Some(name) => {
-            let is_known =
-                |it: &&Subcommand| level >= Level::REDIS_8 || !NEW_SUBCOMMANDS.contains(&(spec.name, it.name));
+            let is_known = |it: &&Subcommand| {
+                !NEW_SUBCOMMANDS.iter().any(|&(of, name, since)| level < since && (of, name) == (spec.name, it.name))
+            };
             find_subcommand(spec, name)
                 .filter(is_known)
                 .map(|subcommand| (subcommand.arity, subcommand.flags))

@@ -111,6 +111,9 @@ pub trait Host {
         false
     }
 
+    /// Tracks a key that is about to be read, for the [client's cache](super::Invocation::tracker).
+    fn track(&mut self, _tracker: u64, _key: &[u8]) {}
+
     /// Takes note of an event.
     fn note(&mut self, event: Event<'_>);
 

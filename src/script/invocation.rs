@@ -5,8 +5,9 @@
 //!
 //! ```text
 //! invocation = kind u8 | flags u8 | source: 32 bytes | function | steps | memory_bytes | user | rules | refusal
-//!              | [info] | [subscriptions] | [renames]
-//! kind       = 0 EVAL | 1 EVALSHA | 2 FCALL, and 3 more for the form with _RO; since level 5, 128 more if it is undoable
+//!              | [info] | [subscriptions] | [renames] | [tracker u64]
+//! kind       = 0 EVAL | 1 EVALSHA | 2 FCALL, and 3 more for the form with _RO; since level 5, 128 more if it is undoable;
+//!              since level 6, 64 more if it has a tracker
 //! flags      = 1 read-only | 2 over maxmemory | 4 DEBUG is allowed | 8 keys of any slot
 //!            | 16 full keyspaces refuse writes | 32 it has info | 64 it has subscriptions | 128 it has renames;
 //!              these four since level 5
@@ -20,6 +21,8 @@ use crate::command::{CommandSpec, Flags, SCRIPT_CALLS};
 
 /// The bit of [`Invocation::is_undoable`], beside the kind.
 const UNDOABLE: u8 = 128;
+/// The bit that announces [`Invocation::tracker`].
+const TRACKED: u8 = 64;
 
 /// What a call may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,6 +102,8 @@ pub struct Invocation<'a> {
     pub subscriptions: Option<&'a [u8]>,
     /// That node's encoded [`Renames`](crate::command::renames::Renames), if it has any.
     pub renames: Option<&'a [u8]>,
+    /// The ID under which the keys that it reads are tracked, if its client caches the reply.
+    pub tracker: Option<u64>,
 }
 
 impl<'a> Invocation<'a> {
@@ -113,7 +118,10 @@ impl<'a> Invocation<'a> {
             | u8::from(self.subscriptions.is_some()) << 6
             | u8::from(self.renames.is_some()) << 7;
         let mut out = Vec::with_capacity(64);
-        out.extend([self.kind.0 | if self.is_undoable { UNDOABLE } else { 0 }, flags]);
+        out.extend([
+            self.kind.0 | if self.is_undoable { UNDOABLE } else { 0 } | self.tracker.map_or(0, |_| TRACKED),
+            flags,
+        ]);
         out.extend(self.source);
         for number in [self.function as u64, self.budget.steps, self.budget.memory_bytes as u64] {
             push_varint(&mut out, number);
@@ -122,6 +130,7 @@ impl<'a> Invocation<'a> {
         for text in [self.user, self.rules, self.refusal].into_iter().chain(optional) {
             push_sized(&mut out, text);
         }
+        out.extend(self.tracker.into_iter().flat_map(u64::to_le_bytes));
         out
     }
 
@@ -133,7 +142,7 @@ impl<'a> Invocation<'a> {
 
     fn decode(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let (kind, flags) = (reader.u8()?, reader.u8()?);
-        let (kind, is_undoable) = (kind & !UNDOABLE, kind & UNDOABLE != 0);
+        let (kind, is_undoable, is_tracked) = (kind & !(UNDOABLE | TRACKED), kind & UNDOABLE != 0, kind & TRACKED != 0);
         if usize::from(kind) >= SCRIPT_CALLS.len() {
             return Err(reader.error("an unknown kind"));
         }
@@ -154,6 +163,7 @@ impl<'a> Invocation<'a> {
             info: (flags & 32 != 0).then(|| reader.sized()).transpose()?,
             subscriptions: (flags & 64 != 0).then(|| reader.sized()).transpose()?,
             renames: (flags & 128 != 0).then(|| reader.sized()).transpose()?,
+            tracker: is_tracked.then(|| reader.u64()).transpose()?,
         })
     }
 }

@@ -15,7 +15,7 @@ use crate::cluster::node::errors::OUT_OF_MEMORY;
 use crate::cluster::node::router::{Router, Target};
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, OptionalNode};
-use crate::command::{CommandError, CommandSpec, Flags};
+use crate::command::{CommandError, CommandSpec, Databases, Flags};
 use crate::datadir::DataDir;
 use crate::level::Level;
 use crate::pubsub::PubSub;
@@ -30,10 +30,11 @@ use crate::server::persistence::save::Saves;
 use crate::server::persistence::snapshot_flags::SnapshotFlags;
 use crate::server::process::ending::Shutdown;
 use crate::settings::{Origin, SettingError, Settings};
-use crate::shard::DISK_FULL;
+use crate::shard::{Admission, Write};
 use crate::stats::Counters;
 use crate::stats::process::Stats;
 use crate::storage::KeyspaceRules;
+use crate::types::Db;
 use crate::types::ReadPolicy;
 
 /// Settings that are looked at in every turn of a connection, copied out of [`Settings`] when they change.
@@ -219,18 +220,24 @@ impl Server {
 
     /// Why a write may not be executed on a shard now, if it may not.
     #[inline]
-    pub fn write_refusal(&self, spec: &CommandSpec, target: Option<&Target>) -> Option<CommandError> {
-        let is_over_memory = || self.counters.budget.is_full() || target.is_some_and(Target::is_over_memory_elsewhere);
+    pub fn write_refusal(&self, write @ (spec, _, args): Write<'_>, target: Option<&Target>) -> Option<CommandError> {
         if self.counters.import.is_held() && spec.is_write() {
             return Some(CommandError::Static("READONLY You can't write against a read only replica."));
         }
-        if spec.flags.has(Flags::DENYOOM) && is_over_memory() {
+        // That leader would refuse the whole batch, including its deletions.
+        if target.is_some_and(Target::is_over_memory_elsewhere) && spec.judged_as(args).flags.has(Flags::DENYOOM) {
             return Some(CommandError::Static(OUT_OF_MEMORY));
         }
-        let has_full_disk = |target: &Target| {
-            target.local().is_some_and(|shard| shard.space.lacks_disk_for(spec)) && target.serving().is_some()
-        };
-        target.is_some_and(has_full_disk).then_some(CommandError::Static(DISK_FULL))
+        let shard = target.and_then(Target::local).map(Arc::as_ref);
+        Admission { budget: Some(&self.counters.budget), shard }.refusal(write).map(CommandError::Static)
+    }
+
+    /// The same for a write whose keys are not known.
+    pub fn refusal_without_keys(&self, spec: &CommandSpec, target: Option<&Target>) -> Option<CommandError> {
+        self.write_refusal(
+            (&CommandSpec { keys: &[], databases: Databases::Selected, ..*spec }, Db(0), &[spec.name.as_bytes()]),
+            target,
+        )
     }
 
     /// How reads make sure that they miss nothing, where neither the connection nor the keyspace says.
@@ -241,7 +248,8 @@ impl Server {
 
     /// Takes a sample of the memory in use and compares it with `maxmemory`.
     pub fn sample_memory(&self) {
-        let used = memory::allocator().used;
+        let memory::AllocatorUsage { used, retained, .. } = memory::allocator();
+        crate::stats::address_space::sample(retained);
         self.used_memory.store(used, Ordering::Relaxed);
         self.stats.peak_memory.fetch_max(used, Ordering::Relaxed);
         self.counters.budget.note_memory(used, || {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use super::Shard;
 use crate::clock;
-use crate::command::{CommandSpec, ReadContext};
+use crate::command::{CommandSpec, Group, ReadContext};
 use crate::storage::store::Store;
 use crate::types::UnixMs;
 
@@ -71,10 +71,23 @@ impl Shard {
     }
 }
 
-/// Whether a read may have passed over an expired key. Redis would have removed that key, so a sweep follows.
+/// Whether a read may have passed over an expired key or field. Redis would have removed it, so a sweep follows.
 #[inline]
-pub fn may_have_met_expired(spec: &CommandSpec, read: &ReadContext<'_>) -> bool {
-    read.misses.get() > 0 || (read.hits.get() == 0 && matches!(spec.name, "SCAN" | "RANDOMKEY"))
+pub fn may_have_met_expired(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {
+    read.misses.get() > 0
+        || (read.hits.get() == 0 && matches!(spec.name, "SCAN" | "RANDOMKEY"))
+        || (spec.group == Group::Hash && has_met_expired_field(spec, args, read))
+}
+
+fn has_met_expired_field(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {
+    if !read.store.may_have_due_fields(read.db, read.now)
+        || !matches!(spec.name, "HGET" | "HMGET" | "HEXISTS" | "HSTRLEN")
+    {
+        return false;
+    }
+    let at = read.at(args[1]);
+    let Ok(Some(hash)) = read.engine(at).hash(at, UnixMs(i64::MIN)) else { return false };
+    args[2..].iter().any(|field| matches!(hash.field_expiry(field), Ok(Some(Some(expiry))) if expiry < read.now))
 }
 
 pub(super) fn sweep_expired(shard: &Arc<Shard>) {

@@ -25,7 +25,7 @@
 //! | `scratch.rs` | | | commands on copies of values, for transactions across shards |
 //! | `scripts/` | `Scripts` | `Run`, `LoggedScript` | execution, limits and texts of scripts |
 //! | `snapshot/` | `SnapshotSchedule` | [`Frozen`], [`ShardImage`] | when snapshots are taken, their format, images for SAVE |
-//! | `space/` | `Space` | | eviction, and which writes a full disk admits |
+//! | `space/` | `Space` | `Admission` | eviction, and which writes fit into memory and on disk |
 //! | `recovery/` | `Recovery` | `Reconciliation` | divergence, panics, damaged files, the scrub |
 //! | [`slots`] | `Slots` | `SlotCopy` | slot ownership and migration |
 //! | [`locks`] | `Locking` | `StepAdmission`, `Trial` | the shard's part in transactions across shards |
@@ -95,6 +95,7 @@ pub use snapshot::SnapshotSchedule;
 pub use snapshot::frozen::Frozen;
 pub use snapshot::image::{ShardImage, VisitValue};
 pub use space::Space;
+pub use space::admission::{Admission, Write};
 pub use space::eviction::{Candidate, Inquiry, Offer};
 pub use time::Time;
 pub use write::cross_engine::spans_engines;

@@ -3,6 +3,7 @@
 //! INFO, SLOWLOG and LATENCY read what is here; shards and the server write it. The bus and the log count for themselves.
 //! Shards and the server also meet here about the memory budget, long scripts and a live import.
 
+pub mod address_space;
 pub mod budget;
 pub mod command_log;
 pub mod counters;

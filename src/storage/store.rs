@@ -1,5 +1,6 @@
 //! All keyspaces of one shard.
 
+mod expired_hashes;
 mod fork;
 mod placing;
 mod portion;

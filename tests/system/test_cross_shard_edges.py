@@ -1,11 +1,13 @@
 """Scripts and blocks at the edges: other engines, another node's memory limit, restarts, and the passing of time."""
 
 import os
+import random
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import Client, Disconnected, ReplyError, wait_until
+from harness import Client, Disconnected, ReplyError, info, wait_until
 
 DEBUG = {"enable-debug-command": "yes"}
 KEYS = [f"key{number}" for number in range(8)]
@@ -41,14 +43,66 @@ def test_a_second_engine_changes_no_result(server, two_engines, shards):
     assert node.start().call(*requests[-1]) == expected[-1]
 
 
-@pytest.mark.parametrize(
-    "shards", [4, pytest.param(1, marks=pytest.mark.xfail(strict=True, reason="a block in the log cannot be undone across engines"))]
-)
+@pytest.mark.parametrize("shards", [1, 4])
 def test_a_script_in_a_block_reaches_an_undeclared_engine(server, two_engines, shards):
     node = server({"config": two_engines, "shards": shards, "cross-shard-max-ms": 30000})
     script = "redis.call('DECR', KEYS[1]) return redis.call('INCR', 'd:b')"
     with node.client() as client:
         assert client.pipeline([("MULTI",), ("EVAL", script, 1, "a"), ("EXEC",)])[-1] == [1]
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_undone_requests_stay_undone_when_the_disk_engine_is_ahead(server, two_engines, shards):
+    node, redis = server({"config": two_engines, "shards": shards, "cross-shard-max-ms": 30000}), server(kind="redis8")
+    chance, keys = random.Random(6), ["{t}a", "{t}b", "d:{t}a", "d:{t}b"]
+    script = "if redis.call('INCR', KEYS[1]) % 2 == 0 then return redis.call('INCR', ARGV[1]) end"
+
+    def command():
+        one, other = chance.choices(keys, k=2)
+        return chance.choice([("INCR", one), ("GET", one), ("EVAL", script, 1, one, other), ("EVAL", script, 1, one, one)])
+
+    with node.client() as ours, redis.client() as theirs:
+        for _ in range(150):
+            block = [("MULTI",), *(command() for _ in range(chance.randint(1, 3))), ("EXEC",)]
+            requests = [command(), *block, command(), command()]
+            assert ours.pipeline(requests) == theirs.pipeline(requests), requests
+    for number in range(6):
+        node.call("SETRANGE", f"d:{{t}}large{number}", 30 << 20, "x")
+    wait_until("the engine has written its files", lambda: list(node.directory.glob("shard-*/lsm/*.sst")))
+    assert not list(node.directory.glob("shard-*/*.snap*")), "the log would not be replayed"
+    node.kill()
+    assert node.start().call("MGET", *keys) == redis.call("MGET", *keys)
+
+
+def test_pipelined_scripts_in_memory_share_log_entries(server, two_engines):
+    node = server({"config": two_engines})
+    with node.client() as client:
+        replies = client.pipeline([("EVAL", "return redis.call('INCR', KEYS[1] .. ':n')", 1, "a")] * 500)
+        assert replies == list(range(1, 501))
+        assert int(info(client)["raft_entries_applied"]) < 100
+
+
+@pytest.mark.parametrize("commands", ["atomic", "split"])
+def test_swapdb_takes_effect_on_all_shards_at_once(server, engine, commands):
+    node = server({"shards": 4, "cross-shard-max-ms": 30000, "multi-key-commands": commands}, engine)
+    with node.client() as client:
+        for db in (0, 1):
+            client.pipeline([("SELECT", db), *(("SET", key, db) for key in KEYS)])
+
+    def swap():
+        with node.client() as client:
+            requests = [("SWAPDB", 0, 1), ("SUNIONSTORE", "x", "y", "z")]
+            assert all(client.pipeline(requests) == ["OK", 0] for _ in range(101))
+
+    with ThreadPoolExecutor() as pool, node.client() as client:
+        swapping = pool.submit(swap)
+        while not swapping.done():
+            assert len(set(client.pipeline([("MULTI",), ("MGET", *KEYS), ("EXEC",)])[-1][0])) == 1
+        swapping.result()
+    with pytest.raises(ReplyError, match="out of range"):
+        node.call("SWAPDB", 0, 99)
+    node.kill()
+    assert set(node.start().call("MGET", *KEYS)) == {b"1"}
 
 
 def test_an_unused_engine_limits_no_block(server, two_engines):

@@ -263,3 +263,16 @@ def test_only_small_deletions_use_the_reserve(server, small_disk):
     ]:
         assert "MISCONF" in str(answer(node, *request)), request[:2]
     assert node.call("DEL", "c", "d") == 2
+
+
+@pytest.mark.root
+def test_a_move_between_engines_does_not_use_the_reserve(server, small_disk, tmp_path):
+    (config := tmp_path / "two.toml").write_text('[[keyspace]]\nname = "disk"\nprefix = "d:"\nengine = "lsm"\n')
+    disk = small_disk(128)
+    node = start_on(disk, server({"config": config}, start=False)).start()
+    node.call("SETRANGE", "large", 15 << 20, "x")
+    fill_from_outside(disk)
+    wait_refused(node)
+    with pytest.raises(ReplyError, match="MISCONF"):
+        node.call("RENAME", "large", "d:large")
+    assert node.call("DEL", "large") == 1

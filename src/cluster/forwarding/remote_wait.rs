@@ -161,7 +161,7 @@ async fn wait_here(
         return Ok(vec![CALLED_OFF].into());
     }
     // Who has waited before waits on.
-    if let Some(refusal) = server::refusal(node, &shard, &batch).filter(|_| place == 0) {
+    if let Some(refusal) = server::refusal(&shard, &batch).filter(|_| place == 0) {
         return Ok(refused(refusal));
     }
     let left = (left_ms > 0).then(|| Duration::from_millis(left_ms));

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::wire::{self, answer, answer_with_work, read_request};
 use crate::bus::Answer;
-use crate::cluster::node::errors::{OUT_OF_MEMORY, REPLIES_OVER_LIMIT, STILL_MIGRATING, UNKNOWN};
+use crate::cluster::node::errors::{REPLIES_OVER_LIMIT, STILL_MIGRATING, UNKNOWN};
 use crate::cluster::node::{ClusterNode, services};
-use crate::shard::{CommandBatch, Executed, Mailbox, Shard};
+use crate::shard::{Admission, CommandBatch, Executed, Mailbox, Shard};
 use crate::types::ShardId;
 
 /// Most bytes of commands that are read where the connections between nodes are served.
@@ -25,7 +25,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 // It may be empty, which even a stale read must not see.
                 return Ok(answer(Executed::NotLeader(None)));
             }
-            if let Some(refusal) = refusal(&node, &shard, &batch) {
+            if let Some(refusal) = refusal(&shard, &batch) {
                 return Ok(answer(Executed::Refused(refusal)));
             }
             if batch.lacks_source {
@@ -58,13 +58,11 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 
 /// Why a batch of another node is not executed here, if it is not: that node knows its own memory only, and its
 /// metadata may be old.
-pub(super) fn refusal(node: &ClusterNode, shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
+pub(super) fn refusal(shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
     if shard.lacks_scope(batch) {
         return Some(STILL_MIGRATING);
     }
-    let is_over =
-        (node.factory.counters.budget.is_full() && batch.takes_memory()) || shard.space.writes_to_full_keyspace(batch);
-    (is_over && shard.is_leader()).then_some(OUT_OF_MEMORY)
+    Admission::of(shard).refusal_of_batch(batch).filter(|_| shard.is_leader())
 }
 
 /// What is refused is sent to another leader. So writes that were cut off, as when the process ends, are not refused: they may be

@@ -174,6 +174,8 @@ impl Writer {
                 drop(queue);
                 shared.room.notify_waiters();
                 if self.marked < self.synced {
+                    // The buffer of a large entry must not double for this.
+                    self.batch.bytes.reserve_exact(record::SYNCED_BYTES);
                     record::put_synced(&mut self.batch.bytes, self.synced);
                     self.marked = self.synced;
                 }

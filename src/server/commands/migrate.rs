@@ -106,10 +106,11 @@ pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
         Route::NoShards => return Err(CommandError::Static(NO_SHARDS)),
         _ => return Err(CommandError::Static(CROSS_SLOT)),
     };
-    let refusal =
-        |key: &&[u8]| call.server.write_refusal(spec("MIGRATE"), Some(router.target(router.position_of_key(key))));
+    let refusal = |key: &&[u8]| {
+        call.server.refusal_without_keys(spec("MIGRATE"), Some(router.target(router.position_of_key(key))))
+    };
     let refusal = match position {
-        Some(position) => call.server.write_refusal(spec("MIGRATE"), Some(router.target(position))),
+        Some(position) => call.server.refusal_without_keys(spec("MIGRATE"), Some(router.target(position))),
         None => keys.iter().find_map(refusal),
     };
     if let Some(error) = refusal {

@@ -82,7 +82,7 @@ fn late_bulk(text: &str) -> LateReply {
 fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let like = find(like).expect("it is in the table");
-    server.write_refusal(like, None).map_or(Ok(()), Err)?;
+    server.refusal_without_keys(like, None).map_or(Ok(()), Err)?;
     let change = LibraryChange::parse(&server, call.args)?;
     // A cluster client sends the change to every primary, and the first makes it for all.
     let is_repeated = call.session.kind.is_member();

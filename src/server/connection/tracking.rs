@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::session::Session;
 use crate::command::{CommandSpec, Flags, Handler, ServerCommand, Waiting, keys_of};
+use crate::level::Level;
 use crate::pubsub::{Tracker, TrackerId, TrackingMode};
 use crate::server::Server;
 use crate::server::dispatch::transaction::Queued;
@@ -32,6 +33,12 @@ impl Session {
         if spec.is_write() || spec.flags.has(Flags::SCRIPT) {
             tracker.note_write();
         }
+    }
+
+    /// The tracker for the keys that the next script reads.
+    pub(in crate::server) fn script_tracker(&self) -> Option<u64> {
+        let tracker = self.tracker.as_ref()?;
+        (self.tracks_reads(tracker) && Level::SCRIPT_TRACKING.is_in_force()).then_some(tracker.id.0)
     }
 
     fn tracks_reads(&self, tracker: &Tracker) -> bool {

@@ -1,6 +1,6 @@
 //! Divides requests that need no trial among their shards, and puts the replies together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::node::merge::{Merge, Part, merge};
 use crate::command::{CommandSpec, Databases, Flags, Shards, keys_of};
@@ -8,7 +8,7 @@ use crate::resp::{Protocol, Reply};
 use crate::shard::locks::Operation;
 use crate::shard::{Request, Step};
 use crate::types::slot::slot_of;
-use crate::types::{ShardId, Slot};
+use crate::types::{ShardId, Slot, SlotSet};
 
 /// The replies of each shard, one for each of its operations. A shard is missing if its replies were lost.
 pub(super) type ShardReplies = BTreeMap<ShardId, Vec<Vec<u8>>>;
@@ -24,7 +24,8 @@ pub(super) fn is_divisible(spec: &CommandSpec, arg_count: usize, key_count: usiz
                 && !spec.flags.has(Flags::SCRIPT)
                 && !matches!(spec.name, "SORT" | "SORT_RO")
         }
-        Shards::All(_) | Shards::InTurn | Shards::AnyOne => false,
+        Shards::All(_) => spec.is_swap(),
+        Shards::InTurn | Shards::AnyOne => false,
     }
 }
 
@@ -74,6 +75,11 @@ impl Division {
                 routes.push(position as u16);
             }
             Some(Merge::of(combine, &args))
+        } else if step.spec.is_swap() {
+            let shards: BTreeSet<ShardId> = SlotSet::all().iter().map(shard_of).collect();
+            parts.extend(shards.into_iter().map(|shard| (shard, step.args.clone())));
+            // All shards give the same reply.
+            None
         } else {
             let keys = keys_of(step.spec, &args).unwrap_or_default();
             let slot = keys.first().map_or(Slot(0), |&(at, _)| slot_of(args[at]));

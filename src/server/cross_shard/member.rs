@@ -20,8 +20,8 @@ use crate::server::Server;
 use crate::shard::locks::Client;
 use crate::shard::{Mailbox, Replies, Request};
 use crate::stats::counters::Tally;
-use crate::types::Slot;
 use crate::types::slot::slot_of;
+use crate::types::{Slot, SlotSet};
 
 /// The replies of several clients together may have so many bytes, or as many as those of one.
 const GROUP_REPLIES_MAX_BYTES: usize = 1024 * 1024 * 1024;
@@ -81,6 +81,9 @@ impl Member {
                 let args = step.borrowed();
                 let keys = keys_of(step.spec, &args).unwrap_or_default();
                 slots.extend(keys.iter().map(|&(at, _)| slot_of(args[at])));
+                if step.spec.is_swap() {
+                    slots.extend(SlotSet::all().iter());
+                }
                 bytes += args.iter().map(|arg| arg.len()).sum::<usize>();
                 are_divisible &= is_divisible(step.spec, args.len(), keys.len());
                 if step.spec.flags.has(Flags::SCRIPT) {
@@ -120,7 +123,9 @@ impl Member {
     }
 
     pub(super) fn size(&self) -> Size {
-        Size { requests: 1, bytes: self.bytes }
+        // No trial can swap databases, so SWAPDB shares its transaction with nothing.
+        let swaps = self.request.steps.iter().any(|step| step.spec.is_swap());
+        if swaps { Size::ALONE } else { Size { requests: 1, bytes: self.bytes } }
     }
 
     /// The reply of a MULTI block whose watch has failed.

@@ -6,10 +6,10 @@ use super::dispatcher::{Dispatcher, Outcome, full};
 use super::pending::{DRIVER, Routed};
 use super::request::Request;
 use crate::cluster::node::router::Router;
-use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Growth, Handler, Waiting, keys_of};
+use crate::level::Level;
 use crate::server::connection::session::Session;
-use crate::shard::is_heavy;
+use crate::shard::{Write, is_heavy};
 use crate::types::ReadPolicy;
 
 /// The positions of the shards that a command names keys of, or of all if it is about all keys. The table must not be empty.
@@ -34,12 +34,10 @@ impl Dispatcher<'_> {
         !self.router.is_undivided() && !self.router.is_empty() && self.server.may_transact(session)
     }
 
-    /// Whether a command that divides by key over several shards runs as a transaction.
+    /// Whether a command that divides over several shards runs as a transaction.
     pub(super) fn is_atomic(&self, request: &Request<'_>, policy: ReadPolicy) -> bool {
-        !request.spec.keys.is_empty()
-            && policy != ReadPolicy::Stale
-            && !self.server.splits_commands()
-            && self.crosses_shards(request.session)
+        let by_key = !request.spec.keys.is_empty() && policy != ReadPolicy::Stale && !self.server.splits_commands();
+        (by_key || (request.spec.is_swap() && Level::ATOMIC_SWAP.is_in_force())) && self.crosses_shards(request.session)
     }
 
     /// Routes a command with several slots that does not divide by key.
@@ -54,7 +52,7 @@ impl Dispatcher<'_> {
             if !request.batches.is_empty() {
                 return Outcome::FlushFirst;
             }
-            return match self.refusal_across(spec, args) {
+            return match self.refusal_across(request.as_write()) {
                 Some(error) => self.reject_write(request, &error),
                 None => self.wait_across_slots(request, waiting),
             };
@@ -77,10 +75,7 @@ impl Dispatcher<'_> {
         if self.server.pause_concerns(spec) {
             return if request.batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
-        if self.server.counters.budget.refuses(spec, request.session.db, args) {
-            return self.reject_write(request, &CommandError::Static(OUT_OF_MEMORY));
-        }
-        if let Some(error) = self.refusal_across(spec, args) {
+        if let Some(error) = self.refusal_across(request.as_write()) {
             return self.reject_write(request, &error);
         }
         let policy = self.policy(request);
@@ -95,12 +90,11 @@ impl Dispatcher<'_> {
     }
 
     /// Why this node or one of a write's shards refuses it now, if any does.
-    pub(super) fn refusal_across(&self, spec: &'static CommandSpec, args: &[&[u8]]) -> Option<CommandError> {
+    pub(super) fn refusal_across(&self, write @ (spec, _, args): Write<'_>) -> Option<CommandError> {
         if !matches!(spec.handler, Handler::Write(_)) {
             return None;
         }
         let targets = positions_of(self.router, spec, args).into_iter().map(|at| Some(self.router.target(at)));
-        let judged = spec.judged_as(args);
-        targets.chain([None]).find_map(|target| self.server.write_refusal(judged, target))
+        targets.chain([None]).find_map(|target| self.server.write_refusal(write, target))
     }
 }

@@ -29,11 +29,6 @@ use crate::types::{Db, SlotSet};
 /// The answer to SWAPDB. A slot that migrates between its parts would be swapped twice, or not at all.
 const NO_SWAPDB: &str = "ERR SWAPDB is not allowed in a cluster with multiple shards";
 
-/// Is true if one shard must execute the command for all slots at once.
-pub(in crate::server) fn is_indivisible(spec: &CommandSpec) -> bool {
-    spec.name == "SWAPDB"
-}
-
 impl Server {
     /// Whether slots may change their shard.
     pub(in crate::server) fn may_migrate_slots(&self) -> bool {
@@ -190,7 +185,7 @@ impl AllKeys {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> Result<Vec<u8>, Moved> {
-        if is_indivisible(spec) && !scope.is_all() {
+        if spec.is_swap() && !scope.is_all() {
             return Ok(self.error(NO_SWAPDB));
         }
         let node = self.server.cluster.as_ref().expect("only a cluster has parts");

@@ -421,7 +421,7 @@ impl<'s> Dispatcher<'s> {
         self.last_read_ended = Some(ended);
         self.busy_ns += nanos;
         self.tally.lease_reads += 1;
-        if may_have_met_expired(spec, &context) && shard.has_due_keys(store, self.now) {
+        if may_have_met_expired(spec, args, &context) && shard.has_due_keys(store, self.now) {
             // The read met a key whose time has come: it is removed before the next command.
             self.release();
             let shard = Arc::clone(shard);

@@ -3,7 +3,6 @@
 //! The request is set aside as in a pause of clients, and dispatched again after the mark. Scripts get no such mark: what they
 //! call is known only when all replicas execute them.
 
-use super::all_keys::is_indivisible;
 use super::dispatcher::{Dispatcher, Outcome};
 use super::request::Request;
 use crate::command::{CommandSpec, replaces_a_database};
@@ -19,7 +18,7 @@ impl Dispatcher<'_> {
     pub(super) fn await_flush_mark(&self, request: &mut Request<'_>) -> Option<Outcome> {
         let backups = self.server.backups.get()?;
         // A cluster with several shards refuses SWAPDB.
-        let swaps = |spec| is_indivisible(spec) && (self.server.cluster.is_none() || self.router.len() == 1);
+        let swaps = |spec: &CommandSpec| spec.is_swap() && (self.server.cluster.is_none() || self.router.len() == 1);
         let may_run = |spec: &'static CommandSpec| spec.is_flush() || swaps(spec);
         // A label for a mistyped command would hide the last real flush from `restore --before-flush`.
         let is_valid = |spec, args: &[&[u8]]| replaces_a_database(spec, args, self.server.shared().databases);

@@ -16,3 +16,11 @@ pub(in crate::server) struct Request<'a> {
     /// Where an immediate reply goes.
     pub(in crate::server) out: &'a mut ReplyBuffer,
 }
+
+impl Request<'_> {
+    /// The command, for the admission check.
+    #[inline]
+    pub(super) fn as_write(&self) -> crate::shard::Write<'_> {
+        (self.spec, self.session.db, self.args)
+    }
+}

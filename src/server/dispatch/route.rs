@@ -10,7 +10,6 @@ use super::pending::{LastPublisher, PendingBatches, Routed};
 use super::request::Request;
 use crate::clock;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Split};
-use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{
     CommandError, CommandSpec, Flags, Growth, Handler, ServerCommand, Waiting, keys_of, slot_of_only_key,
 };
@@ -39,9 +38,6 @@ impl Dispatcher<'_> {
         let redirects = self.server.redirects(request.session);
         if redirects && let Some(error) = self.redirection(request.session, policy, spec, args) {
             return self.refuse_in_turn(request, &error);
-        }
-        if self.server.counters.budget.refuses(spec, request.session.db, args) {
-            return self.reject_write(request, &CommandError::Static(OUT_OF_MEMORY));
         }
         if writes
             && spec.keys.is_empty()
@@ -138,7 +134,8 @@ impl Dispatcher<'_> {
         writes: bool,
         waiting: Waiting,
     ) -> Outcome {
-        if writes && let Some(error) = self.server.write_refusal(request.spec, Some(self.router.target(position))) {
+        if writes && let Some(error) = self.server.write_refusal(request.as_write(), Some(self.router.target(position)))
+        {
             return self.reject_write(request, &error);
         }
         if !request.batches.is_empty() {
@@ -211,6 +208,10 @@ impl Dispatcher<'_> {
             None if self.server.rules.has_read_policies() => self.policy_of_keys(db, spec, args),
             None => self.server.read_policy(),
         };
+        if session.tracker.is_some() && spec.flags.has(Flags::SCRIPT) {
+            // Only the leader can report a script's reads in order with the changes.
+            return policy.stricter(ReadPolicy::Lease);
+        }
         // What is read after WATCH is what EXEC relies on. A stale value in a cache would stay: its invalidation is past.
         let is_watching = session.client.watched_keys.load(Ordering::Relaxed) > 0;
         if is_watching || session.tracker.is_some() { policy.stricter(ReadPolicy::Follower) } else { policy }
@@ -285,7 +286,7 @@ impl Dispatcher<'_> {
     fn write(&mut self, request: &mut Request<'_>, routed @ Routed { position, .. }: Routed) -> Outcome {
         let Request { spec, args, .. } = *request;
         let target = self.router.target(position);
-        if let Some(error) = self.server.write_refusal(spec.judged_as(args), Some(target)) {
+        if let Some(error) = self.server.write_refusal(request.as_write(), Some(target)) {
             return self.reject_write(request, &error);
         }
         if request.batches.exclude_writes() {
@@ -333,7 +334,7 @@ impl Dispatcher<'_> {
             return Outcome::FlushFirst;
         }
         let mut targets = split.parts.iter().map(|&(position, _)| self.router.target(position));
-        if let Some(error) = targets.find_map(|target| self.server.write_refusal(spec, Some(target))) {
+        if let Some(error) = targets.find_map(|target| self.server.write_refusal(request.as_write(), Some(target))) {
             return self.reject_write(request, &error);
         }
         if request.batches.heavy() >= request.session.batch_heavy_max && is_heavy(spec, args.len()) {

@@ -28,7 +28,8 @@ impl Dispatcher<'_> {
         if !request.batches.is_empty() {
             return Outcome::FlushFirst;
         }
-        let refusal = || self.router.targets().iter().find_map(|target| self.server.write_refusal(spec, Some(target)));
+        let refusal =
+            || self.router.targets().iter().find_map(|target| self.server.refusal_without_keys(spec, Some(target)));
         if let Some(error) = spec.is_write().then(refusal).flatten() {
             return self.refuse_in_turn(request, &error);
         }

@@ -34,7 +34,7 @@ pub(super) struct Prepared {
     spec: &'static CommandSpec,
     program: Arc<Program>,
     invocation: Vec<u8>,
-    is_undoable: bool,
+    pub(super) is_undoable: bool,
 }
 
 impl Prepared {
@@ -48,6 +48,15 @@ impl Prepared {
         request.push(&self.invocation[..]);
         request
     }
+}
+
+/// What is executed together with a script.
+#[derive(Clone, Copy)]
+enum Company {
+    Alone,
+    Block,
+    /// A block in the log that flushes or swaps databases.
+    IrreversibleBlock,
 }
 
 /// What a script that runs long means for a command.
@@ -72,9 +81,9 @@ impl Dispatcher<'_> {
             // INFO shows the connection's earlier writes.
             return Outcome::FlushFirst;
         }
-        match program
-            .and_then(|program| self.server.prepare_script(self.router, request.session, program, (spec, args), true))
-        {
+        match program.and_then(|program| {
+            self.server.prepare_script(self.router, request.session, program, (spec, args), Company::Alone)
+        }) {
             Ok(prepared) => {
                 let args = prepared.request(args);
                 let mut call = Request {
@@ -114,7 +123,7 @@ impl Dispatcher<'_> {
                 request.batches.hold_other_shards_except_scripts();
             }
             // The shard would hand these back if a write came behind them.
-            if !request.spec.is_write() || self.server.has_several_engines() {
+            if !request.spec.is_write() || self.server.script_must_be_last(request.session.db, request.args) {
                 request.batches.hold_writes();
             }
         }
@@ -162,14 +171,14 @@ impl Server {
         self.pause_concerns(spec) && !(spec.flags.has(Flags::SCRIPT) && is_exempt(Kind::of(spec)))
     }
 
-    /// Decides what the script of a request may do. `may_change_engine` is false within a block that goes to the log.
+    /// Decides what the script of a request may do.
     fn prepare_script(
         self: &Arc<Self>,
         router: &Router,
         session: &mut Session,
         program: Arc<Program>,
         (spec, args): (&'static CommandSpec, &[&[u8]]),
-        may_change_engine: bool,
+        company: Company,
     ) -> Result<Prepared, CommandError> {
         let kind = Kind::of(spec);
         if kind.is_function() && parse_i64(args[2]).is_none() {
@@ -194,11 +203,15 @@ impl Server {
         let only_reads = program.only_reads && names_are_plain;
         let may_use_keys = !program.uses_no_keys || !names_are_plain;
         let is_read_only = !spec.is_write() || has(ScriptFlags::NO_WRITES) || only_reads;
+        let is_logged_and_undoable = match company {
+            Company::Alone => !is_read_only,
+            Company::Block => spec.is_write(),
+            Company::IrreversibleBlock => false,
+        };
         // With one shard it has all slots, but in the log it can write to only one engine.
         let may_leave = !router.is_undivided()
             || (self.has_several_engines()
-                && may_change_engine
-                && !is_read_only
+                && is_logged_and_undoable
                 && !(program.keeps_to_declared_keys && names_are_plain)
                 && Level::ENGINE_TRANSACTIONS.is_in_force());
         let is_undoable = may_use_keys && may_leave && !router.is_empty() && self.may_transact(session);
@@ -227,6 +240,7 @@ impl Server {
             info: observed.info.as_deref(),
             subscriptions: observed.subscriptions.as_deref(),
             renames: renames.as_deref(),
+            tracker: session.script_tracker().filter(|_| !(program.keeps_to_declared_keys && names_are_plain)),
         };
         let spec = if is_read_only { kind.read_only().spec() } else { spec };
         Ok(Prepared { spec, invocation: invocation.encode(), program, is_undoable })
@@ -253,8 +267,9 @@ impl Server {
             Route::One(position) => Some(router.target(position)),
             _ => None,
         };
-        matches!(self.write_refusal(set, target), Some(CommandError::Static(OUT_OF_MEMORY)))
-            || keys.iter().any(|key| self.counters.budget.refuses(set, session.db, &[b"SET", key, b""]))
+        let of_keys = keys.iter().map(|key| self.write_refusal((set, session.db, &[b"SET", key, b""]), target));
+        let mut refusals = of_keys.chain([self.refusal_without_keys(set, target)]);
+        refusals.any(|refusal| matches!(refusal, Some(CommandError::Static(OUT_OF_MEMORY))))
     }
 
     /// Prepares the scripts of a transaction. Their texts are known while the result is kept.
@@ -269,6 +284,9 @@ impl Server {
         let Some(last) = transaction.commands.iter().rposition(|queued| queued.spec.flags.has(Flags::SCRIPT)) else {
             return all;
         };
+        let is_irreversible =
+            !is_driven && transaction.commands.iter().any(|it| it.spec.is_flush() || it.spec.is_swap());
+        let company = if is_irreversible { Company::IrreversibleBlock } else { Company::Block };
         let mut staged = Staged::of(self, &transaction.commands);
         for queued in &mut transaction.commands[..=last] {
             let (sent, spec) = (queued.borrowed(), queued.spec);
@@ -284,7 +302,7 @@ impl Server {
             let uncached = program.as_ref().ok().filter(|_| staged.is_some() && kind.has_text());
             let script = uncached.map(|program| Arc::clone(&program.source));
             let mut invoked = match program
-                .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), is_driven))
+                .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), company))
             {
                 Ok(prepared) => {
                     // The transaction is planned already.

@@ -19,7 +19,6 @@
 mod plan;
 mod watch;
 
-use super::all_keys::is_indivisible;
 use super::dispatcher::{Dispatcher, Outcome, Timed, full};
 use super::pending::DRIVER;
 use super::request::Request;
@@ -132,7 +131,7 @@ impl Dispatcher<'_> {
         if matches!(spec.handler, Handler::Server(_)) {
             return None;
         }
-        if let Some(error) = self.server.write_refusal(spec.judged_as(args), None) {
+        if let Some(error) = self.server.refusal_without_keys(spec.judged_as(args), None) {
             return Some(error);
         }
         if self.server.redirects(request.session)
@@ -141,7 +140,7 @@ impl Dispatcher<'_> {
             return Some(error);
         }
         if self.crosses_shards(request.session) {
-            return is_indivisible(spec).then_some(NO_SWAP);
+            return spec.is_swap().then_some(NO_SWAP);
         }
         match self.router.route(spec, args) {
             Route::One(_) => None,
@@ -237,7 +236,7 @@ impl Dispatcher<'_> {
         let started = clock::instant();
         let Some(mut transaction) = request.session.take_transaction() else { return Outcome::Done };
         self.release();
-        let _scripts =
+        let scripts =
             self.server.prepare_scripts(self.router, request.session, &mut transaction, plan.position == DRIVER);
         let leaves =
             |queued: &Queued| queued.spec.flags.has(Flags::SCRIPT) && Habit::of(&queued.borrowed()) == Habit::Leaves;
@@ -260,6 +259,12 @@ impl Dispatcher<'_> {
             request.batches.push_transaction(plan.position, &commands);
             if has_scripts {
                 request.batches.hold_other_shards();
+            }
+            let mut calls = commands.iter().filter(|(spec, ..)| spec.flags.has(Flags::SCRIPT));
+            if scripts.iter().any(|script| script.is_undoable)
+                && calls.any(|(_, db, args)| self.server.script_must_be_last(*db, args))
+            {
+                request.batches.hold_writes();
             }
             let policies = commands.iter().map(|(spec, db, args)| self.policy_in(*db, request.session, spec, args));
             request.batches.demand(plan.position, policies.reduce(ReadPolicy::stricter).unwrap_or_default());

@@ -13,17 +13,16 @@ use super::arguments::refusal;
 use super::fence::FencingToken;
 use super::source::{Chunk, Fault};
 use super::status::Phase;
-use crate::cluster::node::errors::{NO_LEADER, OUT_OF_MEMORY};
+use crate::cluster::node::errors::NO_LEADER;
 use crate::cluster::node::router::{Args, Route, Router, Target};
 use crate::command::error::unavailable_command;
-use crate::command::{CommandSpec, Flags, Handler, find};
+use crate::command::{CommandSpec, Handler, find};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::commands::scripts::LibraryChange;
-use crate::server::dispatch::all_keys::is_indivisible;
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::replies::lossy;
-use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Moved};
+use crate::shard::{Admission, CommandBatch, ExecuteOptions, Mailbox, Moved};
 use crate::storage::rdb;
 use crate::types::{Db, ReadPolicy, SlotSet};
 
@@ -113,8 +112,8 @@ impl<'s> Sink<'s> {
                     &format!("database {} is out of range; raise the 'databases' setting", db.0),
                 ));
             }
-            if (budget.is_full() && spec.flags.has(Flags::DENYOOM)) || budget.refuses(spec, *db, &args) {
-                return Err(refused(&args, OUT_OF_MEMORY));
+            if let Some(refusal) = (Admission { budget: Some(budget), shard: None }).refusal((spec, *db, &args)) {
+                return Err(refused(&args, refusal));
             }
             // Writes with keys may be divided again, and must not pass one about all keys then.
             let goes_alone =
@@ -187,7 +186,7 @@ impl<'s> Sink<'s> {
     async fn submit_to_all_slots(&self, write: Write<'_>, is_copy: bool) -> Result<(), Fault> {
         let part = &vec![write];
         let execute = |target: Target, scope: SlotSet| async move {
-            if is_indivisible(part[0].0) && !scope.is_all() {
+            if part[0].0.is_swap() && !scope.is_all() {
                 return Ok(Err(Fault::CopyAgain("the source ran SWAPDB".to_owned())));
             }
             match self.execute_part((&target, Some(scope)), part, is_copy).await {

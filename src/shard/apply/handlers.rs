@@ -5,10 +5,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::outcome::{LEFT_OUT, STOPPED_UNKNOWN, conclude, fail};
 use super::undo::announce;
 use super::{Execution, guard};
-use crate::command::{CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, WriteContext};
-use crate::resp::Reply;
+use crate::command::events::{EventClass, Notification};
+use crate::command::{
+    CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, WriteContext, find,
+};
+use crate::level::Level;
+use crate::resp::{Protocol, Reply};
 use crate::script::{Abort, Environment};
-use crate::shard::events::key_events::changed_keys;
+use crate::shard::events::key_events::{changed_keys, used_keys};
 use crate::shard::events::notifications::AbsentKeys;
 use crate::shard::events::propagation;
 use crate::shard::log_entry::Header;
@@ -19,7 +23,7 @@ use crate::shard::scripts::script_growth::ScriptGrowth;
 use crate::shard::scripts::slow_scripts::LoggedScript;
 use crate::shard::slots::Write;
 use crate::shard::write::cross_engine::may_span_engines;
-use crate::storage::{StorageError, StorageResult};
+use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::Db;
 use crate::types::rng::Rng;
 
@@ -56,6 +60,9 @@ impl Execution<'_, '_> {
             let result = ran.map_err(|_| self.shard.recovery.note_panic(self.index, part, Some(spec), &args[..2]))?;
             return conclude(result, false, reply, start);
         }
+        if self.undo.is_some() && !self.may_replay((spec, db, args), None) {
+            return Ok(fail(CommandError::Left, reply, start));
+        }
         self.change(part, spec, db, args, seed, reply)
     }
 
@@ -91,6 +98,7 @@ impl Execution<'_, '_> {
                 return Ok(CommandOutcome::Failed(error));
             }
             match engine.admit(self.store, self.shared.databases, (spec, db, args)) {
+                Ok(engine) if !self.may_replay((spec, db, args), Some(engine)) => return Err(Abort::Left),
                 Ok(engine) if self.store.is_ahead(engine) => return Err(Abort::Ended(STOPPED_UNKNOWN)),
                 Ok(_) => {}
                 // It has written to one engine only, so a replay may end it earlier.
@@ -111,9 +119,41 @@ impl Execution<'_, '_> {
         })
     }
 
-    /// Calls the handler of a write. A panic is blamed on `part`.
+    /// Executes a write that is not a script. A panic is blamed on `part`.
     #[inline]
     pub(super) fn change(
+        &mut self,
+        part: Part,
+        spec: &'static CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+        seed: u64,
+        reply: &mut Reply<'_>,
+    ) -> StorageResult<CommandOutcome> {
+        if self.store.may_have_due_fields(db, self.header.now) || matches!(spec.databases, Databases::Destination(_)) {
+            self.remove_expired_hashes(part, used_keys(spec, db, self.shared.databases, args))?;
+        }
+        self.call_handler(part, spec, db, args, seed, reply)
+    }
+
+    /// A write must not find the type or the TTL of a hash without live fields. As a DEL, the removal reaches watchers,
+    /// migrations and Redis replicas.
+    #[cold]
+    fn remove_expired_hashes(&mut self, part: Part, keys: Vec<(Db, &[u8])>) -> StorageResult<()> {
+        let Header { now, level, .. } = self.header;
+        for (db, key) in keys {
+            if level >= Level::EXPIRED_HASHES && self.store.is_expired_hash(Address::new(db, key), now)? {
+                let event = Notification::new(EventClass::Hash, "hexpired", db, key);
+                announce(&mut self.undo, self.shard, self.shared.events, vec![event]);
+                let (del, mut unread) = (find(b"DEL").expect("the table has DEL"), Vec::new());
+                self.call_handler(part, del, db, &[b"DEL", key], 0, &mut Reply::new(&mut unread, Protocol::Resp2))?;
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn call_handler(
         &mut self,
         part: Part,
         spec: &'static CommandSpec,

@@ -4,8 +4,8 @@
 //! [`Marker`]s say which commands belong to it and to its batch, so followers and replays skip the same ones as the leader.
 //!
 //! In a replay, a script on an engine that is ahead of the log ends at its first command, so it does not leave again. That is
-//! harmless if all that is skipped is on the same engine. So with several engines a request is only run if its script is all
-//! that a roll back can concern.
+//! harmless if all that is skipped is on the same engine. The hash engine is never ahead. So with several engines, a request with
+//! a script on a disk engine is handed back as soon as a roll back could concern another engine.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,11 +13,13 @@ use super::Execution;
 use crate::command::effects::Effects;
 use crate::command::events::{EventFilter, Notification};
 use crate::command::{CommandError, CommandOutcome, CommandSpec};
+use crate::level::Level;
 use crate::shard::Shard;
 use crate::shard::events::key_events::KeyEvent;
 use crate::shard::log_entry::Marker;
 use crate::shard::queue::command_batch::Step;
 use crate::shard::queue::submitted::Submitted;
+use crate::shard::scripts::run::OneEngine;
 use crate::shard::slots::Capture;
 use crate::storage::{EngineKind, StorageResult};
 use crate::types::Db;
@@ -36,11 +38,21 @@ struct Uncounted {
     reply_bytes: Option<usize>,
 }
 
+/// The engines that a roll back would concern.
+#[derive(Default)]
+struct Engines {
+    only: OneEngine,
+    may_be_several: bool,
+    has_script_on_disk: bool,
+}
+
 /// The request that may be undone, and what is held back of it.
 #[derive(Default)]
 pub(super) struct Undo {
     /// The ordinal of its last write, if it has any.
     last_write: Option<u64>,
+    /// Tracked if there are several engines, and more than one write could be skipped.
+    engines: Option<Engines>,
     /// The entry's hits and misses before it.
     look_ups: (u64, u64),
     pub(super) dirty: u64,
@@ -93,17 +105,28 @@ impl<'p> Execution<'_, 'p> {
         let last_write = (marker.writes > 0).then_some(self.ordinal + marker.writes);
         let look_ups = (self.tally.hits, self.tally.misses);
         let staged = self.is_captured.then(|| self.shard.slots.with_capture(|capture| Box::new(capture.stage())));
-        self.undo = Some(Undo { last_write, look_ups, capture: staged.flatten(), ..Undo::default() });
-        self.send_effects();
         let placement = self.store.placement();
         let has_several_engines = || EngineKind::ALL.into_iter().filter(|&kind| placement.uses(kind)).count() > 1;
-        if marker.is_refused || (marker.writes + marker.rest > 1 && has_several_engines()) {
+        let may_mix = marker.writes + marker.rest > 1 && has_several_engines();
+        let engines = may_mix.then(|| Engines { may_be_several: marker.rest > 0, ..Engines::default() });
+        self.undo = Some(Undo { last_write, engines, look_ups, capture: staged.flatten(), ..Undo::default() });
+        self.send_effects();
+        if marker.is_refused || (may_mix && self.header.level < Level::ENGINE_TRANSACTIONS) {
             return false;
         }
         if last_write.is_some() {
             self.store.begin_savepoint();
         }
         true
+    }
+
+    /// Notes the next write of the request, or the next command of one of its scripts with that script's engine. Returns false
+    /// if a replay might not repeat a roll back after it.
+    pub(super) fn may_replay(&mut self, command: (&CommandSpec, Db, &[&[u8]]), of_script: Option<EngineKind>) -> bool {
+        let Some(engines) = self.undo.as_mut().and_then(|undo| undo.engines.as_mut()) else { return true };
+        engines.may_be_several |= engines.only.admit(self.store, self.shared.databases, command).is_err();
+        engines.has_script_on_disk |= of_script.is_some_and(|engine| engine != EngineKind::Hash);
+        !(engines.may_be_several && engines.has_script_on_disk)
     }
 
     /// Keeps the writes of the request, and tells of them. Only the leader has its `batch`.

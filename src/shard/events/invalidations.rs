@@ -47,6 +47,11 @@ impl Invalidations {
         }
     }
 
+    /// Reports a key that a script reads. To be called with the store locked, so that later changes are reported after it.
+    pub(in crate::shard) fn note_script_read(&self, tracker: TrackerId, key: &[u8]) {
+        self.pubsub.tracking.note_script_read(tracker, key);
+    }
+
     /// Reports a write to whole databases, such as FLUSHALL. Other writes name their keys.
     #[inline]
     pub(in crate::shard) fn note_write(&self, spec: &CommandSpec) {

@@ -73,6 +73,25 @@ impl KeyBefore {
     }
 }
 
+/// The keys that a command reads or writes, each once.
+pub(in crate::shard) fn used_keys<'k>(
+    spec: &CommandSpec,
+    db: Db,
+    databases: u16,
+    args: &[&'k [u8]],
+) -> Vec<(Db, &'k [u8])> {
+    let mut keys: Vec<_> =
+        keys_of(spec, args).unwrap_or_default().iter().map(|&(index, _)| (db, args[index])).collect();
+    if matches!(spec.databases, Databases::Destination(_))
+        && let ChangedKeys::Keys(changed) = changed_keys(spec, db, databases, args)
+    {
+        keys.extend(changed);
+    }
+    keys.sort_unstable();
+    keys.dedup();
+    keys
+}
+
 impl Events {
     /// All subscribers, in the order in which they are told.
     #[inline]

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use super::key_events::{ChangedKeys, changed_keys};
+use super::key_events::{ChangedKeys, changed_keys, used_keys};
 use crate::command::effects::{Effects, word};
-use crate::command::{CommandSpec, Databases, Group, WriteContext, keys_of};
+use crate::command::{CommandSpec, Databases, Group, WriteContext};
 use crate::storage::{Address, StorageResult, StringValue, rdb};
 use crate::types::{Db, UnixMs};
 
@@ -27,11 +27,7 @@ pub(in crate::shard) fn before(
     args: &[&[u8]],
 ) -> StorageResult<()> {
     context.effects = Some(Box::default());
-    let mut keys = written_keys(context, spec, args);
-    keys.extend(keys_of(spec, args).unwrap_or_default().iter().map(|&(index, _)| (context.db, args[index])));
-    keys.sort_unstable();
-    keys.dedup();
-    for (db, key) in keys {
+    for (db, key) in used_keys(spec, context.db, context.shared.databases, args) {
         let stored = context.store.engine(db, key).meta(Address::new(db, key), UnixMs(i64::MIN))?;
         if stored.and_then(|meta| meta.expires_at).is_some_and(|at| at < context.now) {
             effects.push(db, &[b"DEL", key]);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::call::{Action, Client, Event, Outcome, Response, Value};
 use super::command::{Command, INVALID};
 use crate::clock;
-use crate::command::events::{EventClass, EventFilter};
+use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{Growth, Handler, ReadContext, Shared, WriteContext};
 use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer};
@@ -54,7 +54,7 @@ impl Setting<'_> {
     fn take_long(&self, actions: &[Action]) -> bool {
         let is_short = |action: &Action| match action {
             Action::Command { db, args } => {
-                Command::parse(*db, args).is_none_or(|command| command.spec.is_short() && !command.spec.pops_a_count())
+                Command::parse(*db, args).is_none_or(|command| command.spec.is_short_with(&command.args))
             }
             Action::Fetch { .. } | Action::Put { .. } => false,
         };
@@ -200,7 +200,7 @@ impl Trial {
     ) -> Result<(bool, bool, Vec<Event>), Response> {
         let Setting { shard, shared, time, max_bytes, .. } = *setting;
         let (spec, args, keys) = (command.spec, &command.args[..], command.keys(shared.databases));
-        let (Handler::Write(handler), false) = (spec.handler, command.combines(&keys)) else {
+        let (Handler::Write(handler), false) = (spec.handler, command.combines(&keys) || spec.is_swap()) else {
             return Err(Response::refused(INVALID));
         };
         // The handler refuses an offset beyond `proto-max-bulk-len` itself. BITFIELD's estimate takes values for offsets.
@@ -210,13 +210,23 @@ impl Trial {
             return Err(Response::TooLarge);
         }
         let store = self.fork_of(setting, &keys)?.store_mut();
+        // The commit removes them too, as before any write.
+        let mut notifications = Vec::new();
+        for at in keys.iter().map(|&(db, key)| Address::new(db, key)) {
+            if Level::EXPIRED_HASHES.is_in_force() && store.is_expired_hash(at, time).map_err(failed)? {
+                store.engine_mut(at.db, at.key).remove(at, time).map_err(failed)?;
+                let events = [(EventClass::Hash, "hexpired"), (EventClass::Generic, "del")];
+                notifications.extend(events.map(|(class, name)| Notification::new(class, name, at.db, at.key)));
+            }
+        }
+        let has_removed = !notifications.is_empty();
         let mut rng = Rng::new(shard.counters.next_read_seed());
         let mut context = WriteContext::new(store, command.db, time, level(), &shared, &mut rng);
         context.store.begin_command();
         let absent = AbsentKeys::before(&context, spec, args);
         let result = handler(&mut context, args, reply);
         let has_succeeded = result.is_ok();
-        let notifications = absent.map(|absent| absent.events(&context, has_succeeded)).unwrap_or_default();
+        notifications.extend(absent.map(|absent| absent.events(&context, has_succeeded)).unwrap_or_default());
         tally.hits += context.hits;
         tally.misses += context.misses;
         conclude(result, false, reply, 0).map_err(failed)?;
@@ -224,7 +234,7 @@ impl Trial {
         let has_uncounted_change = context.store.may_have_changed()
             && (keys.iter().any(|&(db, key)| is_there(context.store, time, db, key))
                 || notifications.iter().any(|notification| notification.class == EventClass::Expired));
-        let has_changed = context.dirty > 0;
+        let has_changed = context.dirty > 0 || has_removed;
         let must_prepare = has_changed || (has_succeeded && has_uncounted_change);
         Ok((has_changed, must_prepare, Event::all_of(shared.events, notifications)))
     }

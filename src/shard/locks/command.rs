@@ -1,13 +1,13 @@
 //! A command of a transaction, checked and with its keys.
 
-use crate::command::{CommandSpec, Databases, Flags, Handler, Shards, find, keys_of};
-use crate::shard::events::key_events::{ChangedKeys, changed_keys};
+use crate::command::{CommandSpec, Databases, Flags, Handler, Shards, find};
+use crate::shard::events::key_events::used_keys;
 use crate::types::Db;
 
 /// The answer to a call that no driver should make.
 pub(super) const INVALID: &str = "ERR a shard cannot execute this part of a transaction; this is a bug in kvorum";
 
-/// A read, or a write that names its keys.
+/// A read, a write that names its keys, or SWAPDB.
 pub(in crate::shard) struct Command<'a> {
     pub(in crate::shard) spec: &'static CommandSpec,
     pub(in crate::shard) db: Db,
@@ -21,7 +21,7 @@ impl<'a> Command<'a> {
         let spec = find(args.first()?)?.for_shard(&args);
         let is_allowed = match spec.handler {
             Handler::Read(_) => true,
-            Handler::Write(_) => !matches!(spec.databases, Databases::Whole(_) | Databases::All),
+            Handler::Write(_) => !matches!(spec.databases, Databases::Whole(_) | Databases::All) || spec.is_swap(),
             Handler::Server(_) => false,
         };
         (is_allowed && !spec.flags.has(Flags::SCRIPT) && spec.arity.accepts(args.len())).then_some(Self {
@@ -37,16 +37,7 @@ impl<'a> Command<'a> {
 
     /// The keys that it reads or writes, each once.
     pub(super) fn keys(&self, databases: u16) -> Vec<(Db, &'a [u8])> {
-        let named = keys_of(self.spec, &self.args).unwrap_or_default();
-        let mut keys: Vec<(Db, &'a [u8])> = named.iter().map(|&(index, _)| (self.db, self.args[index])).collect();
-        if matches!(self.spec.databases, Databases::Destination(_))
-            && let ChangedKeys::Keys(changed) = changed_keys(self.spec, self.db, databases, &self.args)
-        {
-            keys.extend(changed);
-        }
-        keys.sort_unstable();
-        keys.dedup();
-        keys
+        used_keys(self.spec, self.db, databases, &self.args)
     }
 
     /// Whether it reads one of its `keys` to write another. These may be in different engines, which no log entry may combine.

@@ -17,7 +17,7 @@ use crate::fail_point::FailPoint;
 use crate::limits::{LOCK_STEPS_MAX_BYTES, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::runtime::block_in_place;
 use crate::shard::time::TICK;
-use crate::shard::{DISK_FULL, Shard};
+use crate::shard::{Admission, DISK_FULL, Shard, Write};
 use crate::stats::planted::Bug;
 use crate::storage::Object;
 use crate::types::slot::slot_of;
@@ -37,13 +37,22 @@ const BELOW_LEVEL: &str =
 #[derive(Default)]
 struct Demand {
     adds_data: bool,
-    adds_to_full_keyspace: bool,
+    refusal: Option<&'static str>,
+}
+
+impl Demand {
+    fn add(&mut self, admission: Admission<'_>, write @ (spec, _, args): Write<'_>) {
+        self.adds_data |= spec.judged_as(args).flags.has(Flags::DENYOOM);
+        self.refusal = self.refusal.or_else(|| admission.refusal(write));
+    }
 }
 
 /// Steps that wait for room and for their slots before they are proposed.
 struct StepAdmission<'a> {
     shard: &'a Arc<Shard>,
     steps: &'a [Step],
+    /// Their work is exempt from `maxmemory`.
+    is_admitted: bool,
 }
 
 /// The earliest time of an entry with these steps.
@@ -78,8 +87,8 @@ impl Steps {
             return Response::refused(BELOW_LEVEL);
         }
         let until = clock::instant() + Duration::from_millis(wait_ms).min(WAIT_MAX);
-        let admission = StepAdmission { shard, steps: &steps };
-        let encoded = match admission.admit(is_admitted).await {
+        let admission = StepAdmission { shard, steps: &steps, is_admitted };
+        let encoded = match admission.admit().await {
             Ok(encoded) => encoded,
             Err(refusal) => return refusal,
         };
@@ -116,8 +125,8 @@ impl Steps {
 
 impl StepAdmission<'_> {
     /// Checks steps and waits until there is room for them. Returns them encoded.
-    async fn admit(&self, is_admitted: bool) -> Result<Vec<u8>, Response> {
-        let Self { shard, steps } = *self;
+    async fn admit(&self) -> Result<Vec<u8>, Response> {
+        let Self { shard, steps, is_admitted } = *self;
         let work_bytes = |step: &Step| if let Step::Prepare { work, .. } = step { work.bytes() } else { 0 };
         let work_bytes: usize = steps.iter().map(work_bytes).sum();
         let check = || Some((self.check()?, crate::codec::encode(&steps).ok()?));
@@ -130,8 +139,8 @@ impl StepAdmission<'_> {
             return Ok(encoded);
         }
         let (budget, adds_data) = (&shard.counters.budget, demand.adds_data && !is_admitted);
-        if (adds_data && budget.is_full()) || (demand.adds_to_full_keyspace && !is_admitted) {
-            return Err(Response::refused(OUT_OF_MEMORY));
+        if let Some(refusal) = demand.refusal {
+            return Err(Response::refused(refusal));
         }
         if budget.holds_writers() && !shard.space.is_full() {
             // Keys in locked slots cannot be evicted, so a transaction waits before it takes its locks and not under them.
@@ -166,23 +175,22 @@ impl StepAdmission<'_> {
     }
 
     fn check_work(&self, work: &Work, slots: &SlotSet, demand: &mut Demand) -> Option<()> {
-        let (budget, databases) = (&self.shard.counters.budget, self.shard.shared().databases);
+        let Self { shard, is_admitted, .. } = *self;
+        let admission = Admission { budget: (!is_admitted).then_some(&shard.counters.budget), shard: Some(shard) };
+        let databases = shard.shared().databases;
         for operation in &work.operations {
             let is_valid = match operation {
                 Operation::Command { db, args } => {
                     let command = Command::parse(*db, args)?;
                     let keys = command.keys(databases);
-                    demand.adds_data |= command.spec.judged_as(&command.args).flags.has(Flags::DENYOOM);
-                    demand.adds_to_full_keyspace |= budget.refuses(command.spec, *db, &command.args);
+                    demand.add(admission, (command.spec, *db, &command.args));
                     (work.answers || command.is_write())
-                        && !command.spec.is_about_all_keys()
+                        && (!command.spec.is_about_all_keys() || command.spec.is_swap())
                         && !command.combines(&keys)
                         && keys.iter().all(|(_, key)| slots.contains(slot_of(key)))
                 }
                 Operation::Put { db, key, object, .. } => {
-                    let as_set: [&[u8]; 3] = [b"SET", key, b""];
-                    demand.adds_data = true;
-                    demand.adds_to_full_keyspace |= budget.refuses(find(b"SET")?, *db, &as_set);
+                    demand.add(admission, (find(b"SET")?, *db, &[b"SET", key, object]));
                     slots.contains(slot_of(key)) && Object::decode(object).is_ok()
                 }
             };

@@ -333,7 +333,9 @@ impl Shard {
         batch.want_ends();
         batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(batch, scope));
         loop {
-            let submitted = if self.space.lacks_disk_for_batch(batch) {
+            // `submit` counts the other batches itself.
+            let is_decided_later = steps.is_some() || batch.condition.is_some();
+            let submitted = if is_decided_later && !self.space.admit_to_disk(batch) {
                 Err(Refusal::DiskFull)
             } else if let Some(steps) = &mut steps {
                 self.queue.submit_cross_engine(batch, steps, mailbox, options.protocol)
@@ -453,7 +455,7 @@ impl Shard {
                 if inner == 0 {
                     outcome = executed;
                 }
-                missed |= may_have_met_expired(spec, &context);
+                missed |= may_have_met_expired(spec, &args, &context);
                 inner = inner.saturating_sub(1);
                 if inner == 0 {
                     ends.push(replies.len());

@@ -12,6 +12,7 @@ use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 use crate::clock;
 use crate::command::table;
+use crate::limits::SHORT_WRITE_MAX_BYTES;
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
 use crate::shard::log_entry::{Header, Record, must_sync};
@@ -21,8 +22,6 @@ use crate::stats::counters::Tally;
 use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
 
-/// Arguments of LPOP and its like that pop one element.
-const ONE_ELEMENT_ARGS: usize = 2;
 /// How long the machine keeps its thread while it waits for the store.
 const MACHINE_TIMEOUT: Duration = Duration::from_millis(1);
 /// How long a read does: longer than nearly all entries take.
@@ -30,11 +29,11 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(5);
 /// How often a read that waits looks for itself.
 const BUSY_LOOK: Duration = Duration::from_millis(50);
 
-/// Whether an entry may take long: it has commands whose work depends on what their keys hold, or an engine may wait for the
+/// Whether an entry may take long: it stores much, it has commands whose work depends on what their keys hold, or an engine may wait for the
 /// disk.
 pub(in crate::shard) fn takes_long(shard: &Shard, payload: &[u8], proposal: Option<&Proposal>) -> bool {
     // An entry with a commit is synced, and does not show its work.
-    if shard.keyspaces.has_row_engines() || must_sync(payload) {
+    if shard.keyspaces.has_row_engines() || must_sync(payload) || payload.len() > SHORT_WRITE_MAX_BYTES {
         return true;
     }
     if let Some(proposal) = proposal {
@@ -50,7 +49,7 @@ pub(in crate::shard) fn takes_long(shard: &Shard, payload: &[u8], proposal: Opti
             if !spec.is_short() {
                 return true;
             }
-            depends_on_arguments |= spec.pops_a_count();
+            depends_on_arguments |= spec.depends_on_arguments();
         }
         if !depends_on_arguments {
             return false;
@@ -63,7 +62,7 @@ pub(in crate::shard) fn takes_long(shard: &Shard, payload: &[u8], proposal: Opti
             return true;
         }
         let Some(spec) = args.first().and_then(|name| table::find(name)) else { continue };
-        if !spec.is_short() || (args.len() > ONE_ELEMENT_ARGS && spec.pops_a_count()) {
+        if !spec.is_short_with(&args) {
             return true;
         }
     }
@@ -137,5 +136,27 @@ impl Shard {
         let store = self.lock_for_read()?;
         // Checked under the lock: the last writer may have released it with an entry half applied.
         (!self.lifecycle.is_out_of_service()).then_some(store)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_can_make_a_short_command_long() {
+        for (short, long) in [
+            ("SETRANGE k 9 x", "SETRANGE k 500000000 x"),
+            ("SETBIT k 9 1", "SETBIT k 4000000000 1"),
+            ("LPOP k", "LPOP k 9"),
+        ] {
+            let [short, long] = [short, long].map(|text| Vec::from_iter(text.split(' ').map(str::as_bytes)));
+            let spec = table::find(short[0]).unwrap();
+            assert!(
+                spec.depends_on_arguments() && spec.is_short_with(&short) && !spec.is_short_with(&long),
+                "{}",
+                spec.name
+            );
+        }
     }
 }

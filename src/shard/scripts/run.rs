@@ -15,6 +15,7 @@ use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Databases, Flags, FullKeyspaces, ReadContext, keys_of,
 };
 use crate::limits::READING_SCRIPTS_MAX;
+use crate::pubsub::TrackerId;
 use crate::resp::Reply;
 use crate::runtime::block_in_place;
 use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
@@ -277,6 +278,12 @@ impl Host for Run<'_> {
 
     fn is_urgent(&self) -> bool {
         self.occasion != Occasion::Read
+    }
+
+    fn track(&mut self, tracker: u64, key: &[u8]) {
+        if !matches!(self.occasion, Occasion::Replay | Occasion::Repetition) {
+            self.shard.events.invalidations().note_script_read(TrackerId(tracker), key);
+        }
     }
 
     fn note(&mut self, event: Event<'_>) {

@@ -16,11 +16,9 @@ use smallvec::{SmallVec, smallvec};
 use super::Space;
 use crate::clock;
 use crate::command::events::EventClass;
-use crate::command::find;
 use crate::limits::{ENTRY_TARGET_BYTES, EVICTION_ROUND_MAX_KEYS};
 use crate::shard::apply::Execution;
 use crate::shard::events::key_events::KeyEvent;
-use crate::shard::log_entry::Records;
 use crate::shard::{CommandBatch, Shard, log_entry};
 use crate::stats::Counters;
 use crate::stats::budget::{Change, Usage, bytes_in};
@@ -194,22 +192,6 @@ impl Space {
     pub fn must_wait_for_eviction(&self, batch: &CommandBatch) -> bool {
         let budget = &self.reported.counters.budget;
         budget.holds_writers() && (batch.takes_memory() || !batch.sources.is_empty()) && !self.is_full()
-    }
-
-    /// Whether a command of the batch may need memory in a keyspace that is full.
-    pub fn writes_to_full_keyspace(&self, batch: &CommandBatch) -> bool {
-        let budget = &self.reported.counters.budget;
-        let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
-        while budget.has_full_keyspace()
-            && let Ok(Some(record)) = records.next(&mut args)
-        {
-            if let log_entry::Record::Command { db } = record
-                && args.first().and_then(|name| find(name)).is_some_and(|spec| budget.refuses(spec, db, &args))
-            {
-                return true;
-            }
-        }
-        false
     }
 }
 

@@ -114,7 +114,7 @@ impl Shard {
 impl Space {
     /// Whether a write is refused for lack of disk space. As with `maxmemory`, commands that add no data are let through.
     #[inline]
-    pub fn lacks_disk_for(&self, spec: &CommandSpec) -> bool {
+    pub(super) fn lacks_disk_for(&self, spec: &CommandSpec) -> bool {
         self.refuses_growth() && !self.takes_from_reserve(spec)
     }
 
@@ -129,7 +129,7 @@ impl Space {
         self.admit_bytes(batch.log.len(), || self.takes_batch_from_reserve(batch))
     }
 
-    /// The same for the locks or the work of a transaction. What adds no data is let through like a deletion.
+    /// The same for the steps of a transaction, or the effects of a dry run. What adds no data is let through like a deletion.
     pub(in crate::shard) fn admit_steps_to_disk(&self, bytes: usize, adds_data: bool) -> bool {
         self.admit_bytes(bytes, || !adds_data && self.takes_deletions())
     }
@@ -151,7 +151,7 @@ impl Space {
     }
 
     #[inline]
-    fn refuses_growth(&self) -> bool {
+    pub(super) fn refuses_growth(&self) -> bool {
         self.is_full() || self.majority_is_full.load(Relaxed)
     }
 

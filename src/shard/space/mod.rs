@@ -1,5 +1,6 @@
-//! Memory and disk space: eviction, and what a shard does on a full disk.
+//! Memory and disk space: admission, eviction, and what a shard does on a full disk.
 
+pub(super) mod admission;
 pub(super) mod eviction;
 mod full_disk;
 

@@ -297,6 +297,12 @@ impl DryRun<'_> {
             }
         }
         plan.effects = scene.effects().map_err(|error| (0, fails(error)))?;
+        // Even a RENAME logs its whole value.
+        let bytes_of = |effect: &Effect| if let Effect::Put { object, .. } = effect { object.len() } else { 0 };
+        let bytes: usize = plan.effects.iter().map(bytes_of).sum();
+        if bytes > 0 && !shard.space.admit_steps_to_disk(bytes, true) {
+            return Err((0, Stop::Refused(crate::shard::DISK_FULL)));
+        }
         Ok(plan)
     }
 }

@@ -19,6 +19,13 @@ fn is_small(settings: &EncodingSettings, fields: &[ExpiringField]) -> bool {
     fields.len() <= settings.hash_max_listpack_entries && longest <= settings.hash_max_listpack_value
 }
 
+impl HashEngine {
+    #[inline]
+    pub(in crate::storage) fn has_due_fields(&self, db: Db, now: UnixMs) -> bool {
+        self.database(db).is_some_and(|database| database.first_field_due(now).is_some())
+    }
+}
+
 impl FieldExpiryEngine for HashEngine {
     fn hash_update(&mut self, at: Address<'_>, pairs: &[(&[u8], &[u8])], now: UnixMs) -> StorageResult<usize> {
         hashes::set(self, at, hash_of(at.key), pairs, FieldExpiry::Keep, now)

@@ -182,6 +182,11 @@ impl Database {
         self.field_dues.walk_without(reads, RowRange { start, end }, |row, value| self.hides_row(row, value), visit)
     }
 
+    /// Is false only if no field of a visible hash has expired. It reads no row.
+    pub(super) fn may_have_due_fields(&self, now: UnixMs) -> bool {
+        self.earliest_field.at_or_after() < now
+    }
+
     /// The earliest expiry of a field of a visible hash; see [`Self::look`].
     pub(super) fn next_field_expiry(&self, reads: &Merged<'_>, last: UnixMs) -> Option<UnixMs> {
         let at = self.look(&self.earliest_field, last, |last, visit| self.field_dues_until(reads, last, visit));

@@ -13,6 +13,10 @@ use crate::storage::{Address, Kind, StorageError, StorageResult};
 use crate::types::{Db, UnixMs};
 
 impl RowEngine {
+    pub(in crate::storage) fn may_have_due_fields(&self, db: Db, now: UnixMs) -> bool {
+        self.databases.get(db).is_some_and(|database| database.may_have_due_fields(now))
+    }
+
     /// Removes the rows of a field's expiry, and returns it. The earliest is to be settled afterwards.
     pub(super) fn forget_time(&mut self, times: &mut FieldTimes, field: &[u8]) -> StorageResult<Option<UnixMs>> {
         let Some(at) = field_time(&self.reads(), *times, field)? else { return Ok(None) };

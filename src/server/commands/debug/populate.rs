@@ -93,7 +93,7 @@ impl Writer<'_> {
             return Ok(());
         }
         for target in self.router.targets() {
-            if let Some(refusal) = self.server.write_refusal(self.spec, Some(target)) {
+            if let Some(refusal) = self.server.refusal_without_keys(self.spec, Some(target)) {
                 return Err(refusal);
             }
         }

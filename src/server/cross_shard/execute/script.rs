@@ -14,6 +14,7 @@ use super::{Command, Scene, encoded};
 use crate::clock;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler};
 use crate::level::Level;
+use crate::pubsub::TrackerId;
 use crate::resp::{Reply, ReplyBuffer, ReplyReader};
 use crate::runtime::block_in_place;
 use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
@@ -182,6 +183,10 @@ impl Host for Run<'_> {
 
     fn waits_for_shards(&self) -> bool {
         true
+    }
+
+    fn track(&mut self, tracker: u64, key: &[u8]) {
+        self.scene.server.pubsub.tracking.note_script_read(TrackerId(tracker), key);
     }
 
     fn note(&mut self, event: Event<'_>) {

@@ -34,12 +34,7 @@ impl Dispatcher<'_> {
         request: &mut Request<'_>,
         waiting: Waiting,
     ) -> Outcome {
-        let Request { spec, args, .. } = *request;
-        if let Some(error) = self.server.write_refusal(spec, None) {
-            self.note_rejection(args);
-            self.refuse(request.session, &error, request.out);
-            return Outcome::Done;
-        }
+        let spec = request.spec;
         let blocking = self.begin_blocking(request, waiting);
         let step = Step { spec, db: request.session.db, args: blocking.waiter.request.clone() };
         let command = BlockingCommand::new(step, waiting);

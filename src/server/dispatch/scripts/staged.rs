@@ -52,7 +52,7 @@ impl<'s> Staged<'s> {
 
     fn changed_by(&self, args: &[&[u8]]) -> Option<Libraries> {
         let adds = [&b"load"[..], b"restore"].iter().any(|name| args[1].eq_ignore_ascii_case(name));
-        if self.server.write_refusal(find(if adds { b"SET" } else { b"DEL" })?, None).is_some() {
+        if self.server.refusal_without_keys(find(if adds { b"SET" } else { b"DEL" })?, None).is_some() {
             return None;
         }
         let change = LibraryChange::parse(self.server, args).ok()?;

@@ -7,7 +7,6 @@ use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, k
 use crate::level::Level;
 use crate::server::connection::session::Session;
 use crate::server::dispatch::across::positions_of;
-use crate::server::dispatch::all_keys::is_indivisible;
 use crate::server::dispatch::dispatcher::Dispatcher;
 use crate::server::dispatch::pending::DRIVER;
 use crate::server::dispatch::transaction::{Queued, Transaction, WatchList, selected};
@@ -88,7 +87,7 @@ impl Dispatcher<'_> {
             && Level::ENGINE_TRANSACTIONS.is_in_force()
             && self.router.is_undivided()
             && self.server.may_transact(session)
-            && !has(is_indivisible)
+            && !has(CommandSpec::is_swap)
             && has(CommandSpec::is_about_all_keys)
             && reads_and_writes(transaction).zip(databases).any(spans)
     }
@@ -119,7 +118,7 @@ impl Dispatcher<'_> {
 
     /// The position of the one shard that has all keys and watches of a transaction, or else [`DRIVER`].
     fn place_anywhere(&self, transaction: &Transaction, list: &WatchList) -> Result<usize, CommandError> {
-        if reads_and_writes(transaction).any(|queued| is_indivisible(queued.spec)) {
+        if reads_and_writes(transaction).any(|queued| queued.spec.is_swap()) {
             return Err(abort_because(&NO_SWAP));
         }
         let mut only = match &list.shards[..] {
@@ -149,32 +148,25 @@ impl Dispatcher<'_> {
         transaction: &Transaction,
         plan: &Plan,
     ) -> Option<CommandError> {
-        let writes = transaction.commands.iter().filter(|queued| matches!(queued.spec.handler, Handler::Write(_)));
         let target = self.router.targets().get(plan.position);
-        for queued in writes {
-            let args = queued.borrowed();
+        let commands = || reads_and_writes(transaction).zip(&plan.databases);
+        for (queued, &db) in commands().filter(|(queued, _)| matches!(queued.spec.handler, Handler::Write(_))) {
+            let write = (queued.spec, db, &queued.borrowed()[..]);
             let refusal = match plan.position {
-                DRIVER => self.refusal_across(queued.spec, &args),
-                _ => self.server.write_refusal(queued.spec.judged_as(&args), target),
+                DRIVER => self.refusal_across(write),
+                _ => self.server.write_refusal(write, target),
             };
             if let Some(error) = refusal {
                 return Some(abort_because(&error));
             }
         }
-        let commands = transaction.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
-        let budget = &self.server.counters.budget;
-        if budget.is_full()
+        if self.server.counters.budget.is_full()
             && transaction.commands.iter().any(|it| self.server.lacks_memory_in_transaction(it.spec, &it.borrowed()))
         {
             return Some(abort_because(&CommandError::Static(OUT_OF_MEMORY)));
         }
-        if budget.has_full_keyspace()
-            && commands.clone().zip(&plan.databases).any(|(it, &db)| budget.refuses(it.spec, db, &it.borrowed()))
-        {
-            return Some(abort_because(&CommandError::Static(OUT_OF_MEMORY)));
-        }
         if self.server.redirects(session) {
-            let mut keyed = commands.zip(&plan.databases).filter(|(queued, _)| !queued.spec.keys.is_empty());
+            let mut keyed = commands().filter(|(queued, _)| !queued.spec.keys.is_empty());
             return keyed.find_map(|(queued, &db)| {
                 let args = queued.borrowed();
                 self.redirection(session, self.policy_in(db, session, queued.spec, &args), queued.spec, &args)

@@ -1,0 +1,113 @@
+//! Decides whether a node has room for a write. Nothing in the log can be refused, so every write passes here before.
+//!
+//! The client's node asks first. The shard's leader asks again for what other nodes and transactions send it, and counts
+//! the bytes against the disk when it queues them (`full_disk.rs`).
+
+use std::time::Duration;
+
+use crate::command::error::OUT_OF_MEMORY;
+use crate::command::{CommandSpec, Flags, Growth, find, keys_of};
+use crate::limits::SHORT_WRITE_MAX_BYTES;
+use crate::shard::log_entry::{Record, Records};
+use crate::shard::{CommandBatch, DISK_FULL, Shard};
+use crate::stats::address_space;
+use crate::stats::budget::Budget;
+use crate::storage::Address;
+use crate::types::json::limits::DOCUMENT_MAX_BYTES;
+use crate::types::{Db, UnixMs};
+
+const NO_ADDRESS_SPACE: &str =
+    "OOM the write may need more memory than the server's address space limit leaves; raise the limit (ulimit -v)";
+
+/// A request is copied into a batch, a log entry, the log's buffer and the store.
+const REQUEST_COPIES: u64 = 4;
+/// An edit may copy a document and double its capacity, and a snapshot encodes it twice.
+const DOCUMENT_COPIES: u64 = 5;
+/// The longest wait for the size of a value.
+const STORE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// A command with its database and its arguments.
+pub type Write<'w> = (&'w CommandSpec, Db, &'w [&'w [u8]]);
+
+/// The admission check of one node.
+#[derive(Clone, Copy)]
+pub struct Admission<'a> {
+    /// The node's memory limits; `None` for writes that Redis exempts from `maxmemory`.
+    pub budget: Option<&'a Budget>,
+    /// Its replica of the shard that stores the write, if it has one.
+    pub shard: Option<&'a Shard>,
+}
+
+impl<'a> Admission<'a> {
+    /// The check with all limits of a replica.
+    pub fn of(shard: &'a Shard) -> Self {
+        Self { budget: Some(&shard.counters.budget), shard: Some(shard) }
+    }
+
+    /// The error for a write that does not fit.
+    #[inline]
+    pub fn refusal(self, write: Write<'_>) -> Option<&'static str> {
+        if self.is_limited() { self.judge(write) } else { None }
+    }
+
+    /// The error for the first write of a batch that does not fit.
+    pub fn refusal_of_batch(self, batch: &CommandBatch) -> Option<&'static str> {
+        let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
+        while self.is_limited() {
+            if let Record::Command { db } = records.next(&mut args).ok()??
+                && let Some(refusal) = self.judge((find(args.first()?)?, db, &args))
+            {
+                return Some(refusal);
+            }
+        }
+        None
+    }
+
+    #[inline]
+    fn is_limited(self) -> bool {
+        self.budget.is_some_and(|budget| budget.is_full() || budget.has_full_keyspace())
+            || self.shard.is_some_and(|shard| shard.space.refuses_growth())
+            || address_space::is_limited()
+    }
+
+    #[cold]
+    fn judge(self, (spec, db, args): Write<'_>) -> Option<&'static str> {
+        let judged = spec.judged_as(args);
+        let adds_data = judged.flags.has(Flags::DENYOOM);
+        if self.budget.is_some_and(|budget| (adds_data && budget.is_full()) || budget.refuses(spec, db, args)) {
+            return Some(OUT_OF_MEMORY);
+        }
+        // A follower's full disk does not stop its shard.
+        if self.shard.is_some_and(|shard| shard.space.lacks_disk_for(judged) && shard.leads()) {
+            return Some(DISK_FULL);
+        }
+        let may_allocate = adds_data || spec.flags.has(Flags::SCRIPT);
+        let peak_bytes = (may_allocate && address_space::is_limited()).then(|| self.peak_bytes((spec, db, args)))?;
+        (peak_bytes > SHORT_WRITE_MAX_BYTES as u64 && peak_bytes > address_space::free_bytes())
+            .then_some(NO_ADDRESS_SPACE)
+    }
+
+    /// An estimate of the memory that a write allocates until it is in a snapshot. A failed allocation would end the process.
+    fn peak_bytes(self, write @ (spec, _, args): Write<'_>) -> u64 {
+        let request_bytes: u64 = args.iter().map(|arg| arg.len() as u64).sum();
+        // The handler refuses more.
+        let growth_bytes =
+            Some(spec.growth.bytes(args)).filter(|&bytes| bytes <= DOCUMENT_MAX_BYTES as u64).unwrap_or(0);
+        let value_bytes = match spec.growth {
+            Growth::Offset(_) => 2 * growth_bytes.saturating_sub(self.stored_bytes(write)),
+            Growth::Estimated(_) if spec.name.starts_with("JSON.") => DOCUMENT_COPIES * self.stored_bytes(write),
+            Growth::Arguments | Growth::Estimated(_) | Growth::Copy => 0,
+        };
+        REQUEST_COPIES * request_bytes + value_bytes
+    }
+
+    /// The size of the values that a write names.
+    fn stored_bytes(self, (spec, db, args): Write<'_>) -> u64 {
+        // The caller may hold the lock for its reads.
+        let Some(store) = self.shard.and_then(|shard| shard.store.try_read_recursive_for(STORE_TIMEOUT)) else {
+            return 0;
+        };
+        let size_of = |key| store.engine(db, key).memory_usage(Address::new(db, key), 1, UnixMs(i64::MIN)).ok()?;
+        keys_of(spec, args).unwrap_or_default().iter().filter_map(|&(at, _)| size_of(args[at])).sum::<usize>() as u64
+    }
+}
