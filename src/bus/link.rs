@@ -312,6 +312,9 @@ impl Link {
             && wanted != peer.node
         {
             self.state.lock().wrong_node = Some(peer.node);
+            if peer.is_member {
+                shared.note_found_instead(peer.node, wanted, &address);
+            }
             return Err(stranger(format!("{address} is node {}, not {}", peer.node.0, wanted.0)));
         }
         reader.set_limit(peer.frame_max_bytes());

@@ -277,6 +277,15 @@ impl Shared {
         }
     }
 
+    /// Learns the address of a member that has answered at that of another, unless it is reachable at its own.
+    fn note_found_instead(&self, found: NodeId, wanted: NodeId, address: &str) {
+        let target = Target::Node(found);
+        let is_reachable = self.links.read().iter().any(|((to, _), link)| *to == target && link.connected().is_some());
+        if !is_reachable && !self.overrides.read().contains_key(&wanted) {
+            self.addresses.write().entry(found).and_modify(|known| address.clone_into(known));
+        }
+    }
+
     fn service(&self, number: u8, is_member: bool) -> Option<Service> {
         let services = self.services.read();
         services.get(&number).filter(|service| is_member || service.is_for_guests).cloned()

@@ -1,5 +1,7 @@
 //! `kvorum cluster …`: sends one node the subcommands of CLUSTER, and shows the progress of the jobs that they begin.
 
+mod recover;
+
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
@@ -40,6 +42,8 @@ pub(super) enum ClusterCommand {
     Change(Change, Mode),
     Balance { is_dry_run: bool },
     Cancel(u64),
+    Recover { addresses: Vec<String>, accepts_loss: bool },
+    Unset(String),
     Pause,
     Resume,
 }
@@ -95,6 +99,8 @@ impl ClusterOptions {
                 Ok((self.call(args, ANSWER_TIMEOUT)?.text(), EXIT_OK))
             }
             ClusterCommand::Cancel(job) => order(&["CANCEL", &job.to_string()], &format!("job {job} cancelled")),
+            ClusterCommand::Recover { addresses, accepts_loss } => self.recover(addresses, *accepts_loss),
+            ClusterCommand::Unset(name) => order(&["UNSET", name], &format!("each node uses its own {name}")),
             ClusterCommand::Pause => {
                 order(&["PAUSE"], "paused: moves in progress will finish, and no new ones will start")
             }

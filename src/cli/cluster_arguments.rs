@@ -108,6 +108,21 @@ pub(super) fn cluster_command() -> Command {
             asking("cancel", "Cancels a job; completed replica and slot moves are not undone").arg(
                 operand("JOB", "Job number, as listed by 'kvorum cluster jobs'").value_parser(clap::value_parser!(u64)),
             ),
+            asking("recover", "Restarts a cluster that has permanently lost a majority; the last writes may be lost")
+                .arg(
+                    operand("ADDRESS", "Client addresses of running, empty nodes: one for each lost node")
+                        .num_args(1..)
+                        .value_delimiter(','),
+                )
+                .arg(flag(
+                    "accept-data-loss",
+                    "Confirm that the nodes that are down will never return; without this, only the plan is shown",
+                )),
+            asking(
+                "unset",
+                "Removes the cluster-wide value of a setting, so that each node uses its own configuration",
+            )
+            .arg(operand("SETTING", "Name of the setting")),
             asking("pause", "Stops starting new moves, including repairs"),
             asking("resume", "Resumes moves after a pause"),
         ])
@@ -137,6 +152,8 @@ pub(super) fn cluster_options(matches: &ArgMatches) -> ClusterOptions {
         "shards" => change(Change::Shards(shards())),
         "balance" => ClusterCommand::Balance { is_dry_run: is("dry-run") },
         "cancel" => ClusterCommand::Cancel(matches.get_one("JOB").copied().expect("it is required")),
+        "recover" => ClusterCommand::Recover { addresses: words("ADDRESS"), accepts_loss: is("accept-data-loss") },
+        "unset" => ClusterCommand::Unset(word("SETTING")),
         "pause" => ClusterCommand::Pause,
         "resume" => ClusterCommand::Resume,
         _ => unreachable!("clap knows no other subcommand"),

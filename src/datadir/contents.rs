@@ -17,7 +17,8 @@ const SAVE_POINTS: Marker = ("SAVE-POINTS", "the data here is set aside at a sta
 
 /// Each is replaced through a file with `.tmp` after its name.
 const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED RESTORED SAVE-POINTS VERSION clock \
-                     cluster-id cluster-users history kvorum-backup-place kvorum-instance kvorum-redis-files node-id";
+                     cluster-id cluster-users history kvorum-backup-place kvorum-identity kvorum-instance \
+                     kvorum-redis-files node-id";
 
 /// Whether a server may create, replace or delete an entry of this name in its data directory.
 pub fn is_reserved(name: &str) -> bool {

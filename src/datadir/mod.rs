@@ -16,6 +16,7 @@
 //! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
 //! | `RDB-IDS`, `RDB-LOADING` | empty markers: which RDB files may be replaced, and that one is being loaded (`server/persistence/save`) |
 //! | `kvorum-backup-place` | only with backups: tells a copy of the directory from the original (`cluster/backup/writer.rs`) |
+//! | `kvorum-identity` | only after `kvorum repair --new-identity`: the new ID in 32 hexadecimal digits, and the name that it was made from |
 //! | `kvorum-instance` | the names of the RDB and append-only files by which a server finds this directory |
 //! | `kvorum-redis-files` | Redis's files, as they were when they were loaded or ignored (`server/persistence/save/known.rs`) |
 //! | `BOOT` | the boot id of the machine at the last start |
@@ -30,11 +31,13 @@
 //! not rebooted since (the operating system has written what the process gave it).
 
 mod contents;
+mod identity;
 mod instance;
 #[cfg(test)]
 mod tests;
 
 pub use contents::{is_reserved, shard_of};
+pub use identity::{adopt_identity, renewed_identity};
 pub use instance::{Instance, data_directories};
 
 use std::fmt::Write as _;
@@ -501,11 +504,16 @@ fn node_id(directory: &Path) -> Result<String, DataDirError> {
         write_file(directory, NODE_ID, &id)?;
         return Ok(id);
     };
-    if is_hex(&line, NODE_ID_DIGITS) {
+    if is_node_id(&line) {
         Ok(line)
     } else {
         Err(DataDirError::Damaged { path, reason: format!("it does not hold {NODE_ID_DIGITS} hexadecimal digits") })
     }
+}
+
+/// Whether a text can be the name of a node.
+pub fn is_node_id(text: &str) -> bool {
+    is_hex(text, NODE_ID_DIGITS)
 }
 
 fn is_hex(text: &str, digits: usize) -> bool {

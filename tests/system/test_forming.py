@@ -129,16 +129,18 @@ def test_one_name_for_all_nodes_creates_nothing(peers, tmp_path, addresses, caus
     assert not (node.directory / "cluster-id").exists()
 
 
-def test_status_names_the_remedy_for_rotated_addresses(cluster):
-    nodes = cluster().nodes
+def test_nodes_find_each_other_at_rotated_addresses(cluster):
+    nodes = cluster(nodes=4, shards=2).nodes
+    nodes[0].call("SET", "key", 1)
     directories = [node.directory for node in nodes]
     for node in nodes:
         node.stop()
     for node, directory in zip(nodes, directories[1:] + directories[:1], strict=True):
         node.directory = directory
         node.launch()
-    problems = wait_until("the advice", lambda: "add-node" in (text := str(status(nodes[0])["problems"])) and text)
-    assert "start the nodes that are down" not in problems
+    for node in nodes:
+        wait_until("the cluster is healthy", lambda node=node: status(node)["healthy"])
+        assert node.call("GET", "key") == b"1"
 
 
 def test_different_lists_create_nothing(peers):

@@ -115,3 +115,14 @@ def test_a_node_that_answers_with_loading(cluster):
 def test_creating_a_cluster_logs_no_error(cluster):
     made = cluster(nodes=3, shards=4)
     assert [line for node in made.nodes for line in node.log_tail(100).splitlines() if " ERROR " in line] == []
+
+
+def test_status_has_the_memory_disk_and_errors_of_every_node(cluster):
+    first, second, _ = cluster().nodes
+    second.call("CONFIG", "SET", "maxmemory", 1 << 30)
+    with second.client() as client:
+        client.pipeline([("CONFIG", "RESETSTAT"), ("GET",), ("GET",)])
+    (shown,) = (node for node in status(first)["nodes"] if node["port"] == second.port)
+    assert 0 < shown["memory"]["used_bytes"] < shown["memory"]["limit_bytes"] == 1 << 30
+    assert shown["disk"]["total_bytes"] == shutil.disk_usage(second.directory).total
+    assert shown["error_replies"] == 2

@@ -14,7 +14,7 @@ use super::record::Record;
 use super::state::Backups;
 use super::writer::{CHECK_MIN, Claim};
 use crate::backup::ArchiveId;
-use crate::clock;
+use crate::{clock, datadir};
 
 /// How long the error of an upload is shown, beyond two upload intervals.
 const ERROR_LASTS: Duration = Duration::from_secs(60);
@@ -104,7 +104,28 @@ async fn check_in_time(backups: &Backups, record: &Record, claim: &mut Claim) ->
     checking.await.err().map(|error| error.to_string())
 }
 
+/// Gives a copy with a new identity an archive ID of its own, once. Returns whether that was still to do.
+async fn leave_original_archive(backups: &Backups) -> Result<bool, BackupError> {
+    let renewed = datadir::renewed_identity(&backups.dir).map_err(|error| BackupError::NotReady(error.to_string()))?;
+    let Some(id) = renewed.map(|(id, _)| ArchiveId(id as u64)) else { return Ok(false) };
+    let name = format!("backup/identity/{id}");
+    if backups.metadata().ok_or(BackupError::NoCluster)?.get(&name).is_some() {
+        return Ok(false);
+    }
+    let leave = |record: &mut Record| {
+        if std::mem::replace(&mut record.archive, id) != id {
+            record.start_over(record.url.clone(), clock::wall());
+        }
+    };
+    backups.change(leave).await?;
+    backups.edit_value(&name, |has_left| *has_left = Some(true)).await.map(|()| true)
+}
+
 async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<(), BackupError> {
+    // Another node may have replaced the record meanwhile.
+    if leave_original_archive(backups).await? || backups.record().is_none_or(|now| now.archive != record.archive) {
+        return Ok(());
+    }
     match (record.is_claimed, backups.is_coordinator()) {
         (true, _) => {}
         (false, true) => drop(backups.archive.claim(record.archive).await?),

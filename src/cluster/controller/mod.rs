@@ -30,7 +30,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::metadata::Transaction;
+use crate::cluster::metadata::state::{ClusterState, ID};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::router::{Router, Target};
@@ -122,14 +123,28 @@ async fn round(
     surplus::follow(node, state);
     crate::cluster::migration::follow(node, state);
     troubles.extend(levels::raise(node, state).await.err().map(|error| error.to_string()));
+    record_identity(node, state).await;
     leaders::spread(node, state, led_since);
     troubles
+}
+
+/// Commits the ID that `kvorum repair --new-identity` has given the nodes' directories.
+async fn record_identity(node: &ClusterNode, state: &ClusterState) {
+    let id = node.bus.cluster();
+    if let Some(metadata) = node.metadata().filter(|it| id != 0 && state.id != Some(id) && it.group().read_gate()) {
+        let changes = vec![(ID.to_owned(), Some(id.to_le_bytes().to_vec()))];
+        // The next round retries.
+        drop(metadata.transact_with_timeout(Transaction::new(Some(state.epoch), changes)).await);
+    }
 }
 
 /// Writes down where the other nodes are, beside the cluster's number, when that has changed.
 async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), NodeError> {
     let peers: Vec<_> = state.nodes.iter().map(|(number, record)| (*number, record.bus_address())).collect();
-    let Some(cluster) = state.id.filter(|_| node.peers.saved() != peers) else { return Ok(()) };
+    let cluster = node.bus.cluster();
+    if cluster == 0 || node.peers.saved() == peers {
+        return Ok(());
+    }
     let (dir, written) = (node.factory.dir.clone(), peers.clone());
     let writing = runtime::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &written));
     writing.await??;

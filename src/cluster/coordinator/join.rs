@@ -126,7 +126,7 @@ impl ClusterNode {
     async fn enter(&self, cluster: u128) -> Result<(), JoinError> {
         let _one_at_a_time = self.coordinator.joining.lock().await;
         match self.bus.cluster() {
-            0 => {}
+            0 if self.must_stop().is_none() => {}
             own if own == cluster && self.metadata().is_some() => return Ok(()),
             own if own == cluster => {
                 return Err(JoinError::MetadataLost);
@@ -139,6 +139,30 @@ impl ClusterNode {
         self.open_metadata().await?;
         self.bus.set_identity(cluster, self.number);
         tracing::info!(cluster = format!("{cluster:032x}"), "this node has joined a cluster");
+        Ok(())
+    }
+
+    /// Restarts this empty node as a lost member of a cluster. `members` includes that one.
+    ///
+    /// # Errors
+    /// When this node is in a cluster, a name is invalid, or the directory cannot be written.
+    pub async fn adopt(&self, cluster: u128, name: String, members: &[NodeRecord]) -> Result<(), JoinError> {
+        let _one_at_a_time = self.coordinator.joining.lock().await;
+        if self.bus.cluster() != 0 || self.must_stop().is_some() {
+            return Err(JoinError::InOtherCluster);
+        }
+        if !members.iter().any(|record| record.name == name) {
+            return Err(JoinError::NotListed(name));
+        }
+        let peer = |record: &NodeRecord| {
+            let number = node_number(&record.name).filter(|_| datadir::is_node_id(&record.name));
+            number
+                .map(|number| (number, record.bus_address()))
+                .ok_or_else(|| JoinError::InvalidName(record.name.clone()))
+        };
+        let (peers, dir) = (members.iter().map(peer).collect::<Result<Vec<_>, _>>()?, self.factory.dir.clone());
+        runtime::block_in_place(|| datadir::adopt_identity(&dir, &name, cluster, &peers))?;
+        self.restart_as_adopted();
         Ok(())
     }
 

@@ -53,7 +53,7 @@ pub type Changes = Vec<(String, Option<Vec<u8>>)>;
 
 const CLAIMS: &str = "claims/";
 const FIRST_RING: &str = "cluster/first-ring";
-const ID: &str = "cluster/id";
+pub(in crate::cluster) const ID: &str = "cluster/id";
 pub(in crate::cluster) const IMPORT: &str = "cluster/import";
 const LEVEL: &str = "cluster/level";
 const MEMBER_PORTS: &str = "cluster/member-ports";

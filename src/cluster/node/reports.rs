@@ -112,6 +112,7 @@ impl Report {
     fn at_level(mut self, level: Level) -> Self {
         if level < Level::PLANTED_BUGS {
             self.health.planted_bugs.clear();
+            self.health.error_replies = None;
         }
         if level < Level::INTEGRITY { Self { health: Health::default(), ..self } } else { self }
     }

@@ -136,6 +136,11 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 }
 
 impl ClusterNode {
+    /// Restarts the process with the identity that was written to its directory.
+    pub(in crate::cluster) fn restart_as_adopted(&self) {
+        exchange::stop(self, Stop::Adopted);
+    }
+
     /// Why this process must not go on as this node, if that is so.
     pub fn must_stop(&self) -> Option<Stop> {
         self.verifier.stop_reason()

@@ -40,6 +40,9 @@ pub enum Stop {
     /// An empty node took this one's place at its address, and is gone.
     #[error("this node was replaced while its data directory was missing: it restarts and joins again as a new node")]
     Replaced,
+    /// An operator has given this empty node the identity of a lost one.
+    #[error("this node takes the place of a lost one: it restarts with that identity")]
+    Adopted,
 }
 
 impl Stop {

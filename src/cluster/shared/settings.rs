@@ -87,15 +87,48 @@ impl ClusterNode {
         committed.map_err(SharedError::from).and(self.obey_settings(server))
     }
 
+    /// Removes the cluster's value of a setting. Each node returns to the one that it was started with.
+    ///
+    /// # Errors
+    /// When the feature level is too low, or the commit fails.
+    pub async fn unset_cluster_wide(&self, server: &dyn Subscriber, setting: Setting) -> Result<(), SharedError> {
+        if self.state().is_none_or(|state| state.level < Level::RECOVERY_COMMANDS) {
+            return Err(SharedError::SettingNeedsLevel(Level::RECOVERY_COMMANDS));
+        }
+        let removal = Transaction::new(None, vec![(setting_name(setting.spec().name), None)]);
+        self.commit_everywhere(removal, Instant::now() + TIMEOUT).await?;
+        self.obey_settings(server)
+    }
+
+    /// Warns if the cluster's value replaces one from this node's file or flags.
+    fn note_override(&self, setting: Setting, value: &str) {
+        self.note_configured(setting);
+        let name = setting.spec().name;
+        let configured = &self.shared.configured.lock()[name];
+        if self.factory.settings.is_configured(setting) && configured != value {
+            tracing::warn!(
+                "{name} is configured as '{configured}', but the cluster-wide value '{value}' applies; to use the \
+                 configured one, run 'kvorum cluster unset {name}'"
+            );
+        }
+    }
+
     /// Applies changes of the cluster-wide settings to this node, and closes it during a restore.
     pub(in crate::cluster) fn obey_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
         server.obey_restore();
         let mut obeyed = self.shared.applied.lock();
         // Read under the lock, so that an older value never follows a newer one.
         let Some(state) = self.state() else { return Ok(()) };
+        for (name, _) in obeyed.extract_if(.., |name, _| !state.settings.contains_key(name)) {
+            let configured = self.shared.configured.lock().get(name.as_str()).cloned();
+            configured.map_or(Ok(()), |value| server.obey(&name, &value))?;
+        }
         for (name, value) in &state.settings {
             if obeyed.get(name) == Some(value) {
                 continue;
+            }
+            if let Some(setting) = Setting::named(name) {
+                self.note_override(setting, value);
             }
             server.obey(name, value).map_err(|error| SharedError::SettingRefused(name.clone(), error))?;
             tracing::info!(setting = %name, %value, "applied a cluster-wide setting");

@@ -100,6 +100,13 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(N)",
         subcommands: &[
             change(
+                "ACCEPT-LOSS",
+                "7.0.0",
+                Arity::exactly(2),
+                "Accepts data loss like FAILOVER TAKEOVER, without taking any leadership. Sent by `kvorum cluster recover`.",
+                &[],
+            ),
+            change(
                 "ADD-NODE",
                 "7.0.0",
                 ANY_ARGS,
@@ -119,6 +126,13 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 Arity::at_least(4),
                 "Not supported: the cluster assigns slots automatically.",
                 SLOT_RANGES,
+            ),
+            change(
+                "ADOPT",
+                "7.0.0",
+                ANY_ARGS,
+                "Restarts an empty node as a lost member. Sent by `kvorum cluster recover`.",
+                &[Arg::string("cluster-id"), Arg::string("node-id"), NEWCOMER.multiple()],
             ),
             change("BALANCE", "7.0.0", ANY_ARGS, "Shows the load of the nodes and balances it.", &[DRY_RUN]),
             varying(change(
@@ -326,6 +340,13 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             },
             varying(look("SLOTS", "3.0.0", "Returns the mapping of slots to nodes.", &[])),
             report("STATUS", "Returns the health of the cluster, its nodes and its shards, as text or JSON."),
+            change(
+                "UNSET",
+                "7.0.0",
+                ANY_ARGS,
+                "Removes the cluster-wide value of a setting, so that each node uses its own.",
+                &[Arg::string("setting")],
+            ),
         ],
         handler: Handler::Server(ServerCommand::Cluster),
         ..CommandSpec::BASE

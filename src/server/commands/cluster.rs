@@ -112,6 +112,9 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         }
         "GETKEYSINSLOT" => keys_of_slot(call),
         "BALANCE" => super::balance::balance(call, node),
+        "ACCEPT-LOSS" => cluster_orders::ok_after(call, async move { node.accept_losses(clock::instant()).await }),
+        "ADOPT" => cluster_orders::adopt(call, node),
+        "UNSET" => cluster_orders::unset(call, node),
         "CREATE" => cluster_orders::create(call, node),
         "ADD-NODE" | "REMOVE-NODE" | "REPLACE-NODE" | "DRAIN" | "RESHARD" | "CANCEL" | "PAUSE" | "RESUME" => {
             cluster_orders::order(call, node)

@@ -1,5 +1,6 @@
 //! The subcommands of CLUSTER that `kvorum cluster` sends: creation, orders, status and jobs.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use super::call::{Call, Executed, late_error, late_ok};
@@ -12,6 +13,7 @@ use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
 use crate::resp::Reply;
 use crate::runtime;
+use crate::settings::Setting;
 use crate::types::number::parse_i64;
 
 /// Longest host name that DNS has.
@@ -50,13 +52,7 @@ fn shard_count<T: TryFrom<i64>>(arg: &[u8]) -> Result<Option<T>, CommandError> {
 pub(super) fn create(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     let [_, _, shards, replicas, nodes @ ..] = call.args else { return Err(SYNTAX) };
     let plan = Plan { nodes: records(nodes)?, shards: shard_count(shards)?, replicas: number(replicas)? };
-    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
-    Ok(Some(Box::pin(async move {
-        match node.create(plan).await {
-            Ok(_) => late_ok(),
-            Err(problem) => late_error(&server, protocol, &format!("ERR {problem}")),
-        }
-    })))
+    ok_after(call, async move { node.create(plan).await })
 }
 
 /// `CLUSTER CONVERT replicas name host port bus-port`
@@ -139,5 +135,34 @@ pub(super) fn show(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
         let mut out = Vec::new();
         Reply::new(&mut out, protocol).verbatim("txt", text.as_bytes());
         out.into()
+    })))
+}
+
+/// `CLUSTER ADOPT cluster lost-name name host port bus-port …`
+pub(super) fn adopt(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
+    let [_, _, cluster, name, members @ ..] = call.args else { return Err(SYNTAX) };
+    let cluster = u128::from_str_radix(&text(cluster), 16).ok().filter(|id| *id != 0);
+    let cluster = cluster.ok_or(CommandError::Static("ERR Invalid cluster ID"))?;
+    let (name, members) = (text(name), records(members)?);
+    ok_after(call, async move { node.adopt(cluster, name, &members).await })
+}
+
+/// `CLUSTER UNSET setting`
+pub(super) fn unset(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
+    let [_, _, name] = call.args else { return Err(SYNTAX) };
+    let setting = Setting::named(&text(name)).filter(|setting| setting.spec().cluster_wide);
+    let setting = setting.ok_or(CommandError::Static("ERR there is no cluster-wide setting with this name"))?;
+    let server = Arc::clone(call.server);
+    ok_after(call, async move { node.unset_cluster_wide(&*server, setting).await })
+}
+
+/// Answers OK, or the error, when some work is done.
+pub(super) fn ok_after<T, E: Display>(
+    call: &Call<'_>,
+    work: impl Future<Output = Result<T, E>> + Send + 'static,
+) -> Executed {
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    Ok(Some(Box::pin(async move {
+        work.await.map_or_else(|problem| late_error(&server, protocol, &format!("ERR {problem}")), |_| late_ok())
     })))
 }

@@ -1,4 +1,4 @@
-//! `kvorum repair`: accepts damage to a server's log, or marks a node's directory as restored from a copy.
+//! `kvorum repair`: accepts damage to a server's log, marks a directory as restored, or gives a copy a new identity.
 //!
 //! Where other nodes have copies, a damaged log costs nobody's attention (`raft::log`). A server without any does not start: it would
 //! go on without acknowledged writes. An operator who has no sound copy of the file accepts the loss, as `redis-check-aof --fix`
@@ -25,7 +25,11 @@ Stop the server first. A cluster node does not need this repair: it recovers mis
 
 Use --restored after you roll a cluster node's directory back to a snapshot or backup, before you start the node. \
 The node then treats all its replicas as stale, and rebuilds them from the other nodes. Without --restored, the \
-rollback can go undetected while the nodes that knew the later state are down.";
+rollback can go undetected while the nodes that knew the later state are down.
+
+Use --new-identity on a copy that is to run beside its original, before you start it. Give the copies of all nodes of \
+a cluster the same name. They become a cluster of their own, which writes neither to the original's nodes nor to its \
+backup archive.";
 
 /// `kvorum repair`
 pub fn repair_command() -> Command {
@@ -39,8 +43,20 @@ pub fn repair_command() -> Command {
         .long("restored")
         .action(ArgAction::SetTrue)
         .help("Marks a cluster node's directory as restored from a backup; repairs nothing else");
-    let about = "Repairs a damaged log by accepting data loss, or marks a node's directory as restored";
-    Command::new("repair").about(about).after_help(AFTER).arg(dir).arg(restored)
+    let identity = Arg::new("new-identity")
+        .long("new-identity")
+        .value_name("NAME")
+        .value_parser(parse_name)
+        .conflicts_with("restored")
+        .help("Separates a copy from its original's cluster and backup archive");
+    let about =
+        "Repairs a damaged log by accepting data loss, marks a directory as restored, or gives a copy a new identity";
+    Command::new("repair").about(about).after_help(AFTER).args([dir, restored, identity])
+}
+
+fn parse_name(name: &str) -> Result<String, &'static str> {
+    let is_word = (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic());
+    is_word.then(|| name.to_owned()).ok_or("expected 1 to 64 ASCII characters without spaces")
 }
 
 /// The arguments of `kvorum repair`.
@@ -48,12 +64,13 @@ pub fn repair_command() -> Command {
 pub struct RepairOptions {
     dir: PathBuf,
     is_restored: bool,
+    new_identity: Option<String>,
 }
 
 impl From<&ArgMatches> for RepairOptions {
     fn from(matches: &ArgMatches) -> Self {
         let dir = matches.get_one::<PathBuf>("dir").cloned().expect("it is required");
-        Self { dir, is_restored: matches.get_flag("restored") }
+        Self { dir, is_restored: matches.get_flag("restored"), new_identity: matches.get_one("new-identity").cloned() }
     }
 }
 
@@ -101,7 +118,23 @@ pub fn repair(options: &RepairOptions) -> anyhow::Result<String> {
     };
     ensure!(DataDir::has_data(dir), "no kvorum data found in {}", dir.display());
     let data_dir = DataDir::open(dir)?;
-    if options.is_restored { mark_restored(&data_dir) } else { accept_damage(&data_dir) }
+    match &options.new_identity {
+        Some(name) => renew_identity(&data_dir, name),
+        None if options.is_restored => mark_restored(&data_dir),
+        None => accept_damage(&data_dir),
+    }
+}
+
+fn renew_identity(data_dir: &DataDir, name: &str) -> anyhow::Result<String> {
+    let id = data_dir.renew_identity(name)?;
+    let mut text = format!("{} has the new identity {id:032x}.\n", data_dir.path().display());
+    if data_dir.has_peers()? {
+        // Snapshots of the nodes' volumes are of different moments.
+        datadir::note_restored(data_dir.path(), true)?;
+        text += "Repeat this with the same name on the copies of all other nodes, and start all of them. Then tell one \
+                 the addresses of the others: 'kvorum cluster add-node ADDRESS… --node HOST:PORT'.\n";
+    }
+    Ok(text + "If the copy should take backups, give it a backup-url of its own.\n")
 }
 
 fn mark_restored(data_dir: &DataDir) -> anyhow::Result<String> {

@@ -62,6 +62,8 @@ fn name(facts: &Facts, node: NodeId) -> Option<&str> {
 
 fn node(facts: &Facts, id: NodeId) -> Value {
     let (record, metadata) = (&facts.state.nodes[&id], facts.reports().replica(METADATA_GROUP, id));
+    let report = facts.reports().nodes.get(&id);
+    let (memory, disk) = report.map_or((None, None), |report| (report.health.memory, report.health.disk));
     json!({
         "id": record.name,
         "address": record.client_address(),
@@ -73,7 +75,10 @@ fn node(facts: &Facts, id: NodeId) -> Value {
         "zone": facts.state.details(id).zone,
         "up": facts.reports().has(id),
         "state": facts.node_state(id),
-        "clock_ahead_ms": facts.reports().nodes.get(&id).map(|report| report.clock_ahead_ms),
+        "clock_ahead_ms": report.map(|report| report.clock_ahead_ms),
+        "memory": memory.map(|it| json!({ "used_bytes": it.used_bytes, "limit_bytes": it.limit_bytes })),
+        "disk": disk.map(|it| json!({ "free_bytes": it.free_bytes, "total_bytes": it.total_bytes })),
+        "error_replies": report.and_then(|report| report.health.error_replies),
         "metadata_voter": facts.voters[&METADATA_GROUP].contains(&id),
         "metadata_leader": metadata.is_some_and(|replica| replica.leads),
         "metadata_untrusted": metadata.is_some_and(|replica| replica.untrusted),

@@ -61,7 +61,7 @@ fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Stri
                 false if facts.found_instead.values().any(|it| facts.state.nodes.contains_key(it)) => {
                     "correct the addresses of the nodes"
                 }
-                false => "start the nodes that are down",
+                false => "start the nodes that are down, or see 'kvorum cluster recover --help' if they are lost",
             };
             Some(format!("{name} has no leader: {healthy} of {all} voters are healthy; {remedy}"))
         }

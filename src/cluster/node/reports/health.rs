@@ -28,8 +28,10 @@ pub(in crate::cluster) struct Health {
     pub(in crate::cluster) network: Findings,
     /// The slots of the shards that it leads.
     pub(in crate::cluster) slots: BTreeMap<ShardId, Slots>,
-    /// The names of its planted bugs, from level 6 on. Without any, it is encoded as no bytes.
+    /// The names of its planted bugs, from level 6 on. It and the next field are encoded as no bytes if both are empty.
     pub(in crate::cluster) planted_bugs: String,
+    /// `total_error_replies`, from level 6 on.
+    pub(in crate::cluster) error_replies: Option<u64>,
 }
 
 /// The slots of a shard, according to its log.
@@ -138,6 +140,7 @@ impl Health {
             network: node.reachability.lock().findings(is_known),
             slots: shards.iter().filter(|shard| shard.is_leader()).map(|it| (it.id(), Slots::of(node, it))).collect(),
             planted_bugs: node.factory.counters.planted.names(),
+            error_replies: Some(node.factory.counters.errors.total()),
         }
     }
 }
@@ -190,9 +193,13 @@ impl Encode for Health {
         if *self == Self::default() {
             return Ok(());
         }
-        let Self { memory, disk, replicas, reserved, network, slots, planted_bugs } = self;
+        let Self { memory, disk, replicas, reserved, network, slots, planted_bugs, error_replies } = self;
         (memory, disk, replicas, reserved, network, slots).encode(encoder)?;
-        if planted_bugs.is_empty() { Ok(()) } else { planted_bugs.encode(encoder) }
+        if planted_bugs.is_empty() && error_replies.is_none() {
+            Ok(())
+        } else {
+            (planted_bugs, error_replies).encode(encoder)
+        }
     }
 }
 
@@ -203,11 +210,11 @@ impl<Context> Decode<Context> for Health {
             memory => memory?,
         };
         let (disk, replicas, reserved, network, slots) = Decode::decode(decoder)?;
-        let planted_bugs = match Decode::decode(decoder) {
-            Err(DecodeValueError::UnexpectedEnd { .. }) => String::new(),
-            names => names?,
+        let (planted_bugs, error_replies) = match Decode::decode(decoder) {
+            Err(DecodeValueError::UnexpectedEnd { .. }) => (String::new(), None),
+            of_level_6 => of_level_6?,
         };
-        Ok(Self { memory, disk, replicas, reserved, network, slots, planted_bugs })
+        Ok(Self { memory, disk, replicas, reserved, network, slots, planted_bugs, error_replies })
     }
 }
 

@@ -53,6 +53,7 @@ fn at_level_5_a_report_carries_the_health() {
 fn planted_bugs_are_reported_from_level_6_on() {
     let mut planted = report();
     planted.health.planted_bugs = "TAKE-EARLY".into();
+    planted.health.error_replies = Some(3);
     let read = |level| decode::<Report>(&encode(&planted.clone().at_level(level)).unwrap()).unwrap().health;
     assert_eq!(read(Level::PLANTED_BUGS), planted.health);
     assert_eq!(read(Level::INTEGRITY), report().health);

@@ -71,6 +71,8 @@ const chart = (name, options) => panel(name, "node", (node, state, width) => [
   options.isLogarithmic && !node.tracks_latency && muted("Execution is not timed while latency-tracking is off."),
 ]);
 
+const share = (part, whole) => Object.assign(span("", bytes(part)), { title: `of ${bytes(whole)}` });
+
 function nodes(status) {
   const rows = status.nodes.toSorted((one, other) => one.address.localeCompare(other.address)).map((node) => {
     const held = status.shards.filter((shard) => shard.replicas.some((replica) => replica.node === node.id));
@@ -82,9 +84,13 @@ function nodes(status) {
       held.filter((shard) => shard.leader === node.id).length,
       held.length,
       bytes(sum(held.map((shard) => shard.bytes))),
+      node.memory ? share(node.memory.used_bytes, node.memory.limit_bytes) : "–",
+      node.disk ? share(node.disk.free_bytes, node.disk.total_bytes) : "–",
+      node.error_replies === null ? "–" : count(node.error_replies),
     ];
   });
-  return [title("Nodes", "whole cluster"), table(["Address", "State", "Zone", "Metadata", "Leads#", "Replicas#", "Data#"], rows)];
+  const headings = ["Address", "State", "Zone", "Metadata", "Leads#", "Replicas#", "Data#", "Memory#", "Free disk#", "Errors#"];
+  return [title("Nodes", "whole cluster"), table(headings, rows)];
 }
 
 function follower(replica, address, leader) {

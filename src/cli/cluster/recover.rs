@@ -1,0 +1,150 @@
+//! `kvorum cluster recover`: empty nodes take the identities of lost ones, so that every group has a majority again. Then all
+//! nodes accept the loss of what only the lost ones had. Each step can be repeated.
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{ANSWER_TIMEOUT, ClusterOptions, Described, REDRAW, describe_all};
+use crate::cli::connection::AdminError;
+use crate::cli::terminal::print_error;
+use crate::cli::{EXIT_ERROR, EXIT_OK, EXIT_UNHEALTHY};
+use crate::clock;
+
+/// How long the new nodes may take to restart, and then the shards to elect leaders.
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+fn word(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+fn has_all_leaders(status: &Value) -> bool {
+    items(&status["nodes"]).any(|node| node["metadata_leader"] == true)
+        && items(&status["shards"]).all(|shard| !shard["leader"].is_null())
+}
+
+/// Pairs each new node with the member whose place it takes, or says why the cluster cannot be recovered in this way.
+fn plan<'p>(status: &'p Value, newcomers: &'p [Described<'p>]) -> Result<Vec<(&'p Described<'p>, &'p Value)>, String> {
+    if status["cluster"].is_null() {
+        return Err("it has no metadata; pass another surviving node with --node, or restore a backup".to_owned());
+    }
+    let is_named = |node: &Value| newcomers.iter().any(|new| node["id"] == new.record[0]);
+    let (mut lost, survivors): (Vec<_>, Vec<_>) =
+        items(&status["nodes"]).partition(|node| node["up"] != true || is_named(node));
+    let survives = |replica: &Value| survivors.iter().any(|node| node["id"] == replica["node"]);
+    if let Some(shard) = items(&status["shards"]).find(|shard| !items(&shard["replicas"]).any(survives)) {
+        return Err(format!(
+            "no surviving node has a replica of shard {}; restore a backup into a new cluster",
+            shard["shard"]
+        ));
+    }
+    if !survivors.iter().any(|node| node["metadata_voter"] == true) {
+        return Err("no voter of the metadata has survived; restore a backup into a new cluster".to_owned());
+    }
+    if lost.len() != newcomers.len() {
+        let addresses: Vec<String> = lost.iter().map(|node| word(&node["address"])).collect();
+        return Err(format!("pass one empty node for each lost node: {}", addresses.join(", ")));
+    }
+    for new in newcomers {
+        if new.cluster.as_ref().map_or(new.began_standalone(), |cluster| status["cluster"] != *cluster) {
+            return Err(format!("start {} with 'cluster-enabled yes' and an empty data directory", new.address));
+        }
+        if newcomers.iter().filter(|other| other.record[0] == new.record[0]).count() > 1 {
+            return Err(format!("the node at {} is listed twice", new.address));
+        }
+    }
+    let preferences: [fn(&Described<'_>, &Value) -> bool; 4] = [
+        |new, old| old["id"] == new.record[0],
+        |new, old| old["address"] == new.address,
+        |new, old| old["zone"] == new.zone,
+        |_, _| true,
+    ];
+    let (mut unpaired, mut pairs) = (Vec::from_iter(newcomers), Vec::new());
+    for fits in preferences {
+        unpaired.retain(|&new| {
+            let position = lost.iter().position(|old| fits(new, old));
+            pairs.extend(position.map(|position| (new, lost.remove(position))));
+            position.is_none()
+        });
+    }
+    Ok(pairs)
+}
+
+impl ClusterOptions {
+    pub(super) fn recover(&self, addresses: &[String], accepts_loss: bool) -> Result<(String, u8), AdminError> {
+        let refused = |message: String| AdminError::Refused { address: self.node.clone(), message };
+        let (status, newcomers) = (self.status()?, describe_all(addresses, &self.credentials)?);
+        if has_all_leaders(&status) {
+            if newcomers.iter().all(|new| status["cluster"].as_str() == new.cluster.as_deref()) {
+                return Ok((self.show("STATUS", false)?, EXIT_OK));
+            }
+            return Err(refused("no majority is lost; replace a dead node with 'kvorum cluster replace'".to_owned()));
+        }
+        let (pairs, mut text) = (plan(&status, &newcomers).map_err(refused)?, String::new());
+        for (new, old) in &pairs {
+            writeln!(text, "{} takes the place of {}", new.address, word(&old["address"])).expect("it is a string");
+        }
+        if !accepts_loss {
+            text += "Nothing was changed. Writes that only the lost nodes had would be lost. If those nodes will never \
+                     run again, repeat this with --accept-data-loss.\n";
+            return Ok((text, EXIT_ERROR));
+        }
+        print_error(&text);
+        let record = |node: &Value| match pairs.iter().find(|(_, old)| *old == node) {
+            Some((Described { record: [_, host, port, bus_port], .. }, _)) => {
+                [word(&node["id"]), host.clone(), port.clone(), bus_port.clone()]
+            }
+            None => ["id", "host", "port", "bus_port"].map(|field| word(&node[field])),
+        };
+        let members: Vec<String> = items(&status["nodes"]).flat_map(record).collect();
+        for (new, old) in pairs.iter().filter(|(new, _)| new.cluster.is_none()) {
+            let head = ["ADOPT".to_owned(), word(&status["cluster"]), word(&old["id"])];
+            self.at(new.address)
+                .call(&Vec::from_iter(head.iter().chain(&members).map(String::as_str)), ANSWER_TIMEOUT)?;
+        }
+        let field = if self.credentials.uses_tls { "tls_address" } else { "plain_address" };
+        let survivors = items(&status["nodes"])
+            .filter(|node| pairs.iter().all(|(_, old)| old != node) && node["id"] != status["node"]);
+        let others = survivors.filter_map(|node| node[field].as_str().or(node["address"].as_str()));
+        let all: Vec<Self> =
+            others.chain(addresses.iter().chain([&self.node]).map(String::as_str)).map(|it| self.at(it)).collect();
+        // Until all nodes are connected, an election could overlook the longest log.
+        let has_recovered = self.wait_for(|status| items(&status["nodes"]).all(|node| node["up"] == true), || ())?
+            && self.wait_for(has_all_leaders, || {
+                all.iter().for_each(|node| drop(node.call(&["ACCEPT-LOSS"], ANSWER_TIMEOUT)))
+            })?;
+        if !has_recovered {
+            print_error(
+                "the recovery has not finished; it is safe to repeat this command. A new node that does not answer \
+                 needs the cluster's secret, and cluster-announce-ip if the lost one was known by a host name\n",
+            );
+        }
+        Ok((self.show("STATUS", false)?, if has_recovered { EXIT_OK } else { EXIT_UNHEALTHY }))
+    }
+
+    fn at(&self, address: &str) -> Self {
+        Self { node: address.to_owned(), ..self.clone() }
+    }
+
+    fn status(&self) -> Result<Value, AdminError> {
+        self.parse(&self.show("STATUS", true)?)
+    }
+
+    /// Repeats `step` until the status meets a condition. Returns whether that happens in time.
+    fn wait_for(&self, condition: impl Fn(&Value) -> bool, step: impl Fn()) -> Result<bool, AdminError> {
+        let deadline = clock::instant() + STEP_TIMEOUT;
+        while clock::instant() < deadline {
+            step();
+            std::thread::sleep(REDRAW);
+            if condition(&self.status()?) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
