@@ -69,7 +69,7 @@ def test_undone_requests_stay_undone_when_the_disk_engine_is_ahead(server, two_e
     for number in range(6):
         node.call("SETRANGE", f"d:{{t}}large{number}", 30 << 20, "x")
     wait_until("the engine has written its files", lambda: list(node.directory.glob("shard-*/lsm/*.sst")))
-    assert not list(node.directory.glob("shard-*/*.snap*")), "the log would not be replayed"
+    assert not list(node.directory.glob("shard-*/snapshot-*.kvs")), "the log would not be replayed"
     node.kill()
     assert node.start().call("MGET", *keys) == redis.call("MGET", *keys)
 

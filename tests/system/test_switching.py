@@ -287,6 +287,13 @@ def test_a_large_list_loads_within_twice_its_size(instance, home, server):
     assert node.resident_bytes("VmHWM") - server().resident_bytes("VmHWM") < 2 * count * len(element)
 
 
+def test_a_string_that_loads_in_parts_is_whole(instance, home, engine):
+    value, expiry = os.urandom(5_000_003), 4_000_000_000_000
+    write(home, {"dump.rdb": rdb(b"\xfc" + expiry.to_bytes(8, "little") + b"\0" + text(b"large") + text(value))})
+    node = instance(f"default-engine {engine}").start()
+    assert (node.call("GET", "large") == value, node.call("PEXPIRETIME", "large")) == (True, expiry)
+
+
 def test_collections_that_load_in_parts_are_whole(instance, engine):
     redis, draw = instance("", kind="redis8").start(), random.Random(1)
     items = [draw.randbytes(500) for _ in range(2000)]

@@ -1,5 +1,5 @@
 //! Loads Redis's files into a standalone server whose clients reach no data yet. Each key goes through the log as a RESTORE.
-//! For a large collection that has only the first part, and ordinary commands add the others.
+//! For a large collection or string that has only the first part, and ordinary commands add the others.
 //!
 //! As in Redis, `maxmemory` does not limit the load.
 
@@ -28,7 +28,7 @@ use crate::settings::Setting;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
 use crate::storage::rdb::pieces::Pieces;
-use crate::storage::{aof, rdb};
+use crate::storage::{Object, aof, rdb};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, text};
 
@@ -233,7 +233,11 @@ fn send_parts(
         && let Some(part) = reader.next_part()?
     {
         let object = rdb::decode(part).map_err(|error| unstorable(db, key, &error))?;
-        let Pieces { additions, expiries, .. } = Pieces::of(key, object).expect("only collections have parts");
+        let (additions, expiries) = match Pieces::of(key, object) {
+            Ok(pieces) => (pieces.additions, pieces.expiries),
+            Err(Object::String(bytes)) => (vec![vec!["APPEND".into(), key.to_vec(), bytes]], Vec::new()),
+            Err(_) => unreachable!("only collections and strings have parts"),
+        };
         for commands in additions.into_iter().map(|args| vec![args]).chain([expiries]) {
             let commands = commands.into_iter().map(|args| (db, args)).collect();
             drop(pieces.blocking_send(Piece::Keys(commands, reader.offset())));

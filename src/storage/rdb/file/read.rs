@@ -86,11 +86,17 @@ enum Length {
     Special(u8),
 }
 
-/// The unread items of a collection.
-struct Rest {
-    /// The length of what stands before the count in each part.
-    head_bytes: usize,
-    count: u64,
+/// What is unread of a value that comes in parts.
+enum Rest {
+    /// `head_bytes` is the length of what stands before the count in each part.
+    Items {
+        head_bytes: usize,
+        count: u64,
+    },
+    String {
+        bytes: u64,
+        part_bytes: u64,
+    },
 }
 
 /// Reads an RDB file.
@@ -256,7 +262,12 @@ impl<R: Read> FileReader<R> {
 
     /// Takes a string, whatever its form.
     fn skip_string(&mut self) -> FileResult<()> {
-        let bytes = match self.any_length()? {
+        let length = self.any_length()?;
+        self.skip_string_of(length)
+    }
+
+    fn skip_string_of(&mut self, length: Length) -> FileResult<()> {
+        let bytes = match length {
             Length::Plain(length) => length,
             Length::Special(form @ 0..=2) => 1 << form,
             Length::Special(3) => {

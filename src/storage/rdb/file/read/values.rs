@@ -8,8 +8,11 @@ use std::ops::Range;
 use super::super::super::output::Output;
 use super::super::super::{VALKEY_VERSION, VERSION_HASH_EXPIRY, expiring_hash, kinds, module};
 use super::super::FileError;
-use super::{FileReader, FileResult, Rest};
+use super::{FileReader, FileResult, Length, Rest};
 use crate::storage::streams::ProducerLimits;
+
+/// An engine may copy a string to append a part, so their number is bounded.
+const STRING_PARTS: u64 = 16;
 
 impl<R: Read> FileReader<R> {
     /// Leaves the form and the body of a value in `taken`, or the reason in `unsupported`.
@@ -23,8 +26,13 @@ impl<R: Read> FileReader<R> {
     fn skip_body(&mut self, form: u8) -> FileResult<()> {
         let is_valkey = self.version == VALKEY_VERSION;
         match form {
-            kinds::STRING
-            | kinds::HASH_ZIPMAP
+            kinds::STRING => match self.any_length()? {
+                Length::Plain(bytes) if bytes / STRING_PARTS > self.part_bytes as u64 => {
+                    self.take_string_part(bytes, bytes.div_ceil(STRING_PARTS))
+                }
+                length => self.skip_string_of(length),
+            },
+            kinds::HASH_ZIPMAP
             | kinds::LIST_ZIPLIST
             | kinds::SET_INTSET
             | kinds::ZSET_ZIPLIST
@@ -80,7 +88,7 @@ impl<R: Read> FileReader<R> {
                 let mut length = Vec::new();
                 Output::new(&mut length, false).length(done);
                 self.taken.splice(head_bytes..start, length);
-                self.rest = Some(Rest { head_bytes, count: count - done });
+                self.rest = Some(Rest::Items { head_bytes, count: count - done });
                 break;
             }
             if matches!(form, kinds::LIST_QUICKLIST_2 | kinds::HASH_METADATA) {
@@ -95,7 +103,16 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    /// Has large collections come in parts of about this size. A key's record has the first; see [`Self::next_part`].
+    /// Takes the next part of an uncompressed string of which so many `bytes` are left.
+    fn take_string_part(&mut self, bytes: u64, part_bytes: u64) -> FileResult<()> {
+        let length = bytes.min(part_bytes);
+        self.rest = (length < bytes).then_some(Rest::String { bytes: bytes - length, part_bytes });
+        self.taken.truncate(1);
+        Output::new(&mut self.taken, false).length(length);
+        self.take(length).map(drop)
+    }
+
+    /// Has large collections and strings come in parts of at least this size. A key's record has the first; see [`Self::next_part`].
     pub fn in_parts(self, part_bytes: usize) -> Self {
         Self { part_bytes, ..self }
     }
@@ -110,10 +127,15 @@ impl<R: Read> FileReader<R> {
     /// # Errors
     /// When the file cannot be read, or is damaged.
     pub fn next_part(&mut self) -> FileResult<Option<&[u8]>> {
-        let Some(Rest { head_bytes, count }) = self.rest.take() else { return Ok(None) };
-        self.taken.truncate(head_bytes);
-        Output::new(&mut self.taken, false).length(count);
-        self.take_items(head_bytes, count)?;
+        match self.rest.take() {
+            None => return Ok(None),
+            Some(Rest::String { bytes, part_bytes }) => self.take_string_part(bytes, part_bytes)?,
+            Some(Rest::Items { head_bytes, count }) => {
+                self.taken.truncate(head_bytes);
+                Output::new(&mut self.taken, false).length(count);
+                self.take_items(head_bytes, count)?;
+            }
+        }
         Ok(Some(&self.taken))
     }
 
