@@ -59,8 +59,8 @@ pub struct Tracker {
     pub has_begun: AtomicBool,
     /// The client's current command has caused an invalidation, which belongs behind the reply.
     pub holds_pushes: AtomicBool,
-    /// Keys that the current command reads and the table cannot follow.
-    untracked: Mutex<Vec<Vec<u8>>>,
+    /// Keys that the current command reads and the table cannot follow; `None` stands for any key.
+    untracked: Mutex<Vec<Option<Vec<u8>>>>,
 }
 
 impl Tracker {
@@ -104,13 +104,18 @@ impl Tracker {
 
     /// Notes keys that the client must not cache from the next reply.
     pub fn note_untracked<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        self.untracked.lock().extend(keys.map(<[u8]>::to_vec));
+        self.untracked.lock().extend(keys.map(|key| Some(key.to_vec())));
+    }
+
+    /// The same if the keys are not known.
+    pub fn note_unknown_reads(&self) {
+        self.untracked.lock().push(None);
     }
 
     /// Invalidates those keys. Must be called when the reply is made.
     pub fn invalidate_untracked(&self) {
         let keys = std::mem::take(&mut *self.untracked.lock());
-        keys.iter().for_each(|key| self.invalidate(Some(&[key])));
+        keys.iter().for_each(|key| self.invalidate(key.as_deref().as_ref().map(std::slice::from_ref)));
     }
 
     /// Tells the client to drop some keys, or with `None` all.

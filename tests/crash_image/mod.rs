@@ -22,7 +22,7 @@ fn read(directory: &Path) -> io::Result<Tree> {
 }
 
 /// Copies the files as they all were at one moment. A single pass could combine an old segment with a newer synced length.
-pub fn copy_dir(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     let mut before = None;
     let tree = loop {
         match read(from) {

@@ -25,3 +25,13 @@ def test_a_large_offset_is_refused(server):
         for number in range(4):
             node.call("SETRANGE", number, 536_000_000, "x")
     assert node.call("SET", "small", 1) == "OK"
+
+
+def test_copies_and_appends_are_refused(server):
+    node = server(FEW_THREADS, prefix=LIMITED)
+    node.call("SETRANGE", "large", 100_000_000, "x")
+    with pytest.raises(ReplyError, match=REFUSAL):
+        for number in range(20):
+            node.call("COPY", "large", number)
+            node.call("APPEND", number, "y")
+    assert node.call("BITFIELD", "small", "SET", "u32", 0, 4_000_000_000, "GET", "u8", 4_000_000_000) == [0, 0]

@@ -114,6 +114,16 @@ def test_an_unused_engine_limits_no_block(server, two_engines):
             assert client.pipeline(block)[-1] == [count, "OK"]
 
 
+@pytest.mark.parametrize("watches", [[], [("WATCH", "w")]])
+def test_a_block_on_two_engines_has_no_limits_on_one_shard(server, two_engines, watches):
+    node = server({"config": two_engines, "cross-shard-max-bytes": 1 << 20, "cross-shard-max-ms": 30000})
+    script = ("EVAL", "local key = KEYS[1] return redis.call('INCR', key)", 1, "d:a")
+    keyless = ("EVAL", "return redis.call('GET', 'd:a')", 0)
+    with node.client() as client:
+        assert client.pipeline([*watches, ("MULTI",), script, ("SETBIT", "bits", 40_000_000, 1), ("EXEC",)])[-1] == [1, 0]
+        assert client.pipeline([*watches, ("MULTI",), keyless, ("COPY", "d:a", "a"), ("EXEC",)])[-1] == [b"1", 1]
+
+
 def test_a_script_obeys_the_memory_limit_of_the_node_that_stores_the_key(cluster):
     made = cluster(shards=3, settings={"cross-shard-max-ms": 30000})
     made.wait_leaders_at_home()

@@ -53,3 +53,12 @@ def test_the_removal_is_announced_once(server, write):
         client.call("EXPIRE", "h", 600)
         events = list(iter(lambda: listener.read()[2], b"expire"))
         assert events == [b"hexpired", b"del", b"new", b"hset"]
+
+
+@pytest.mark.parametrize("expiry", [[], ["EX", 600]])
+def test_one_live_field_keeps_the_hash(server, engine, expiry):
+    with server({"enable-debug-command": "yes"}, engine).client() as client:
+        client.pipeline([("DEBUG", "SET-ACTIVE-EXPIRE", 0), ("HSETEX", "h", *expiry, "FIELDS", 1, "live", 1)])
+        client.call("HSETEX", "h", "PX", 1, "FIELDS", 1, "old", 1)
+        time.sleep(0.005)
+        assert client.pipeline([("EXISTS", "h"), ("HINCRBY", "h", "live", 1)]) == [1, 2]

@@ -48,3 +48,19 @@ def test_only_scripts_that_opt_in_are_tracked(server):
         client.pipeline([("EVAL", "redis.call('GET', 'a')", 0), ("CLIENT", "CACHING", "YES"), ("EVAL", "redis.call('GET', 'b')", 0)])
         node.call("MSET", "a", 1, "b", 1)
         assert client.read() == [b"invalidate", [b"b"]]
+
+
+def test_a_block_that_turns_tracking_on_leaves_no_script_cached(server):
+    with server().client() as client:
+        client.pipeline([("HELLO", 3), ("MULTI",), ("CLIENT", "TRACKING", "ON"), ("EVAL", "redis.call('GET', 'a')", 0), ("EXEC",)])
+        assert client.read() == [b"invalidate", None]
+
+
+def test_a_replica_does_not_redirect_a_tracked_script(cluster):
+    made = cluster()
+    made.nodes[0].call("MSET", "{a}pointer", "{a}key", "{a}key", "value")
+    made.nodes[0].call("CONFIG", "SET", "cluster-routing", "redirect")
+    for node in made.nodes:
+        with node.client() as client:
+            client.pipeline([("HELLO", 3), ("READONLY",), ("CLIENT", "TRACKING", "ON")])
+            assert reply_to(client, "EVAL_RO", FOLLOW, 1, "{a}pointer") == b"value"

@@ -18,6 +18,6 @@ pub mod serve;
 pub mod session;
 pub mod socket;
 pub mod stream;
-mod tracking;
+pub(in crate::server) mod tracking;
 pub mod waiter;
 mod waiting;

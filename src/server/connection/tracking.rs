@@ -7,6 +7,7 @@ use super::session::Session;
 use crate::command::{CommandSpec, Flags, Handler, ServerCommand, Waiting, keys_of};
 use crate::level::Level;
 use crate::pubsub::{Tracker, TrackerId, TrackingMode};
+use crate::script::Invocation;
 use crate::server::Server;
 use crate::server::dispatch::transaction::Queued;
 
@@ -15,6 +16,11 @@ fn cached_keys<'a>(spec: &CommandSpec, args: &'a [&'a [u8]]) -> impl Iterator<It
     let is_cached = matches!(spec.handler, Handler::Read(_)) || spec.flags.has(Flags::SCRIPT);
     let keys = if is_cached { keys_of(spec, args).unwrap_or_default() } else { Default::default() };
     keys.into_iter().map(|(index, _)| args[index])
+}
+
+/// Whether a request is a prepared script that reports the keys it reads.
+pub(in crate::server) fn is_tracked_script(spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    spec.flags.has(Flags::SCRIPT) && Invocation::split(args).is_some_and(|(it, _)| it.tracker.is_some())
 }
 
 impl Session {
@@ -66,6 +72,9 @@ impl Session {
         if self.tracks_reads(tracker) {
             for queued in commands.iter().skip_while(|queued| !turns_on(queued)) {
                 tracker.note_untracked(cached_keys(queued.spec, &queued.borrowed()));
+                if queued.spec.flags.has(Flags::SCRIPT) {
+                    tracker.note_unknown_reads();
+                }
             }
         }
         self.has_opted = false;

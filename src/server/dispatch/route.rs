@@ -14,6 +14,7 @@ use crate::command::{
     CommandError, CommandSpec, Flags, Growth, Handler, ServerCommand, Waiting, keys_of, slot_of_only_key,
 };
 use crate::server::connection::session::Session;
+use crate::server::connection::tracking::is_tracked_script;
 use crate::server::replies::{LateReply, Pending};
 use crate::shard::{CommandBatch, ExecuteOptions, is_heavy, serves_keys};
 use crate::storage::store::Store;
@@ -36,7 +37,8 @@ impl Dispatcher<'_> {
         let writes = matches!(spec.handler, Handler::Write(_));
         let policy = if writes { ReadPolicy::Lease } else { self.policy(request) };
         let redirects = self.server.redirects(request.session);
-        if redirects && let Some(error) = self.redirection(request.session, policy, spec, args) {
+        let chosen = || self.chosen_policy(request.session.db, request.session, spec, args);
+        if redirects && let Some(error) = self.redirection(request.session, chosen(), spec, args) {
             return self.refuse_in_turn(request, &error);
         }
         if writes
@@ -200,6 +202,18 @@ impl Dispatcher<'_> {
         spec: &'static CommandSpec,
         args: &[&[u8]],
     ) -> ReadPolicy {
+        let policy = self.chosen_policy(db, session, spec, args);
+        // Only the leader can report a script's reads in order with the changes.
+        if session.tracker.is_some() && is_tracked_script(spec, args) {
+            policy.stricter(ReadPolicy::Lease)
+        } else {
+            policy
+        }
+    }
+
+    /// The policy by which a client chooses a node.
+    #[inline]
+    fn chosen_policy(&self, db: Db, session: &Session, spec: &'static CommandSpec, args: &[&[u8]]) -> ReadPolicy {
         if self.server.cluster.is_none() || spec.is_write() {
             return ReadPolicy::Lease;
         }
@@ -208,10 +222,6 @@ impl Dispatcher<'_> {
             None if self.server.rules.has_read_policies() => self.policy_of_keys(db, spec, args),
             None => self.server.read_policy(),
         };
-        if session.tracker.is_some() && spec.flags.has(Flags::SCRIPT) {
-            // Only the leader can report a script's reads in order with the changes.
-            return policy.stricter(ReadPolicy::Lease);
-        }
         // What is read after WATCH is what EXEC relies on. A stale value in a cache would stay: its invalidation is past.
         let is_watching = session.client.watched_keys.load(Ordering::Relaxed) > 0;
         if is_watching || session.tracker.is_some() { policy.stricter(ReadPolicy::Follower) } else { policy }

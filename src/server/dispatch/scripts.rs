@@ -34,7 +34,7 @@ pub(super) struct Prepared {
     spec: &'static CommandSpec,
     program: Arc<Program>,
     invocation: Vec<u8>,
-    pub(super) is_undoable: bool,
+    is_undoable: bool,
 }
 
 impl Prepared {
@@ -55,7 +55,7 @@ impl Prepared {
 enum Company {
     Alone,
     Block,
-    /// A block in the log that flushes or swaps databases.
+    /// A block in the log with a command that no savepoint can undo, or that the driver lacks.
     IrreversibleBlock,
 }
 
@@ -284,8 +284,11 @@ impl Server {
         let Some(last) = transaction.commands.iter().rposition(|queued| queued.spec.flags.has(Flags::SCRIPT)) else {
             return all;
         };
-        let is_irreversible =
-            !is_driven && transaction.commands.iter().any(|it| it.spec.is_flush() || it.spec.is_swap());
+        let is_irreversible = !is_driven
+            && transaction
+                .commands
+                .iter()
+                .any(|it| it.spec.is_flush() || matches!(it.spec.name, "SWAPDB" | "KEYRANGE" | "KEYCOUNT"));
         let company = if is_irreversible { Company::IrreversibleBlock } else { Company::Block };
         let mut staged = Staged::of(self, &transaction.commands);
         for queued in &mut transaction.commands[..=last] {

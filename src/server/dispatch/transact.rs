@@ -216,7 +216,7 @@ impl Dispatcher<'_> {
         };
         let has_scripts =
             crosses_shards && transaction.commands.iter().any(|queued| queued.spec.flags.has(Flags::SCRIPT));
-        let mut joins = plan.may_join() && (plan.position == DRIVER || !self.spans(request.session, &plan));
+        let mut joins = plan.may_join() && (plan.position == DRIVER || !self.goes_alone(request.session, &plan));
         // Where scripts go is known only when they are prepared.
         let is_excluded = match plan.position {
             DRIVER => request.batches.exclude_driver(),
@@ -236,7 +236,7 @@ impl Dispatcher<'_> {
         let started = clock::instant();
         let Some(mut transaction) = request.session.take_transaction() else { return Outcome::Done };
         self.release();
-        let scripts =
+        let _scripts =
             self.server.prepare_scripts(self.router, request.session, &mut transaction, plan.position == DRIVER);
         let leaves =
             |queued: &Queued| queued.spec.flags.has(Flags::SCRIPT) && Habit::of(&queued.borrowed()) == Habit::Leaves;
@@ -259,12 +259,6 @@ impl Dispatcher<'_> {
             request.batches.push_transaction(plan.position, &commands);
             if has_scripts {
                 request.batches.hold_other_shards();
-            }
-            let mut calls = commands.iter().filter(|(spec, ..)| spec.flags.has(Flags::SCRIPT));
-            if scripts.iter().any(|script| script.is_undoable)
-                && calls.any(|(_, db, args)| self.server.script_must_be_last(*db, args))
-            {
-                request.batches.hold_writes();
             }
             let policies = commands.iter().map(|(spec, db, args)| self.policy_in(*db, request.session, spec, args));
             request.batches.demand(plan.position, policies.reduce(ReadPolicy::stricter).unwrap_or_default());
@@ -294,11 +288,16 @@ impl Dispatcher<'_> {
         Outcome::Exec(Box::new(Exec { commands: transaction.commands, block, decides: plan.watches }))
     }
 
-    fn spans(&self, session: &Session, plan: &Plan) -> bool {
+    /// Whether a block needs a batch of its own because of engines.
+    fn goes_alone(&self, session: &Session, plan: &Plan) -> bool {
         let Some(transaction) = &session.transaction else { return false };
         let commands = transaction.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
         let mut commands = commands.zip(&plan.databases);
-        commands.any(|(queued, &db)| self.server.spans_engines(queued.spec, db, &queued.borrowed()))
+        commands.any(|(queued, &db)| {
+            let args = queued.borrowed();
+            self.server.spans_engines(queued.spec, db, &args)
+                || (queued.spec.flags.has(Flags::SCRIPT) && self.server.script_must_be_last(db, &args))
+        })
     }
 
     /// The reads and writes of a transaction, if it has any or depends on what is watched.

@@ -13,7 +13,6 @@ use crate::shard::{CommandBatch, DISK_FULL, Shard};
 use crate::stats::address_space;
 use crate::stats::budget::Budget;
 use crate::storage::Address;
-use crate::types::json::limits::DOCUMENT_MAX_BYTES;
 use crate::types::{Db, UnixMs};
 
 const NO_ADDRESS_SPACE: &str =
@@ -23,6 +22,8 @@ const NO_ADDRESS_SPACE: &str =
 const REQUEST_COPIES: u64 = 4;
 /// An edit may copy a document and double its capacity, and a snapshot encodes it twice.
 const DOCUMENT_COPIES: u64 = 5;
+/// A string that grows doubles its capacity.
+const STRING_COPIES: u64 = 2;
 /// The longest wait for the size of a value.
 const STORE_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -90,13 +91,18 @@ impl<'a> Admission<'a> {
     /// An estimate of the memory that a write allocates until it is in a snapshot. A failed allocation would end the process.
     fn peak_bytes(self, write @ (spec, _, args): Write<'_>) -> u64 {
         let request_bytes: u64 = args.iter().map(|arg| arg.len() as u64).sum();
-        // The handler refuses more.
-        let growth_bytes =
-            Some(spec.growth.bytes(args)).filter(|&bytes| bytes <= DOCUMENT_MAX_BYTES as u64).unwrap_or(0);
         let value_bytes = match spec.growth {
-            Growth::Offset(_) => 2 * growth_bytes.saturating_sub(self.stored_bytes(write)),
-            Growth::Estimated(_) if spec.name.starts_with("JSON.") => DOCUMENT_COPIES * self.stored_bytes(write),
-            Growth::Arguments | Growth::Estimated(_) | Growth::Copy => 0,
+            Growth::Offset(_) => {
+                // BITFIELD's values and the offsets of its reads do not extend the string.
+                let is_write = |word: &[u8]| word.eq_ignore_ascii_case(b"SET") || word.eq_ignore_ascii_case(b"INCRBY");
+                let of_fields = args.windows(4).filter(|it| is_write(it[0])).map(|it| spec.growth.bytes(it));
+                let end = if spec.name == "BITFIELD" { of_fields.max().unwrap_or(0) } else { spec.growth.bytes(args) };
+                // The stored size includes the allocator's rounding.
+                if end > self.stored_bytes(write) / 2 { STRING_COPIES * end.min(u32::MAX.into()) } else { 0 }
+            }
+            _ if matches!(spec.name, "APPEND" | "COPY" | "BITOP") => STRING_COPIES * self.stored_bytes(write),
+            _ if spec.name.starts_with("JSON.") => DOCUMENT_COPIES * self.stored_bytes(write),
+            _ => 0,
         };
         REQUEST_COPIES * request_bytes + value_bytes
     }

@@ -32,6 +32,14 @@ impl<'a> HashRead<'a> {
         self.len() == 0
     }
 
+    /// Whether all fields have expired. It visits none of them.
+    pub fn is_expired(&self) -> StorageResult<bool> {
+        match self {
+            Self::Native(hash) => Ok(hash.is_expired()),
+            Self::Rows(hash) => hash.is_expired(),
+        }
+    }
+
     /// Number of fields that have not expired.
     pub fn live_len(&self) -> StorageResult<u64> {
         match self {

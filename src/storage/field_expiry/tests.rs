@@ -231,6 +231,7 @@ fn check(engine: &dyn Engine, model: &Model, rng: &mut Rng, now: UnixMs) {
         assert_eq!(engine.encoding(at, now).unwrap(), Some(expected.encoding()));
         assert_eq!(hash.len(), expected.fields.len() as u64);
         assert_eq!(hash.live_len().unwrap(), live.len() as u64);
+        assert_eq!(hash.is_expired().unwrap(), live.is_empty());
         let values: BTreeMap<Vec<u8>, Vec<u8>> =
             live.iter().map(|(field, (value, _))| ((*field).clone(), value.clone())).collect();
         assert_eq!(fields_of(&hash), values);

@@ -120,6 +120,12 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
         self.hashes.first_key_value().map(|(due, _)| *due)
     }
 
+    /// The last place, and the number of all names.
+    pub(super) fn last_and_count(&self) -> Option<(D, usize)> {
+        let count = self.hashes.len() + self.others.values().map(BTreeSet::len).sum::<usize>();
+        self.hashes.last_key_value().map(|(due, _)| (*due, count))
+    }
+
     /// The places behind one, in order; all of them behind none.
     pub(super) fn after(&self, place: Option<D>) -> impl Iterator<Item = D> {
         self.hashes.range((place.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(due, _)| *due)

@@ -260,6 +260,13 @@ impl<'a> HashFields<'a> {
         self.len() == 0
     }
 
+    /// Whether all fields have expired.
+    pub fn is_expired(&self) -> bool {
+        let Form::Large(hash) = self.form else { return false };
+        let last = hash.expiries.as_ref().and_then(|expiries| expiries.by_time.last_and_count());
+        last.is_some_and(|(last, count)| last.at < self.now && count == hash.len())
+    }
+
     /// Number of fields that have not expired.
     pub fn live_len(&self) -> u64 {
         match self.form {

@@ -71,6 +71,20 @@ impl<'a> RowHash<'a> {
         }
     }
 
+    /// Whether all fields have expired.
+    ///
+    /// # Errors
+    /// When the files cannot be read.
+    pub fn is_expired(&self) -> StorageResult<bool> {
+        let Some((times, now)) = self.due.filter(|(times, _)| times.count == self.len) else { return Ok(false) };
+        let mut is_expired = true;
+        self.reads.walk(&FieldTimes { earliest: now, ..times }.rows(), &mut |_, _| {
+            is_expired = false;
+            Ok(false)
+        })?;
+        Ok(is_expired)
+    }
+
     /// Number of fields that have not expired.
     ///
     /// # Errors

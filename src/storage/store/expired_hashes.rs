@@ -14,16 +14,10 @@ impl Store {
 
     /// Whether a key is a hash without a live field.
     pub fn is_expired_hash(&self, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
-        let hash = match self.engine(at.db, at.key).hash(at, now) {
-            Ok(Some(hash)) if hash.has_due_fields() => hash,
-            Ok(_) | Err(StorageError::WrongType) => return Ok(false),
-            Err(error) => return Err(error),
-        };
-        let mut is_empty = true;
-        hash.for_each(&mut |_, _| {
-            is_empty = false;
-            false
-        })?;
-        Ok(is_empty)
+        match self.engine(at.db, at.key).hash(at, now) {
+            Ok(Some(hash)) => hash.is_expired(),
+            Ok(None) | Err(StorageError::WrongType) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -88,7 +88,8 @@ impl Dispatcher<'_> {
             && self.router.is_undivided()
             && self.server.may_transact(session)
             && !has(CommandSpec::is_swap)
-            && has(CommandSpec::is_about_all_keys)
+            && reads_and_writes(transaction)
+                .any(|it| keys_of(it.spec, &it.borrowed()).is_ok_and(|keys| keys.is_empty()))
             && reads_and_writes(transaction).zip(databases).any(spans)
     }
 
