@@ -51,6 +51,7 @@ impl ClusterNode {
         let number = node.number;
         if cluster.is_some() {
             surplus::find_stored(&node)?;
+            node.controller.note_adopted(data_dir.is_newly_adopted(!node.factory.stored()?.is_empty())?);
             let peers = data_dir.peers()?;
             node.place(peers.iter().cloned());
             node.peers.set_saved(peers.clone());

@@ -15,10 +15,13 @@ type Marker = (&'static str, &'static str);
 const CACHE: Marker = ("CACHE", "the data here is a cache, and is deleted at every start");
 const SAVE_POINTS: Marker = ("SAVE-POINTS", "the data here is set aside at a start without save points or appendonly");
 
+/// Names the folder to which the data is being moved. Half of the data must not be opened.
+const SETTING_ASIDE: &str = "SETTING-ASIDE";
+
 /// Each is replaced through a file with `.tmp` after its name.
 const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED RESTORED SAVE-POINTS VERSION clock \
                      cluster-id cluster-users history kvorum-backup-place kvorum-identity kvorum-instance \
-                     kvorum-redis-files node-id";
+                     kvorum-redis-files node-id ADOPTED SETTING-ASIDE";
 
 /// Whether a server may create, replace or delete an entry of this name in its data directory.
 pub fn is_reserved(name: &str) -> bool {
@@ -123,6 +126,15 @@ impl DataDir {
                 write_file(&place, name, &line)?;
             }
         }
+        write_file(&self.path, SETTING_ASIDE, &place.file_name().unwrap_or_default().to_string_lossy())?;
+        self.finish_setting_aside().map(|()| place)
+    }
+
+    /// Completes [`Self::set_aside`], if that has begun.
+    pub(super) fn finish_setting_aside(&self) -> Result<(), DataDirError> {
+        let place =
+            self.read(SETTING_ASIDE)?.filter(|name| name.starts_with("before-")).map(|name| self.path.join(name));
+        let Some(place) = place.filter(|place| place.join(NODE_ID).exists()) else { return Ok(()) };
         for folder in if self.was_cache()? { Vec::new() } else { folders(&self.path)? } {
             let target = place.join(folder.file_name().unwrap_or_default());
             disk::create_dir_all(&target).map_err(failed("create", &target))?;
@@ -134,6 +146,6 @@ impl DataDir {
         delete(&self.path)?;
         self.note_import(false)?;
         tracing::warn!("the earlier data is in {}: delete that, or use it as 'dir'", place.display());
-        Ok(place)
+        remove_if_present(&self.path.join(SETTING_ASIDE)).and_then(|()| sync_directory(&self.path))
     }
 }

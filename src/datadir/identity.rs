@@ -4,9 +4,13 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-use super::{DataDir, DataDirError, NODE_ID, read_line, set_cluster_id, write_file};
+use super::{
+    DataDir, DataDirError, NODE_ID, has_marker, is_restored, note_restored, read_line, remove_if_present,
+    set_cluster_id, write_file, write_marker,
+};
 use crate::types::NodeId;
 
+const ADOPTED: &str = "ADOPTED";
 const RENAMED: &str = "kvorum-identity";
 
 /// Makes an empty directory that of a lost node, from the next start on. Blocking.
@@ -19,42 +23,56 @@ pub fn adopt_identity(
     cluster: u128,
     peers: &[(NodeId, String)],
 ) -> Result<(), DataDirError> {
+    write_marker(directory, ADOPTED)?;
     // With the name alone, the directory is still that of an empty node.
     write_file(directory, NODE_ID, name)?;
     set_cluster_id(directory, cluster, peers)
 }
 
-/// The ID and the label from the last [`DataDir::renew_identity`].
+/// The new and the former ID from the last [`DataDir::renew_identity`].
 ///
 /// # Errors
 /// When the file cannot be read.
-pub fn renewed_identity(directory: &Path) -> Result<Option<(u128, String)>, DataDirError> {
+pub fn renewed_identity(directory: &Path) -> Result<Option<(u128, u128)>, DataDirError> {
     let path = directory.join(RENAMED);
     let Some(line) = read_line(&path)? else { return Ok(None) };
-    let parsed =
-        line.split_once(' ').and_then(|(id, label)| Some((u128::from_str_radix(id, 16).ok()?, label.to_owned())));
-    parsed
-        .map(Some)
-        .ok_or_else(|| DataDirError::Damaged { path, reason: "it does not hold an ID and a name".to_owned() })
+    let parse = |id| u128::from_str_radix(id, 16).ok();
+    let parsed = line.split_once(' ').and_then(|(new, former)| parse(new).zip(parse(former)));
+    parsed.map(Some).ok_or_else(|| DataDirError::Damaged { path, reason: "it does not hold two IDs".to_owned() })
 }
 
 impl DataDir {
-    /// Separates a copy from its original, and returns its new ID. All copies of a cluster's nodes get the same ID from the same
-    /// label, and a repetition changes nothing. Blocking.
-    pub fn renew_identity(&self, label: &str) -> Result<u128, DataDirError> {
-        let cluster = self.cluster_id()?;
-        let id = match renewed_identity(&self.path)? {
-            Some((id, earlier)) if earlier == label => id,
-            _ => {
-                let original = cluster.map_or_else(|| self.node_id.clone(), |id| format!("{id:032x}"));
-                let digest = Sha256::digest(format!("{original} {label}"));
-                u128::from_le_bytes(*digest.first_chunk().expect("SHA-256 has 32 bytes")).max(1)
-            }
+    /// Whether the node has [adopted](adopt_identity) its identity. The first start with shards is the last to say so. Blocking.
+    pub fn is_newly_adopted(&self, has_shards: bool) -> Result<bool, DataDirError> {
+        let is_marked = has_marker(&self.path, ADOPTED);
+        if is_marked && has_shards {
+            remove_if_present(&self.path.join(ADOPTED))?;
+        }
+        Ok(is_marked)
+    }
+
+    /// Separates a copy from its original, and returns its new and its former ID. All copies of a cluster's nodes get the same
+    /// ID from the same label. Until such a node starts, a repetition replaces the label. Blocking.
+    pub fn renew_identity(&self, label: &str) -> Result<(u128, u128), DataDirError> {
+        let (cluster, has_not_started) = (self.cluster_id()?, is_restored(&self.path)?);
+        let former = match (renewed_identity(&self.path)?, cluster) {
+            (Some((_, former)), _) if has_not_started => former,
+            (_, Some(id)) | (Some((id, _)), None) => id,
+            (None, None) => id_of(&self.node_id),
         };
-        write_file(&self.path, RENAMED, &format!("{id:032x} {label}"))?;
+        let id = id_of(&format!("{former:032x} {label}"));
+        write_file(&self.path, RENAMED, &format!("{id:032x} {former:032x}"))?;
+        if self.has_peers()? {
+            // Snapshots of the nodes' volumes are of different moments.
+            note_restored(&self.path, true)?;
+        }
         if cluster.is_some() {
             set_cluster_id(&self.path, id, &self.peers()?)?;
         }
-        Ok(id)
+        Ok((id, former))
     }
+}
+
+fn id_of(text: &str) -> u128 {
+    u128::from_le_bytes(*Sha256::digest(text).first_chunk().expect("SHA-256 has 32 bytes")).max(1)
 }

@@ -13,10 +13,12 @@
 //! | `history` | only in a cluster: tells a restored copy of the directory from the original (`cluster/restore`) |
 //! | `RESTORED` | only until the next start: the directory is an older copy |
 //! | `REPLACED` | only until the next start: the node has left its cluster, and starts as a new one |
+//! | `ADOPTED` | only after `kvorum cluster recover`: the node has the identity of a lost one |
+//! | `SETTING-ASIDE` | only while the data is moved to `before-cache-N` or `before-load-N`: that name |
 //! | `IMPORT` | only on a standalone server during a live import: keys may be missing |
 //! | `RDB-IDS`, `RDB-LOADING` | empty markers: which RDB files may be replaced, and that one is being loaded (`server/persistence/save`) |
 //! | `kvorum-backup-place` | only with backups: tells a copy of the directory from the original (`cluster/backup/writer.rs`) |
-//! | `kvorum-identity` | only after `kvorum repair --new-identity`: the new ID in 32 hexadecimal digits, and the name that it was made from |
+//! | `kvorum-identity` | only after `kvorum repair --new-identity`: the new and the former ID, in 32 hexadecimal digits each |
 //! | `kvorum-instance` | the names of the RDB and append-only files by which a server finds this directory |
 //! | `kvorum-redis-files` | Redis's files, as they were when they were loaded or ignored (`server/persistence/save/known.rs`) |
 //! | `BOOT` | the boot id of the machine at the last start |
@@ -203,7 +205,8 @@ impl DataDir {
         check_identity(path)?;
         let node_id = node_id(path)?;
         remove_unfinished_files(path);
-        Ok(Self { path: path.to_owned(), node_id, _lock: lock })
+        let opened = Self { path: path.to_owned(), node_id, _lock: lock };
+        opened.finish_setting_aside().map(|()| opened)
     }
 
     /// The directory.

@@ -3,6 +3,7 @@
 import random
 import re
 import shutil
+import threading
 import time
 
 import peers
@@ -206,3 +207,23 @@ def test_a_copy_of_the_directory_does_not_take_the_archive(place):
     staging.start().call("SET", "key", "staging")
     wait_until("the copy gives up", lambda: "another server or cluster writes" in backup_status(staging)["storage_error"])
     place.check_restore(production)
+
+
+def test_the_later_of_two_competing_claims_loses(place):
+    is_claiming, may_go_on = threading.Event(), threading.Event()
+
+    def admits(request):
+        if re.match(rb"PUT \S+/id ", request):
+            is_claiming.set()
+            may_go_on.wait(60)
+        return True
+
+    with relay(place.s3.port, admits) as endpoint:
+        late = place.source({"backup-s3-endpoint": endpoint})
+        assert is_claiming.wait(60)
+        first = place.source()
+        first.call("SET", "key", "first")
+        wait_for_full_backup(first)
+        may_go_on.set()
+        wait_until("it gives up", lambda: "of another server or cluster" in backup_status(late)["storage_error"])
+    place.check_restore(first)

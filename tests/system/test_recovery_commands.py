@@ -1,6 +1,7 @@
 """`kvorum cluster recover`, `kvorum repair --new-identity` and `kvorum cluster unset`."""
 
 import shutil
+import time
 
 import pytest
 from backups import Archive, backup_status, kvorum
@@ -37,6 +38,7 @@ def test_a_lost_majority_is_recovered(cluster, count, restarts):
         survivor.kill()
         survivor.launch()
     wait_until("it misses them", lambda: sum(not node["up"] for node in status(survivor).get("nodes", [])) == 2)
+    wait_until("the loss", lambda: not all(shard["leader"] for shard in status(survivor)["shards"]))
     assert "one empty node for each" in kvorum(*recover[:-1], "--accept-data-loss", code=1)
     assert "Nothing was changed" in kvorum(*recover, code=1)
     assert status(new[0])["cluster"] is None
@@ -47,12 +49,49 @@ def test_a_lost_majority_is_recovered(cluster, count, restarts):
     wait_for_all_keys(new[0])
 
 
+def test_lost_nodes_that_return_undo_no_later_write(cluster):
+    made = cluster(shards=3)
+    survivor, *lost = made.nodes
+    new = [node.start() for node in cluster(nodes=2, start=False).nodes]
+    for node in lost:
+        node.kill()
+    wait_until("the loss", lambda: not all(shard["leader"] for shard in status(survivor)["shards"]))
+    kvorum("cluster", "recover", "--node", survivor.address, *(node.address for node in new), "--accept-data-loss")
+    wait_healthy(survivor)
+    wait_until("the write", lambda: survivor.call("MSET", *(word for key in KEYS for word in (key, 1))))
+    assert all(shard["term"] > 1 << 20 for shard in made.wait_healthy()["shards"])
+    for node in new:
+        node.kill()
+    for node in lost:
+        node.launch()
+    wait_until("they are back", lambda: {node["address"] for node in status(survivor)["nodes"]} == set(made.addresses()))
+    wait_for_all_keys(survivor)
+
+
+def test_wiped_nodes_wait_for_the_recovery(cluster):
+    made = cluster(nodes=5, shards=2, settings={"node-timeout": 2000})
+    fill(made)
+    holders = [replica["node"] for replica in made.status()["shards"][0]["replicas"]]
+    lost = [node for node in made.nodes if identity(node) in holders[:2]]
+    survivor = next(node for node in made.nodes if node not in lost)
+    for node in lost:
+        node.kill()
+    for node in lost:
+        shutil.rmtree(node.directory)
+        node.directory.mkdir()
+        node.start()
+    wait_until("both are suspect", lambda: [node["state"].lower() for node in status(survivor)["nodes"]].count("suspect") == 2)
+    time.sleep(3)
+    kvorum("cluster", "recover", "--node", survivor.address, *(node.address for node in lost), "--accept-data-loss")
+    wait_for_all_keys(survivor)
+
+
 def test_a_shard_without_a_survivor_is_not_recovered_as_empty(cluster):
     made = cluster(nodes=3, shards=3, replicas=1)
     made.nodes[2].kill()
     new = cluster(nodes=1, start=False).nodes[0].start()
     refusal = kvorum("cluster", "recover", "--node", made.nodes[0].address, new.address, "--accept-data-loss", code=1)
-    assert "no surviving node has a replica of shard" in refusal
+    assert "no surviving node has an open replica of shard" in refusal
     with pytest.raises(ReplyError, match="cluster"):
         made.nodes[0].call("CLUSTER", "ADOPT", "1", "a" * 40, "a" * 40, "127.0.0.1", new.port, new.port)
 
@@ -60,7 +99,8 @@ def test_a_shard_without_a_survivor_is_not_recovered_as_empty(cluster):
 def renew(original, copy):
     shutil.copytree(original.directory, copy.directory, dirs_exist_ok=True)
     command = ("repair", "--dir", copy.directory, "--new-identity", "staging")
-    assert kvorum(*command) == kvorum(*command)
+    kvorum(*command[:-1], f"mistyped-{copy.port}")
+    kvorum(*command)
 
 
 def wait_for_foreign_archive(node):

@@ -2,6 +2,7 @@
 
 import time
 
+import pytest
 from clusters import identity, keys_by_leader, status, wait_healthy
 from harness import ReplyError, info, wait_until
 
@@ -69,8 +70,9 @@ def test_a_restarted_node_does_not_evict_by_a_replaced_policy(cluster):
     wait_until("it evicts by a current policy", lambda: node.call("EXISTS", *keys) < len(keys))
 
 
-def test_a_restarted_node_does_not_undo_an_engine_change(cluster):
-    cluster = cluster(nodes=3, shards=3, replicas=1, engine="hash")
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_restarted_node_does_not_undo_an_engine_change(cluster, count):
+    cluster = cluster(nodes=count, shards=count, replicas=1, engine="hash")
     node = cluster.nodes[0]
     keys = fill_shard_of(cluster, node, 100, "value")
 
@@ -88,7 +90,8 @@ def test_a_restarted_node_does_not_undo_an_engine_change(cluster):
     for member in cluster.nodes:
         member.kill()
 
-    node.start()
+    for member in cluster.nodes[: count // 2]:
+        member.start()
     wait_until("its shard serves", lambda: node.call("EXISTS", *keys) == len(keys))
     time.sleep(OBSERVATION_S)
     assert keys_in_memory() == 0

@@ -151,6 +151,7 @@ def test_an_upgrade_gives_no_instance_the_data_of_another(instance, server, home
 
 def test_old_append_only_files_are_not_new_but_an_export_is(instance, server, home):
     write(home, {"dump.rdb": rdb(string(b"dump")), "appendonly.aof": SET})
+    os.utime(home / "appendonly.aof", (0, 0))
     instance("").start().stop()
     assert instance("appendonly yes").start().stop() == 0
     assert kvorum("export", home / "dump.rdb", "--force", "--port", server().port)[0] == 0
@@ -285,6 +286,26 @@ def test_a_large_list_loads_within_twice_its_size(instance, home, server):
     node = instance("").start()
     assert node.call("LLEN", "queue") == count
     assert node.resident_bytes("VmHWM") - server().resident_bytes("VmHWM") < 2 * count * len(element)
+
+
+def test_an_append_only_file_that_a_trial_skipped_is_not_forgotten(instance, home):
+    write(home, {"dump.rdb": rdb(string(b"key", b"old")), "appendonly.aof": b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$3\r\nnew\r\n"})
+    instance(None, "--dir", ".", *MODES["save points"]).start().stop()
+    with pytest.raises(RuntimeError, match="was not loaded then"):
+        instance(None, "--dir", ".", "--appendonly", "yes").start()
+    assert instance(None, "--dir", ".", "--appendonly", "yes", "--changed-redis-files", "load").start().call("GET", "key") == b"new"
+
+
+def test_an_interrupted_move_of_the_data_is_completed(server):
+    node = server()
+    node.call("SET", "key", 1)
+    node.stop()
+    aside = node.directory / "before-load-1"
+    write(aside, {name: (node.directory / name).read_bytes() for name in ("VERSION", "node-id")})
+    write(node.directory, {"SETTING-ASIDE": b"before-load-1"})
+    (node.directory / "log").rename(aside / "log")
+    assert node.start().call("GET", "key") is None
+    assert (aside / "metadata").is_dir() and server(directory=aside).call("GET", "key") == b"1"
 
 
 def test_a_string_that_loads_in_parts_is_whole(instance, home, engine):

@@ -31,15 +31,16 @@ fn has_all_leaders(status: &Value) -> bool {
 /// Pairs each new node with the member whose place it takes, or says why the cluster cannot be recovered in this way.
 fn plan<'p>(status: &'p Value, newcomers: &'p [Described<'p>]) -> Result<Vec<(&'p Described<'p>, &'p Value)>, String> {
     if status["cluster"].is_null() {
-        return Err("it has no metadata; pass another surviving node with --node, or restore a backup".to_owned());
+        return Err("it has no metadata; pass another surviving node with --node, or see \"A lost majority\" in docs/recovery.md".to_owned());
     }
     let is_named = |node: &Value| newcomers.iter().any(|new| node["id"] == new.record[0]);
     let (mut lost, survivors): (Vec<_>, Vec<_>) =
         items(&status["nodes"]).partition(|node| node["up"] != true || is_named(node));
-    let survives = |replica: &Value| survivors.iter().any(|node| node["id"] == replica["node"]);
+    let survives =
+        |replica: &Value| replica["closed"] != true && survivors.iter().any(|node| node["id"] == replica["node"]);
     if let Some(shard) = items(&status["shards"]).find(|shard| !items(&shard["replicas"]).any(survives)) {
         return Err(format!(
-            "no surviving node has a replica of shard {}; restore a backup into a new cluster",
+            "no surviving node has an open replica of shard {}; restore a backup into a new cluster",
             shard["shard"]
         ));
     }
@@ -113,16 +114,17 @@ impl ClusterOptions {
         let others = survivors.filter_map(|node| node[field].as_str().or(node["address"].as_str()));
         let all: Vec<Self> =
             others.chain(addresses.iter().chain([&self.node]).map(String::as_str)).map(|it| self.at(it)).collect();
+        print_error(
+            "waiting for the new nodes; they need the cluster's secret, and cluster-announce-ip if the lost ones were \
+             known by host name\n",
+        );
         // Until all nodes are connected, an election could overlook the longest log.
         let has_recovered = self.wait_for(|status| items(&status["nodes"]).all(|node| node["up"] == true), || ())?
             && self.wait_for(has_all_leaders, || {
                 all.iter().for_each(|node| drop(node.call(&["ACCEPT-LOSS"], ANSWER_TIMEOUT)))
             })?;
         if !has_recovered {
-            print_error(
-                "the recovery has not finished; it is safe to repeat this command. A new node that does not answer \
-                 needs the cluster's secret, and cluster-announce-ip if the lost one was known by a host name\n",
-            );
+            print_error("the recovery has not finished; it is safe to repeat this command\n");
         }
         Ok((self.show("STATUS", false)?, if has_recovered { EXIT_OK } else { EXIT_UNHEALTHY }))
     }

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -295,6 +296,10 @@ impl ClusterNode {
                 term = greatest.term,
                 "recovered this node's lost votes from the other voters"
             );
+            if is_voter && self.controller.is_adopted.load(Relaxed) {
+                // Should the lost nodes return, their logs must not win against what is written from now on.
+                greatest = Promise { term: greatest.term.saturating_add(UNHEARD_TERMS), node: self.number.0 };
+            }
         } else if self.controller.accepts_losses()
             && !told.is_empty()
             && !silent.iter().any(|node| self.is_connected(*node))

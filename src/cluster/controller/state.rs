@@ -1,7 +1,7 @@
 //! What the controller's tasks remember between rounds. Nothing of it outlives the process.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -22,6 +22,8 @@ pub(in crate::cluster) struct ControllerState {
     pub(super) finished: Mutex<Finished>,
     /// A task is recording in the metadata which shards were founded.
     pub(super) telling_founded: AtomicBool,
+    /// This node has taken the identity of a lost one.
+    pub(super) is_adopted: AtomicBool,
     /// Until when an operator accepts the loss of entries and votes.
     pub(super) losses_accepted_until: Mutex<Option<Instant>>,
     /// What the last round could not do.
@@ -29,6 +31,10 @@ pub(in crate::cluster) struct ControllerState {
 }
 
 impl ControllerState {
+    pub(in crate::cluster) fn note_adopted(&self, is_adopted: bool) {
+        self.is_adopted.store(is_adopted, Ordering::Relaxed);
+    }
+
     /// Whether an operator has recently accepted losses.
     pub(in crate::cluster) fn accepts_losses(&self) -> bool {
         self.losses_accepted_until.lock().is_some_and(|until| clock::instant() < until)

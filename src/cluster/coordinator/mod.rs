@@ -122,6 +122,9 @@ async fn replace_wiped(node: Arc<ClusterNode>, state: ClusterState) {
     let names = futures_util::future::join_all(suspects.iter().map(|old| node.empty_node_at(old.bus_address()))).await;
     for (old, name) in suspects.into_iter().zip(names) {
         let Some(name) = name.filter(|name| state.node_by_name(name).is_none()) else { continue };
+        if Reports::gather(&node, &state).await.shard_without_majority(&state).is_some() {
+            return;
+        }
         let (address, new) = (old.client_address(), NodeRecord { name, ..old.clone() });
         match node.order(&Order::Replace(old.name.clone(), new)).await {
             Ok(_) => tracing::warn!("an empty node at {address} is replacing node {}", old.short_name()),

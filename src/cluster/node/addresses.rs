@@ -69,12 +69,14 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
         let state = node.state().filter(|_| !node.is_removed()).ok_or(NodeError::NoMetadata)?;
         if let Some(mut record) = state.record_at(other, &endpoint) {
             // A restarted node's metadata may predate the other's first report, without which no change can be seen.
-            let is_leaderless = node.metadata().is_some_and(|it| it.group().leadership().borrow().leader.is_none());
-            if is_leaderless && state.details(other).endpoint.is_none() && record.host.parse::<IpAddr>().is_ok() {
+            let is_unreported = !node.shared.has_current_settings() && state.details(other).endpoint.is_none();
+            if is_unreported && record.host.parse::<IpAddr>().is_ok() {
                 let before = Endpoint { ip: record.host.clone(), bus_port: record.bus_port, ..endpoint.clone() };
                 record = record.at(&before, &endpoint);
             }
-            node.bus.set_address(other, &record.bus_address());
+            if !(is_unreported && node.bus.dialled().contains_key(&other)) {
+                node.bus.set_address(other, &record.bus_address());
+            }
         }
         let addresses = node.bus.dialled().into_iter().filter(|(peer, _)| state.nodes.contains_key(peer)).collect();
         Ok::<_, NodeError>(Directory { is_removed: state.removed.contains(&other), addresses })

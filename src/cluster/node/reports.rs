@@ -144,6 +144,17 @@ pub(in crate::cluster) struct Reports {
 }
 
 impl Reports {
+    /// A shard that `kvorum cluster recover` may have to revive. Empty nodes must then stay outside the cluster.
+    pub(in crate::cluster) fn shard_without_majority(&self, state: &ClusterState) -> Option<ShardId> {
+        let is_minority =
+            |nodes: &[NodeId]| (1..=nodes.len() / 2).contains(&nodes.iter().filter(|it| self.has(**it)).count());
+        state
+            .shards
+            .iter()
+            .find(|(id, shard)| self.leader(**id).is_none() && is_minority(&shard.replicas))
+            .map(|it| *it.0)
+    }
+
     pub(in crate::cluster) fn new(nodes: BTreeMap<NodeId, Report>) -> Self {
         let (mut leaders, mut bytes) = (BTreeMap::new(), BTreeMap::new());
         for (node, report) in &nodes {

@@ -19,7 +19,7 @@ use crate::types::{NodeId, ShardId};
 pub(in crate::cluster) enum RecoverError {
     #[error(
         "the data directory was restored from a copy, and {0} may have newer data: start it, or accept the loss with \
-         'CLUSTER FAILOVER TAKEOVER' on this node"
+         'CLUSTER FAILOVER TAKEOVER' on this node. If it runs at another address, pass that to 'kvorum cluster add-node'"
     )]
     Absent(String),
     #[error(

@@ -126,11 +126,9 @@ pub fn repair(options: &RepairOptions) -> anyhow::Result<String> {
 }
 
 fn renew_identity(data_dir: &DataDir, name: &str) -> anyhow::Result<String> {
-    let id = data_dir.renew_identity(name)?;
-    let mut text = format!("{} has the new identity {id:032x}.\n", data_dir.path().display());
+    let (id, former) = data_dir.renew_identity(name)?;
+    let mut text = format!("{} has the new identity {id:032x}; it had {former:032x}.\n", data_dir.path().display());
     if data_dir.has_peers()? {
-        // Snapshots of the nodes' volumes are of different moments.
-        datadir::note_restored(data_dir.path(), true)?;
         text += "Repeat this with the same name on the copies of all other nodes, and start all of them. Then tell one \
                  the addresses of the others: 'kvorum cluster add-node ADDRESS… --node HOST:PORT'.\n";
     }

@@ -50,6 +50,8 @@ const LOG_PAUSE: Duration = Duration::from_secs(10);
 enum Waiting {
     #[error("a node with a password or users needs cluster-secret or tls-cluster to use cluster-peers")]
     Unguarded,
+    #[error("shard {0} has no majority; start its nodes, or see 'kvorum cluster recover --help' if they are lost")]
+    NoMajority(u32),
     #[error("{0} is not in this node's cluster-peers")]
     NotListed(String),
     #[error("no peer has admitted this node, and a new cluster needs an answer from all of cluster-peers; {0}: {1}")]
@@ -148,6 +150,9 @@ async fn admit(node: &ClusterNode, newcomer: Introduction, source: &str) -> Resu
     }
     if state.nodes.values().any(|member| member.bus_address() == record.bus_address()) {
         return Err(Waiting::Wiped);
+    }
+    if let Some(shard) = Reports::gather(node, &state).await.shard_without_majority(&state) {
+        return Err(Waiting::NoMajority(shard.0));
     }
     let address = record.client_address();
     node.order(&Order::Add(vec![record])).await?;

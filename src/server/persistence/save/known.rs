@@ -60,6 +60,11 @@ impl KnownFiles {
     }
 }
 
+/// Whether a file was clearly written before another.
+pub(super) fn is_older(path: &Path, other: &Path) -> bool {
+    modified(path) + COPY_SLACK < modified(other)
+}
+
 fn modified(path: &Path) -> Duration {
     let time = path.metadata().and_then(|found| found.modified());
     time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default()

@@ -16,7 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::known::KnownFiles;
+use super::known::{KnownFiles, is_older};
 use super::load::{self, LoadError};
 use super::ownership::{IDS_MARKER, RdbFiles, Writer, fallback_name, is_from_kvorum};
 use super::replay::{AofFiles, ReplayError};
@@ -56,7 +56,8 @@ pub(in crate::server) enum StartError {
     )]
     AofIgnored(PathBuf),
     #[error(
-        "{} is new or has changed since kvorum's first start here, so it may have newer data than kvorum. Pass \
+        "{} is new or has changed since kvorum's first start here, or was not loaded then, so it may have newer data \
+         than kvorum. Pass \
          '--changed-redis-files load' to load Redis's files and set kvorum's data aside, or '--changed-redis-files ignore' to \
          keep kvorum's data",
         .0.display()
@@ -258,7 +259,8 @@ fn find_append_only(settings: &Settings, dir: &Path) -> Result<Option<AofFiles>,
     AofFiles::find(dir, &settings.string(Setting::Appenddirname), &settings.string(Setting::Appendfilename))
 }
 
-/// The files that a Redis with these settings has written. A first start notes all, since `appendonly` may change later.
+/// The files that a Redis with these settings has written. A first start also notes outdated append-only files, so that
+/// they do not stop a later start with `appendonly yes`. Any others must stop it: they were never loaded.
 fn redis_files(settings: &Settings, files: &RdbFiles, name: &str, is_new: bool) -> Vec<PathBuf> {
     let mut paths = match (is_new || settings.bool(Setting::Appendonly)).then(|| find_append_only(settings, &files.dir))
     {
@@ -266,6 +268,9 @@ fn redis_files(settings: &Settings, files: &RdbFiles, name: &str, is_new: bool) 
         Some(Err((path, _))) => vec![path],
         _ => Vec::new(),
     };
+    if !settings.bool(Setting::Appendonly) {
+        paths.retain(|path| is_older(path, &files.dir.join(name)));
+    }
     paths.extend(Some(files.dir.join(name)).filter(|path| path.is_file() && !is_from_kvorum(path)));
     paths
 }
