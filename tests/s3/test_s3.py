@@ -218,7 +218,7 @@ def test_the_later_of_two_competing_claims_loses(place):
             may_go_on.wait(60)
         return True
 
-    with relay(place.s3.port, admits) as endpoint:
+    with relay(place.s3.ports["s3.port"], admits) as endpoint:
         late = place.source({"backup-s3-endpoint": endpoint})
         assert is_claiming.wait(60)
         first = place.source()
@@ -226,4 +226,5 @@ def test_the_later_of_two_competing_claims_loses(place):
         wait_for_full_backup(first)
         may_go_on.set()
         wait_until("it gives up", lambda: "of another server or cluster" in backup_status(late)["storage_error"])
+        late.kill()
     place.check_restore(first)
