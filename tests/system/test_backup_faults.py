@@ -6,6 +6,7 @@ KVORUM_MARKS is the number of marks to restore, and KVORUM_SEED the seed of the 
 import itertools
 import os
 import re
+import shutil
 import threading
 import time
 from contextlib import suppress
@@ -16,8 +17,8 @@ from atomicity.bank import ACCOUNTS, OPENING_BALANCE, Bank
 from atomicity.load import Load, Workload
 from atomicity.rounds import FAULTS, Plan, Round
 from atomicity.stage import Stage
-from backups import Archive, wait_for_full_backup
-from harness import ENGINES, Disconnected, ReplyError, Violation
+from backups import Archive, backup_status, kvorum, wait_for_full_backup
+from harness import ENGINES, Disconnected, ReplyError, Violation, wait_until
 
 IS_LONG = "KVORUM_MARKS" in os.environ
 MARKS = int(os.environ.get("KVORUM_MARKS", 4))
@@ -92,11 +93,12 @@ def check_state(target, workloads, between):
     return banks
 
 
-def play(stage, engine, seeds):
+def play(stage, engine, seeds, before_round=lambda seed: None):
     workloads, marker = [], Marker(stage.nodes)
     marker.start()
     try:
         for seed in seeds:
+            before_round(seed)
             played = Round(stage, Plan(seed, ORDER[seed % len(ORDER)], engine, "lease"))
             workloads.append((Bank(f"round-{seed}"), Ledger(f"round-{seed}")))
             played.load = Load(stage.nodes, workloads[-1], seed)
@@ -152,3 +154,55 @@ def test_marks_restore_to_states_that_existed(tmp_path, servers, server, cluster
             break
     assert len(restored) == marks and banks >= len(seeds)
     summary.append(f"backup: {marks} marks of {len(seeds)} fault rounds on {source_engine} restored; {banks} sums held")
+
+
+def start_copy(stage, copy):
+    """Starts a second cluster on copies of the stage's directories. Only its secret keeps it apart."""
+    for node in stage.nodes:
+        node.kill()
+    for node, other in zip(stage.nodes, copy.nodes, strict=True):
+        shutil.copytree(node.directory, other.directory, dirs_exist_ok=True)
+    stage.revive(stage.nodes)
+    stage.cluster.wait_healthy()
+    first, *others = (node.start() for node in copy.nodes)
+    kvorum("cluster", "add-node", "--node", first.address, *(node.address for node in others))
+    wait_until("the copy writes", lambda: first.call("SET", "of-the-copy", 1))
+    wait_until("the copy gives up", lambda: "another server or cluster writes" in backup_status(first)["storage_error"])
+
+
+@pytest.mark.slow
+def test_marks_beside_a_copy_clock_steps_and_an_expiry_rule(tmp_path, servers, server, cluster, summary):
+    archive, stage, chance = Archive(tmp_path), Stage(tmp_path / "source", "hash"), Random(SEED)
+    for node in stage.nodes:
+        node.settings.update(archive.settings)
+    servers.extend(stage.nodes)
+    stage.open()
+    wait_for_full_backup(stage.nodes[0])
+    start_copy(stage, cluster(settings=archive.settings | {"cluster-secret": "the-secret-of-the-copy"}, start=False))
+    listings = []
+
+    def step_clocks(seed):
+        listings.append(archive.objects())
+        for node in stage.nodes:
+            node.call("DEBUG", "CLOCK", "OFFSET", 3_600_000 * (1, -1, 0)[seed % 3])
+
+    workloads, named = play(stage, "hash", range(SEED, SEED + 6), step_clocks)
+    last = time.monotonic(), float("inf")
+    wait_until("a mark", lambda: archive.mark(stage.nodes[0], "last"), 120)
+    for node in servers:
+        node.kill()
+    for path in listings[2]:
+        path.unlink(missing_ok=True)
+
+    target, refused, names = server(), 0, chance.sample(sorted(named), min(MARKS, len(named)))
+    archive.restore(target)
+    assert check_state(target, workloads, last) == len(workloads) and not target.call("EXISTS", "of-the-copy")
+    for name in names:
+        try:
+            archive.restore(target, "--mark", name, "--replace")
+        except AssertionError as refusal:
+            assert "exit code 1\n" in str(refusal)
+            refused += 1
+        else:
+            check_state(target, workloads, named[name])
+    summary.append(f"backup: {len(names) - refused} marks restored and {refused} refused, with a copy, clock steps and expiry")

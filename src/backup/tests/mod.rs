@@ -2,6 +2,7 @@
 
 mod access;
 mod choice;
+mod history;
 mod objects;
 mod retention;
 
