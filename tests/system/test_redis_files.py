@@ -305,7 +305,10 @@ def test_a_loading_server_knows_commands_by_their_new_names(beside):
     node.command = lambda: command
     node.launch()
     wait_until("INFO under its new name", lambda: b"loading:1" in node.call("hidden"))
-    with pytest.raises(ReplyError, match="LOADING"):
+    # While kvorum's own log is read, other names get LOADING.
+    wait_until("the replay", lambda: "loading append-only files" in node.log_tail())
+    wait_until("clients are admitted", lambda: node.call("SELECT", 0))
+    with pytest.raises(ReplyError, match="unknown command"):
         node.call("INFO")
     node.kill()
 
