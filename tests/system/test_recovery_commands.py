@@ -161,3 +161,10 @@ def test_a_cluster_wide_setting_is_named_and_can_be_unset(cluster):
     wait_for_timeout(first, 0)
     wait_for_timeout(second, 100)
     assert "no cluster-wide setting" in kvorum("cluster", "unset", "port", "--node", first.address, code=1)
+
+
+def test_a_member_is_not_added_again_under_another_name(cluster):
+    first, second, _ = cluster().nodes
+    with pytest.raises(ReplyError, match="a" * 8):
+        first.call("CLUSTER", "ADD-NODE", "a" * 40, "localhost", second.port, second.settings["cluster-port"])
+    assert len(status(first)["nodes"]) == 3

@@ -73,11 +73,11 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
         services::JOIN,
         node.frame_handler(|node, incoming| async move {
             let invitation: Invitation = crate::codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+            node.check_invitation(&invitation).map_err(|error| error.to_string())?;
             // Joining resets all connections, including this one, so the reply is sent first.
             if node.bus.cluster() == invitation.cluster && node.metadata().is_some() {
                 return Answer::Ok(Vec::new().into());
             }
-            node.check_invitation(&invitation).map_err(|error| error.to_string())?;
             if node.bus.cluster() == invitation.cluster {
                 // It has lost its metadata, and opens it when the others have told its votes.
                 return Err(COMING.to_owned());
