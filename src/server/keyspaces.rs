@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::RwLock;
 
 use super::Server;
-use crate::command::{CommandSpec, split_keys};
-use crate::level::Level;
-use crate::storage::{EngineKind, KeyspaceLists, KeyspaceRules};
+use crate::command::CommandSpec;
+use crate::storage::{KeyspaceLists, KeyspaceRules};
 use crate::types::Db;
 
 /// All lists that may be in force somewhere.
@@ -46,15 +45,6 @@ impl Server {
     /// Whether keys may be in more than one engine.
     pub fn has_several_engines(&self) -> bool {
         self.keyspaces.several_engines.load(Ordering::Relaxed)
-    }
-
-    /// Whether a shard might hand back an undoable script because of the writes behind it; see `shard/apply/undo.rs`.
-    pub(super) fn script_must_be_last(&self, db: Db, args: &[&[u8]]) -> bool {
-        let is_in_memory =
-            |key: &[u8]| self.keyspaces.lists.read().iter().all(|it| it.engine_for(db, key) == EngineKind::Hash);
-        self.has_several_engines()
-            && !(Level::ENGINE_TRANSACTIONS.is_in_force()
-                && split_keys(args).is_ok_and(|(keys, _)| keys.first().is_some_and(|key| is_in_memory(key))))
     }
 
     /// Forgets the old list when a server outside any cluster has carried out a new one.

@@ -7,7 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from harness import Client, Disconnected, ReplyError, info, wait_until
+from harness import Client, Disconnected, ReplyError, wait_until
 
 DEBUG = {"enable-debug-command": "yes"}
 KEYS = [f"key{number}" for number in range(8)]
@@ -74,12 +74,12 @@ def test_undone_requests_stay_undone_when_the_disk_engine_is_ahead(server, two_e
     assert node.start().call("MGET", *keys) == redis.call("MGET", *keys)
 
 
-def test_pipelined_scripts_in_memory_share_log_entries(server, two_engines):
-    node = server({"config": two_engines})
+def test_a_pipeline_puts_no_limit_on_a_script_with_one_engine(server, two_engines):
+    node = server({"config": two_engines, "cross-shard-max-bytes": 1 << 20})
+    script = ("EVAL", "return redis.call('SETBIT', 'd:x', 20000000, 1)", 1, "a")
     with node.client() as client:
-        replies = client.pipeline([("EVAL", "return redis.call('INCR', KEYS[1] .. ':n')", 1, "a")] * 500)
-        assert replies == list(range(1, 501))
-        assert int(info(client)["raft_entries_applied"]) < 100
+        assert client.pipeline([script, ("INCR", "a")]) == [0, 1]
+        assert client.pipeline([("MULTI",), script, ("INCR", "a"), ("EXEC",), ("INCR", "a")])[-2:] == [[1, 2], 3]
 
 
 @pytest.mark.parametrize("commands", ["atomic", "split"])

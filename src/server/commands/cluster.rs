@@ -112,7 +112,11 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         }
         "GETKEYSINSLOT" => keys_of_slot(call),
         "BALANCE" => super::balance::balance(call, node),
-        "ACCEPT-LOSS" => cluster_orders::ok_after(call, async move { node.accept_losses(clock::instant()).await }),
+        "ACCEPT-LOSS" => cluster_orders::ok_after(call, async move {
+            // It is in force even while the metadata is closed, which may open only after other nodes have accepted too.
+            let has_metadata = node.state().is_some();
+            node.accept_losses(clock::instant()).await.or_else(|error| if has_metadata { Err(error) } else { Ok(()) })
+        }),
         "ADOPT" => cluster_orders::adopt(call, node),
         "UNSET" => cluster_orders::unset(call, node),
         "CREATE" => cluster_orders::create(call, node),

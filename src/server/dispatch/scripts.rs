@@ -123,7 +123,7 @@ impl Dispatcher<'_> {
                 request.batches.hold_other_shards_except_scripts();
             }
             // The shard would hand these back if a write came behind them.
-            if !request.spec.is_write() || self.server.script_must_be_last(request.session.db, request.args) {
+            if !request.spec.is_write() || self.server.has_several_engines() {
                 request.batches.hold_writes();
             }
         }

@@ -296,7 +296,7 @@ impl Dispatcher<'_> {
         commands.any(|(queued, &db)| {
             let args = queued.borrowed();
             self.server.spans_engines(queued.spec, db, &args)
-                || (queued.spec.flags.has(Flags::SCRIPT) && self.server.script_must_be_last(db, &args))
+                || (queued.spec.flags.has(Flags::SCRIPT) && self.server.has_several_engines())
         })
     }
 
