@@ -158,8 +158,9 @@ def test_unreachable_storage_stops_neither_writes_nor_a_start(server, archive):
     wait_until("the backup is stale", lambda: metric(node, "stale") == 1)
     assert metric(node, "held_log_bytes") >= 100_000
 
-    archive.unlink()
-    away.rename(archive)
+    # In one step, since an upload would create a missing directory, and a check would take the archive for lost.
+    (link := archive.with_name("link")).symlink_to(away)
+    link.replace(archive)
     after = wait_ok(node)
     assert after["chain"] == before["chain"]
     assert after["restorable_ms"] > before["restorable_ms"]

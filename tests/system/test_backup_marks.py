@@ -86,9 +86,10 @@ def test_idle_server_uploads_nothing_and_stays_current(request, tmp_path):
     def wait_for_point(time):
         wait_until("the restorable point advances", lambda: int(backup_status(node)["restorable_ms"]) > time)
 
-    time = archive.mark(node, "last")
+    archive.mark(node, "last")
+    seconds, micros = map(int, node.call("TIME"))
     # A periodic mark may have been taken during the upload of the named one.
-    wait_for_point(time + 500)
+    wait_for_point(seconds * 1000 + micros // 1000 + 500)
     objects = archive.objects()
     wait_for_point(int(backup_status(node)["restorable_ms"]) + 700)
     assert archive.objects() == objects

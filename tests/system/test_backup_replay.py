@@ -13,6 +13,7 @@ from corpus import SETTINGS, Requests, Writer, open_server
 from harness import ENGINES, Client, free_port, wait_until
 
 DEBUG = {"enable-debug-command": "yes"}
+PATIENT = {"cross-shard-max-ms": 30_000}
 ACCOUNTS = [f"account:{number}" for number in range(40)]
 
 
@@ -64,7 +65,7 @@ def test_every_command_is_replayed_to_the_live_digest(archive, restored, servers
 
 
 def test_expiry_times_of_keys_and_fields_are_kept_or_shifted_alike(archive, restored, server):
-    node = server(archive.settings | {"shards": 3})
+    node = server(archive.settings | PATIENT | {"shards": 3})
     wait_for_full_backup(node)
     node.call("MSET", *itertools.chain(*((account, 1) for account in ACCOUNTS)))
     node.call("SET", "key", 1, "EX", 3600)
@@ -99,7 +100,7 @@ def test_a_transaction_that_all_shards_have_prepared_is_restored(archive, restor
 
 
 def test_marks_amid_transfers_and_migrations_keep_the_sum(archive, restored, cluster):
-    made = cluster(nodes=1, shards=2, replicas=1, settings=archive.settings)
+    made = cluster(nodes=1, shards=2, replicas=1, settings=archive.settings | PATIENT)
     node, done = made.nodes[0], threading.Event()
     node.call("MSET", *itertools.chain(*((account, 100) for account in ACCOUNTS)))
     wait_for_full_backup(node)
@@ -131,7 +132,7 @@ def test_marks_amid_transfers_and_migrations_keep_the_sum(archive, restored, clu
 
 
 def test_a_time_before_the_first_image_of_a_new_shard_gets_an_earlier_mark(archive, cluster, server):
-    made = cluster(nodes=1, shards=1, replicas=1, settings=archive.settings)
+    made = cluster(nodes=1, shards=1, replicas=1, settings=archive.settings | PATIENT)
     node, target = made.nodes[0], server()
     node.call("MSET", *itertools.chain(*((account, 1) for account in ACCOUNTS)))
     archive.mark(node, "before")

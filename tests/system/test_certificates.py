@@ -80,6 +80,7 @@ def test_each_cause_of_a_failed_handshake_is_logged_once(server):
     with node.client() as client:
         wait_until("all are counted", lambda: info(client, "tls")["tls_failed_handshakes"] == str(len(names) + 21))
     causes = "no certificate", "marked as a CA", "key usage", "not signed by", "does not accept", "does not speak TLS"
+    wait_until("all are logged", lambda: all(cause in node.log_tail(200) for cause in causes))
     lines = [line for line in node.log_tail(200).splitlines() if "TLS handshake failed" in line]
     assert [sum(cause in line for line in lines) for cause in causes] == [1] * len(causes), lines
     assert admits(node, "self")

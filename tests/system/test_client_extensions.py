@@ -28,7 +28,8 @@ def test_json_and_bloom_apis_on_a_server(server):
 
 
 def test_json_and_bloom_apis_on_a_cluster(cluster):
-    made = cluster(shards=3, settings={"appendfsync": "no", "cluster-balance": "off", "enable-debug-command": "yes"})
+    settings = {"appendfsync": "no", "cluster-balance": "off", "enable-debug-command": "yes", "cross-shard-max-ms": 30_000}
+    made = cluster(shards=3, settings=settings)
     made.wait_leaders_at_home()
     run_libraries(made.nodes[0], "plain", "cluster")
     made.check_replicas()

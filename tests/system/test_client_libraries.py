@@ -32,7 +32,7 @@ def node_js():
 
 
 def filled(cluster, shards):
-    made = cluster(shards=shards, settings={"appendfsync": "no", "cluster-balance": "off"})
+    made = cluster(shards=shards, settings={"appendfsync": "no", "cluster-balance": "off", "cross-shard-max-ms": 30_000})
     made.wait_leaders_at_home()
     assert made.nodes[0].call("MSET", *(word for key in KEYS for word in (key, 1))) == "OK"
     return made

@@ -9,7 +9,7 @@ import pytest
 from clusters import leaders
 from harness import Client, Cluster, ReplyError, Server, info, raft_shards, wait_until
 
-SETTINGS = {"cross-shard-transactions": "yes"}
+SETTINGS = {"cross-shard-transactions": "yes", "cross-shard-max-ms": 30_000}
 SHARDS = 4
 NAMES = itertools.count()
 
@@ -51,7 +51,13 @@ class Stage:
         return client
 
     def entries(self):
-        return sum(entries_of(node) for node in self.nodes)
+        """Every node has every shard, so a node with fewer entries has yet to apply some."""
+
+        def counts_if_equal():
+            counts = [entries_of(node) for node in self.nodes]
+            return len(set(counts)) == 1 and counts
+
+        return sum(wait_until("the followers have caught up", counts_if_equal))
 
 
 def entries_of(node):
@@ -81,7 +87,7 @@ def nodes(request, tmp_path_factory):
             yield [node]
     else:
         with Cluster(directory, 3, SHARDS, 3, SETTINGS) as cluster:
-            cluster.wait_healthy()
+            cluster.wait_leaders_at_home()
             yield cluster.nodes
 
 
@@ -116,6 +122,7 @@ def test_each_pop_and_move_is_woken(stage):
         stage.call("DEL", a, b)
 
 
+@pytest.mark.quiet  # Nothing shows when a blocked client has made its first probes, and they get only 100 ms.
 def test_key_order_and_types(stage):
     a, b, c = stage.keys(3)
     stage.call("RPUSH", b, "b")
@@ -137,6 +144,7 @@ def test_key_order_and_types(stage):
     assert popper.read() == [a, b"x"]
 
 
+@pytest.mark.quiet  # Nothing shows when a blocked client has made its first probes, and they get only 100 ms.
 def test_streams(stage):
     a, b = stage.keys(2)
     stage.call("XADD", a, "1-1", "f", "old")

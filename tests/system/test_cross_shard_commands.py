@@ -205,7 +205,9 @@ def test_four_shards_answer_as_one(server, engine):
 
 def test_three_nodes_answer_as_one_shard_in_resp3(server, cluster):
     reference = server({"shards": 1, "notify-keyspace-events": "EAmn"})
-    compare(reference, cluster(shards=4, settings=SETTINGS).nodes[0], 3)
+    made = cluster(shards=4, settings=SETTINGS)
+    made.wait_leaders_at_home()
+    compare(reference, made.nodes[0], 3)
 
 
 def test_scripts_see_their_own_writes_among_all_keys(server, engine):

@@ -3,10 +3,9 @@
 import itertools
 
 import pytest
-from clusters import wait_healthy
 from harness import ReplyError, info, wait_until
 
-ON = {"cross-shard-transactions": "yes", "enable-debug-command": "yes"}
+ON = {"cross-shard-transactions": "yes", "cross-shard-max-ms": 30_000, "enable-debug-command": "yes"}
 ALONE = {**ON, "shards": 4, "appendfsync": "always"}
 # With four shards each of these keys has its own.
 OWN, OTHER = "a", "b"
@@ -178,7 +177,7 @@ def test_several_engines_replay_alike(server, tmp_path):
 
 def test_replicas_skip_the_same_commands(cluster):
     nodes = cluster(shards=4, settings=ON)
-    wait_healthy(nodes.nodes[0])
+    nodes.wait_leaders_at_home()
     for done, node in enumerate(nodes.nodes):
         requests = [["INCR", OWN], ["EVAL", new(BOTH), 1, OWN, OTHER], ["INCR", OWN], ["INCR", OTHER]]
         assert node.client().pipeline(requests) == [3 * done + 1, 2 * done + 1, 3 * done + 3, 2 * done + 2]

@@ -7,7 +7,7 @@ import pytest
 from clusters import identity, keys_by_leader, status, wait_for_problem
 from harness import HOST, Disconnected, ReplyError, free_port, info, wait_until
 
-ON = {"cross-shard-transactions": "yes", "enable-debug-command": "yes"}
+ON = {"cross-shard-transactions": "yes", "cross-shard-max-ms": 30_000, "enable-debug-command": "yes"}
 KEYS = [f"key{number}" for number in range(24)]
 
 
@@ -92,7 +92,9 @@ def test_a_standalone_server(server):
 
 
 def test_a_cluster(cluster):
-    first, second, _ = cluster(nodes=3, shards=4, settings=ON).nodes
+    made = cluster(nodes=3, shards=4, settings=ON)
+    made.wait_leaders_at_home()
+    first, second, _ = made.nodes
     check_transactions(first, second)
     check_pipelines(second)
     second.call("CONFIG", "SET", "cluster-routing", "redirect")
@@ -105,8 +107,10 @@ def test_several_slots_of_one_shard_take_one_log_entry(server):
     def entries():
         return sum(int(value) for name, value in metrics(node).items() if name.startswith("shard_entries_total"))
 
+    at_start = entries()
     # Their slots are 3300 and 7365.
     node.call("SET", "b", 1)
+    wait_until("the entry is counted", lambda: entries() > at_start)
     before = entries()
     assert node.call("RENAME", "b", "c") == "OK"
     with node.client() as client:
@@ -123,14 +127,20 @@ def test_a_cluster_of_one_shard_has_all_keys_at_hand(cluster):
         assert client.call("EVAL", script, 1, "ids") == 3
 
 
+def lower_the_time_limit(node):
+    """Only once the driver is dead: before, a slow sync would have the shards settle its transaction."""
+    wait_until("the limit is lowered", lambda: node.call("CONFIG", "SET", "cross-shard-max-ms", 200))
+
+
 def test_status_names_a_stuck_lock(cluster):
-    cluster = cluster(nodes=3, shards=2, replicas=1, settings={**ON, "cross-shard-max-ms": 200})
+    cluster = cluster(nodes=3, shards=2, replicas=1, settings=ON)
     by_id = {identity(node): node for node in cluster.nodes}
     kept, lost = status(cluster.nodes[0])["shards"]
     survivor, driver = by_id[kept["leader"]], by_id[lost["leader"]]
     driver.call("DEBUG", "FAIL", "driver-all-prepared", "KILL")
     with pytest.raises((Disconnected, OSError)):
         driver.call("MSET", *[word for key in KEYS for word in (key, "x")])
+    lower_the_time_limit(survivor)
     wait_for_problem(survivor, f"shard {kept['shard']} has slots that stuck", f"a leader of shard {lost['shard']}")
     (stuck,) = status(survivor)["stuck_locks"]
     assert (stuck["shard"], stuck["waits_for"]) == (kept["shard"], [lost["shard"]])
@@ -170,7 +180,7 @@ def test_prepare_and_commit_are_synced_under_any_policy(cluster):
 
 
 def test_a_stuck_lock_fails_no_other_client_of_a_group(cluster):
-    cluster = cluster(nodes=3, shards=3, replicas=1, settings={**ON, "cross-shard-max-ms": 200})
+    cluster = cluster(nodes=3, shards=3, replicas=1, settings=ON)
     by_id = {identity(node): node for node in cluster.nodes}
     leaders = [shard["leader"] for shard in status(cluster.nodes[0])["shards"]]
     stuck, shared, lost = map(keys_by_leader(cluster.nodes[0]).get, leaders)
@@ -180,6 +190,7 @@ def test_a_stuck_lock_fails_no_other_client_of_a_group(cluster):
     driver.call("DEBUG", "FAIL", "driver-all-prepared", "KILL")
     with pytest.raises((Disconnected, OSError)):
         driver.call("MSET", stuck, 1, lost, 1)
+    lower_the_time_limit(node)
     wait_until("the lock is stuck", lambda: figure(node, "stuck_transactions"))
     with node.client() as first, node.client() as second, node.client() as third:
         waits = figure(node, "lock_waits")

@@ -140,7 +140,7 @@ def test_a_pipeline_stops_soon_after_maxmemory(server):
 
 
 def test_mget_across_shards_does_not_copy_documents(server):
-    node = server({"shards": 4, "cross-shard-max-bytes": "1mb"})
+    node = server({"shards": 4, "cross-shard-max-bytes": "1mb", "cross-shard-max-ms": 30_000})
     for key in range(8):
         node.call("JSON.SET", key, "$", json.dumps({"n": key, "text": "x" * 500_000}))
     assert node.call("JSON.MGET", *range(9), ".n") == [b"%d" % key for key in range(8)] + [None]

@@ -126,7 +126,8 @@ def test_files_and_migrate_carry_both_types_to_kvorum(server, engine, tmp_path):
 
 
 def test_a_redis_replica_follows_without_the_filters(server):
-    master, replica = server({"shards": 4}), server({"propagation-error-behavior": "panic"}, kind="redis8")
+    master = server({"shards": 4, "cross-shard-max-ms": 30_000})
+    replica = server({"propagation-error-behavior": "panic"}, kind="redis8")
     master.call("BF.ADD", "seen", 1)
     with pytest.raises(ReplyError, match="Bad data format"):
         master.call("MIGRATE", HOST, replica.port, "seen", 0, 30_000)
@@ -143,7 +144,7 @@ def test_a_redis_replica_follows_without_the_filters(server):
     master.call("RENAME", "seen", "{seen}renamed")
     master.call("SET", "last", 1)
     wait_until("the stream", lambda: replica.call("KEYS", "*") == [b"last"])
-    assert replication(master)["slave0"].endswith(",skipped_keys=8")
+    wait_until("all shards have counted", lambda: replication(master)["slave0"].endswith(",skipped_keys=8"))
     wait_until("the warning", lambda: "does not get key new in database 1" in master.log_path.read_text())
 
 

@@ -95,6 +95,7 @@ def three(cluster):
     def make(engine=None, **settings):
         made = cluster(settings={"enable-debug-command": "yes", **settings}, engine=engine)
         write(made.nodes[0], "old")
+        made.check_replicas()
         return made
 
     return make
@@ -224,10 +225,13 @@ def test_a_snapshot_of_a_running_node_is_rebuilt(three, engine):
     node = made.nodes[1]
     wait_until("there is a history", (node.directory / "history").exists)
     backup = back_up(node, "volume")
-    deadline = time.monotonic() + 4
-    while time.monotonic() < deadline:
+    copied, line = counter(backup, "run"), f"peer {(node.directory / 'node-id').read_text()[:16]}"
+
+    def write_and_look():
         write(node, "new")
-        time.sleep(0.2)
+        return all(counter(peer.directory, line) > copied for peer in made.nodes if peer is not node)
+
+    wait_until("the peers know a later state", write_and_look)
     restore(node, backup)
     node.start()
     assert logged(node, "has seen a later state")

@@ -5,7 +5,7 @@ import os
 import random
 
 import pytest
-from clusters import identity, leaders, wait_healthy
+from clusters import identity
 from harness import Client, wait_until
 
 # The scrub would bring the files into memory.
@@ -132,13 +132,14 @@ def test_a_pause_waits_for_a_write_whose_rows_are_being_read(server):
 
 
 def test_forwarded_commands_and_followers_wait_without_the_lock(cluster):
-    nodes = cluster(settings=SETTINGS | {"read-policy": "stale"}, engine="lsm").nodes
+    made = cluster(settings=SETTINGS | {"read-policy": "stale"}, engine="lsm")
+    nodes = made.nodes
     fill(nodes[0])
     for node in nodes:
         wait_until("the replica has all entries", lambda node=node: node.call("ZCARD", "zset") == ITEMS)
     restart(nodes)
-    wait_healthy(nodes[0])
-    leader = next(node for node in nodes if identity(node) == leaders(nodes[0])[1])
+    [shard] = made.wait_leaders_at_home()["shards"]
+    leader = next(node for node in nodes if identity(node) == shard["leader"])
     follower = next(node for node in nodes if node is not leader)
     for node, name in [(leader, "key:0100"), (follower, "key:0200")]:
         with follower.client() as slow, node.client(timeout_s=20) as other:

@@ -167,13 +167,16 @@ def test_idempotent_ids_expire_and_free_their_memory(server):
         client.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
         client.call("XCFGSET", "s", "IDMP-DURATION", 1)
         empty = client.call("MEMORY", "USAGE", "s")
-        ids = client.pipeline([("XADD", "s", "MAXLEN", 0, "IDMP", n % 3, n % 20, "*", "f", "v") for n in range(61)])
+        adds = [("XADD", "s", "MAXLEN", 0, "IDMP", n % 3, n % 20, "*", "f", "v") for n in range(61)]
+        # No ID expires within a transaction.
+        ids = client.pipeline([("MULTI",), *adds, ("EXEC",)])[-1]
         assert ids[60] == ids[0] and len(set(ids)) == 60
         assert client.call("MEMORY", "USAGE", "s") > empty + 60 * 32
         wait_until("all have expired", lambda: fields(client.call("XINFO", "STREAM", "s"))[b"iids-tracked"] == 0)
         assert client.call("XADD", "s", "MAXLEN", 0, "IDMP", 2, 19, "*", "f", "v") not in ids
-        client.call("XADD", "s", "MAXLEN", 0, "IDMP", 2, 18, "*", "f", "v")
-        assert fields(client.call("XINFO", "STREAM", "s"))[b"pids-tracked"] == 1
+        add = ("XADD", "s", "MAXLEN", 0, "IDMP", 2, 18, "*", "f", "v")
+        _, described = client.pipeline([("MULTI",), add, ("XINFO", "STREAM", "s"), ("EXEC",)])[-1]
+        assert fields(described)[b"pids-tracked"] == 1
         assert client.call("MEMORY", "USAGE", "s") < empty + 60 * 32
 
 

@@ -184,7 +184,7 @@ def test_upgraded_and_mapped_nodes_keep_their_ports(cluster):
     mapped, member = free_port(), free_port()
     second.call("CONFIG", "SET", "cluster-announce-port", mapped)
     wait_until("main ports are listed", lambda: listed_ports(first) == {first.port, mapped})
-    assert "set cluster-announce-member-port" in second.log_path.read_text()
+    wait_until("the log names the setting", lambda: "set cluster-announce-member-port" in second.log_path.read_text())
     second.call("CONFIG", "SET", "cluster-announce-member-port", member)
     wait_until("the mapped member port is listed", lambda: member in listed_ports(first))
 

@@ -62,7 +62,8 @@ def test_port_0_opens_no_tcp_port_and_clients_are_local(server, path):
     node = server({"unixsocket": path, "port": 0, "enable-debug-command": "local"}, start=False)
     node.launch()
     wait_until("the socket answers", lambda: answers(path))
-    descriptors = {os.readlink(link) for link in Path(f"/proc/{node.process.pid}/fd").glob("*") if link.exists()}
+    links = Path(f"/proc/{node.process.pid}/fd")
+    descriptors = wait_until("no descriptor is closed meanwhile", lambda: set(map(os.readlink, links.iterdir())))
     tables = [table for table in (Path("/proc/net/tcp"), Path("/proc/net/tcp6")) if table.exists()]
     tcp = {f"socket:[{line.split()[9]}]" for table in tables for line in table.read_text().splitlines()[1:]}
     assert not descriptors & tcp
