@@ -82,7 +82,7 @@ pub use queue::command_batch::{CommandBatch, Request, is_heavy};
 pub use queue::mailbox::Mailbox;
 pub use queue::replies::Replies;
 pub use read::Reads;
-pub use read::replica::{ExecuteOptions, Executed};
+pub use read::replica::{EngineReport, ExecuteOptions, Executed};
 pub use read::serve::Read;
 pub use recovery::Recovery;
 pub use recovery::departure::Departure;

@@ -166,23 +166,16 @@ impl Server {
     /// By engine that is in use: keys of all databases, bytes of memory and of disk.
     pub fn engine_usage(&self) -> Vec<(EngineKind, KeyCount, crate::storage::value::EngineUsage)> {
         let mut all: Vec<(EngineKind, KeyCount, crate::storage::value::EngineUsage)> = Vec::new();
-        for shard in self.router().shards() {
-            // What is being restored is counted when it is there.
-            let Some(store) = shard.replica_unless_busy() else { continue };
-            for (kind, engine) in store.engines() {
-                let index = all.iter().position(|&(other, ..)| other == kind).unwrap_or_else(|| {
-                    all.push((kind, KeyCount::default(), Default::default()));
-                    all.len() - 1
-                });
-                let (_, count, usage) = &mut all[index];
-                for db in self.databases() {
-                    count.keys += engine.len(db);
-                    count.expires += engine.expires(db);
-                }
-                let more = engine.usage();
-                usage.memory_bytes += more.memory_bytes;
-                usage.disk_bytes += more.disk_bytes;
-            }
+        for engine in self.router().shards().flat_map(|shard| shard.engines_about(self.shared().databases)) {
+            let index = all.iter().position(|&(kind, ..)| kind == engine.kind).unwrap_or_else(|| {
+                all.push((engine.kind, KeyCount::default(), Default::default()));
+                all.len() - 1
+            });
+            let (_, count, usage) = &mut all[index];
+            count.keys += engine.keys;
+            count.expires += engine.expires;
+            usage.memory_bytes += engine.usage.memory_bytes;
+            usage.disk_bytes += engine.usage.disk_bytes;
         }
         all
     }

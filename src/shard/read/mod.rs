@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::replica::EngineReport;
 use crate::types::Db;
 
 /// What readers share while the store is busy.
@@ -22,6 +23,7 @@ pub struct Reads {
     free_again: Notify,
     /// The last seen numbers of keys, and of keys that expire, by database.
     seen_keys: Mutex<BTreeMap<Db, (u64, u64)>>,
+    seen_engines: Mutex<Vec<EngineReport>>,
     credit: prefetch::Credit,
     /// Batches with writes that wait for their rows.
     prefetching_writes: AtomicU64,

@@ -29,6 +29,7 @@ use crate::shard::{CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, 
 use crate::stats::counters::{ReplicaUsage, Tally};
 use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
+use crate::storage::value::EngineUsage;
 use crate::storage::{Address, EngineKind, StorageError, StorageResult, digest};
 use crate::types::{Db, LogIndex, NodeId, ReadPolicy, SlotSet, UnixMs};
 
@@ -62,6 +63,19 @@ pub enum Executed {
     Refused(&'static str),
     /// Nothing was executed and nothing will be: the shard does not own all slots of the batch, or [turns it away](Shard::turns_away).
     Moved(Moved),
+}
+
+/// What one engine of a replica holds.
+#[derive(Clone, Copy, Debug)]
+pub struct EngineReport {
+    /// The engine.
+    pub kind: EngineKind,
+    /// The keys of all databases.
+    pub keys: u64,
+    /// Those with an expiry.
+    pub expires: u64,
+    /// Its memory and its files.
+    pub usage: EngineUsage,
 }
 
 fn keys_in(store: &Store, db: Db) -> (u64, u64) {
@@ -138,6 +152,21 @@ impl Shard {
         let keys = keys_in(&store, db);
         self.reads.seen_keys.lock().insert(db, keys);
         keys
+    }
+
+    /// The engines in use. While the store is busy, a standalone server waits, and a node repeats its last answer.
+    pub fn engines_about(&self, databases: u16) -> Vec<EngineReport> {
+        let awaited = if self.is_replicated() { None } else { self.read() };
+        if let Some(store) = awaited.or_else(|| self.replica_unless_busy()) {
+            let reports = store.engines().map(|(kind, engine)| EngineReport {
+                kind,
+                keys: (0..databases).map(|db| engine.len(Db(db))).sum(),
+                expires: (0..databases).map(|db| engine.expires(Db(db))).sum(),
+                usage: engine.usage(),
+            });
+            *self.reads.seen_engines.lock() = reports.collect();
+        }
+        self.reads.seen_engines.lock().clone()
     }
 
     /// An estimate of the size of this replica's data. While the store is busy, the last one.

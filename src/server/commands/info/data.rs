@@ -132,7 +132,7 @@ pub(super) fn keyspace(out: &mut Writer, server: &Server) {
     }
 }
 
-/// A line forevery shard.
+/// A line for every shard.
 pub(super) fn shards(out: &mut Writer, server: &Server) {
     out.title("Shards");
     let router = server.router();
@@ -140,10 +140,9 @@ pub(super) fn shards(out: &mut Writer, server: &Server) {
     for shard in server.replicas() {
         let position = router.targets().iter().position(|target| target.id() == shard.id());
         let slots = position.map_or(0, |position| router.extent(position).1);
-        let keys: u64 = server.databases().map(|db| shard.replica_keys_about(db).0).sum();
-        let bytes = shard
-            .replica_unless_busy()
-            .map_or(0, |store| store.engines().map(|(_, engine)| engine.usage().memory_bytes).sum::<u64>());
+        let engines = shard.engines_about(server.shared().databases);
+        let keys: u64 = engines.iter().map(|engine| engine.keys).sum();
+        let bytes: u64 = engines.iter().map(|engine| engine.usage.memory_bytes).sum();
         let (applied, role) = (shard.applied_index().0, format!("{:?}", shard.status().state).to_ascii_lowercase());
         let (term, untrusted) = (shard.status().term, u8::from(shard.status().untrusted));
         out.field(
