@@ -10,6 +10,7 @@ use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::metadata::records::{Job, JobKind, JobState, Move, MoveRecord, Reason};
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::plan::{View, plan_leaders, plan_moves, plan_voters, unmet_moves};
+use crate::level::Level;
 use crate::limits::{ENDED_JOBS_KEPT, NODE_MOVES_MAX};
 use crate::types::NodeId;
 
@@ -104,7 +105,10 @@ fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[M
             let (sent, received) = (sending.entry(leader).or_default(), receiving.entry(to).or_default());
             let can_send = forecast::sender(view, reports, planned)
                 .is_none_or(|(_, needed, spare)| needed.scaled(*sent as u64 + 1, 1).fits_in(spare));
-            if !reports.has(to) || (*sent).max(*received) >= NODE_MOVES_MAX || !can_send {
+            // A new node reports its room only once it has learned the feature level.
+            let is_known =
+                reports.nodes.get(&to).is_some_and(|it| it.health.memory.is_some() || state.level < Level::INTEGRITY);
+            if !is_known || (*sent).max(*received) >= NODE_MOVES_MAX || !can_send {
                 continue;
             }
             (*sent, *received) = (*sent + 1, *received + 1);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::coordinator::progress::describe_shortfalls;
+use crate::cluster::metadata::state::level_value;
 use crate::cluster::node::reports::{Memory, ReplicaHealth};
 
 const MIB: u64 = 1 << 20;
@@ -49,6 +50,19 @@ fn a_repair_stops_at_the_limit_and_goes_on_when_it_is_raised() {
     cluster.run_with_memory(1400, 20);
     assert_eq!(cluster.held(1), 0);
     cluster.assert_at_rest();
+}
+
+#[test]
+fn no_replica_moves_to_a_node_before_it_reports_its_room() {
+    let mut cluster = Cluster::new(4);
+    let (name, level) = level_value(Level::INTEGRITY);
+    cluster.commit([(name, Some(level))].into_iter().collect());
+    cluster.silent.insert(node(1));
+    cluster.run(TIMEOUT_S + DELAY_S + 20);
+    assert!(cluster.state.details(node(1)).is_lost);
+    assert_eq!(cluster.held(1), 9);
+    cluster.run_with_memory(1400, 20);
+    assert_eq!(cluster.held(1), 0);
 }
 
 #[test]
