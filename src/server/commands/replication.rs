@@ -216,7 +216,7 @@ fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_m
     let wanted = if call.session.is_in_exec { (0, 0) } else { wanted };
     Ok(Some(Box::pin(async move {
         let waiter = Arc::new(Waiter::default());
-        let _shown = Shown::new(&client, &waiter);
+        let shown = Shown::new(&client, &waiter);
         let counting = async {
             let (mut marks, mut pause, mut timeout) = (Marks::new(), COUNT_PAUSE_MIN, ANSWER_TIMEOUT_MIN);
             loop {
@@ -230,8 +230,9 @@ fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_m
                 timeout = ANSWER_TIMEOUT_MAX.min(timeout * 2);
             }
         };
+        let counting = std::pin::pin!(counting);
         tokio::select! {
-            () = counting => {}
+            () = shown.during(counting) => {}
             () = waiter.call_off.wait() => {}
             () = tokio::time::sleep(Duration::from_millis(timeout_ms.unsigned_abs())), if timeout_ms > 0 => {}
         }

@@ -20,6 +20,7 @@ mod command;
 mod polling;
 pub(in crate::server) mod queues;
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -52,15 +53,24 @@ pub(in crate::server) const CALLED_OFF: &str = "UNBLOCKED client unblocked via C
 const LEADER_LOST: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
-/// While it lives the client is shown as blocked.
+/// While it lives, others can end the client's wait.
 pub(in crate::server) struct Shown(Arc<Client>);
 
 impl Shown {
     pub(in crate::server) fn new(client: &Arc<Client>, waiter: &Arc<Waiter>) -> Self {
         *client.waiter.lock() = Some(Arc::clone(waiter));
-        client.blocked.store(true, Ordering::Relaxed);
         client.waits.store(true, Ordering::Relaxed);
         Self(Arc::clone(client))
+    }
+
+    /// Shows the client as blocked once the wait has begun, so that a command sent on seeing that comes after it.
+    pub(in crate::server) async fn during<T>(self, mut wait: Pin<&mut impl Future<Output = T>>) -> T {
+        std::future::poll_fn(|cx| {
+            let polled = wait.as_mut().poll(cx);
+            self.0.blocked.store(polled.is_pending(), Ordering::Relaxed);
+            polled
+        })
+        .await
     }
 }
 
@@ -121,8 +131,7 @@ impl Blocking {
         let Self { server, client, waiter, options, .. } = self;
         let shown = Shown::new(client, waiter);
         server.check_again(client, self.user_generation);
-        let end = wait.await;
-        drop(shown);
+        let end = shown.during(pin!(wait)).await;
         let error = match end {
             End::Served(bytes) => {
                 waiter.is_served.store(true, Ordering::Relaxed);
