@@ -16,8 +16,9 @@ TIMES = Path(__file__).with_name("times.txt")
 TIMES_HEADER = "# Wall seconds, CPU seconds and name of each test. `make test ARGS=--record-times` updates this file.\n"
 # Wall and CPU seconds that are assumed for a test without a record.
 UNKNOWN_TIMES = (20.0, 10.0)
-# Tests start until they keep this share of the cores busy. It exceeds 1 because their use of the CPU varies.
-FULL_LOAD = 1.25
+# Tests start until they keep this share of the cores busy. The loads recorded on a saturated machine add up to 1, so
+# a larger share would limit nothing.
+FULL_LOAD = 0.8
 # The share of the cores that other tests may use beside a quiet one.
 QUIET_LOAD = 0.25
 # An average hides bursts. Beside a quiet test, a test counts as if it used all its CPU time within this period.
@@ -169,6 +170,12 @@ class Controller:
 
 class Worker:
     """The plugin for a worker."""
+
+    def pytest_sessionstart(self):
+        # Linux may divide the CPU among sessions first; see "autogroup" in sched(7). Each test program has its own
+        # session. Without this, all other tests would share the part that one program gets.
+        # Ctrl-C does not reach another session, but execnet interrupts a worker 5 s after the controller has left.
+        os.setsid()
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection_finish(self, session):
