@@ -20,7 +20,7 @@ import subprocess
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -448,7 +448,12 @@ class Server:
 
     def disk_bytes(self, part: str = "") -> int:
         """Bytes on disk of everything in the server's directory, or in a part of it."""
-        return sum(path.stat().st_blocks * 512 for path in (self.directory / part).rglob("*") if path.is_file())
+        total = 0
+        for folder, _, names in os.walk(self.directory / part):
+            for name in names:
+                with suppress(FileNotFoundError):
+                    total += Path(folder, name).stat().st_blocks * 512
+        return total
 
 
 class Cluster:
@@ -501,11 +506,11 @@ class Cluster:
             time.sleep(0.1)
         raise RuntimeError(f"the cluster is not healthy after {within_s:.0f} s: {status}")
 
-    def wait_leaders_at_home(self) -> dict:
+    def wait_leaders_at_home(self, lag: int = 0) -> dict:
         """Waits until each shard is led by its first replica, and all nodes know it. Any other leader hands over soon."""
 
         def look():
-            status = self.wait_healthy()
+            status = self.wait_healthy(lag=lag)
             at_home = all(shard["leader"] == shard["replicas"][0]["node"] for shard in status["shards"])
             views = [{first: leader[1] for first, _, leader, *_ in node.call("CLUSTER", "SLOTS")} for node in self.nodes]
             return status["healthy"] and at_home and all(view == views[0] for view in views) and status

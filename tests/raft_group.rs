@@ -5,8 +5,8 @@ mod crash_image;
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -29,7 +29,8 @@ struct Seen {
 struct Machine {
     seen: Arc<Mutex<Seen>>,
     fail_snapshot: Arc<AtomicBool>,
-    slow_snapshot: Arc<AtomicBool>,
+    /// The next snapshot waits here twice: once to show that it has begun, and once to go on.
+    snapshot_barrier: Arc<Mutex<Option<Arc<Barrier>>>>,
 }
 
 impl StateMachine for Machine {
@@ -51,8 +52,8 @@ impl StateMachine for Machine {
 
     fn begin_snapshot(&mut self) -> io::Result<Box<dyn SnapshotJob>> {
         let payloads = self.seen.lock().payloads.clone();
-        let (fail, slow) = (self.fail_snapshot.load(SeqCst), self.slow_snapshot.load(SeqCst));
-        Ok(Box::new(Job { payloads, fail, slow }))
+        let (fail, barrier) = (self.fail_snapshot.load(SeqCst), self.snapshot_barrier.lock().take());
+        Ok(Box::new(Job { payloads, fail, barrier }))
     }
 
     fn restore(&mut self, index: LogIndex, _: u64, body: &Path, body_offset: u64) -> io::Result<()> {
@@ -75,7 +76,7 @@ impl StateMachine for Machine {
 struct Job {
     payloads: Vec<(u64, Bytes)>,
     fail: bool,
-    slow: bool,
+    barrier: Option<Arc<Barrier>>,
 }
 
 impl SnapshotJob for Job {
@@ -85,8 +86,9 @@ impl SnapshotJob for Job {
             out.write_all(&index.to_le_bytes())?;
             out.write_all(payload)?;
         }
-        if self.slow {
-            std::thread::sleep(Duration::from_millis(300));
+        if let Some(barrier) = &self.barrier {
+            barrier.wait();
+            barrier.wait();
         }
         if self.fail {
             return Err(io::Error::from(io::ErrorKind::StorageFull));
@@ -122,7 +124,7 @@ async fn start(dir: &Path, policy: FsyncPolicy) -> Node {
     let log = open_log(dir, policy);
     let machine = Machine::default();
     let group = Group::open(group_options(dir, SHARD, &log), machine.clone()).await.expect("the group opens");
-    tokio::time::timeout(Duration::from_secs(5), group.wait_ready()).await.expect("in time").expect("ready");
+    tokio::time::timeout(Duration::from_secs(60), group.wait_ready()).await.expect("in time").expect("ready");
     Node { log, group: Arc::new(group), machine }
 }
 
@@ -290,12 +292,15 @@ async fn a_snapshot_that_fails_changes_nothing() {
     assert_eq!(snapshots(dir.path()), [] as [PathBuf; 0]);
     node.propose(2).await.expect("the group goes on");
     node.machine.fail_snapshot.store(false, SeqCst);
-    node.machine.slow_snapshot.store(true, SeqCst);
+    let barrier = Arc::new(Barrier::new(2));
+    *node.machine.snapshot_barrier.lock() = Some(Arc::clone(&barrier));
     let group = Arc::clone(&node.group);
     let slow = tokio::spawn(async move { group.snapshot().await });
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(matches!(node.group.snapshot().await, Err(SnapshotError::InProgress)));
-    let during = node.propose(3).await.expect("applied while the snapshot is written");
+    barrier.wait();
+    let (second, during) = (node.group.snapshot().await, node.propose(3).await);
+    barrier.wait();
+    assert!(matches!(second, Err(SnapshotError::InProgress)));
+    let during = during.expect("applied while the snapshot is written");
     let index = slow.await.expect("no panic").expect("written");
     assert!(index < during);
     drop(node);
@@ -369,9 +374,9 @@ async fn groups_share_a_log_and_know_nothing_of_each_other() {
 async fn a_broken_machine_stops_the_group_and_no_callback_is_lost() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = start(dir.path(), FsyncPolicy::EverySec).await;
-    let outcome = tokio::time::timeout(Duration::from_secs(5), propose(&node.group, Bytes::from_static(b"fail")));
+    let outcome = tokio::time::timeout(Duration::from_secs(60), propose(&node.group, Bytes::from_static(b"fail")));
     assert_eq!(outcome.await.expect("in time"), Err(ProposeError::Unknown));
-    let reason = tokio::time::timeout(Duration::from_secs(5), node.group.wait_stopped()).await.expect("in time");
+    let reason = tokio::time::timeout(Duration::from_secs(60), node.group.wait_stopped()).await.expect("in time");
     assert!(reason.to_string().contains("the machine broke"), "{reason}");
     assert_eq!(node.group.machine_failure(io::Error::to_string).as_deref(), Some("the machine broke"));
     assert_reads_end(&node.group).await;

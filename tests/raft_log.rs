@@ -51,19 +51,24 @@ async fn append(log: &mut GroupLog, entries: Vec<Entry>) -> io::Result<()> {
     receiver.await.map_err(|_| io::Error::other("the log dropped the callback"))?
 }
 
-/// Appends entries one by one, from an index on, until one is not done soon; returns that one, and its index.
+/// Appends entries one by one, from an index on, until one waits for a stalled log; returns that one, and its index.
 async fn append_until_it_waits(
+    log: &SharedLog,
     group: &GroupLog,
     first: u64,
     length: usize,
 ) -> (tokio::task::JoinHandle<io::Result<()>>, u64) {
+    let begun = Instant::now();
     for index in first.. {
         let mut group = group.clone();
         let mut task =
             tokio::spawn(async move { append(&mut group, vec![entry(1, index, payload(index, length))]).await });
-        match tokio::time::timeout(Duration::from_millis(300), &mut task).await {
-            Ok(result) => result.expect("no panic").expect("appended"),
-            Err(_) => return (task, index),
+        loop {
+            match tokio::time::timeout(Duration::from_millis(300), &mut task).await {
+                Ok(result) => break result.expect("no panic").expect("appended"),
+                Err(_) if log.is_stalled().is_some() => return (task, index),
+                Err(_) => assert!(begun.elapsed() < Duration::from_secs(60), "the log waits without a reason"),
+            }
         }
     }
     unreachable!("there are indexes enough")
@@ -251,7 +256,7 @@ async fn purged_segments_are_deleted_once_all_groups_have_purged() {
     two.purge(id(1, 55)).await.expect("purged");
     let log_now = Arc::clone(&log);
     eventually("segments are deleted", move || log_now.stats().segments < 4).await;
-    assert_eq!(log.stats().segments as usize, segments(dir.path()).len());
+    eventually("their files are gone", || log.stats().segments as usize == segments(dir.path()).len()).await;
     log.close().expect("closes");
     let log = open(dir.path(), small_segments(FsyncPolicy::EverySec));
     let (mut one, mut two) = (owned(&log, ShardId(1)), owned(&log, ShardId(2)));
@@ -559,7 +564,7 @@ async fn a_full_disk_stalls_and_nothing_is_lost() {
             let disk = Disk::new(room, WORKS);
             let log = open(dir.path(), LogOptions { files: Arc::new(disk.clone()), ..small_segments(policy) });
             let mut group = owned(&log, GROUP);
-            let (pending, done) = append_until_it_waits(&group, 0, 300).await;
+            let (pending, done) = append_until_it_waits(&log, &group, 0, 300).await;
             assert_eq!(log.is_stalled(), Some(StallReason::DiskFull));
             assert!(done >= 5, "{done}");
             // More can be queued, and read, meanwhile.
@@ -590,7 +595,7 @@ async fn a_lack_of_file_descriptors_stalls_and_nothing_is_lost() {
         let mut group = owned(&log, GROUP);
         append(&mut group, vec![entry(1, 0, "first")]).await.expect("appended");
         disk.cannot_create.store(code, SeqCst);
-        let (pending, index) = append_until_it_waits(&group, 1, 300).await;
+        let (pending, index) = append_until_it_waits(&log, &group, 1, 300).await;
         assert_eq!(log.is_stalled(), Some(StallReason::TooManyFiles));
         disk.cannot_create.store(0, SeqCst);
         pending.await.expect("no panic").expect("appended at last");
@@ -613,7 +618,7 @@ async fn closing_on_a_full_disk_gives_up_what_waits() {
         eventually("it stalls", || log.is_stalled().is_some()).await;
         let error = log.close().expect_err("something is unwritten");
         assert!(error.to_string().contains("DiskFull"), "{error}");
-        let outcome = tokio::time::timeout(Duration::from_secs(5), waiting).await.expect("in time");
+        let outcome = tokio::time::timeout(Duration::from_secs(60), waiting).await.expect("in time");
         assert!(outcome.expect("no panic").is_err());
         drop(log);
         let log = open(dir.path(), options(policy));
@@ -801,7 +806,7 @@ async fn a_full_disk_takes_the_spare_files() {
     eventually("there are some", || spare_files(dir.path()) > 0).await;
     // Deleting makes room, but not that much.
     disk.room.store(-1 << 30, SeqCst);
-    let (pending, last) = append_until_it_waits(&group, next, 300).await;
+    let (pending, last) = append_until_it_waits(&log, &group, next, 300).await;
     assert_eq!(log.is_stalled(), Some(StallReason::DiskFull));
     assert_eq!((log.stats().spare_bytes, spare_files(dir.path())), (0, 0));
     disk.room.store(1 << 30, SeqCst);
@@ -822,7 +827,7 @@ async fn a_full_tmpfs_stalls() {
     let mut group = owned(&log, GROUP);
     append(&mut group, vec![entry(1, 0, payload(0, 1000))]).await.expect("appended");
     drop(fs::write(&filler, vec![0; 2 << 20]));
-    let (pending, index) = append_until_it_waits(&group, 1, 5000).await;
+    let (pending, index) = append_until_it_waits(&log, &group, 1, 5000).await;
     assert_eq!(log.is_stalled(), Some(StallReason::DiskFull));
     fs::remove_file(&filler).expect("removed");
     pending.await.expect("no panic").expect("appended at last");

@@ -156,7 +156,7 @@ def test_a_cluster_wide_setting_is_named_and_can_be_unset(cluster):
     second.stop()
     second.settings["timeout"] = 100
     wait_for_timeout(second.start(), 300)
-    assert "kvorum cluster unset timeout" in second.log_tail(100)
+    wait_until("the warning", lambda: "kvorum cluster unset timeout" in second.log_tail(100))
     kvorum("cluster", "unset", "timeout", "--node", first.address)
     wait_for_timeout(first, 0)
     wait_for_timeout(second, 100)

@@ -60,6 +60,7 @@ def test_a_replica_does_not_redirect_a_tracked_script(cluster):
     made = cluster()
     made.nodes[0].call("MSET", "{a}pointer", "{a}key", "{a}key", "value")
     made.nodes[0].call("CONFIG", "SET", "cluster-routing", "redirect")
+    made.wait_healthy()
     for node in made.nodes:
         with node.client() as client:
             client.pipeline([("HELLO", 3), ("READONLY",), ("CLIENT", "TRACKING", "ON")])
