@@ -230,9 +230,8 @@ fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_m
                 timeout = ANSWER_TIMEOUT_MAX.min(timeout * 2);
             }
         };
-        let counting = std::pin::pin!(counting);
         tokio::select! {
-            () = shown.during(counting) => {}
+            () = async { shown.during(std::pin::pin!(counting)).await } => {}
             () = waiter.call_off.wait() => {}
             () = tokio::time::sleep(Duration::from_millis(timeout_ms.unsigned_abs())), if timeout_ms > 0 => {}
         }
