@@ -2,9 +2,11 @@
 
 import select
 
+import pytest
 from clusters import identity, keys_by_leader
 
 
+@pytest.mark.quiet
 def test_a_published_message_does_not_wait_for_a_long_command(cluster):
     nodes = cluster(nodes=3, shards=3, settings={"io-threads": 1})
     nodes.wait_leaders_at_home()

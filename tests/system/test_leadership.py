@@ -136,6 +136,7 @@ def test_the_leader_stays_when_all_engines_are_full(cluster):
     assert status(asked)["shards"][0]["leader"]
 
 
+@pytest.mark.quiet
 def test_a_node_that_accepts_no_connections_serves_after_a_lost_election(cluster, request):
     """Its term stays above the leader's, and the leader cannot call it to find that out."""
     cluster = cluster(nodes=3, shards=1, settings=SETTINGS, start=False)
