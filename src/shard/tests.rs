@@ -267,7 +267,7 @@ async fn an_eviction_spares_a_key_that_has_become_persistent_or_is_on_disk() {
             encoder.evict(Db(0), b"goes", true);
         };
         assert!(shard.queue.submit_and_wait(entry).await);
-        assert_eq!(shard.replica_keys(Db(0)), (expected, expected - 1));
+        assert_eq!(shard.replica().key_counts(Db(0)), (expected, expected - 1));
     }
 }
 

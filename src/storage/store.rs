@@ -385,6 +385,12 @@ impl Store {
         self.placement.engines_of(db).filter_map(|kind| Some((kind, self.engine_of_kind(kind)?)))
     }
 
+    /// The number of keys in a database, and of those that have an expiry.
+    pub fn key_counts(&self, db: Db) -> (u64, u64) {
+        let keys = self.engines_of(db).map(|(_, engine)| (engine.len(db), engine.expires(db)));
+        keys.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
+    }
+
     /// All open engines.
     pub fn engines(&self) -> impl Iterator<Item = (EngineKind, &dyn Engine)> {
         EngineKind::ALL.into_iter().filter_map(|kind| Some((kind, self.engine_of_kind(kind)?)))

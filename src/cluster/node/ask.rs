@@ -233,7 +233,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
             if !shard.read_barrier().await {
                 return not_leader(shard.leader());
             }
-            let (keys, expires) = shard.replica_keys(Db(*db));
+            let (keys, expires) = shard.replica().key_counts(Db(*db));
             Ok(Reply::Keys(keys, expires))
         }
         Question::Digest { of_leader, .. } => {

@@ -124,7 +124,7 @@ impl Server {
     pub(super) async fn keys_of_shard(&self, router: &Router, position: usize, db: Db) -> Result<KeyCount, CannotRead> {
         let target = router.target(position);
         if let Some(shard) = target.serving() {
-            let (keys, expires) = shard.replica_keys(db);
+            let (keys, expires) = shard.replica().key_counts(db);
             return Ok(KeyCount { keys, expires });
         }
         match self.ask_leader(target, &ask::Question::Keys { shard: target.id().0, db: db.0 }).await? {

@@ -78,11 +78,6 @@ pub struct EngineReport {
     pub usage: EngineUsage,
 }
 
-fn keys_in(store: &Store, db: Db) -> (u64, u64) {
-    let keys = store.engines_of(db).map(|(_, engine)| (engine.len(db), engine.expires(db)));
-    keys.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
-}
-
 impl Shard {
     /// Whether this replica leads and may answer reads at once.
     #[inline]
@@ -126,14 +121,9 @@ impl Shard {
         Some(store)
     }
 
-    /// Keys of a database that this replica has, and those among them that expire.
-    pub fn replica_keys(&self, db: Db) -> (u64, u64) {
-        keys_in(&self.replica(), db)
-    }
-
-    /// The same, if this replica may answer reads now.
+    /// [`Store::key_counts`], if this replica may answer reads now.
     pub fn keys(&self, db: Db) -> Option<(u64, u64)> {
-        self.read().map(|store| keys_in(&store, db))
+        self.read().map(|store| store.key_counts(db))
     }
 
     /// Bytes that a key of this replica takes, judged by so many elements of a collection. `None` if the shard does not own
@@ -144,12 +134,12 @@ impl Shard {
         Some(bytes.map(|bytes| bytes.map(|bytes| bytes as u64)))
     }
 
-    /// The same as [`replica_keys`](Self::replica_keys), for those who only show it: while the store is busy, what it was when somebody looked last.
+    /// [`Store::key_counts`] for display. While the store is busy, this repeats the last answer.
     pub fn replica_keys_about(&self, db: Db) -> (u64, u64) {
         let Some(store) = self.replica_unless_busy() else {
             return self.reads.seen_keys.lock().get(&db).copied().unwrap_or_default();
         };
-        let keys = keys_in(&store, db);
+        let keys = store.key_counts(db);
         self.reads.seen_keys.lock().insert(db, keys);
         keys
     }
