@@ -50,7 +50,7 @@ PYTEST := $(CACHE)/python-tools/bin/pytest
 # Most tests wait more than they compute. tests/scheduling.py decides how many of these workers are busy.
 WORKERS ?= 8
 QUEUE := $(PYTEST) --numprocesses $(WORKERS)
-SYSTEM_TESTS := tests/system tests/test_listed_programs.py
+SYSTEM_TESTS := tests/system tests/s3 tests/kvrocks tests/test_listed_programs.py
 
 .PHONY: help
 help: ## list the targets
@@ -122,7 +122,7 @@ test-packages: setup build ## install the .deb, the tarball, the crate and the G
 
 .PHONY: test-s3
 test-s3: setup build ## backups in a real S3 server, SeaweedFS; needs micromamba
-	$(PYTEST) -o "pythonpath=. ../scripts system" tests/s3 $(ARGS)
+	$(PYTEST) tests/s3 $(ARGS)
 
 .PHONY: test-kubernetes
 test-kubernetes: setup build ## the Helm chart against a real API server, and the Compose file; needs root and micromamba
@@ -165,7 +165,7 @@ programs: setup build ## BullMQ, Celery, RQ, Sidekiq, Django and others on clust
 	tests/clients/programs --cluster --shards 4 --no-tag $(WIDE) $(ARGS)
 
 .PHONY: crash
-crash: setup build ## the long crash loop (CRASH_ROUNDS=50), losses of power (POWER_ROUNDS=100, as root) and the full disk
+crash: setup build ## the long crash loop (CRASH_ROUNDS=50), power losses (POWER_ROUNDS=100, as root) and the full disk
 	tests/crash/run --rounds $(CRASH_ROUNDS) --verbose $(ARGS)
 	tests/power/losses --rounds $(POWER_ROUNDS)
 	tests/power/hand_overs --all
@@ -307,7 +307,7 @@ faults-transactions: setup build ## transactions across shards under faults (TRA
 .PHONY: differential-kvrocks
 KVROCKS_COMMANDS ?= 100000
 differential-kvrocks: setup $(if $(KVORUM_BIN),,build) ## random JSON and Bloom filter commands against Kvrocks, on every engine (KVROCKS_COMMANDS=100000)
-	KVORUM_COMMANDS=$(KVROCKS_COMMANDS) $(PYTEST) tests/kvrocks -s $(ARGS)
+	KVORUM_SEED=$${KVORUM_SEED:-$$RANDOM} KVORUM_COMMANDS=$(KVROCKS_COMMANDS) $(PYTEST) tests/kvrocks -s $(ARGS)
 
 .PHONY: faults-backup
 BACKUP_MARKS ?= 100

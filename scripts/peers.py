@@ -3,7 +3,7 @@
 They come from conda-forge if the machine has micromamba, and are otherwise built from Debian's source packages. Debian's Redis
 is older, so a test of something newer than Redis 8.0 has to ask `version`. Run as a program, this file installs both peers.
 
-Only benchmarks and `make differential-kvrocks` need Kvrocks. Debian has no package of it, so without micromamba it
+Only benchmarks and `tests/kvrocks` need Kvrocks. Debian has no package of it, so without micromamba it
 has to be on the PATH.
 """
 
@@ -99,7 +99,7 @@ def container_tool(name: str) -> Path:
 
 
 def seaweedfs() -> Path:
-    """The path of SeaweedFS, the S3 server of `make test-s3`."""
+    """The path of SeaweedFS, the S3 server of `tests/s3`."""
     return conda_tool("seaweedfs", ("seaweedfs=4",), "weed")
 
 

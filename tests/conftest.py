@@ -56,6 +56,8 @@ def pytest_runtest_setup(item):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item, call):
     report = yield
+    if report.skipped and item.get_closest_marker("required_in_ci") and os.environ.get("CI"):
+        report.outcome, report.longrepr = "failed", f"CI must run this case, but it was skipped: {call.excinfo.value}"
     # A report takes its attributes along from a worker to the controller.
     if call.when == "teardown":
         report.cpu_s = cpu_s() - item.stash.get(CPU_BEFORE_S, cpu_s())

@@ -1,4 +1,4 @@
-"""Backups in a real S3 server. Run with `make test-s3`."""
+"""Backups in a real S3 server."""
 
 import random
 import re
@@ -95,8 +95,9 @@ def test_a_log_of_more_than_one_page_of_objects(place):
 
     def has_two_pages():
         with source.client() as client:
-            for _ in range(500):
+            for _ in range(200):
                 client.call("INCR", "counter")
+                time.sleep(0.01)  # One write for each upload is enough.
         return len(place.s3.sizes(place.folder(source, "log"))) > 1050
 
     wait_until("the log has more than 1,000 segments", has_two_pages, within_s=400)

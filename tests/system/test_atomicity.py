@@ -20,6 +20,8 @@ from atomicity.stage import SETTINGS, SHARDS, Stage, check_no_panic, wait_unlock
 from cases import SEED, WIDE_DELAY_MS, WIDE_NODES, seed_of
 from harness import ENGINES, Violation
 
+pytestmark = pytest.mark.required_in_ci
+
 LONG_PLANS = [plan(SEED + number) for number in range(int(os.environ.get("KVORUM_ROUNDS", 0)))]
 ROUNDS_OF_A_CLUSTER = 20
 FREE_WITHIN_S = 3.5

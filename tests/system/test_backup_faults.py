@@ -170,7 +170,6 @@ def start_copy(stage, copy):
     wait_until("the copy gives up", lambda: "another server or cluster writes" in backup_status(first)["storage_error"])
 
 
-@pytest.mark.slow
 def test_marks_beside_a_copy_clock_steps_and_an_expiry_rule(tmp_path, servers, server, cluster, summary):
     archive, stage, chance = Archive(tmp_path), Stage(tmp_path / "source", "hash"), Random(SEED)
     for node in stage.nodes:

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +13,8 @@ from programs import run_program
 from recording import check_histories
 
 LEFT_OUT_MAX = 20
+# These Rust tests are marked `ignore` because another test starts them.
+RUN_BY_OTHERS = {"one_simulation", "a_full_tmpfs_stalls"}
 # A developer runs it, to write the replay corpus of a release.
 NOT_TESTS = {"tests/system/corpus.py"}
 PROGRAMS_WITH_ONLY = [
@@ -53,7 +56,19 @@ def test_every_executable_is_run():
 def test_few_cases_are_left_out():
     command = [sys.executable, "-m", "pytest", "tests", "--collect-only", "--quiet", "-m", "slow"]
     left_out = [line for line in run_program(*command).splitlines() if "::" in line]
+    rust = "".join(path.read_text() for folder in ("src", "tests") for path in (ROOT / folder).rglob("*.rs"))
+    left_out += set(re.findall(r"(?s)#\[ignore.*?fn (\w+)", rust)) - RUN_BY_OTHERS
     assert 0 < len(left_out) <= LEFT_OUT_MAX, left_out
+
+
+@pytest.mark.parametrize(("ci", "verdict"), [("true", "1 failed, 1 skipped"), ("", "2 skipped")])
+def test_a_required_case_is_not_skipped_in_ci(tmp_path, ci, verdict):
+    cases = "import pytest\n@pytest.mark.required_in_ci\ndef test_a(): pytest.skip()\ndef test_b(): pytest.skip()\n"
+    (tmp_path / "test_skips.py").write_text(cases)
+    shutil.copy(ROOT / "tests/conftest.py", tmp_path)
+    command = [sys.executable, "-m", "pytest", "-c", ROOT / "tests/pytest.ini", "--rootdir=.", "--confcutdir=.", "."]
+    done = subprocess.run(command, cwd=tmp_path, env={**os.environ, "CI": ci}, capture_output=True, text=True)
+    assert verdict in done.stdout, done.stdout + done.stderr
 
 
 def outcome_of(script, **options):

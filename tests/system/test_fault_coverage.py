@@ -14,7 +14,7 @@ FILES = ("test_fault_rounds.py", "test_fault_points.py", "test_atomicity.py")
 def test_every_fault_and_fail_point_is_played(monkeypatch):
     monkeypatch.delenv("KVORUM_ROUNDS", raising=False)
     paths = [f"tests/system/{name}" for name in FILES]
-    selection = "not (slow or skip or skipif or xfail)"
+    selection = "required_in_ci and not (slow or skip or skipif or xfail)"
     collected = run_program(sys.executable, "-m", "pytest", *paths, "--collect-only", "--quiet", "-m", selection)
 
     def played(*functions):

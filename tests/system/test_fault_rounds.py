@@ -7,6 +7,8 @@ import pytest
 from cases import WIDE, seed_of, tables_of
 from programs import run_program
 
+pytestmark = pytest.mark.required_in_ci
+
 RUN = "tests/faults/run"
 # These replace a leader that keeps running, so they test the lease.
 AGAINST_THE_LEASE = ("isolate", "one_way")

@@ -75,7 +75,6 @@ def system_calls(names):
             yield name
 
 
-@pytest.mark.slow
 def test_the_unit_allows_what_the_server_does(tmp_path):
     need("systemd-analyze", "strace")
     allowed = set(system_calls(re.search(r"(?m)^SystemCallFilter=(.*)", UNIT.read_text())[1].split()))
@@ -104,11 +103,10 @@ def test_the_unit_allows_what_the_server_does(tmp_path):
 @pytest.fixture(scope="module")
 def dist(tmp_path_factory):
     output = tmp_path_factory.mktemp("dist")
-    run(ROOT / "scripts/dist", kvorum_binary(), output)
+    run(ROOT / "scripts/dist", kvorum_binary(), output, env={**os.environ, "DPKG_DEB_COMPRESSOR_TYPE": "none"})
     return output
 
 
-@pytest.mark.slow
 def test_the_tarball(dist, tmp_path):
     (tarball,) = dist.glob("*.tar.gz")
     assert f"{hashlib.sha256(tarball.read_bytes()).hexdigest()}  {tarball.name}" in (dist / "SHA256SUMS").read_text()
@@ -136,7 +134,6 @@ def in_overlay(tmp_path):
     return prefix
 
 
-@pytest.mark.slow
 @pytest.mark.root
 def test_the_debian_package(dist, in_overlay, tmp_path, monkeypatch):
     need("dpkg", "systemd-analyze", "setpriv")

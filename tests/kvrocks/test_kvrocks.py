@@ -4,11 +4,11 @@ KVORUM_COMMANDS sets their number, and KVORUM_SEED repeats a run. differences.py
 """
 
 import os
-import random
 import sys
 from contextlib import ExitStack
 
 import pytest
+from cases import SEED
 from comparison import Comparison
 from differences import RULES
 from generator import Generator
@@ -19,8 +19,7 @@ sys.path.append(str(ROOT / "benches"))
 
 from compare.contenders import Kvrocks
 
-COMMANDS = int(os.environ.get("KVORUM_COMMANDS", 100_000))
-SEED = int(os.environ.get("KVORUM_SEED", random.randrange(1 << 32)))
+COMMANDS = int(os.environ.get("KVORUM_COMMANDS", 2000))
 MOST_FAILURES = 10
 # The share of each command's requests that must have a result, with only cosmetic differences.
 LEAST_COMPARED = 0.05
