@@ -50,6 +50,11 @@ class Mishaps(Faults):
         since = time.monotonic()
         wait_until("clients are served in spite of the fault", lambda: self.outages.is_served_since(since, without))
 
+    def wait_recovered(self):
+        """Separates two faults. Without a successful write between them, they would count as one outage."""
+        self.cluster.wait_healthy(lag=100)
+        self.wait_served()
+
     def replace_leader(self, is_heard):
         """A leader hears nobody until its successor has acknowledged writes. Then clients read through it."""
         nodes = self.cluster.nodes
@@ -81,7 +86,7 @@ class Mishaps(Faults):
             os.waitpid(node.process.pid, os.WUNTRACED)
             copy_data(node.directory, copy, as_volume)
             node.process.send_signal(signal.SIGCONT)
-        self.cluster.wait_healthy(lag=100)
+        self.wait_recovered()
         return copy
 
     def restored(self):
@@ -100,7 +105,7 @@ class Mishaps(Faults):
         restored.stop()
         copy_data(restored.directory, copy)
         self.start(restored)
-        self.cluster.wait_healthy(lag=100)
+        self.wait_recovered()
         behind.kill()
         self.wait_served(1)
         intact.kill()
