@@ -65,6 +65,7 @@ class Mishaps(Faults):
         self.wait_served(without=nodes[index])
         self.outages.read_through(nodes[index])
         self.network.heal()
+        self.wait_recovered()
 
     def isolate(self):
         self.replace_leader(is_heard=False)
