@@ -1,6 +1,7 @@
 """Repair, changes of nodes and resharding keep a cluster writable, and say what does not fit."""
 
 import itertools
+import json
 import os
 import shutil
 import subprocess
@@ -174,6 +175,15 @@ def test_a_removal_waits_for_memory_and_its_dry_run_says_so(cluster):
     limit_memory(made.nodes, free_mib=40)
     assert len(watch.until_done()["nodes"]) == 3
     assert count_keys(made) == keys
+
+
+def test_a_node_reports_the_memory_of_data_that_has_just_arrived(cluster):
+    node = cluster(1, 1, 1).nodes[0]
+    with node.client() as client:
+        for count in range(1, 6):
+            client.call("SETRANGE", f"key-{count}", 16 * MIB - 1, "x")
+            (report,) = json.loads(client.call("CLUSTER", "STATUS", "JSON"))["nodes"]
+            assert report["memory"]["used_bytes"] > count * 16 * MIB
 
 
 def test_a_small_new_node_gets_what_fits(cluster, server):

@@ -20,8 +20,8 @@ const PARTS_MEMORY_BYTES: u64 = 1 << 20;
 const CACHE_STEP_DIVISOR: u64 = 32;
 /// How long a released reservation waits for the local replica to apply the migration's parts.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Within this time the node's figure of its memory shows what was applied.
-const MEMORY_SAMPLE_AGE_MAX: Duration = Duration::from_millis(150);
+/// A reservation ends this much later, for a request that measured the room just before the parts were applied.
+const RELEASE_DELAY: Duration = Duration::from_millis(150);
 
 /// What a source asks of a node.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
@@ -86,7 +86,7 @@ fn release(node: &Arc<ClusterNode>, target: ShardId, ticket: u64) {
             // A replica that cannot catch up applies nothing either.
             let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, shard.catch_up()).await;
         }
-        tokio::time::sleep(MEMORY_SAMPLE_AGE_MAX).await;
+        tokio::time::sleep(RELEASE_DELAY).await;
         node.capacity.ledger.lock().release(ticket);
     });
 }

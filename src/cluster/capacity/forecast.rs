@@ -34,13 +34,16 @@ fn data_sizes(nodes: &Nodes) -> Sizes {
 /// By node, what the replicas that are moving to it still need.
 pub(in crate::cluster) fn moving_in(state: &ClusterState, reports: &Reports) -> BTreeMap<NodeId, Space> {
     let nodes = resources(reports);
-    rest_of_moves(state, &nodes, &data_sizes(&nodes))
+    rest_of_moves(state, reports, &nodes, &data_sizes(&nodes))
 }
 
-fn rest_of_moves(state: &ClusterState, nodes: &Nodes, sizes: &Sizes) -> BTreeMap<NodeId, Space> {
+fn rest_of_moves(state: &ClusterState, reports: &Reports, nodes: &Nodes, sizes: &Sizes) -> BTreeMap<NodeId, Space> {
     let mut moving = BTreeMap::<NodeId, Space>::new();
-    let in_flight = state.moves.values().filter_map(|record| Some((record.planned.shard, record.planned.to?)));
-    // A move may have ended after its receiver's report was made, and a closed replica takes its room again when it opens.
+    // A move may have ended after its receiver's report was made.
+    let finished = reports.nodes.values().flat_map(|report| report.finished.values()).map(|(record, _)| record);
+    let records = state.moves.values().chain(finished.filter(|record| !record.is_aborted));
+    let in_flight = records.filter_map(|record| Some((record.planned.shard, record.planned.to?)));
+    // A closed replica takes its room again when it opens.
     let voters = state.shards.iter().flat_map(|(id, shard)| shard.replicas.iter().map(move |node| (*id, *node)));
     let unreported = voters.filter(|(shard, node)| nodes.get(node).is_some_and(|it| !it.replicas.contains_key(shard)));
     for (shard, to) in in_flight.chain(unreported).collect::<BTreeSet<_>>() {
@@ -75,7 +78,7 @@ fn migrations(state: &ClusterState, sizes: &Sizes) -> BTreeMap<ShardId, (Space, 
 pub(in crate::cluster) fn add_capacity(view: &mut View, state: &ClusterState, reports: &Reports) {
     let nodes = resources(reports);
     let sizes = data_sizes(&nodes);
-    let (moving, flows) = (rest_of_moves(state, &nodes, &sizes), migrations(state, &sizes));
+    let (moving, flows) = (rest_of_moves(state, reports, &nodes, &sizes), migrations(state, &sizes));
     let mut node_flows = BTreeMap::<NodeId, (Space, Space)>::new();
     for (id, shard) in &mut view.shards {
         let (gained, released) = flows.get(id).copied().unwrap_or_default();

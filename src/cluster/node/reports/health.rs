@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::cluster::capacity::allocator::allocator;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::Space;
 use crate::cluster::reachability::Findings;
@@ -80,7 +81,7 @@ impl Slots {
 /// The memory of a node's process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::cluster) struct Memory {
-    /// `used_memory` at the last sample. Without `maxmemory` also what raft allocates in advance, for the kernel counts that too.
+    /// `used_memory`. Without `maxmemory` also what raft allocates in advance, for the kernel counts that too.
     pub(in crate::cluster) used_bytes: u64,
     /// `maxmemory` if it is set, otherwise the memory of the control group or the machine.
     pub(in crate::cluster) limit_bytes: u64,
@@ -133,10 +134,11 @@ impl Health {
         let state = node.state().unwrap_or_default();
         let is_known = |peer| state.nodes.contains_key(&peer) || state.removed.contains(&peer);
         Self {
-            memory: Some(Memory::of(node)),
-            disk: Disk::of(node),
             replicas: shards.iter().map(|shard| (shard.id(), ReplicaHealth::of(node, shard))).collect(),
             reserved: node.capacity.reserved(&shards),
+            // Measured after the replicas, so that data which has arrived never counts as free room.
+            memory: Some(Memory::of(node)),
+            disk: Disk::of(node),
             network: node.reachability.lock().findings(is_known),
             slots: shards.iter().filter(|shard| shard.is_leader()).map(|it| (it.id(), Slots::of(node, it))).collect(),
             planted_bugs: node.factory.counters.planted.names(),
@@ -151,7 +153,7 @@ impl Memory {
         let is_maxmemory = maxmemory > 0;
         let reserved_bytes = if is_maxmemory { 0 } else { crate::raft::reserved_bytes() };
         Self {
-            used_bytes: budget.used_bytes() + reserved_bytes,
+            used_bytes: allocator().used + reserved_bytes,
             limit_bytes: if is_maxmemory { maxmemory } else { machine::allowed_total() },
             available_bytes: machine::available(),
             is_maxmemory,

@@ -76,6 +76,16 @@ fn a_move_in_flight_keeps_its_room() {
 }
 
 #[test]
+fn a_move_that_ends_after_its_receiver_reported_keeps_its_room() {
+    let mut cluster = Cluster::with_lost_node(1100);
+    let Move { shard, to, .. } = cluster.state.moves.values().next().unwrap().planned;
+    cluster.health.get_mut(&to.unwrap()).unwrap().replicas.insert(shard, ReplicaHealth::default());
+    cluster.round(1000);
+    assert!(cluster.state.shards[&shard].replicas.contains(&to.unwrap()));
+    assert!(cluster.state.moves.values().all(|record| record.planned.to != to), "it had room for one replica");
+}
+
+#[test]
 fn a_move_is_given_up_when_its_receiver_runs_out_of_memory() {
     let mut cluster = Cluster::with_lost_node(1100);
     let Move { shard, to, .. } = cluster.state.moves.values().next().unwrap().planned;
