@@ -47,7 +47,7 @@ pub mod scrub;
 pub mod shared;
 pub mod start;
 
-pub use capacity::allocator::{AllocatorUsage, allocator};
 pub use capacity::release_log;
 pub use migration::AssignError;
 pub use node::ClusterNode;
+pub use node::allocator::{AllocatorUsage, allocator};

@@ -2,7 +2,6 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `allocator` | measures this process's memory |
 //! | `resources` | a node's report in the planner's terms |
 //! | `ledger` | the room that this node has promised to migrations |
 //! | `state` | the ledger and the compaction schedule, which the node holds |
@@ -11,7 +10,6 @@
 //! | `forecast` | adds the reported figures to the planner's view, with what is in flight |
 
 pub(super) mod admission;
-pub(super) mod allocator;
 mod compaction;
 pub(super) mod forecast;
 mod ledger;

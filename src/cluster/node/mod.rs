@@ -6,6 +6,7 @@
 
 pub mod access;
 pub(super) mod addresses;
+pub(super) mod allocator;
 pub mod ask;
 pub(super) mod closed;
 pub mod errors;

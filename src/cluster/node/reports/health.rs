@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::capacity::allocator::allocator;
 use crate::cluster::node::ClusterNode;
+use crate::cluster::node::allocator::allocator;
 use crate::cluster::plan::Space;
 use crate::cluster::reachability::Findings;
 use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder};
