@@ -59,7 +59,11 @@ fn is_repeatable(call: &Call) -> bool {
     match call {
         Call::Steps(call) => !call.steps.iter().any(|step| matches!(step, Step::Lock { .. } | Step::Prepare { .. })),
         Call::Try(_) => false,
-        Call::Holds { .. } | Call::Observe { .. } | Call::Validate { .. } | Call::Forget { .. } => true,
+        Call::Holds { .. }
+        | Call::Observe { .. }
+        | Call::Validate { .. }
+        | Call::Forget { .. }
+        | Call::Renew { .. } => true,
     }
 }
 
@@ -210,7 +214,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             // It may be empty.
             return respond(Response::NotLeader(None));
         }
-        let (payload, caller) = (incoming.payload, incoming.node);
+        let (payload, caller) = (incoming.payload, (incoming.node, refusal_of_writes(&node, incoming.node)));
         if payload.len() <= QUICK_CALL_MAX_BYTES {
             let call = decode(&payload)?;
             if is_quick(&shard, &call) {
@@ -222,7 +226,23 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     node.bus.serve(services::TRANSACT, handler);
 }
 
-async fn execute(shard: &Arc<Shard>, call: Call, caller: NodeId) -> Answer {
+/// Why another node may not write now, although it may not know that yet.
+fn refusal_of_writes(node: &ClusterNode, caller: NodeId) -> Option<&'static str> {
+    /// CLIENT PAUSE waits so long for the transactions in flight. Holding them would keep their slots locked.
+    const IN_FLIGHT_MS: i64 = 1000;
+    if node.import_excludes(caller) {
+        return Some(crate::stats::import_hold::IMPORTING);
+    }
+    (node.pauses.lasted_ms()? > IN_FLIGHT_MS)
+        .then_some("TRYAGAIN CLIENT PAUSE is in force; the command was not executed")
+}
+
+async fn execute(shard: &Arc<Shard>, call: Call, (caller, refusal): (NodeId, Option<&str>)) -> Answer {
+    if let (Some(refusal), Call::Steps(call)) = (refusal, &call)
+        && call.steps.iter().any(Step::prepares_writes)
+    {
+        return respond(Response::Refused(refusal.to_owned()));
+    }
     let locks = matches!(&call, Call::Steps(call) if matches!(call.steps[..], [Step::Lock { .. }]));
     let response = shard.participate(call).await;
     if let (true, Response::Stepped { index, .. }) = (locks, &response) {

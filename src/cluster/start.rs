@@ -102,6 +102,7 @@ impl ClusterNode {
         ask::serve(self);
         scripts::serve(self);
         catch_up::serve(self, server.clone());
+        crate::cluster::relay::pauses::serve(self, server.clone());
         addresses::serve(self);
         membership::serve(self);
         crate::cluster::migration::serve(self);

@@ -148,11 +148,23 @@ fn flush_whole(ctx: &mut WriteContext<'_>, db: Db) -> StorageResult<()> {
     Ok(())
 }
 
-/// Whether a request is a FLUSHALL, FLUSHDB or SWAPDB whose arguments let it change a database.
-pub fn replaces_a_database(spec: &CommandSpec, args: &[&[u8]], databases: u16) -> bool {
-    match spec.name {
-        "SWAPDB" => parse_pair(args, databases).is_ok_and(|(a, b)| a != b),
-        _ => spec.is_flush() && check_mode(args).is_ok(),
+/// What a FLUSHALL, FLUSHDB or SWAPDB does.
+pub enum Replacement {
+    /// It empties the databases with these numbers.
+    Flush(std::ops::Range<u16>),
+    /// It exchanges two different databases.
+    Swap(Db, Db),
+}
+
+impl Replacement {
+    /// `None` for other commands, and for arguments that let it change no database.
+    pub fn of((spec, db, args): (&CommandSpec, Db, &[&[u8]]), databases: u16) -> Option<Self> {
+        match spec.name {
+            "SWAPDB" => parse_pair(args, databases).ok().filter(|(a, b)| a != b).map(|(a, b)| Self::Swap(a, b)),
+            "FLUSHDB" => check_mode(args).ok().map(|()| Self::Flush(db.0..db.0 + 1)),
+            "FLUSHALL" => check_mode(args).ok().map(|()| Self::Flush(0..databases)),
+            _ => None,
+        }
     }
 }
 

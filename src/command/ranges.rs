@@ -52,43 +52,59 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-/// `KEYCOUNT start end`
-fn keycount(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let range = Range { start: bound(args[1])?, end: bound(args[2])? };
-    let mut count = 0;
-    for engine in range.engines(ctx, "KEYCOUNT")? {
-        range.visit(ctx, engine, false, &mut |_key, _kind| {
-            count += 1;
-            true
+impl CommandSpec {
+    /// Whether it is KEYRANGE or KEYCOUNT.
+    pub fn is_key_range(&self) -> bool {
+        matches!(self.name, "KEYRANGE" | "KEYCOUNT")
+    }
+}
+
+/// Visits the keys of a KEYRANGE or KEYCOUNT in order. Only those for which `visit` returns true count towards LIMIT.
+///
+/// # Errors
+/// Those of the command.
+pub fn visit_key_range(
+    ctx: &ReadContext<'_>,
+    (command, args): (&str, &[&[u8]]),
+    visit: &mut dyn FnMut(&[u8], Kind) -> bool,
+) -> CommandResult {
+    let mut range = Range { start: bound(args[1])?, end: bound(args[2])? };
+    let options = Options::parse(args)?;
+    if options.reverse && range.is_backwards() {
+        std::mem::swap(&mut range.start, &mut range.end);
+    }
+    for engine in range.engines(ctx, command)? {
+        let mut left = options.limit;
+        range.visit(ctx, engine, options.reverse, &mut |key, kind| {
+            left -= usize::from(left > 0 && visit(key, kind));
+            left > 0
         })?;
     }
+    Ok(())
+}
+
+/// `KEYCOUNT start end`
+fn keycount(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
+    let mut count = 0;
+    visit_key_range(ctx, ("KEYCOUNT", args), &mut |_key, _kind| {
+        count += 1;
+        true
+    })?;
     reply_len(count, reply);
     Ok(())
 }
 
 /// `KEYRANGE start end [LIMIT count] [REV] [WITHVALUES]`
 fn keyrange(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let mut range = Range { start: bound(args[1])?, end: bound(args[2])? };
-    let options = Options::parse(args)?;
-    if options.reverse && range.is_backwards() {
-        std::mem::swap(&mut range.start, &mut range.end);
-    }
-    let engines = range.engines(ctx, "KEYRANGE")?;
     let mut keys: Vec<(Vec<u8>, Kind)> = Vec::new();
-    for &engine in &engines {
-        let mut left = options.limit;
-        range.visit(ctx, engine, options.reverse, &mut |key, kind| {
-            if left > 0 {
-                keys.push((key.to_vec(), kind));
-                left -= 1;
-            }
-            left > 0
-        })?;
-    }
-    if engines.len() > 1 {
-        keys.sort_unstable_by(|(a, _), (b, _)| if options.reverse { b.cmp(a) } else { a.cmp(b) });
-        keys.truncate(options.limit);
-    }
+    visit_key_range(ctx, ("KEYRANGE", args), &mut |key, kind| {
+        keys.push((key.to_vec(), kind));
+        true
+    })?;
+    let options = Options::parse(args)?;
+    // Each engine has added its keys in order.
+    keys.sort_unstable_by(|(a, _), (b, _)| if options.reverse { b.cmp(a) } else { a.cmp(b) });
+    keys.truncate(options.limit);
     let nested = options.with_values && reply.protocol() == Protocol::Resp3;
     reply.array(if options.with_values && !nested { keys.len() * 2 } else { keys.len() });
     for (key, kind) in &keys {

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::RwLock;
 
 use super::Server;
-use crate::command::CommandSpec;
-use crate::storage::{KeyspaceLists, KeyspaceRules};
+use crate::command::{CommandSpec, split_keys};
+use crate::storage::{EngineKind, KeyspaceLists, KeyspaceRules};
 use crate::types::Db;
 
 /// All lists that may be in force somewhere.
@@ -45,6 +45,14 @@ impl Server {
     /// Whether keys may be in more than one engine.
     pub fn has_several_engines(&self) -> bool {
         self.keyspaces.several_engines.load(Ordering::Relaxed)
+    }
+
+    /// Whether there are several engines, and the declared keys of a script do not show that it runs in memory.
+    pub fn may_run_on_disk(&self, db: Db, args: &[&[u8]]) -> bool {
+        let is_on_disk =
+            |key: &&[u8]| self.keyspaces.lists.read().engines_for(db, key).with(EngineKind::Hash).are_several();
+        self.has_several_engines()
+            && split_keys(args).is_ok_and(|(keys, _)| keys.is_empty() || keys.iter().any(is_on_disk))
     }
 
     /// Forgets the old list when a server outside any cluster has carried out a new one.

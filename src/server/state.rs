@@ -12,6 +12,7 @@ use super::routing::RoutingTable;
 use crate::clock;
 use crate::cluster::backup::Backups;
 use crate::cluster::node::errors::OUT_OF_MEMORY;
+use crate::cluster::node::pause::ClientPause;
 use crate::cluster::node::router::{Router, Target};
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, OptionalNode};
@@ -22,8 +23,7 @@ use crate::pubsub::PubSub;
 use crate::raft::SharedLog;
 use crate::server::access::registry::UserRegistry;
 use crate::server::cross_shard::Driver;
-use crate::server::dispatch::pause::Pause;
-pub use crate::server::dispatch::pause::PauseMode;
+use crate::server::dispatch::pause::{Pause, PauseMode};
 use crate::server::monitoring::memory;
 use crate::server::network::tls::Tls;
 use crate::server::persistence::save::Saves;
@@ -222,7 +222,7 @@ impl Server {
     #[inline]
     pub fn write_refusal(&self, write @ (spec, _, args): Write<'_>, target: Option<&Target>) -> Option<CommandError> {
         if self.counters.import.is_held() && spec.is_write() {
-            return Some(CommandError::Static("READONLY You can't write against a read only replica."));
+            return Some(CommandError::Static(crate::stats::import_hold::IMPORTING));
         }
         // That leader would refuse the whole batch, including its deletions.
         if target.is_some_and(Target::is_over_memory_elsewhere) && spec.judged_as(args).flags.has(Flags::DENYOOM) {
@@ -259,16 +259,6 @@ impl Server {
             let policy = Level::PROGRAMS.is_in_force().then(|| self.settings.eviction_policy());
             (self.limits.memory_max_bytes.load(Ordering::Relaxed), policy)
         });
-    }
-
-    /// Pauses clients until a time, in ms since the Unix epoch.
-    pub fn pause(&self, until_ms: i64, mode: PauseMode) {
-        self.pause.begin(until_ms, mode, || self.replicas());
-    }
-
-    /// Ends a pause.
-    pub fn unpause(&self) {
-        self.pause.end(|| self.replicas());
     }
 
     /// Whether a pause holds this command up.
@@ -340,6 +330,17 @@ impl Subscriber for Server {
 
     fn obey_restore(&self) {
         self.obey_restore();
+    }
+
+    fn obey_pause(self: Arc<Self>, pause: Option<ClientPause>) -> futures_util::future::BoxFuture<'static, bool> {
+        match pause {
+            Some(ClientPause { until_ms, holds_reads }) => {
+                let mode = if holds_reads { PauseMode::All } else { PauseMode::Write };
+                self.pause.begin(until_ms, mode, || self.replicas());
+            }
+            None => self.pause.end(|| self.replicas()),
+        }
+        Box::pin(async move { pause.is_none() || self.settle().await })
     }
 
     fn obey(&self, setting: &str, value: &str) -> Result<(), SettingError> {

@@ -4,6 +4,9 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use crate::types::UnixMs;
 
+/// The answer to a client's write during an import.
+pub const IMPORTING: &str = "READONLY You can't write against a read only replica.";
+
 const NOT_HELD: i64 = i64::MAX;
 
 /// While it is held, clients cannot write, and the shards' time does not pass the moment that the import has reached.

@@ -7,6 +7,7 @@ use crate::bus::Answer;
 use crate::cluster::node::errors::{REPLIES_OVER_LIMIT, STILL_MIGRATING, UNKNOWN};
 use crate::cluster::node::{ClusterNode, services};
 use crate::shard::{Admission, CommandBatch, Executed, Mailbox, Shard};
+use crate::stats::import_hold::IMPORTING;
 use crate::types::ShardId;
 
 /// Most bytes of commands that are read where the connections between nodes are served.
@@ -35,6 +36,12 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 shard.scripts.keep_sources(&batch);
             }
             let writes = !batch.is_read_only();
+            while writes && node.pauses.lasted_ms().is_some() && shard.is_leader() && !node.is_ending() {
+                tokio::time::sleep(crate::limits::FORWARD_RETRY).await;
+            }
+            if writes && node.import_excludes(incoming.node) {
+                return Ok(answer(Executed::Refused(IMPORTING)));
+            }
             // Raft's threads have no time for reads that wait for a disk, or are many.
             let is_quick =
                 || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.keyspaces.has_row_engines();

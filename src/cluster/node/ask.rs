@@ -142,6 +142,12 @@ impl ClusterNode {
         })
     }
 
+    /// Whether an import forbids the writes that another node sends. That node's metadata may not show the import yet.
+    pub(in crate::cluster) fn import_excludes(&self, sender: NodeId) -> bool {
+        self.factory.counters.import.is_held()
+            && self.state().is_some_and(|state| state.import.as_ref().is_some_and(|import| import.node != sender))
+    }
+
     /// Commits a transaction, wherever the leader of the metadata is. A transaction for an epoch is safe to repeat: it
     /// is accepted once. Returns `false` if the epoch is over; an earlier attempt may have ended it.
     pub(in crate::cluster) async fn commit(

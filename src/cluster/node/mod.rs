@@ -15,6 +15,7 @@ pub mod listings;
 pub mod merge;
 mod open;
 mod own_listing;
+pub mod pause;
 mod peers;
 mod questions;
 pub(super) mod reports;
@@ -94,6 +95,7 @@ pub struct ClusterNode {
     pub(super) reachability: Mutex<Reachability>,
     /// Its reply limit and counters for forwarded batches.
     pub forwarding: ForwardingState,
+    pub(super) pauses: pause::Pauses,
     pub(super) shared: SharedState,
     pub(super) capacity: CapacityState,
     /// Whether its data directory is the one that the other nodes know.
@@ -152,6 +154,7 @@ impl ClusterNode {
             listings: Listings::default(),
             reachability: Mutex::default(),
             forwarding: ForwardingState::default(),
+            pauses: pause::Pauses::default(),
             shared: SharedState::default(),
             capacity: CapacityState::default(),
             verifier: Verifier::default(),

@@ -84,3 +84,5 @@ pub(in crate::cluster) const BACKUP_SEGMENT: u8 = SERVICE_FIRST_FREE + 85;
 pub(in crate::cluster) const STANDING: u8 = SERVICE_FIRST_FREE + 120;
 /// Add me to your cluster; see `forming`.
 pub(in crate::cluster) const ADMIT: u8 = SERVICE_FIRST_FREE + 121;
+/// Pause or resume your clients; see `pauses`.
+pub(in crate::cluster) const PAUSE: u8 = SERVICE_FIRST_FREE + 122;

@@ -1,7 +1,10 @@
-//! Notifies this node's server of changes in the metadata.
+//! Notifies this node's server of changes in the metadata, and of pauses.
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+
+use super::pause::ClientPause;
 use super::router::Router;
 use crate::settings::SettingError;
 use crate::storage::KeyspaceRules;
@@ -16,6 +19,8 @@ pub trait Subscriber: Send + Sync + 'static {
     fn know_keyspaces(&self, lists: &[Arc<KeyspaceRules>]);
     /// Closes the data to clients if the metadata has a restore.
     fn obey_restore(&self);
+    /// Begins a pause, or with `None` ends it. The future waits for the writes in flight, and tells whether they have ended.
+    fn obey_pause(self: Arc<Self>, pause: Option<ClientPause>) -> BoxFuture<'static, bool>;
     /// Applies a cluster-wide setting.
     ///
     /// # Errors

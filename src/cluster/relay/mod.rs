@@ -5,11 +5,13 @@
 //! | `publishing` | messages for subscribers; `subscriptions` knows on which nodes they are |
 //! | `invalidations` | changed keys that clients may have cached |
 //! | `scripts` | SCRIPT KILL |
+//! | `pauses` | CLIENT PAUSE and UNPAUSE |
 //! | `replication` | the hold of a live import, and the counts of WAIT |
 //! | `evictor` | offers of keys to evict |
 
 pub mod evictor;
 pub(super) mod invalidations;
+pub mod pauses;
 pub(super) mod publishing;
 pub mod replication;
 pub(super) mod scripts;

@@ -9,12 +9,15 @@ use std::time::Duration;
 use super::call::{Call, DONE, Executed, late_ok};
 use super::{client_kill, client_list, client_tracking, cluster};
 use crate::clock;
+use crate::cluster::node::pause::ClientPause;
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::relay::pauses::pause_cluster;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
+use crate::level::Level;
 use crate::limits::CLIENT_LABEL_MAX_BYTES;
 use crate::server::connection::session::{ReplyMode, Session};
 use crate::server::replies::lossy;
-use crate::server::state::PauseMode;
 use crate::types::number::parse_i64;
 
 /// `CLIENT subcommand …`
@@ -42,10 +45,7 @@ pub(super) fn client(call: &mut Call<'_>) -> Executed {
         "TRACKING" => client_tracking::tracking(call),
         "TRACKINGINFO" => client_tracking::trackinginfo(call),
         "UNBLOCK" => unblock(call),
-        "UNPAUSE" => {
-            call.server.unpause();
-            call.ok()
-        }
+        "UNPAUSE" => change_pause(call, None),
         _ => Err(call.wrong_subcommand()),
     }
 }
@@ -154,25 +154,35 @@ fn reply(call: &mut Call<'_>) -> Executed {
 }
 
 fn pause(call: &mut Call<'_>) -> Executed {
-    let mode = match call.args.get(3) {
-        None => PauseMode::All,
-        Some(_) if call.is_word(3, "all") => PauseMode::All,
-        Some(_) if call.is_word(3, "write") => PauseMode::Write,
+    let holds_reads = match call.args.get(3) {
+        None => true,
+        Some(_) if call.is_word(3, "all") => true,
+        Some(_) if call.is_word(3, "write") => false,
         Some(_) => return Err(CommandError::Static("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
     let timeout_ms = timeout_ms(call.args[2])?;
-    if timeout_ms > 0 {
-        call.server.pause(clock::now().0.saturating_add(timeout_ms), mode);
-        // A copy that is made from now on has everything that was and will be acknowledged.
-        let (server, timeout) = (Arc::clone(call.server), Duration::from_millis(timeout_ms.unsigned_abs() / 2));
-        return Ok(Some(Box::pin(async move {
-            if !matches!(tokio::time::timeout(timeout, server.settle()).await, Ok(true)) {
-                tracing::warn!("CLIENT PAUSE returned while writes are still in flight");
-            }
-            late_ok()
-        })));
-    }
-    call.ok()
+    let until_ms = clock::now().0.saturating_add(timeout_ms);
+    if timeout_ms > 0 { change_pause(call, Some(ClientPause { until_ms, holds_reads })) } else { call.ok() }
+}
+
+/// Begins or ends a pause on all nodes, or on this one for a client that sees a Redis Cluster. A copy that is made after the
+/// reply to a pause has every acknowledged write.
+fn change_pause(call: &mut Call<'_>, pause: Option<ClientPause>) -> Executed {
+    let server = Arc::clone(call.server);
+    let is_for_all = !server.redirects(call.session) && Level::CLUSTER_PAUSE.is_in_force();
+    let settling = match call.server.cluster.as_ref().filter(|_| is_for_all) {
+        Some(node) => pause_cluster(node, server, pause),
+        None => server.obey_pause(pause),
+    };
+    let timeout = pause.map_or(Duration::MAX, |it| Duration::from_millis(it.until_ms.abs_diff(clock::now().0) / 2));
+    Ok(Some(Box::pin(async move {
+        if !matches!(tokio::time::timeout(timeout, settling).await, Ok(true)) {
+            tracing::warn!(
+                "CLIENT PAUSE or UNPAUSE returned while writes are still in flight, or a node has not confirmed it"
+            );
+        }
+        late_ok()
+    })))
 }
 
 /// A timeout in milliseconds, or Redis's errors.

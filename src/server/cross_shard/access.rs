@@ -74,7 +74,7 @@ pub(super) struct Access {
 impl Access {
     /// For reads that count only once they are [validated](Self::validate).
     pub(super) fn unlocked(routes: Routes, request_deadline: Instant) -> Self {
-        let limits = routes.server.cross_shard_limits();
+        let limits = routes.limits();
         Self {
             routes,
             trial: None,
@@ -259,6 +259,10 @@ impl Access {
         let mut seen = BTreeSet::new();
         let owners = (0..SLOT_COUNT).map(|slot| (self.shard_of(Slot(slot)), Slot(slot)));
         owners.filter(|&(shard, _)| seen.insert(shard)).collect()
+    }
+
+    pub(super) fn has_only_shard(&self) -> bool {
+        self.routes.only_shard().is_some()
     }
 
     pub(super) fn may_write(&self) -> bool {

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use tokio::task::JoinSet;
+
 pub(super) use committing::Proposal;
 
 use super::failure::Failure;
@@ -19,6 +21,8 @@ use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 
 /// How long the next attempt waits for the locks of this one to be dropped.
 const ABORT_WAIT_MAX: Duration = Duration::from_millis(100);
+/// Several renewals fit into the shortest time after which a leader settles a transaction.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The locks on one shard.
 #[derive(Default)]
@@ -59,6 +63,21 @@ impl Attempt {
     /// For each shard with locks, the entry that a replica must have applied to have them.
     pub(super) fn lock_entries(&self) -> BTreeMap<ShardId, LogIndex> {
         self.held.iter().map(|(&shard, held)| (shard, held.index)).collect()
+    }
+
+    /// On an only shard a run may exceed `cross-shard-max-ms`. This keeps it from being settled, until the result is dropped.
+    pub(super) fn renew_locks(&self) -> Option<JoinSet<()>> {
+        let (shard, routes, id, mut task) = (self.routes.only_shard()?, self.routes.clone(), self.id, JoinSet::new());
+        task.spawn(async move {
+            loop {
+                tokio::time::sleep(RENEWAL_INTERVAL).await;
+                // The trial may run on this node's follower.
+                routes.participants().local(shard).inspect(|replica| replica.locks.renew(id));
+                let patience = until(clock::instant() + RENEWAL_INTERVAL);
+                routes.call_all(vec![(shard, Call::Renew { id })], patience, None).await;
+            }
+        });
+        Some(task)
     }
 
     /// Gives the id up. A shard without a leader gets its `Abort` later, and holds up nobody.

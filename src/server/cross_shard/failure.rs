@@ -33,7 +33,7 @@ pub(super) fn too_slow(time_max: Duration) -> String {
 }
 
 /// Whether an error names one of the two limits of transactions.
-pub(in crate::server) fn names_limit(text: &str) -> bool {
+pub(super) fn names_limit(text: &str) -> bool {
     text.contains("cross-shard-max-")
 }
 

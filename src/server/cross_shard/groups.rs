@@ -18,9 +18,6 @@ pub(super) struct Size {
 }
 
 impl Size {
-    /// A request that fills a group.
-    pub(super) const ALONE: Self = Self { requests: 1, bytes: BYTES_MAX + 1 };
-
     pub(super) fn plus(self, other: Self) -> Self {
         Self { requests: self.requests + other.requests, bytes: self.bytes + other.bytes }
     }

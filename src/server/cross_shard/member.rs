@@ -123,9 +123,7 @@ impl Member {
     }
 
     pub(super) fn size(&self) -> Size {
-        // No trial can swap databases, so SWAPDB shares its transaction with nothing.
-        let swaps = self.request.steps.iter().any(|step| step.spec.is_swap());
-        if swaps { Size::ALONE } else { Size { requests: 1, bytes: self.bytes } }
+        Size { requests: 1, bytes: self.bytes }
     }
 
     /// The reply of a MULTI block whose watch has failed.

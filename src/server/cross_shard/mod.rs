@@ -45,7 +45,6 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-pub(in crate::server) use failure::names_limit;
 pub(in crate::server) use settling::settle_forever;
 
 use crate::clock;

@@ -12,6 +12,8 @@ use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::router::Router;
 use crate::cluster::participants::{Participants, Patience};
 use crate::fail_point::FailPoint;
+use crate::level::Level;
+use crate::limits::TRANSACTION_MAX_BYTES;
 use crate::server::Server;
 use crate::shard::locks::{Call, Response};
 use crate::types::{ShardId, Slot, UnixMs};
@@ -22,6 +24,8 @@ const SHORT_SEARCH: Duration = Duration::from_millis(50);
 const LONG_SEARCH: Duration = Duration::from_millis(500);
 /// How much later than a request's deadline an answer may come.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
+/// The highest values of `cross-shard-max-ms` and `cross-shard-max-bytes`.
+const ONLY_SHARD_LIMITS: (Duration, u64) = (Duration::from_secs(600), TRANSACTION_MAX_BYTES as u64);
 
 /// For calls of a request with this deadline whose failure only ends the attempt.
 pub(super) fn brief(deadline: Instant) -> Patience {
@@ -61,6 +65,17 @@ impl Routes {
         }
     }
 
+    /// The shard that has all slots, if the driver only serves to cross its engines.
+    pub(super) fn only_shard(&self) -> Option<ShardId> {
+        let is_undivided = self.router.is_undivided() && self.moved.is_empty();
+        (is_undivided && Level::ENGINE_TRANSACTIONS.is_in_force()).then(|| self.shard_of(Slot(0)))
+    }
+
+    /// The limits on a run's time and bytes. The settings do not bind an only shard, whose log has no such limits.
+    pub(super) fn limits(&self) -> (Duration, u64) {
+        self.only_shard().map_or_else(|| self.server.cross_shard_limits(), |_| ONLY_SHARD_LIMITS)
+    }
+
     /// Some slots by their shards.
     pub(super) fn divide(&self, slots: impl IntoIterator<Item = Slot>) -> BTreeMap<ShardId, Vec<Slot>> {
         let mut shards = BTreeMap::<ShardId, Vec<Slot>>::new();
@@ -72,7 +87,7 @@ impl Routes {
 
     /// What an unwanted response means.
     pub(super) fn failure(&self, shard: ShardId, response: Response) -> Failure {
-        Failure::of(shard, response, self.server.cross_shard_limits().1)
+        Failure::of(shard, response, self.limits().1)
     }
 
     /// Calls several leaders at once, and answers in the order of the calls. The fail point is reached at the first response.

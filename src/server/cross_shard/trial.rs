@@ -38,7 +38,8 @@ pub(super) async fn run(
     let (mut answers, mut stop) = (Vec::new(), None);
     for (member, keys) in members.iter().zip(watched) {
         let begun = clock::instant();
-        if !answers.is_empty() && begun >= last_begin {
+        // Only the commit shows which watched keys a flush or a swap changes.
+        if !answers.is_empty() && (begun >= last_begin || scene.has_replaced_databases) {
             break;
         }
         let holds = keys.as_ref().is_some_and(|keys| !keys.iter().any(|(db, key)| scene.has_changed(*db, key)));

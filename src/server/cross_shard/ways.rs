@@ -192,9 +192,10 @@ impl Transaction<'_> {
 
     /// A trial yields the replies, and the shards execute its writes.
     async fn commit_tried(&mut self, attempt: &mut Attempt) -> Result<Vec<Answered>, Failure> {
+        let _renewing = attempt.renew_locks();
         let Ran { answers, results, .. } = self.run_within_locks(attempt).await?;
         FailPoint::DriverTried.reach();
-        let max_bytes = self.server.cross_shard_limits().1;
+        let max_bytes = attempt.routes.limits().1;
         if results.writes.iter().map(|(_, operation)| operation.bytes() as u64).sum::<u64>() > max_bytes {
             return Err(Failure::Refused(too_large(max_bytes)));
         }

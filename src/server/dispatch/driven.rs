@@ -7,7 +7,7 @@ use super::gather::{as_one_reply, execute_limited};
 use crate::cluster::node::router::Target;
 use crate::resp::ReplyBuffer;
 use crate::server::Server;
-use crate::server::cross_shard::{Job, Watched, names_limit};
+use crate::server::cross_shard::{Job, Watched};
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Replies};
 use crate::types::ReadPolicy;
 
@@ -38,20 +38,9 @@ impl Single {
         self.mailbox.limit_replies(server.limits.replies_max_bytes.load(Relaxed));
         let replies = execute_limited(server, target, &mut self.batch, &self.mailbox, self.options, may_transact).await;
         if replies.ends.is_empty() && is_whole(&replies.bytes, &replies.ends) {
-            return Box::pin(self.after_hand_back(server, target)).await;
+            return Box::pin(self.at_driver(server)).await;
         }
         as_one_reply(server, replies, self.options)
-    }
-
-    /// An only shard hands back a block that mixes engines even if none of its scripts does. That must not subject the block to
-    /// the driver's limits, so one that exceeds them goes to the log again, without an undo.
-    async fn after_hand_back(self, server: &Arc<Server>, target: &Target) -> Replies {
-        let (mailbox, options) = (Arc::clone(&self.mailbox), self.options);
-        let fallback = server.router().is_undivided().then(|| self.batch.as_irreversible_transaction()).flatten();
-        let replies = self.at_driver(server).await;
-        let exceeds_limit = replies.outcome.error().is_some_and(|error| names_limit(&error.to_string()));
-        let Some(mut batch) = fallback.filter(|_| exceeds_limit) else { return replies };
-        as_one_reply(server, execute_limited(server, target, &mut batch, &mailbox, options, false).await, options)
     }
 
     /// Executes it as a transaction across shards.

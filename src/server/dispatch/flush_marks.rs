@@ -5,7 +5,7 @@
 
 use super::dispatcher::{Dispatcher, Outcome};
 use super::request::Request;
-use crate::command::{CommandSpec, replaces_a_database};
+use crate::command::{CommandSpec, Replacement};
 use crate::server::Server;
 use crate::server::connection::session::{FlushMark, Session};
 
@@ -21,7 +21,8 @@ impl Dispatcher<'_> {
         let swaps = |spec: &CommandSpec| spec.is_swap() && (self.server.cluster.is_none() || self.router.len() == 1);
         let may_run = |spec: &'static CommandSpec| spec.is_flush() || swaps(spec);
         // A label for a mistyped command would hide the last real flush from `restore --before-flush`.
-        let is_valid = |spec, args: &[&[u8]]| replaces_a_database(spec, args, self.server.shared().databases);
+        let (db, databases) = (request.session.db, self.server.shared().databases);
+        let is_valid = |spec, args: &[&[u8]]| Replacement::of((spec, db, args), databases).is_some();
         let spec = match &request.session.transaction {
             Some(open) => open.commands.iter().find(|it| may_run(it.spec) && is_valid(it.spec, &it.borrowed()))?.spec,
             None => Some(request.spec).filter(|&spec| may_run(spec) && is_valid(spec, request.args))?,

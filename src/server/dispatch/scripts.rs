@@ -55,8 +55,6 @@ impl Prepared {
 enum Company {
     Alone,
     Block,
-    /// A block in the log with a command that no savepoint can undo, or that the driver lacks.
-    IrreversibleBlock,
 }
 
 /// What a script that runs long means for a command.
@@ -123,7 +121,7 @@ impl Dispatcher<'_> {
                 request.batches.hold_other_shards_except_scripts();
             }
             // The shard would hand these back if a write came behind them.
-            if !request.spec.is_write() || self.server.has_several_engines() {
+            if !request.spec.is_write() || self.server.may_run_on_disk(request.session.db, request.args) {
                 request.batches.hold_writes();
             }
         }
@@ -203,15 +201,14 @@ impl Server {
         let only_reads = program.only_reads && names_are_plain;
         let may_use_keys = !program.uses_no_keys || !names_are_plain;
         let is_read_only = !spec.is_write() || has(ScriptFlags::NO_WRITES) || only_reads;
-        let is_logged_and_undoable = match company {
+        let is_logged = match company {
             Company::Alone => !is_read_only,
             Company::Block => spec.is_write(),
-            Company::IrreversibleBlock => false,
         };
         // With one shard it has all slots, but in the log it can write to only one engine.
         let may_leave = !router.is_undivided()
             || (self.has_several_engines()
-                && is_logged_and_undoable
+                && is_logged
                 && !(program.keeps_to_declared_keys && names_are_plain)
                 && Level::ENGINE_TRANSACTIONS.is_in_force());
         let is_undoable = may_use_keys && may_leave && !router.is_empty() && self.may_transact(session);
@@ -278,18 +275,11 @@ impl Server {
         router: &Router,
         session: &mut Session,
         transaction: &mut Transaction,
-        is_driven: bool,
     ) -> Vec<Prepared> {
         let mut all = Vec::new();
         let Some(last) = transaction.commands.iter().rposition(|queued| queued.spec.flags.has(Flags::SCRIPT)) else {
             return all;
         };
-        let is_irreversible = !is_driven
-            && transaction
-                .commands
-                .iter()
-                .any(|it| it.spec.is_flush() || matches!(it.spec.name, "SWAPDB" | "KEYRANGE" | "KEYCOUNT"));
-        let company = if is_irreversible { Company::IrreversibleBlock } else { Company::Block };
         let mut staged = Staged::of(self, &transaction.commands);
         for queued in &mut transaction.commands[..=last] {
             let (sent, spec) = (queued.borrowed(), queued.spec);
@@ -305,7 +295,7 @@ impl Server {
             let uncached = program.as_ref().ok().filter(|_| staged.is_some() && kind.has_text());
             let script = uncached.map(|program| Arc::clone(&program.source));
             let mut invoked = match program
-                .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), company))
+                .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), Company::Block))
             {
                 Ok(prepared) => {
                     // The transaction is planned already.

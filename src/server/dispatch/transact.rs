@@ -236,8 +236,7 @@ impl Dispatcher<'_> {
         let started = clock::instant();
         let Some(mut transaction) = request.session.take_transaction() else { return Outcome::Done };
         self.release();
-        let _scripts =
-            self.server.prepare_scripts(self.router, request.session, &mut transaction, plan.position == DRIVER);
+        let _scripts = self.server.prepare_scripts(self.router, request.session, &mut transaction);
         let leaves =
             |queued: &Queued| queued.spec.flags.has(Flags::SCRIPT) && Habit::of(&queued.borrowed()) == Habit::Leaves;
         if has_scripts && transaction.commands.iter().any(leaves) {

@@ -1,5 +1,7 @@
 //! Runs actions outside of the log: reads on the store, writes on a fork of their keys.
 
+mod all_keys;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use super::call::{Action, Client, Event, Outcome, Response, Value};
 use super::command::{Command, INVALID};
 use crate::clock;
 use crate::command::events::{EventClass, EventFilter, Notification};
-use crate::command::{Growth, Handler, ReadContext, Shared, WriteContext};
+use crate::command::{Growth, Handler, ReadContext, Replacement, Shared, WriteContext};
 use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer};
 use crate::runtime::block_in_place;
@@ -48,6 +50,28 @@ impl Setting<'_> {
     fn check_owned(&self, keys: &[(Db, &[u8])]) -> Result<(), Response> {
         let lacking: Vec<_> = keys.iter().map(|(_, key)| slot_of(key)).filter(|&slot| !self.store.owns(slot)).collect();
         if lacking.is_empty() { Ok(()) } else { Err(self.shard.moved_slots(lacking)) }
+    }
+
+    /// Reads one database of the store or of a fork. Nothing is published.
+    fn read<T>(&self, (store, db): (&Store, Db), read: impl FnOnce(&ReadContext<'_>) -> T) -> T {
+        let silent = Shared { events: EventFilter::OFF, ..self.shared };
+        let context = self.shard.read_context(store, &silent, db, self.time);
+        read(&ReadContext { now: self.time, level: level(), touch: self.client.touch(), ..context })
+    }
+
+    /// Executes a read, and returns its events.
+    fn execute_read(
+        &self,
+        source: (&Store, Db),
+        Command { spec, args, .. }: &Command<'_>,
+        reply: &mut Reply<'_>,
+        tally: &mut Tally,
+    ) -> Result<Vec<Event>, Response> {
+        self.read(source, |context| {
+            self.shard.execute_read(spec, context, args, reply, tally).map_err(failed)?;
+            let misses = self.shared.events.has(EventClass::KeyMiss).then(|| misses_of_read(context, spec, args));
+            Ok(Event::all_of(self.shared.events, misses.unwrap_or_default()))
+        })
     }
 
     /// Whether actions may wait for a disk, or take as long as their values are large.
@@ -159,7 +183,11 @@ impl Trial {
 
     /// The store that has some keys as the trial sees them.
     fn store_of<'s>(&'s mut self, setting: &Setting<'s>, keys: &[(Db, &[u8])]) -> Result<&'s Store, Response> {
-        if self.fork.as_ref().is_some_and(|fork| keys.iter().any(|&(db, key)| fork.has(db, key))) {
+        if self
+            .fork
+            .as_ref()
+            .is_some_and(|fork| keys.iter().any(|&(db, key)| fork.has(db, key) || fork.origin(db) != Some(db)))
+        {
             return Ok(self.fork_of(setting, keys)?.store());
         }
         setting.check_owned(keys)?;
@@ -174,20 +202,11 @@ impl Trial {
         reply: &mut Reply<'_>,
         tally: &mut Tally,
     ) -> Result<Vec<Event>, Response> {
-        let Setting { shard, shared, time, client, .. } = *setting;
-        let store = self.store_of(setting, &command.keys(shared.databases))?;
-        let silent = Shared { events: EventFilter::OFF, ..shared };
-        let context = ReadContext {
-            now: time,
-            level: level(),
-            touch: client.touch(),
-            ..shard.read_context(store, &silent, command.db, time)
-        };
-        shard.execute_read(command.spec, &context, &command.args, reply, tally).map_err(failed)?;
-        if !shared.events.has(EventClass::KeyMiss) {
-            return Ok(Vec::new());
+        if command.spec.is_about_all_keys() {
+            return self.read_all_keys(setting, command, reply, tally).map(|()| Vec::new());
         }
-        Ok(Event::all_of(shared.events, misses_of_read(&context, command.spec, &command.args)))
+        let store = self.store_of(setting, &command.keys(setting.shared.databases))?;
+        setting.execute_read((store, command.db), command, reply, tally)
     }
 
     /// Returns whether the write has changed its keys, whether it must be prepared, and its events.
@@ -200,7 +219,7 @@ impl Trial {
     ) -> Result<(bool, bool, Vec<Event>), Response> {
         let Setting { shard, shared, time, max_bytes, .. } = *setting;
         let (spec, args, keys) = (command.spec, &command.args[..], command.keys(shared.databases));
-        let (Handler::Write(handler), false) = (spec.handler, command.combines(&keys) || spec.is_swap()) else {
+        let (Handler::Write(handler), false) = (spec.handler, command.combines(&keys)) else {
             return Err(Response::refused(INVALID));
         };
         // The handler refuses an offset beyond `proto-max-bulk-len` itself. BITFIELD's estimate takes values for offsets.
@@ -209,7 +228,8 @@ impl Trial {
         if offset_bytes > max_bytes && offset_bytes < bulk_max_bytes && spec.name != "BITFIELD" {
             return Err(Response::TooLarge);
         }
-        let store = self.fork_of(setting, &keys)?.store_mut();
+        let fork = self.fork_of(setting, &keys)?;
+        let store = fork.store_mut();
         // The commit removes them too, as before any write.
         let mut notifications = Vec::new();
         for at in keys.iter().map(|&(db, key)| Address::new(db, key)) {
@@ -236,6 +256,11 @@ impl Trial {
                 || notifications.iter().any(|notification| notification.class == EventClass::Expired));
         let has_changed = context.dirty > 0 || has_removed;
         let must_prepare = has_changed || (has_succeeded && has_uncounted_change);
+        match Replacement::of((spec, command.db, args), shared.databases).filter(|_| has_succeeded) {
+            Some(Replacement::Flush(numbers)) => numbers.for_each(|number| fork.note_flush(Db(number))),
+            Some(Replacement::Swap(a, b)) => fork.note_swap(a, b),
+            None => {}
+        }
         Ok((has_changed, must_prepare, Event::all_of(shared.events, notifications)))
     }
 

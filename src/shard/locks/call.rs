@@ -61,6 +61,12 @@ pub enum Call {
         /// The transaction, which all its shards have committed.
         id: TransactionId,
     },
+    /// To the leader, since level 6: the driver is still at work, so its locks and its trial are not overdue. Responds with
+    /// [`Response::Queued`].
+    Renew {
+        /// The transaction.
+        id: TransactionId,
+    },
 }
 
 impl From<Step> for Call {
@@ -73,7 +79,7 @@ impl From<Step> for Call {
 /// Steps for one log entry. They are all proposed or none is, and each is taken whatever the one before it has answered.
 ///
 /// A prepared write has one key in one database, or divides by key, so MOVE and COPY cannot be prepared. All its keys are in the
-/// slots of its `Prepare`.
+/// slots of its `Prepare`. SWAPDB can be prepared too, and a flush on a shard that has all slots.
 #[derive(Clone, Debug, Default, PartialEq, Encode, Decode)]
 pub struct Steps {
     /// The steps, in order.
@@ -118,7 +124,7 @@ pub struct Try {
 /// Something to do outside of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Action {
-    /// Runs a read, or a write that could be [prepared](Steps). No script. A read about all keys does not see the fork.
+    /// Runs a read, or a write that could be [prepared](Steps). No script. For reads about all keys, see `actions/all_keys.rs`.
     Command {
         /// The database.
         db: Db,
@@ -274,7 +280,7 @@ pub enum Response {
     },
     /// Whether the observation is still valid.
     Validated(bool),
-    /// The `Forget` will be proposed.
+    /// The `Forget` will be proposed, or the `Renew` is noted.
     Queued,
     /// This replica does not lead, or is out of service. Who leads, if known.
     NotLeader(Option<NodeId>),

@@ -1,13 +1,14 @@
 //! A command of a transaction, checked and with its keys.
 
-use crate::command::{CommandSpec, Databases, Flags, Handler, Shards, find};
+use super::step::{Operation, Step};
+use crate::command::{CommandSpec, Flags, Handler, Shards, find};
 use crate::shard::events::key_events::used_keys;
 use crate::types::Db;
 
 /// The answer to a call that no driver should make.
 pub(super) const INVALID: &str = "ERR a shard cannot execute this part of a transaction; this is a bug in kvorum";
 
-/// A read, a write that names its keys, or SWAPDB.
+/// A read or a write that is no script.
 pub(in crate::shard) struct Command<'a> {
     pub(in crate::shard) spec: &'static CommandSpec,
     pub(in crate::shard) db: Db,
@@ -19,11 +20,7 @@ impl<'a> Command<'a> {
     pub(in crate::shard) fn parse(db: Db, args: &'a [Vec<u8>]) -> Option<Self> {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let spec = find(args.first()?)?.for_shard(&args);
-        let is_allowed = match spec.handler {
-            Handler::Read(_) => true,
-            Handler::Write(_) => !matches!(spec.databases, Databases::Whole(_) | Databases::All) || spec.is_swap(),
-            Handler::Server(_) => false,
-        };
+        let is_allowed = !matches!(spec.handler, Handler::Server(_));
         (is_allowed && !spec.flags.has(Flags::SCRIPT) && spec.arity.accepts(args.len())).then_some(Self {
             spec,
             db,
@@ -43,5 +40,16 @@ impl<'a> Command<'a> {
     /// Whether it reads one of its `keys` to write another. These may be in different engines, which no log entry may combine.
     pub(super) fn combines(&self, keys: &[(Db, &[u8])]) -> bool {
         self.is_write() && keys.len() > 1 && !matches!(self.spec.shards, Shards::ByKey { .. })
+    }
+}
+
+impl Step {
+    /// Whether it is a `Prepare` with anything but reads.
+    pub fn prepares_writes(&self) -> bool {
+        let writes = |operation: &Operation| match operation {
+            Operation::Command { db, args } => Command::parse(*db, args).is_none_or(|command| command.is_write()),
+            Operation::Put { .. } => true,
+        };
+        matches!(self, Self::Prepare { work, .. } if work.operations.iter().any(writes))
     }
 }

@@ -110,6 +110,12 @@ impl Locking {
         open.collect()
     }
 
+    /// Notes that a transaction's driver is still at work.
+    pub fn renew(&self, id: TransactionId) {
+        self.known.write().advanced_at.entry(id).and_modify(|at| *at = clock::instant());
+        self.trials.renew(id);
+    }
+
     /// Number of locked slots, as far as this replica has applied its log.
     pub fn locked_slots(&self) -> usize {
         self.known.read().locks.locked_slots().len()
@@ -169,7 +175,11 @@ impl Shard {
             }
             Call::Validate { watch, time } => self.validate(watch, time).await,
             Call::Forget { id } if self.forget_soon(id, false) => Response::Queued,
-            Call::Forget { .. } => self.not_leading(),
+            Call::Renew { id } if self.is_leader() => {
+                self.locks.renew(id);
+                Response::Queued
+            }
+            Call::Forget { .. } | Call::Renew { .. } => self.not_leading(),
         }
     }
 

@@ -185,7 +185,9 @@ impl StepAdmission<'_> {
                     let keys = command.keys(databases);
                     demand.add(admission, (command.spec, *db, &command.args));
                     (work.answers || command.is_write())
-                        && (!command.spec.is_about_all_keys() || command.spec.is_swap())
+                        && (!command.spec.is_about_all_keys()
+                            || command.spec.is_swap()
+                            || (command.spec.is_flush() && slots.is_all()))
                         && !command.combines(&keys)
                         && keys.iter().all(|(_, key)| slots.contains(slot_of(key)))
                 }

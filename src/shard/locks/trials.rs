@@ -64,6 +64,10 @@ impl Trials {
         }
     }
 
+    pub(super) fn renew(&self, id: TransactionId) {
+        self.0.lock().entry(id).and_modify(|running| running.used_at = clock::instant());
+    }
+
     pub(super) fn remove(&self, id: TransactionId) {
         self.0.lock().remove(&id);
     }

@@ -17,8 +17,8 @@ impl HashEngine {
     }
 
     /// Copies a key of another engine, due or not. Returns the bytes of its large value.
-    pub(in crate::storage) fn include(&mut self, real: &Self, at: Address<'_>) -> usize {
-        let Some(found) = real.live(at, UnixMs(i64::MIN)) else { return 0 };
+    pub(in crate::storage) fn include(&mut self, real: &Self, from: Address<'_>, at: Address<'_>) -> usize {
+        let Some(found) = real.live(from, UnixMs(i64::MIN)) else { return 0 };
         let (bytes, value) = match found.record.payload() {
             Payload::Large(index) => {
                 let large = found.table.large(index).clone();

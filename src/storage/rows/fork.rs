@@ -26,8 +26,8 @@ impl RowEngine {
     }
 
     /// Copies a key of another engine, due or not. It reads no element from the files.
-    pub(in crate::storage) fn include(&mut self, real: &Self, at: Address<'_>) -> StorageResult<()> {
-        let Some(row) = real.read_key(&real.reads(), at, |meta| Ok(meta.encode()))? else { return Ok(()) };
+    pub(in crate::storage) fn include(&mut self, real: &Self, from: Address<'_>, at: Address<'_>) -> StorageResult<()> {
+        let Some(row) = real.read_key(&real.reads(), from, |meta| Ok(meta.encode()))? else { return Ok(()) };
         let meta = Meta::decode(&row)?;
         let known = Known::of(&meta)?;
         let mut versions: Vec<u64> = known.collection.iter().map(|(version, _)| *version).collect();

@@ -15,6 +15,8 @@ use crate::types::{Db, SlotSet, UnixMs};
 pub struct Fork {
     store: Store,
     included: BTreeMap<Db, BTreeSet<Vec<u8>>>,
+    /// The databases that were flushed or swapped here, each with the real one that has its other keys.
+    origins: BTreeMap<Db, Option<Db>>,
     /// Bytes of the included keys' names.
     name_bytes: usize,
     /// Bytes that the large values of the hash engine had when they were included.
@@ -33,7 +35,7 @@ impl Fork {
             ..Store::scratch(real.encoding())
         };
         store.set_slots(real.owned().clone(), SlotSet::new(), false);
-        Self { store, included: BTreeMap::new(), name_bytes: 0, shared_bytes: 0 }
+        Self { store, included: BTreeMap::new(), origins: BTreeMap::new(), name_bytes: 0, shared_bytes: 0 }
     }
 
     /// Copies a key from the real store, unless it was included before. It may be absent, due or hidden there.
@@ -41,22 +43,20 @@ impl Fork {
     /// # Errors
     /// When an engine's files cannot be read, or the value is that of an included key which was renamed since.
     pub fn include(&mut self, real: &Store, db: Db, key: &[u8]) -> StorageResult<()> {
-        if self.has(db, key) {
-            return Ok(());
-        }
-        let at = Address::new(db, key);
-        let kind = real.placement.engine_for(db, key);
+        let Some(origin) = self.origin(db).filter(|_| !self.has(db, key)) else { return Ok(()) };
+        let (from, at) = (Address::new(origin, key), Address::new(db, key));
+        let kind = real.placement.engine_for(origin, key);
         if kind != self.store.placement.engine_for(db, key) {
             // The key has moved to another engine since the fork began, which keeps its own placement.
-            if let Some((object, expires_at)) = real.engine(db, key).object(at, UnixMs(i64::MIN))? {
+            if let Some((object, expires_at)) = real.engine(origin, key).object(from, UnixMs(i64::MIN))? {
                 self.store.engine_mut(db, key).put_object(at, object, expires_at)?;
             }
         } else if kind == EngineKind::Hash {
-            self.shared_bytes += self.store.hash.include(&real.hash, at);
+            self.shared_bytes += self.store.hash.include(&real.hash, from, at);
         } else {
             let rows = if kind == EngineKind::Lsm { &real.lsm } else { &real.btree };
             let rows = rows.as_ref().expect("rules name only open engines");
-            self.store.slot_of_engine(kind).get_or_insert_with(|| rows.fork()).include(rows, at)?;
+            self.store.slot_of_engine(kind).get_or_insert_with(|| rows.fork()).include(rows, from, at)?;
         }
         self.included.entry(db).or_default().insert(key.to_vec());
         self.name_bytes += key.len();
@@ -66,6 +66,25 @@ impl Fork {
     /// Whether a key was included.
     pub fn has(&self, db: Db, key: &[u8]) -> bool {
         self.included.get(&db).is_some_and(|keys| keys.contains(key))
+    }
+
+    /// The real database that has the keys of `db` which were not included; `None` after a flush.
+    pub fn origin(&self, db: Db) -> Option<Db> {
+        self.origins.get(&db).copied().unwrap_or(Some(db))
+    }
+
+    /// Extends a flush of the copies to the keys that were not included.
+    pub fn note_flush(&mut self, db: Db) {
+        self.origins.insert(db, None);
+    }
+
+    /// Extends a swap of the copies to the keys that were not included.
+    pub fn note_swap(&mut self, a: Db, b: Db) {
+        let swapped = [(a, b), (b, a)].map(|(from, to)| (to, self.origin(from), self.included.remove(&from)));
+        for (db, origin, included) in swapped {
+            self.origins.insert(db, origin);
+            self.included.extend(included.map(|keys| (db, keys)));
+        }
     }
 
     /// The copies, to read them.

@@ -1,13 +1,16 @@
-//! KEYS, SCAN, DBSIZE, RANDOMKEY, FLUSHDB and FLUSHALL in a run that holds all slots.
+//! Commands about all keys, in a run that holds all slots.
 //!
 //! A walk goes by positions, which belong to keys alone. Every shard and the plain SCAN can go on at one.
 
 use super::parts::{Part, checked, kind_of};
-use super::{Command, Key, Scene, encoded, is_error};
-use crate::command::shard_walk;
+use super::{Command, Key, Scene, encoded, failed, is_error};
+use crate::cluster::node::merge::{Merge, merge};
 use crate::command::slot_walk::{Place, Step};
+use crate::command::{Replacement, shard_walk};
+use crate::level::Level;
 use crate::resp::{Reply, ReplyReader};
 use crate::server::cross_shard::access::Stop;
+use crate::shard::locks::Operation;
 use crate::storage::placement::{Position, position};
 use crate::types::glob::Pattern;
 use crate::types::number::parse_u64;
@@ -43,12 +46,16 @@ fn write_keys(keys: &[Vec<u8>], reply: &mut Reply<'_>) {
 impl Scene {
     pub(super) async fn about_all_keys(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let ((spec, db, args), protocol) = (command, self.client.protocol());
-        if !matches!(spec.name, "KEYS" | "SCAN" | "DBSIZE" | "RANDOMKEY" | "FLUSHDB" | "FLUSHALL") {
+        if (spec.is_key_range() || spec.is_swap()) && !Level::ENGINE_TRANSACTIONS.is_in_force() {
             let text = format!("ERR {} is not allowed in a script or a transaction across shards", spec.name);
             return Ok(encoded(protocol, |reply| reply.error(&text)));
         }
+        if spec.is_swap() && self.server.cluster.is_some() && !self.access.has_only_shard() {
+            return Err(failed("SWAPDB is not allowed in a cluster with several shards"));
+        }
         let without_keys = self.reply_without_keys(command)?;
-        if is_error(&without_keys) {
+        // An empty store has no ordered engine.
+        if is_error(&without_keys) && !spec.is_key_range() {
             return Ok(without_keys);
         }
         self.access.need_all_slots()?;
@@ -65,14 +72,42 @@ impl Scene {
                 let key = self.random_key(db).await?;
                 Ok(key.map_or(without_keys, |key| encoded(protocol, |reply| reply.bulk(&key))))
             }
-            name => {
-                let numbers = if name == "FLUSHDB" { db.0..db.0 + 1 } else { 0..self.shared.databases };
-                for number in numbers {
-                    self.flush(Db(number)).await?;
+            "KEYCOUNT" => self.merged(command, Merge::Sum).await,
+            "KEYRANGE" => self.merged(command, Merge::range(args)).await,
+            name => match Replacement::of(command, self.shared.databases) {
+                // A Redis replica could not follow the flush of one of several shards.
+                Some(Replacement::Flush(numbers)) if !self.access.has_only_shard() => {
+                    for number in numbers {
+                        self.flush(Db(number)).await?;
+                    }
+                    Ok(without_keys)
                 }
-                Ok(without_keys)
-            }
+                Some(replacement) => self.replace_databases(command, &replacement).await,
+                None if spec.is_swap() => Ok(without_keys),
+                None => Err(failed(format_args!("{name} is not allowed in a script or a transaction across shards"))),
+            },
         }
+    }
+
+    async fn merged(&mut self, (_, db, args): Command<'_>, how: Merge) -> Result<Vec<u8>, Stop> {
+        let (replies, mut reply) = (self.ask_all(db, args).await?, Vec::new());
+        let parts = Vec::from_iter(replies.iter().map(|part| (0, part.as_slice())));
+        merge(how, &[], &parts, self.client.protocol(), &mut reply);
+        Ok(reply)
+    }
+
+    /// Has every shard try a flush or a swap, and prepares it as it is.
+    async fn replace_databases(&mut self, (_, db, args): Command<'_>, what: &Replacement) -> Result<Vec<u8>, Stop> {
+        let mut replies = self.ask_all(db, args).await?;
+        if !replies.iter().all(|reply| is_error(reply)) {
+            // While keyspaces change, only some shards may refuse a swap.
+            replies.iter().try_for_each(|reply| checked(reply).map(drop))?;
+            let operation = Operation::Command { db, args: args.iter().map(|arg| arg.to_vec()).collect() };
+            self.results.writes.extend(self.access.shards().into_iter().map(|(_, slot)| (slot, operation.clone())));
+            self.overlay.replace(what);
+            self.has_replaced_databases = true;
+        }
+        Ok(replies.swap_remove(0))
     }
 
     async fn update_overlay(&mut self) -> Result<(), Stop> {
@@ -85,7 +120,7 @@ impl Scene {
         Ok(())
     }
 
-    /// The replies of all shards' stores to a read, in the same order every time.
+    /// The replies of all shards to a command without keys, in the same order every time.
     async fn ask_all(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Stop> {
         let mut shards = self.access.shards();
         shards.sort_unstable();

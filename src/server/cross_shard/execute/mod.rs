@@ -70,6 +70,8 @@ pub(super) struct Scene {
     results: Results,
     /// The keys that have changed, as WATCH counts it.
     changed: BTreeSet<Key>,
+    /// Whether it has flushed or swapped a database as a whole.
+    pub(super) has_replaced_databases: bool,
     /// Replacements and removals that the shards have not tried. Each goes ahead of the next action on its key.
     noted: BTreeMap<Key, Action>,
     overlay: Overlay,
@@ -87,6 +89,7 @@ impl Scene {
             client: Client::default(),
             results: Results::default(),
             changed: BTreeSet::new(),
+            has_replaced_databases: false,
             noted: BTreeMap::new(),
             overlay: Overlay::default(),
             fetched_bytes: 0,

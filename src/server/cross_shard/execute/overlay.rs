@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Key;
+use crate::command::Replacement;
 use crate::storage::Kind;
 use crate::storage::placement::{Position, position};
 use crate::types::Db;
@@ -58,6 +59,19 @@ impl Overlay {
             Some(kind) => self.added.insert(place, kind),
             None => self.added.remove(&place),
         };
+    }
+
+    /// Follows a flush or a swap, which the shards apply to their stored keys. No key may be stale.
+    pub(super) fn replace(&mut self, replacement: &Replacement) {
+        for ((db, key), kinds) in std::mem::take(self).written {
+            let db = match *replacement {
+                Replacement::Flush(ref numbers) if numbers.contains(&db.0) => continue,
+                Replacement::Swap(from, to) | Replacement::Swap(to, from) if db == from => to,
+                _ => db,
+            };
+            self.learn_stored((db, key.clone()), kinds.stored);
+            self.learn_current((db, key), kinds.current);
+        }
     }
 
     /// Whether a stored key is gone, or has another kind now.

@@ -46,7 +46,7 @@ impl Part {
         Self::of_key(db, args, args[1], true)
     }
 
-    /// A read of keys that are all on the shard of `slot`. Without keys it sees no write of the run.
+    /// A read of keys that are all on the shard of `slot`.
     pub(super) fn read_at(slot: Slot, db: Db, args: &[&[u8]], keys: &[&[u8]]) -> Self {
         let keys = keys.iter().map(|key| (db, key.to_vec())).collect();
         Self { slot, action: command(db, args), keys, is_write: false }

@@ -3,7 +3,7 @@
 use super::{NO_SWAP, abort_because};
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS};
 use crate::command::error::OUT_OF_MEMORY;
-use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, keys_of};
+use crate::command::{CommandError, Flags, Handler, ServerCommand, keys_of};
 use crate::level::Level;
 use crate::server::connection::session::Session;
 use crate::server::dispatch::across::positions_of;
@@ -81,13 +81,11 @@ impl Dispatcher<'_> {
 
     /// Whether a block on the only shard is more than a dry run across engines can execute.
     fn needs_driver_for_engines(&self, session: &Session, transaction: &Transaction, databases: &[Db]) -> bool {
-        let has = |is_it: fn(&CommandSpec) -> bool| reads_and_writes(transaction).any(|queued| is_it(queued.spec));
         let spans = |(queued, &db): (&Queued, &Db)| self.server.spans_engines(queued.spec, db, &queued.borrowed());
         self.server.has_several_engines()
             && Level::ENGINE_TRANSACTIONS.is_in_force()
             && self.router.is_undivided()
             && self.server.may_transact(session)
-            && !has(CommandSpec::is_swap)
             && reads_and_writes(transaction)
                 .any(|it| keys_of(it.spec, &it.borrowed()).is_ok_and(|keys| keys.is_empty()))
             && reads_and_writes(transaction).zip(databases).any(spans)

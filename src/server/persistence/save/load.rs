@@ -25,7 +25,7 @@ use crate::server::commands::scripts::LibraryChange;
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::replies::lossy;
 use crate::settings::Setting;
-use crate::shard::{CommandBatch, ExecuteOptions, Mailbox};
+use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Step};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
 use crate::storage::rdb::pieces::Pieces;
 use crate::storage::{Object, aof, rdb};
@@ -169,9 +169,9 @@ async fn store(server: &Server, file: File, mut progress: Progress, last_message
         match piece {
             Piece::Library(code) => change_libraries(server, &[b"FUNCTION", b"LOAD", &code]).await?,
             Piece::Keys(restores, offset) => {
-                restore(server, &restores).await?;
-                server.limit_memory_logs();
                 keys += restores.iter().filter(|(_, args)| args[0] == b"RESTORE").count() as u64;
+                restore(server, restores).await?;
+                server.limit_memory_logs();
                 progress.progress(offset, keys);
             }
         }
@@ -250,24 +250,24 @@ fn unstorable(db: Db, key: &[u8], cause: &dyn fmt::Display) -> LoadError {
     LoadError::Store(format!("{} cannot be stored: {cause}", describe(db, key)))
 }
 
-async fn restore(server: &Server, restores: &[Restore]) -> Result<(), LoadError> {
+async fn restore(server: &Server, restores: Vec<Restore>) -> Result<(), LoadError> {
     let router = server.router();
     let mut parts = vec![Vec::new(); router.len()];
-    for restore @ (db, args) in restores {
+    for (db, args) in restores {
         if db.0 >= server.shared().databases {
             return Err(LoadError::Database(db.0));
         }
-        parts[router.position_of(slot_of(&args[1]))].push(restore);
+        parts[router.position_of(slot_of(&args[1]))].push((db, args));
     }
     let parts = router.targets().iter().zip(parts).filter(|(_, part)| !part.is_empty());
     let executing = parts.map(|(target, part)| async move {
         let mut batch = CommandBatch::default();
-        for (db, args) in &part {
+        for (db, args) in part {
             let spec = find(&args[0]).expect("it is in the table");
-            batch.push_write(spec, *db, &args.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            batch.push_write(spec, db, &args.iter().map(Vec::as_slice).collect::<Vec<_>>());
         }
-        execute(server, target, batch).await.map_err(|(position, error)| {
-            let (db, args) = part[position];
+        execute(server, target, &mut batch).await.map_err(|(position, error)| {
+            let Step { db, args, .. } = &batch.requests()[position].steps[0];
             // RESTORE does not say what is wrong with a value.
             let cause = (args[0] == b"RESTORE").then(|| rdb::restore(&args[3]).err()).flatten();
             unstorable(*db, &args[1], &cause.map_or(error, |cause| cause.to_string()))
@@ -282,14 +282,14 @@ pub(super) async fn discard(server: &Server) -> Result<(), LoadError> {
     for target in router.targets() {
         let mut batch = CommandBatch::default();
         batch.push_write(find(b"FLUSHALL").expect("it is in the table"), Db(0), &[b"FLUSHALL"]);
-        execute(server, target, batch).await.map_err(|(_, error)| LoadError::Store(error))?;
+        execute(server, target, &mut batch).await.map_err(|(_, error)| LoadError::Store(error))?;
     }
     change_libraries(server, &[b"FUNCTION", b"FLUSH"]).await
 }
 
 /// Fails with the position and text of the first error reply.
-async fn execute(server: &Server, target: &Target, mut batch: CommandBatch) -> Result<(), (usize, String)> {
-    let replies = execute_batch(server, target, &mut batch, &Mailbox::new(), OPTIONS).await.bytes.into_vec();
+async fn execute(server: &Server, target: &Target, batch: &mut CommandBatch) -> Result<(), (usize, String)> {
+    let replies = execute_batch(server, target, batch, &Mailbox::new(), OPTIONS).await.bytes.into_vec();
     let error_of = |(position, reply)| Some((position, lossy(ReplyReader::new(reply).error()?).into_owned()));
     ReplyReader::new(&replies).enumerate().find_map(error_of).map_or(Ok(()), Err)
 }

@@ -3,8 +3,6 @@
 use std::ops::Range;
 
 use super::{CommandBatch, Op};
-use crate::command::Flags;
-use crate::script::Invocation;
 use crate::shard::log_entry::Marker;
 
 impl CommandBatch {
@@ -21,24 +19,6 @@ impl CommandBatch {
             let end = self.request_ranges().take(answered).last().map_or(0, |range| range.end);
             self.undoable.iter().take_while(|(at, _)| *at < end).for_each(|(_, key)| key.note(false));
         }
-    }
-
-    /// A copy of a batch that is one transaction, whose scripts are not undoable.
-    pub fn as_irreversible_transaction(&self) -> Option<Self> {
-        let request = self.requests().pop().filter(|request| request.is_transaction)?;
-        let mut copy = Self { condition: self.condition, is_part: self.is_part, ..Self::default() };
-        copy.push_transaction(request.steps.len());
-        for step in &request.steps {
-            let args = step.borrowed();
-            match Invocation::split(&args).filter(|_| step.spec.flags.has(Flags::SCRIPT)) {
-                Some((invocation, sent)) => {
-                    let invocation = Invocation { is_undoable: false, ..invocation }.encode();
-                    copy.push(step.spec, step.db, &[sent, &[&invocation]].concat());
-                }
-                None => copy.push(step.spec, step.db, &args),
-            }
-        }
-        Some(copy)
     }
 
     /// The positions of each request's operations.
@@ -84,6 +64,7 @@ impl CommandBatch {
 mod tests {
     use super::*;
     use crate::command::find;
+    use crate::script::Invocation;
     use crate::types::Db;
 
     /// `MULTI n` begins a transaction of n commands.

@@ -18,6 +18,8 @@ type FileResult<T> = Result<T, FileError>;
 const CHECKSUM_VERSION: u16 = 5;
 /// Bytes up to which room is made before they are there; a damaged length costs no more.
 const TRUSTED_BYTES: u64 = 64 * 1024;
+/// The capacity that the buffer keeps after a large value.
+const KEPT_BYTES: usize = 4 << 20;
 
 /// The length of the mark that ends a diskless transfer. `redis-cli --rdb -` leaves it behind the file.
 const TRANSFER_MARK_BYTES: usize = 40;
@@ -313,6 +315,7 @@ impl<R: Read> FileReader<R> {
         let (mut expires_at, mut idle_seconds, mut frequency) = (None, None, None);
         loop {
             self.taken.clear();
+            self.taken.shrink_to(KEPT_BYTES);
             let what = self.u8()?;
             match what {
                 OP_EXPIRY_MS => expires_at = Some(UnixMs(i64::from_le_bytes(self.array()?))),

@@ -113,7 +113,7 @@ fn a_fork_sees_frozen_rows_and_no_later_ones() {
     engine.hash_set(at(b"hash"), &[(b"field", b"old")], NOW).unwrap();
     two_entries(&mut engine);
     let mut fork = engine.fork();
-    fork.include(&engine, at(b"hash")).unwrap();
+    fork.include(&engine, at(b"hash"), at(b"hash")).unwrap();
     let field = |name: &[u8]| fork.hash(at(b"hash"), NOW).unwrap().unwrap().get(name).unwrap().map(|it| it.to_vec());
     assert_eq!(field(b"field"), Some(b"old".to_vec()));
     drop(log);

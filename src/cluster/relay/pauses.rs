@@ -1,0 +1,60 @@
+//! CLIENT PAUSE and UNPAUSE across nodes.
+//!
+//! A write waits on its client's node. An order is repeated until each node has confirmed it, and meanwhile the leaders hold
+//! that node's writes.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use tokio::sync::oneshot;
+
+use crate::cluster::node::pause::{ClientPause, PauseOrder};
+use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::node::{ClusterNode, services};
+use crate::types::NodeId;
+use crate::{clock, codec, runtime};
+
+const RETRY: Duration = Duration::from_millis(200);
+
+fn obey(node: &ClusterNode, server: Arc<dyn Subscriber>, order: PauseOrder) -> BoxFuture<'static, bool> {
+    node.pauses.accept(order, || server.obey_pause(order.pause)).unwrap_or_else(|| Box::pin(async { true }))
+}
+
+/// Answers the other nodes.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
+    let handler = node.frame_handler(move |node, incoming| {
+        let server = server.upgrade();
+        async move {
+            let order = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
+            let settling = obey(&node, server.ok_or("the node is shutting down")?, order);
+            node.on_workers(async { codec::encode(&settling.await).map(Into::into).map_err(|error| error.to_string()) })
+                .await
+        }
+    });
+    node.bus.serve(services::PAUSE, handler);
+}
+
+/// Begins or ends a pause on all nodes. The future tells whether each has confirmed it at once, with no write left in flight.
+pub fn pause_cluster(
+    node: &Arc<ClusterNode>,
+    server: Arc<dyn Subscriber>,
+    pause: Option<ClientPause>,
+) -> BoxFuture<'static, bool> {
+    let (order, until_ms) = (node.pauses.order(pause), pause.map_or(node.pauses.until_ms(), |it| it.until_ms));
+    let (here, state) = (obey(node, server, order), node.state().unwrap_or_default());
+    let tell = |&other: &NodeId| {
+        let (node, (first, first_answer)) = (Arc::clone(node), oneshot::channel());
+        runtime::spawn(async move {
+            let mut answer = node.call::<_, bool>(other, services::PAUSE, &order).await.ok();
+            let _ = first.send(answer == Some(true));
+            while answer.is_none() && clock::now().0 < until_ms && !node.pauses.overrule(order) && !node.is_ending() {
+                tokio::time::sleep(RETRY).await;
+                answer = node.call(other, services::PAUSE, &order).await.ok();
+            }
+        });
+        first_answer
+    };
+    let others = join_all(state.nodes.keys().filter(|&&other| other != node.number).map(tell));
+    Box::pin(async { others.await.iter().all(|answer| *answer == Ok(true)) & here.await })
+}
