@@ -46,3 +46,16 @@ pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
         _ => work(),
     }
 }
+
+/// Within [`block_in_place`], waits until another thread has very probably taken this one's tasks.
+///
+/// If the work ends before that, the tasks stay here. The pool starts its jobs in order, and taking them over is an earlier job.
+pub fn wait_for_relief() {
+    /// All threads of the pool may be busy.
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_millis(10);
+    if Handle::try_current().is_ok() {
+        let (begun, has_begun) = std::sync::mpsc::channel::<()>();
+        spawn_blocking(move || drop(begun));
+        let _ = has_begun.recv_timeout(TIMEOUT);
+    }
+}

@@ -101,11 +101,6 @@ impl CommandSpec {
         self.flags.has(Flags::FAST) || self.complexity == "O(1)"
     }
 
-    /// Whether the arguments can make a [short](Self::is_short) command long.
-    pub fn depends_on_arguments(&self) -> bool {
-        self.pops_a_count() || !matches!(self.growth, Growth::Arguments)
-    }
-
     /// Whether it is [short](Self::is_short) with these arguments.
     pub fn is_short_with(&self, args: &[&[u8]]) -> bool {
         self.is_short()

@@ -38,6 +38,9 @@ const PERMISSIONS_MAX: usize = 64;
 /// Interpreters that nobody uses now. Any of them gives the same result.
 static IDLE: Mutex<Vec<Interpreter>> = Mutex::new(Vec::new());
 
+/// A script of this size compiles within milliseconds.
+const QUICK_TEXT_MAX_BYTES: usize = 64 << 10;
+
 /// The budget in which a client's text has to load.
 const LOAD: Budget = Budget { steps: SCRIPT_LOAD_MAX_STEPS, memory_bytes: SCRIPT_LOAD_MAX_BYTES };
 
@@ -112,7 +115,10 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
         if interpreter.images[cache].get(&key).is_none() {
             let missing = || StorageError::Corrupt { what: "script", detail: "its text is missing".to_owned() };
             let source = Source::find(&key.0).ok_or_else(missing)?;
-            let (image, _) = interpreter.compile(&source, is_library, (reload_budget(edition), edition), &|| false)?;
+            let mut compile = || interpreter.compile(&source, is_library, (reload_budget(edition), edition), &|| false);
+            // No host is polled meanwhile, and loading a library runs its code.
+            let is_slow = is_library || source.text.len() > QUICK_TEXT_MAX_BYTES;
+            let (image, _) = if is_slow { crate::runtime::block_in_place(compile) } else { compile() }?;
             if is_library {
                 interpreter.images[cache].evict_unloaded();
             }

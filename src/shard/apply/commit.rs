@@ -12,7 +12,7 @@ use crate::command::Shared;
 use crate::command::events::EventFilter;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
-use crate::limits::BULK_MAX_BYTES_MAX;
+use crate::limits::{BULK_MAX_BYTES_MAX, SHORT_WRITE_MAX_BYTES};
 use crate::pubsub::TrackerId;
 use crate::resp::{Reply, ReplyBuffer};
 use crate::shard::locks::{Answer, Client, Command, Operation, PendingSteps, Step, Work};
@@ -44,7 +44,8 @@ impl Execution<'_, '_> {
             let takes_effect = matches!(step, Step::Commit { .. } | Step::Release { .. });
             let (answer, committed) = self.shard.apply_lock_step(self.store, step, self.header.now);
             if let Some((work, time)) = committed {
-                self.commit(&work, time, call.as_mut())?;
+                let mut commit = |this: &mut Self| this.commit(&work, time, call.as_mut());
+                if work.bytes() > SHORT_WRITE_MAX_BYTES { self.aside(commit) } else { commit(self) }?;
             }
             if is_forget && answer == Answer::Done && self.shard.queue.is_own(&self.header) {
                 FailPoint::TransactionForgotten.reach();

@@ -56,7 +56,8 @@ impl Execution<'_, '_> {
         }
         let seed = self.header.seed.wrapping_add(self.ordinal);
         if spec.flags.has(Flags::SCRIPT) {
-            let ran = catch_unwind(AssertUnwindSafe(|| self.script(db, args, seed, reply)));
+            let mut run = |this: &mut Self| catch_unwind(AssertUnwindSafe(|| this.script(db, args, seed, reply)));
+            let ran = if self.may_take_long((spec, db, args)) { self.aside(run) } else { run(self) };
             let result = ran.map_err(|_| self.shard.recovery.note_panic(self.index, part, Some(spec), &args[..2]))?;
             return conclude(result, false, reply, start);
         }
@@ -110,12 +111,15 @@ impl Execution<'_, '_> {
                 let outcome = self.change(part, spec, db, args, rng.next_u64(), reply).map_err(Abort::Storage)?;
                 return growth.after(self.store, (spec, db, args), &outcome).map(|()| outcome);
             }
-            let rng = Rng::new(rng.next_u64()).into();
-            let context = ReadContext { now, level, rng, ..shard.read_context(self.store, &self.shared, db, now) };
-            let mut misses = Vec::new();
-            let read = shard.execute_read_quietly(spec, &context, args, reply, (&mut self.tally, &mut misses));
-            announce(&mut self.undo, shard, self.shared.events, misses);
-            read.map_err(Abort::Storage)
+            let mut read = |this: &mut Self| {
+                let rng = Rng::new(rng.next_u64()).into();
+                let context = ReadContext { now, level, rng, ..shard.read_context(this.store, &this.shared, db, now) };
+                let mut misses = Vec::new();
+                let read = shard.execute_read_quietly(spec, &context, args, reply, (&mut this.tally, &mut misses));
+                announce(&mut this.undo, shard, this.shared.events, misses);
+                read.map_err(Abort::Storage)
+            };
+            if self.may_take_long((spec, db, args)) { self.aside(read) } else { read(self) }
         })
     }
 
@@ -130,6 +134,9 @@ impl Execution<'_, '_> {
         seed: u64,
         reply: &mut Reply<'_>,
     ) -> StorageResult<CommandOutcome> {
+        if self.may_take_long((spec, db, args)) {
+            return self.aside(|this| this.change(part, spec, db, args, seed, reply));
+        }
         if self.store.may_have_due_fields(db, self.header.now) || matches!(spec.databases, Databases::Destination(_)) {
             self.remove_expired_hashes(part, used_keys(spec, db, self.shared.databases, args))?;
         }
@@ -242,6 +249,9 @@ impl Execution<'_, '_> {
         touch: bool,
         reply: &mut Reply<'_>,
     ) -> StorageResult<CommandOutcome> {
+        if self.may_take_long((spec, db, args)) {
+            return self.aside(|this| this.read(spec, db, args, touch, reply));
+        }
         let context = ReadContext {
             touch,
             now: self.header.now,

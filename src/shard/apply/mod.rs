@@ -7,6 +7,7 @@ pub(super) mod guard;
 mod handlers;
 mod machine;
 pub(super) mod outcome;
+mod pacing;
 mod records;
 mod skipping;
 mod undo;
@@ -29,7 +30,6 @@ use super::locks::PendingSteps;
 use super::log_entry::{Header, Marker, Record, Records, fence_of};
 use super::queue::waits::Moments;
 use super::queue::{Proposal, Settings};
-use super::read::store_lock::takes_long;
 use super::recovery::panics::Part;
 use super::slots::Answer;
 use super::write::proposer;
@@ -38,6 +38,7 @@ use crate::command::effects::Effects;
 use crate::command::events::EventFilter;
 use crate::command::{Shared, table};
 use crate::level::Level;
+use crate::limits::SHORT_WRITE_MAX_BYTES;
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
@@ -49,6 +50,7 @@ use crate::types::{Db, LogIndex, SlotSet};
 use commands::Commands;
 pub(super) use machine::Machine;
 use outcome::{STOPPED_UNKNOWN, stopped_by};
+use pacing::Pacing;
 use undo::Undo;
 use waiters::Waiters;
 
@@ -77,6 +79,7 @@ struct Entry<'p> {
     settings: &'p Settings,
     /// Its waits so far, if clients wait for it here.
     waited: Option<Waited>,
+    pacing: Option<Pacing>,
 }
 
 fn apply(
@@ -107,12 +110,14 @@ fn apply(
         shard.queue.texts().add(&settings.sources, header.level);
     }
     let mut wakers = Wakers::default();
-    let is_long = shard.is_replicated() && takes_long(shard, payload, proposal.as_ref());
+    // A row engine learns the size of a value only by reading it, which may wait for the disk.
+    let is_long = shard.is_replicated() && (shard.keyspaces.has_row_engines() || payload.len() > SHORT_WRITE_MAX_BYTES);
+    let pacing = (shard.is_replicated() && !is_long).then(Pacing::begin);
     let waited = proposal.as_ref().filter(|own| !own.batches.is_empty() || !own.answers.is_empty()).map(|own| {
         let logged = shard.is_replicated().then(|| shard.log.view(shard.id).flushed_at(index)).flatten();
         Moments { logged, ..own.moments }.waited(busy, now)
     });
-    let entry = Entry { index, term, header, records, settings: &settings, waited };
+    let entry = Entry { index, term, header, records, settings: &settings, waited, pacing };
     let execute = || execute(shard, entry, proposal.as_mut(), &mut wakers.0);
     let result = if is_long { block_in_place(execute) } else { execute() };
     shard.reads.note_free();
@@ -149,7 +154,7 @@ fn execute(
     mut proposal: Option<&mut Proposal>,
     wakers: &mut Vec<Waker>,
 ) -> StorageResult<()> {
-    let Entry { index, term, header, records, settings, waited } = entry;
+    let Entry { index, term, header, records, settings, waited, pacing } = entry;
     let shared = Shared { databases: settings.databases, bulk_max_bytes: settings.bulk_max_bytes, ..shard.shared() };
     // Only the proposer publishes the events of an entry.
     let shared = if shard.queue.is_own(&header) { shared } else { Shared { events: EventFilter::OFF, ..shared } };
@@ -192,6 +197,7 @@ fn execute(
         effects: shard.events.feeds().any().then(Effects::default),
         waiters: None,
         undo: None,
+        pacing,
     };
     let executed = catch_unwind(AssertUnwindSafe(|| {
         execution.waiters = Waiters::decode(&settings.waiters)?;
@@ -276,6 +282,8 @@ pub(super) struct Execution<'a, 'p> {
     waiters: Option<Box<Waiters<'p>>>,
     /// The request that is being executed, if it may be undone.
     undo: Option<Undo>,
+    /// `None` unless it runs on raft's thread.
+    pacing: Option<Pacing>,
 }
 
 impl<'p> Execution<'_, 'p> {

@@ -62,7 +62,7 @@ impl Execution<'_, '_> {
             }
             Record::Step { step, data } => {
                 let (place, is_own) = (MigrationId(self.term, self.index.0), self.shard.queue.is_own(&self.header));
-                self.answer = Some(self.apply_step(step, data, place, is_own)?);
+                self.answer = Some(self.aside(|this| this.apply_step(step, data, place, is_own))?);
                 Ok(())
             }
             Record::LockSteps { steps } => self.lock_steps(steps),

@@ -93,6 +93,9 @@ impl Settings {
         if let Some(planted) = &self.planted {
             encoder.setting(PLANTED_PANIC, &planted.encode());
         }
+        if self.encoding == EncodingSettings::DEFAULT {
+            return;
+        }
         for (name, value) in self.encoding.changed() {
             encoder.setting(name.as_bytes(), value.to_string().as_bytes());
         }

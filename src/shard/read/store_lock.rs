@@ -11,13 +11,8 @@ use std::time::Duration;
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 use crate::clock;
-use crate::command::table;
-use crate::limits::SHORT_WRITE_MAX_BYTES;
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
-use crate::shard::log_entry::{Header, Record, must_sync};
-use crate::shard::queue::Proposal;
-use crate::shard::queue::command_batch::Op;
 use crate::stats::counters::Tally;
 use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
@@ -28,46 +23,6 @@ const MACHINE_TIMEOUT: Duration = Duration::from_millis(1);
 pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(5);
 /// How often a read that waits looks for itself.
 const BUSY_LOOK: Duration = Duration::from_millis(50);
-
-/// Whether an entry may take long: it stores much, it has commands whose work depends on what their keys hold, or an engine may wait for the
-/// disk.
-pub(in crate::shard) fn takes_long(shard: &Shard, payload: &[u8], proposal: Option<&Proposal>) -> bool {
-    // An entry with a commit is synced, and does not show its work.
-    if shard.keyspaces.has_row_engines() || must_sync(payload) || payload.len() > SHORT_WRITE_MAX_BYTES {
-        return true;
-    }
-    if let Some(proposal) = proposal {
-        if proposal.step.is_some() {
-            return true;
-        }
-        let specs = proposal.ops.iter().filter_map(|op| match op {
-            Op::Write { spec } | Op::Read { spec, .. } => Some(spec),
-            Op::Transaction { .. } => None,
-        });
-        let mut depends_on_arguments = false;
-        for spec in specs {
-            if !spec.is_short() {
-                return true;
-            }
-            depends_on_arguments |= spec.depends_on_arguments();
-        }
-        if !depends_on_arguments {
-            return false;
-        }
-    }
-    let Ok((_, mut records)) = Header::read(payload) else { return false };
-    let mut args = Vec::new();
-    while let Ok(Some(record)) = records.next(&mut args) {
-        if matches!(record, Record::Step { .. }) {
-            return true;
-        }
-        let Some(spec) = args.first().and_then(|name| table::find(name)) else { continue };
-        if !spec.is_short_with(&args) {
-            return true;
-        }
-    }
-    false
-}
 
 impl Shard {
     /// The store for the machine, however long that takes.
@@ -136,27 +91,5 @@ impl Shard {
         let store = self.lock_for_read()?;
         // Checked under the lock: the last writer may have released it with an entry half applied.
         (!self.lifecycle.is_out_of_service()).then_some(store)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn arguments_can_make_a_short_command_long() {
-        for (short, long) in [
-            ("SETRANGE k 9 x", "SETRANGE k 500000000 x"),
-            ("SETBIT k 9 1", "SETBIT k 4000000000 1"),
-            ("LPOP k", "LPOP k 9"),
-        ] {
-            let [short, long] = [short, long].map(|text| Vec::from_iter(text.split(' ').map(str::as_bytes)));
-            let spec = table::find(short[0]).unwrap();
-            assert!(
-                spec.depends_on_arguments() && spec.is_short_with(&short) && !spec.is_short_with(&long),
-                "{}",
-                spec.name
-            );
-        }
     }
 }

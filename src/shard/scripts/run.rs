@@ -17,7 +17,7 @@ use crate::command::{
 use crate::limits::READING_SCRIPTS_MAX;
 use crate::pubsub::TrackerId;
 use crate::resp::Reply;
-use crate::runtime::block_in_place;
+use crate::runtime::{block_in_place, wait_for_relief};
 use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
 use crate::shard::apply::guard;
 use crate::shard::{CommandBatch, Shard};
@@ -30,8 +30,6 @@ use crate::types::rng::Rng;
 
 /// After this time a script is long, and again after each it lets the other tasks of its thread go.
 const TURN: Duration = Duration::from_millis(10);
-/// The time in which another thread takes those tasks.
-const HAND_OVER: Duration = Duration::from_micros(200);
 /// A script has escaped its budget when it has used the processor for so long for each step, and for [`ESCAPE_MIN`].
 const ESCAPE_NS_PER_STEP: u64 = 60;
 pub(super) const ESCAPE_MIN: Duration = Duration::from_secs(10);
@@ -314,8 +312,8 @@ impl Host for Run<'_> {
         let long = self.long.take().unwrap_or_else(|| self.become_long(began));
         let (script, escaped_at) = self.long.insert(long);
         // A thread whose tasks were taken does not get them back.
-        block_in_place(|| std::thread::sleep(HAND_OVER));
-        // On a busy machine the sleep may take longer than a turn.
+        block_in_place(wait_for_relief);
+        // On a busy machine the wait may take longer than a turn.
         self.began = Some((began, clock::instant()));
         if processor_time() > *escaped_at {
             self.interruption = Some(TOO_SLOW);

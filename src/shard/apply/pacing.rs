@@ -1,0 +1,115 @@
+//! Decides which work may keep raft's thread.
+//!
+//! Raft's groups share their threads, so long work must let another thread send the heartbeats. That change of thread costs more
+//! than most entries, so it is made only for a command that may take long, and once an entry has taken long. A running script
+//! watches its own time (`scripts/run.rs`).
+
+use super::Execution;
+use crate::clock::Tick;
+use crate::command::{CommandSpec, Flags, Group, Growth, keys_of};
+use crate::runtime::{block_in_place, wait_for_relief};
+use crate::shard::Write;
+use crate::storage::Address;
+use crate::storage::store::Store;
+use crate::types::UnixMs;
+
+/// After this time, the rest of an entry counts as long.
+const TURN_NS: u64 = 10_000_000;
+/// A command passes over so many bytes of values in a few milliseconds.
+const SMALL_VALUES_MAX_BYTES: usize = 1 << 20;
+const FEW_ARGUMENTS_MAX: usize = 1024;
+
+/// An entry that runs on raft's thread.
+pub(super) struct Pacing {
+    begun: Tick,
+    /// How often it has run work aside.
+    asides: u64,
+}
+
+impl Pacing {
+    pub(super) fn begin() -> Self {
+        Self { begun: Tick::now(), asides: 0 }
+    }
+}
+
+/// Whether the size of a command's values bounds its time. A count, an offset, a pattern or a path can make others slow.
+fn is_bounded_by_values(spec: &CommandSpec) -> bool {
+    use Group::{Generic, Hash, List, Set, SortedSet, Stream, String};
+    matches!(spec.group, Generic | Hash | List | Set | SortedSet | Stream | String)
+        && matches!(spec.growth, Growth::Arguments | Growth::Copy)
+        && !spec.keys.is_empty()
+        && !spec.flags.has(Flags::READS_BY_PATTERN)
+        && !matches!(spec.name, "LCS" | "RESTORE" | "RESTORE-ASKING" | "HSCAN" | "SSCAN" | "ZSCAN")
+        && !matches!(spec.name, "HRANDFIELD" | "SRANDMEMBER" | "ZRANDMEMBER")
+}
+
+/// Whether a command whose time depends on its values is quick on those that it finds now.
+fn is_quick(store: &Store, (spec, db, args): Write<'_>) -> bool {
+    let size_of = |key| store.engine(db, key).memory_usage(Address::new(db, key), 1, UnixMs(i64::MIN)).ok()?;
+    let bytes =
+        || keys_of(spec, args).unwrap_or_default().iter().filter_map(|&(at, _)| size_of(args[at])).sum::<usize>();
+    is_bounded_by_values(spec) && args.len() <= FEW_ARGUMENTS_MAX && bytes() <= SMALL_VALUES_MAX_BYTES
+}
+
+impl Execution<'_, '_> {
+    /// Whether a command has to run [aside](Self::aside).
+    #[inline]
+    pub(super) fn may_take_long(&self, command @ (spec, _, args): Write<'_>) -> bool {
+        let Some(pacing) = &self.pacing else { return false };
+        let is_late = || Tick::now().nanos_since(pacing.begun) > TURN_NS;
+        if spec.flags.has(Flags::SCRIPT) {
+            // The commands of a script that only reads do not pass here.
+            return !spec.is_write() || is_late();
+        }
+        is_late() || !(spec.is_short_with(args) || is_quick(self.store, command))
+    }
+
+    /// Does some work while another thread runs raft's other tasks.
+    #[cold]
+    pub(super) fn aside<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let Some(pacing) = self.pacing.take() else { return work(self) };
+        let result = block_in_place(|| {
+            if pacing.asides.is_power_of_two() {
+                // Otherwise a row of quick commands would start a thread each.
+                wait_for_relief();
+            }
+            work(self)
+        });
+        self.pacing = Some(Pacing { asides: pacing.asides + 1, ..pacing });
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::find;
+    use crate::storage::{EncodingSettings, Object};
+    use crate::types::Db;
+
+    #[test]
+    fn values_and_arguments_can_make_a_command_long() {
+        let mut store = Store::scratch(&EncodingSettings::DEFAULT);
+        for (key, count) in [(b"small", 10), (b"large", 2000)] {
+            let list = Object::List(vec![vec![0; 1000]; count]);
+            store.engine_mut(Db(0), key).put_object(Address::new(Db(0), key), list, None).unwrap();
+        }
+        let is_short = |text: &str| {
+            let args = Vec::from_iter(text.split(' ').map(str::as_bytes));
+            let spec = find(args[0]).unwrap();
+            spec.is_short_with(&args) || is_quick(&store, (spec, Db(0), &args))
+        };
+        for (short, long) in [
+            ("SETRANGE k 9 x", "SETRANGE k 500000000 x"),
+            ("SETBIT k 9 1", "SETBIT k 4000000000 1"),
+            ("LPOP large", "LPOP large 9"),
+            ("LREM small 0 x", "LREM large 0 x"),
+            ("COPY small k", "COPY large k"),
+            ("SMEMBERS k", "SRANDMEMBER k -1000000000"),
+            ("MSET a 1 b 2", "FLUSHALL"),
+            ("DEL a small", "SORT small BY w*"),
+        ] {
+            assert!(is_short(short) && !is_short(long), "{short}, {long}");
+        }
+    }
+}
