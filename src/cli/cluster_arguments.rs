@@ -18,7 +18,7 @@ Jobs run in the cluster and continue if this program is interrupted. It is safe 
 
 const MEMBER: &str = "The node's client address, or a prefix of its node ID";
 const NEWCOMER: &str = "Client address of the new node, which must be running with an empty data directory";
-const SHARDS: &str = "Number of shards; auto adjusts it to the number of nodes and cores";
+const SHARDS: &str = "Number of shards; auto uses as few as the nodes, the data and the load allow";
 
 fn flag(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)

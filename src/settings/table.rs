@@ -117,7 +117,7 @@ with_ignored_settings! {
         ClusterPeers: "cluster-peers", words(super::peers::canonical, "addresses, each HOST or HOST:PORT"), "", START;
         /// Replicas per shard of a cluster that `cluster-peers` creates. It cannot be changed afterwards.
         ClusterInitialReplicas: "cluster-initial-replicas", Kind::Int { min: 1, max: 1024 }, "3", START;
-        /// Number of shards of a cluster that `cluster-peers` creates. With 0, it follows the nodes and their cores.
+        /// Number of shards of a cluster that `cluster-peers` creates. With 0, it is automatic.
         ClusterInitialShards: "cluster-initial-shards", Kind::Int { min: 0, max: crate::limits::SHARDS_MAX as i64 }, "0",
             START;
     }
@@ -195,6 +195,9 @@ with_ignored_settings! {
             CLUSTER_WIDE;
         /// Load below which a node is never considered overloaded, in percent of a CPU core.
         ClusterBalanceMinLoad: "cluster-balance-min-load", SMALL_COUNT, "5", CLUSTER_WIDE;
+        /// Mean size of a shard above which a cluster with an automatic number of shards adds more.
+        ClusterShardMaxBytes: "cluster-shard-max-bytes", Kind::Bytes { min: 1024 * 1024, max: i64::MAX }, "8gb",
+            CLUSTER_WIDE;
         /// Rack, room or availability zone of this node. The replicas of each shard are spread across zones.
         Zone: "zone" | "availability-zone", Kind::String, "", START;
         /// Host name or IP address that this node announces to clients and other nodes. If empty, a node added by host

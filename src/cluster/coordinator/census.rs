@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::cluster::metadata::records::ShardCount;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::migration::sync_majority;
 use crate::cluster::node::{ClusterNode, services};
@@ -65,7 +64,7 @@ impl Census {
             }
             Some((other, timeout(CORES_TIMEOUT, node.call(other, services::CORES, &())).await.ok()?.ok()?))
         };
-        let asked = state.nodes.keys().filter(|_| state.sharding.count == ShardCount::Automatic);
+        let asked = state.nodes.keys().filter(|_| state.sharding.count.is_automatic());
         let answers = join_all(asked.map(|other| cores_of(*other))).await;
         Self { cores: answers.into_iter().flatten().collect(), ..Self::default() }
     }
@@ -78,7 +77,7 @@ impl Census {
 }
 
 /// The cores of this machine or container, as far as the node's threads can use them.
-fn cores(node: &ClusterNode) -> usize {
+pub(super) fn cores(node: &ClusterNode) -> usize {
     std::thread::available_parallelism().map_or(1, usize::from).min(node.factory.settings.io_threads() + 1)
 }
 

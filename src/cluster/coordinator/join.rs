@@ -22,7 +22,7 @@ use crate::cluster::metadata::state::{ClusterState, lay_out, node_number};
 use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::node::{ClusterNode, services};
-use crate::cluster::plan::{METADATA_VOTERS_MAX, ideal_shards};
+use crate::cluster::plan::{METADATA_VOTERS_MAX, fewest_shards, ideal_shards};
 use crate::cluster::shared::levels;
 use crate::cluster::shared::users::has_users;
 use crate::codec::{Decode, Encode};
@@ -197,13 +197,17 @@ impl ClusterNode {
             self.invite(id, record, deadline).await?;
         }
         self.place(numbers.iter().map(|(node, address)| (*node, address.clone())));
-        if plan.shards.is_none()
+        let level = self.common_level(&layout, deadline).await?;
+        if plan.shards.is_none() && level >= Level::DEMAND {
+            layout = with_shards(fewest_shards(plan.nodes.len(), plan.replicas))?;
+            layout.set_shard_count(ShardCount::OnDemand(None));
+        } else if plan.shards.is_none()
             && let Some(shards) = self.ideal_for(layout.clone(), deadline).await?
         {
             layout = with_shards(shards)?;
             layout.set_shard_count(ShardCount::Automatic);
         }
-        layout.began_with_member_ports = self.common_level(&layout, deadline).await? >= Level::REDIS_8;
+        layout.began_with_member_ports = level >= Level::REDIS_8;
         let metadata = self.metadata().ok_or(JoinError::MetadataNotOpen)?;
         // This node is one of the first voters, and the others come in the order in which they were named.
         let others = plan.nodes.iter().filter(|record| record.name != self.name).map(|record| &record.name);

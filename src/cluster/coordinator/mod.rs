@@ -69,6 +69,7 @@ pub(super) async fn coordinate_forever(node: Weak<ClusterNode>) {
         let survey = Survey::new(reports, &node.factory.settings);
         let mut next = (*state).clone();
         detector.observe(&mut next, &survey, elapsed.as_millis() as i64);
+        next.client_node.take_if(|it| !balancing::is_automatic(&node) || !state.nodes.contains_key(it));
         reshard(&mut next, &survey, &census);
         schedule(&mut next, &survey);
         if let Err(error) = commit(metadata, &state, &next).await {

@@ -212,7 +212,11 @@ fn reshard(state: &mut ClusterState, count: ShardCount) -> Result<u64, OrderErro
     if matches!(count, ShardCount::Pinned(count) if !(1..=SHARDS_MAX).contains(&usize::from(count))) {
         return Err(OrderError::ShardCount);
     }
-    state.set_shard_count(count);
+    state.set_shard_count(match (count, state.sharding.count) {
+        (ShardCount::Automatic, same @ ShardCount::OnDemand(_)) => same,
+        (ShardCount::Automatic, _) if state.level >= Level::DEMAND => ShardCount::OnDemand(None),
+        _ => count,
+    });
     Ok(state.resharding_job().unwrap_or_else(|| resharding::begin_job(state)))
 }
 

@@ -12,10 +12,10 @@
 
 use super::census::Census;
 use super::survey::Survey;
-use crate::cluster::metadata::records::{JobKind, JobState, ShardCount, ShardRecord};
+use crate::cluster::metadata::records::{JobKind, JobState, ShardCount, ShardRecord, Split, SplitCause};
 use crate::cluster::metadata::ring::{DEFAULT_VIRTUAL_NODES, DEFAULT_WEIGHT, moves};
 use crate::cluster::metadata::state::{ClusterState, shard_hex};
-use crate::cluster::plan::{choose_retiring, place_shards, wanted_shards};
+use crate::cluster::plan::{choose_retiring, fewest_shards, ideal_shards, place_shards, wanted_shards};
 use crate::level::Level;
 use crate::shard::Claim;
 use crate::types::{NodeId, ShardId, Slot};
@@ -36,7 +36,7 @@ pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census
         admit(state, survey);
     }
     // An automatic number that finds no room holds up no job.
-    let insists = state.is_paused || state.sharding.count != ShardCount::Automatic;
+    let insists = state.is_paused || !state.sharding.count.is_automatic();
     let has_work = !state.sharding.coming.is_empty()
         || !state.sharding.going.is_empty()
         || (insists && state.staying_shards() != wanted);
@@ -82,6 +82,17 @@ pub(super) fn wanted(state: &ClusterState, census: &Census) -> usize {
         ShardCount::AsCreated => state.staying_shards(),
         ShardCount::Pinned(count) => usize::from(count),
         ShardCount::Automatic => wanted_shards(state.staying_shards(), &census.capacities(state)),
+        ShardCount::OnDemand(split) => {
+            let (now, nodes) = (state.staying_shards(), census.capacities(state));
+            let asked = match split {
+                Some(Split { shards, cause: SplitCause::Size }) => shards,
+                // The cores that it was meant for may have left.
+                Some(Split { shards, .. }) => shards.min(ideal_shards(&nodes)),
+                None => 0,
+            };
+            let fewest = fewest_shards(nodes.len(), state.replication_factor).max(asked);
+            wanted_shards(now, &nodes).min(now).max(fewest)
+        }
     }
 }
 

@@ -3,12 +3,15 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+use crate::stats::striped::StripedCounter;
+
 /// A node's part in forwarding.
 #[derive(Default)]
 pub struct ForwardingState {
     replies_max_bytes: AtomicUsize,
     forwarded: AtomicU64,
     rerouted: AtomicU64,
+    requests: [StripedCounter; 2],
 }
 
 impl ForwardingState {
@@ -25,6 +28,17 @@ impl ForwardingState {
     /// The number of batches that were routed again because their slots had migrated.
     pub fn rerouted_batches(&self) -> u64 {
         self.rerouted.load(Relaxed)
+    }
+
+    /// Counts the requests of a client.
+    #[inline]
+    pub fn count_requests(&self, count: u64, is_redirected: bool) {
+        self.requests[usize::from(is_redirected)].add(count);
+    }
+
+    /// The requests of the clients that are redirected to the leaders, or of the others.
+    pub fn requests(&self, is_redirected: bool) -> u64 {
+        self.requests[usize::from(is_redirected)].sum()
     }
 
     pub(super) fn replies_max_bytes(&self) -> usize {

@@ -92,8 +92,48 @@ pub enum ShardCount {
     AsCreated,
     /// An operator has chosen it.
     Pinned(u16),
-    /// It follows the nodes and their cores.
+    /// It follows the nodes and their cores. Before level 6, this is what `auto` means.
     Automatic,
+    /// It is as low as the nodes allow, and as the last split has asked for.
+    OnDemand(Option<Split>),
+}
+
+impl ShardCount {
+    /// Whether the cluster chooses the number.
+    pub fn is_automatic(self) -> bool {
+        matches!(self, Self::Automatic | Self::OnDemand(_))
+    }
+}
+
+/// A number of shards that the load or the data has made necessary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Split {
+    /// The number.
+    pub shards: usize,
+    /// Why.
+    pub cause: SplitCause,
+}
+
+/// The reason for a [`Split`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum SplitCause {
+    /// The shards were too large.
+    Size,
+    /// A shard's writes kept its thread busy.
+    Writes,
+    /// A leader had no CPU time left.
+    LeaderCpu,
+}
+
+impl SplitCause {
+    /// The words after "because".
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Size => "the shards outgrew cluster-shard-max-bytes",
+            Self::Writes => "one shard's writes took more than half a core",
+            Self::LeaderCpu => "a leader ran out of CPU",
+        }
+    }
 }
 
 /// The shards that come and go.

@@ -10,6 +10,7 @@
 //! | `acl/users` | the users of all nodes, see `users` |
 //! | `backup/record` | the state of backups, see `backup` |
 //! | `claims/NNNN` | a shard's [`Claims`] to slots; NNNN as for `shard` |
+//! | `cluster/client-node` | the number of the node at which most requests enter |
 //! | `cluster/first-ring` | the ring with which the cluster began, once `cluster/ring` is another |
 //! | `cluster/id` | the cluster's number, 16 bytes |
 //! | `cluster/import` | an [`ImportRecord`], during a live import |
@@ -52,6 +53,7 @@ use crate::types::{NodeId, ShardId};
 pub type Changes = Vec<(String, Option<Vec<u8>>)>;
 
 const CLAIMS: &str = "claims/";
+const CLIENT_NODE: &str = "cluster/client-node";
 const FIRST_RING: &str = "cluster/first-ring";
 pub(in crate::cluster) const ID: &str = "cluster/id";
 pub(in crate::cluster) const IMPORT: &str = "cluster/import";
@@ -97,6 +99,8 @@ pub struct ClusterState {
     pub jobs: BTreeMap<u64, Job>,
     /// An operator has said that no moves are to begin.
     pub is_paused: bool,
+    /// The node at which most requests enter. It should lead all its shards.
+    pub client_node: Option<NodeId>,
     /// The live import, if one has not ended.
     pub import: Option<ImportRecord>,
     /// The restore from a backup, if one has not ended.
@@ -156,6 +160,7 @@ impl ClusterState {
         state.founded = prefixed(map, FOUNDED).map(|(name, _)| read_key(name, FOUNDED)).collect::<io::Result<_>>()?;
         state.removed = prefixed(map, REMOVED).map(|(name, _)| read_key(name, REMOVED)).collect::<io::Result<_>>()?;
         state.import = map.get(IMPORT).map(|value| crate::codec::decode(value)).transpose()?;
+        state.client_node = map.get(CLIENT_NODE).map(|value| crate::codec::decode(value)).transpose()?;
         state.restore = map.get(RESTORE).map(|value| crate::codec::decode(value)).transpose()?;
         state.sharding = map.get(SHARDING).map(|value| crate::codec::decode(value)).transpose()?.unwrap_or_default();
         state.began_with_member_ports = map.contains_key(MEMBER_PORTS);
@@ -206,6 +211,9 @@ impl ClusterState {
         changes.extend(before.founded.difference(&self.founded).map(|shard| (founded_name(*shard), None)));
         if self.sharding != before.sharding {
             changes.push((SHARDING.to_owned(), Some(crate::codec::encode(&self.sharding)?)));
+        }
+        if self.client_node != before.client_node {
+            changes.push((CLIENT_NODE.to_owned(), self.client_node.as_ref().map(crate::codec::encode).transpose()?));
         }
         if self.is_paused != before.is_paused {
             changes.push((PAUSED.to_owned(), self.is_paused.then(Vec::new)));
@@ -268,7 +276,7 @@ impl ClusterState {
 
     /// Whether a running job of the given kind cannot finish before the current resharding.
     pub fn waits_for_resharding(&self, kind: JobKind) -> bool {
-        let follows_nodes = self.sharding.count == ShardCount::Automatic;
+        let follows_nodes = self.sharding.count.is_automatic();
         self.is_resharding()
             && (kind == JobKind::Reshard || (follows_nodes && matches!(kind, JobKind::AddNode | JobKind::RemoveNode)))
     }
@@ -318,6 +326,7 @@ impl ClusterState {
                 is_lost: details.is_lost,
                 takes_replicas: is_there && is_sound && job.is_none() && !details.is_cordoned,
                 may_lead: self.may_lead(*id),
+                has_clients: self.client_node == Some(*id),
                 evacuated: leaving.or(details.is_lost.then_some(Reason::Lost)),
                 successor: if let Some(JobKind::Replace(new)) = job { Some(new) } else { None },
                 ..NodeView::default()

@@ -86,3 +86,5 @@ pub(in crate::cluster) const STANDING: u8 = SERVICE_FIRST_FREE + 120;
 pub(in crate::cluster) const ADMIT: u8 = SERVICE_FIRST_FREE + 121;
 /// Pause or resume your clients; see `pauses`.
 pub(in crate::cluster) const PAUSE: u8 = SERVICE_FIRST_FREE + 122;
+/// How many requests have your clients sent? See `balancing`.
+pub(in crate::cluster) const REQUESTS: u8 = SERVICE_FIRST_FREE + 123;

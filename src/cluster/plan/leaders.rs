@@ -1,4 +1,5 @@
-//! Plans which replica of each shard leads: every node leads as many as the others. `balance` looks at their load.
+//! Plans which replica of each shard leads: every node leads as many as the others, unless one has most of the clients.
+//! `balance` looks at their load.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +11,15 @@ use crate::types::{NodeId, ShardId};
 pub fn plan_leaders(view: &View) -> Vec<(ShardId, NodeId)> {
     let may_lead: Vec<bool> = view.nodes.values().map(|node| node.may_lead).collect();
     let replicas = view.positions();
-    let able = |nodes: &Vec<usize>| nodes.iter().copied().filter(|&node| may_lead[node]).collect();
+    let client_node = view.nodes.values().position(|node| node.has_clients && node.may_lead);
+    let able = |nodes: &Vec<usize>| match client_node.filter(|node| nodes.contains(node)) {
+        Some(node) => vec![node],
+        None => nodes.iter().copied().filter(|&node| may_lead[node]).collect(),
+    };
     let mut leaders =
         Leaders { candidates: replicas.iter().map(able).collect(), led: vec![BTreeSet::new(); may_lead.len()] };
-    let (kept, open): (Vec<usize>, Vec<usize>) =
-        (0..replicas.len()).partition(|&shard| replicas[shard].first().is_some_and(|&first| may_lead[first]));
+    let (kept, open): (Vec<usize>, Vec<usize>) = (0..replicas.len())
+        .partition(|&shard| replicas[shard].first().is_some_and(|first| leaders.candidates[shard].contains(first)));
     for shard in kept {
         leaders.led[replicas[shard][0]].insert(shard);
     }

@@ -14,10 +14,12 @@
 //! | `shards` | how many shards there should be, where new ones go, and which are retired |
 //! | [`balance`] | which leaders, replicas and slots move to even out the load |
 //! | `evidence` | what the load has been lately |
+//! | `demand` | where the clients are, and whether they need more shards |
 //! | `voters` | which nodes vote in the metadata group |
 //! | `members` | which step brings one raft group closer to its wanted voters |
 
 pub mod balance;
+pub(super) mod demand;
 pub(super) mod evidence;
 mod leaders;
 mod members;
@@ -34,7 +36,9 @@ mod voters;
 pub use leaders::plan_leaders;
 pub use members::{Step, next_step};
 pub use replicas::plan_moves;
-pub use shards::{Capacity, choose_retiring, ideal_shards, place_shards, room_for_new_shards, wanted_shards};
+pub use shards::{
+    Capacity, choose_retiring, fewest_shards, ideal_shards, place_shards, room_for_new_shards, wanted_shards,
+};
 pub use shortfalls::{UnmetMove, unmet_moves};
 pub use space::{DataSize, Purpose, Room, Space, memory_to_load};
 pub use view::{NodeView, ShardView, View};

@@ -1,7 +1,8 @@
 //! Plans the number of shards, the nodes of new ones, and which ones go.
 //!
-//! A shard applies its log on one thread, so their number follows the cores. A new shard costs every replica of its slots a
-//! copy, while a move costs one. So the number changes only when it is far from the ideal.
+//! Each shard divides the batches further and makes more requests cross shards, so a cluster has as few as it needs. A shard
+//! applies its log on one thread, so the cores bound the number that is of use. A new shard costs every replica of its slots a
+//! copy, while a move costs one. So the number falls only when it is far too high.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -25,7 +26,7 @@ pub struct Capacity<'a> {
     pub cores: Option<usize>,
 }
 
-/// The number of shards that suits some nodes best. Each node leads equally many, and one at least.
+/// The number of shards that keeps all cores of some nodes busy. Each node leads equally many, and one at least.
 pub fn ideal_shards(nodes: &[Capacity<'_>]) -> usize {
     let mut machines = BTreeMap::<Option<&str>, usize>::new();
     for node in nodes {
@@ -36,7 +37,12 @@ pub fn ideal_shards(nodes: &[Capacity<'_>]) -> usize {
     by_cores.max(1).next_multiple_of(nodes.len().max(1)).min(SHARDS_MAX)
 }
 
-/// The number of shards that a cluster with `now` of them should have. A silent node never makes it shrink.
+/// The fewest shards with which every node holds data.
+pub fn fewest_shards(nodes: usize, replicas: usize) -> usize {
+    if nodes <= replicas { 1 } else { nodes.min(SHARDS_MAX) }
+}
+
+/// The number of shards that follows the cores, for a cluster with `now` of them. A silent node never makes it shrink.
 pub fn wanted_shards(now: usize, nodes: &[Capacity<'_>]) -> usize {
     let ideal = ideal_shards(nodes);
     let are_too_few = now < nodes.len().min(ideal) || now * 3 < ideal * 2;

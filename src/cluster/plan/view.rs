@@ -28,6 +28,8 @@ pub struct NodeView {
     pub is_full: bool,
     /// It may lead.
     pub may_lead: bool,
+    /// Most requests enter at it, so it should lead all its shards.
+    pub has_clients: bool,
     /// The reason for which all its replicas have to go.
     pub evacuated: Option<Reason>,
     /// It is lost, whether it leaves or not.

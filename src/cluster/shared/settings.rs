@@ -40,6 +40,9 @@ impl ClusterNode {
     /// # Errors
     /// When the feature level is too low.
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
+        if self.state().is_none_or(|state| state.level < Level::DEMAND) && setting == Setting::ClusterShardMaxBytes {
+            return Err(SharedError::SettingNeedsLevel(Level::DEMAND));
+        }
         if self.state().is_none_or(|state| state.level < Level::TRANSACTIONS) && WITH_TRANSACTIONS.contains(&setting) {
             return Err(SharedError::SettingNeedsLevel(Level::TRANSACTIONS));
         }

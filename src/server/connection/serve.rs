@@ -207,6 +207,9 @@ impl Connection {
         self.session.reply_start = self.socket.output.len();
         let step = self.process_requests(&mut dispatcher);
         self.session.reply_start = usize::MAX;
+        if let Some(node) = server.cluster.as_deref() {
+            node.forwarding.count_requests(dispatcher.requests, server.redirects(&self.session));
+        }
         dispatcher.finish();
         self.release_input();
         if matches!(step, Step::Drained | Step::Yield) && self.batches.is_empty() {

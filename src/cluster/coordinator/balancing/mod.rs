@@ -3,6 +3,7 @@
 //! A decision is a wish like any other: the first replica of a shard, a move, or the ring. The leaders carry it out. An operator's
 //! questions go to the coordinator, because only it has the evidence.
 
+mod demand;
 mod text;
 
 use std::collections::BTreeMap;
@@ -74,6 +75,10 @@ fn mode(node: &ClusterNode) -> &'static str {
     node.factory.settings.word(Setting::ClusterBalance)
 }
 
+pub(super) fn is_automatic(node: &ClusterNode) -> bool {
+    mode(node) == "auto"
+}
+
 /// By slot, the shard that should own it.
 fn wanted_owners(state: &ClusterState) -> Vec<ShardId> {
     (0..=u16::MAX).map_while(|slot| state.ring.owner(Slot(slot))).collect()
@@ -87,6 +92,7 @@ fn coordinated(node: &ClusterNode) -> Option<Arc<ClusterState>> {
 
 /// Answers the coordinator's questions, and those to the coordinator.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    demand::serve(node);
     node.bus.serve(services::LOAD, node.handler(|node, _, ()| async move { Ok(report(&node)) }));
     node.bus
         .serve(services::BALANCE, node.handler(|node, _, question| async move { Ok(answer(&node, question).await) }));
@@ -119,12 +125,18 @@ fn sizes(shard: &Shard) -> Option<Vec<(u16, u64, u64)>> {
     Some(sizes)
 }
 
-async fn gather(node: &ClusterNode, state: &ClusterState) -> BTreeMap<NodeId, LoadReport> {
+/// The answers of all nodes to a service, which `report` gives here.
+async fn gather<R: Decode<()>>(
+    node: &ClusterNode,
+    state: &ClusterState,
+    service: u8,
+    report: fn(&ClusterNode) -> R,
+) -> BTreeMap<NodeId, R> {
     let report_of = async |other: NodeId| {
         if other == node.number {
             return Some((other, report(node)));
         }
-        Some((other, tokio::time::timeout(TIMEOUT, node.call(other, services::LOAD, &())).await.ok()?.ok()?))
+        Some((other, tokio::time::timeout(TIMEOUT, node.call(other, service, &())).await.ok()?.ok()?))
     };
     futures_util::future::join_all(state.nodes.keys().map(|&other| report_of(other)))
         .await
@@ -136,6 +148,7 @@ async fn gather(node: &ClusterNode, state: &ClusterState) -> BTreeMap<NodeId, Lo
 /// Gathers loads and acts on them whenever this node leads the metadata, until the node ends.
 pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
     let mut last_round: Option<Instant> = None;
+    let mut demand = demand::DemandRounds::default();
     loop {
         tokio::time::sleep(LOOK).await;
         let Some(node) = node.upgrade().filter(|node| !node.is_ending()) else { return };
@@ -146,7 +159,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
             // A leader whose lease has lapsed for a moment keeps its evidence.
             let leader = node.metadata().and_then(|metadata| metadata.group().leadership().borrow().leader);
             if leader != Some(node.number) || mode(&node) == "off" {
-                (last_round, *node.coordinator.evidence.lock()) = (None, None);
+                (last_round, *node.coordinator.evidence.lock(), demand) = Default::default();
             }
             continue;
         };
@@ -156,7 +169,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
             continue;
         }
         let interval = last_round.replace(Instant::now()).map(|last| last.elapsed());
-        let reports = gather(&node, &state).await;
+        let reports = gather(&node, &state, services::LOAD, report).await;
         note_withdrawal(&node, &policy);
         let is_due = {
             let (view, owners, mut evidence) = (state.view(), wanted_owners(&state), node.coordinator.evidence.lock());
@@ -166,10 +179,16 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
             evidence.observe((&view, &owners), &policy, &reports, interval.as_millis() as u64);
             evidence.balancer.is_due((&view, &owners), &policy)
         };
-        if is_due
-            && mode(&node) == "auto"
-            && let Err(why) = balance(&node, Urge::Due).await
+        if !is_automatic(&node) {
+            demand = Default::default();
+            continue;
+        }
+        if let Some(interval) = interval.filter(|_| state.level >= Level::DEMAND)
+            && let Err(why) = demand.follow(&node, interval).await
         {
+            tracing::debug!(why = why.to_string(), "following the clients failed; retrying in the next round");
+        }
+        if is_due && let Err(why) = balance(&node, Urge::Due).await {
             tracing::debug!(why = why.to_string(), "load balancing failed; retrying in the next round");
         }
     }

@@ -118,7 +118,29 @@ impl Facts {
 
     /// Whether the number of shards follows the nodes.
     pub(super) fn has_automatic_shards(&self) -> bool {
-        self.state.sharding.count == ShardCount::Automatic
+        self.state.sharding.count.is_automatic()
+    }
+
+    /// Why a cluster that chooses its number of shards has several.
+    fn reason_for_shards(&self) -> Option<String> {
+        let state = &self.state;
+        let (shards, all_hold_all) = (state.staying_shards(), state.nodes.len() <= state.replication_factor);
+        Some(match state.sharding.count {
+            ShardCount::OnDemand(Some(split)) if split.shards >= shards => {
+                format!("the cluster has chosen {} shards, because {}", split.shards, split.cause.text())
+            }
+            count if shards == 1 || !count.is_automatic() => return None,
+            ShardCount::OnDemand(None) | ShardCount::Automatic if all_hold_all && state.level >= Level::DEMAND => {
+                format!(
+                    "every node holds all {shards} shards; one shard takes less CPU, if one core can apply all writes: \
+                 run 'kvorum cluster shards 1', then 'kvorum cluster shards auto'"
+                )
+            }
+            ShardCount::OnDemand(_) if !all_hold_all => {
+                format!("the cluster has {shards} shards, because it has more nodes than replicas")
+            }
+            _ => return None,
+        })
     }
 
     /// One word for a shard's place in the cluster.
@@ -198,6 +220,13 @@ impl Facts {
                 "each shard has {nodes} of {wanted} replicas: use 'kvorum cluster add-node' to add nodes"
             ));
         }
+        notes.extend(self.reason_for_shards());
+        notes.extend(state.client_node.filter(|node| state.may_lead(*node)).map(|node| {
+            format!(
+                "most requests entered at {} lately, so it is preferred as the leader of its shards",
+                state.address(node)
+            )
+        }));
         if let (slots @ 1.., false) = (self.slots_to_migrate(), state.is_resharding()) {
             let when = match state.import {
                 _ if state.is_paused => " after 'kvorum cluster resume'",

@@ -111,7 +111,9 @@ impl<'a> Layout<'a> {
         let mean = ranks.iter().map(|&(_, node)| nodes[node].load).sum::<f64>() / ranks.len().max(1) as f64;
         let owning = shards.iter().filter(|shard| !shard.slots.is_empty()).count().max(1) as u64;
         let mean_bytes = shards.iter().map(|shard| shard.bytes).sum::<u64>() / owning;
-        Self { nodes, shards, loads, sizes, mean, mean_bytes, decisions: Vec::new(), ranks, load_min: policy.load_min }
+        // While the leaders are where the clients are, the load is meant to be uneven.
+        let load_min = if view.nodes.values().any(|node| node.has_clients) { f64::INFINITY } else { policy.load_min };
+        Self { nodes, shards, loads, sizes, mean, mean_bytes, decisions: Vec::new(), ranks, load_min }
     }
 
     pub(super) fn coolest_first(&self) -> impl DoubleEndedIterator<Item = usize> {

@@ -1,0 +1,69 @@
+use super::*;
+
+/// Three machines whose plain clients send so many requests a second. The first leads.
+fn demand(shards: usize, requests: [f64; 3]) -> Demand {
+    let node = |(number, plain)| {
+        (
+            NodeId(number),
+            NodeDemand { requests: plain, plain, remote: plain, leads: number == 0, ..NodeDemand::default() },
+        )
+    };
+    let nodes = (0..).zip(requests).map(node).collect();
+    Demand { half_lives: 0.25, nodes, machines: 3, shards, shards_by_cores: 12, ..Demand::default() }
+}
+
+fn with_first(mut demand: Demand, change: impl FnOnce(&mut NodeDemand)) -> Demand {
+    demand.nodes.entry(NodeId(0)).and_modify(change);
+    demand
+}
+
+/// The client node after each demand has lasted so many rounds.
+fn client_nodes<const N: usize>(rounds: usize, demands: [Demand; N]) -> [Option<u64>; N] {
+    let (mut planner, mut now) = (DemandPlanner::default(), None);
+    demands.map(|demand| {
+        (0..rounds).for_each(|_| now = planner.client_node(&demand, now));
+        now.map(|node| node.0)
+    })
+}
+
+#[test]
+fn leaders_follow_most_requests_and_stay_through_small_changes() {
+    let rates = [[700., 300., 0.], [900., 100., 0.], [700., 300., 0.], [0., 9., 0.], [0., 900., 0.], [500., 500., 0.]];
+    assert_eq!(client_nodes(2, rates.map(|it| demand(8, it))), [None, Some(0), Some(0), Some(0), Some(1), None]);
+    assert_eq!(client_nodes(40, [demand(8, [900., 0., 0.]), demand(8, [0.; 3])]), [Some(0), None]);
+    let bursts = [[900., 0., 0.], [0., 900., 0.], [900., 0., 0.], [0., 900., 0.]];
+    assert_eq!(client_nodes(1, bursts.map(|it| demand(8, it))), [None; 4]);
+}
+
+#[test]
+fn clients_that_follow_the_leaders_attract_none() {
+    let busy = || demand(8, [900., 0., 0.]);
+    let demands = [with_first(busy(), |it| it.remote = 0.), with_first(busy(), |it| it.plain = 0.)];
+    assert_eq!(client_nodes(9, demands), [None; 2]);
+}
+
+#[test]
+fn leaders_do_not_return_to_the_load_that_has_saturated_a_node() {
+    let busy = || demand(8, [900., 0., 0.]);
+    let demands = [busy(), with_first(busy(), |it| it.cpu = 0.9), busy(), demand(8, [500., 0., 0.])];
+    assert_eq!(client_nodes(99, demands), [Some(0), None, None, Some(0)]);
+}
+
+#[test]
+fn shards_split_on_lasting_evidence() {
+    let split = |demand: Demand| {
+        let mut planner = DemandPlanner::default();
+        assert!((1..4 * DATA_AGE).all(|_| planner.split(&demand).is_none()));
+        planner.split(&demand).map(|it| (it.shards, it.cause))
+    };
+    let busy = |shards| demand(shards, [900., 0., 0.]);
+    let saturated = |shards| with_first(busy(shards), |it| it.cpu = 0.9);
+    let scripted = || with_first(saturated(1), |it| it.compound = 300.);
+    assert_eq!(split(saturated(1)), Some((3, SplitCause::LeaderCpu)));
+    assert_eq!(split(Demand { writes: 0.6, ..busy(3) }), Some((6, SplitCause::Writes)));
+    assert_eq!(split(Demand { shards_by_size: 7, ..scripted() }), Some((9, SplitCause::Size)));
+    let one_machine = Demand { machines: 1, ..saturated(1) };
+    for useless in [busy(1), saturated(3), scripted(), one_machine, Demand { writes: 0.6, ..busy(12) }] {
+        assert_eq!(split(useless), None);
+    }
+}
