@@ -4,7 +4,7 @@ from statistics import median
 from typing import NamedTuple
 
 from compare.paired import Estimate, ratio
-from compare.results import BTREE, HASH, KVROCKS, LSM, REDIS, REDIS_AOF, VALKEY, VALKEY_AOF, Case, Results, Run
+from compare.results import BTREE, HASH, KVROCKS, LSM, REDIS, REDIS_AOF, SHARDED, VALKEY, VALKEY_AOF, Case, Results, Run
 
 
 class Row(NamedTuple):
@@ -46,7 +46,8 @@ class Comparison(NamedTuple):
         return Row(case.command, case.pipeline, case.requests, peer, medians(ours), medians(theirs), rate, p99)
 
     def rows(self, results: Results) -> list[Row]:
-        return list(map(self.row, results[self.section].cases)) if self.section in results else []
+        cases = results[self.section].cases if self.section in results else []
+        return [self.row(case) for case in cases if self.server in case.runs]
 
 
 PLAIN, DURABLE = (VALKEY, REDIS), (VALKEY_AOF, REDIS_AOF)
@@ -61,6 +62,7 @@ HEADLINES = {
     "aware": Comparison("cluster-aware", HASH, (VALKEY,), "three nodes, cluster-aware client", REPLICATED),
 }
 COMPARISONS = HEADLINES | {
+    "sharded": Comparison("cluster-plain", SHARDED, (VALKEY,), "three nodes, 8 shards, plain client", REPLICATED),
     "always": Comparison("always", HASH, DURABLE, "`hash`", "Valkey or Redis, all with `appendfsync always`"),
     "no-log": Comparison("no-log", HASH, PLAIN, "`hash` with `appendonly no`", NO_PERSISTENCE),
     "families-hash": Comparison("families", HASH, PLAIN, "`hash`", NO_PERSISTENCE),

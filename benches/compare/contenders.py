@@ -125,7 +125,7 @@ class Bench:
     def standalone(self, name: str, settings: dict[str, str] | None = None) -> Contender:
         return Contender(name, [self.stack.enter_context(self.server(name, settings))])
 
-    def cluster(self, shards: int) -> Cluster:
+    def cluster(self, shards: int | str) -> Cluster:
         cluster = Cluster(self.new_directory(self.stack), nodes=NODES, shards=shards)
         self.stack.push(cluster)
         cluster.start().wait_leaders_at_home()

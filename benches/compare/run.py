@@ -46,7 +46,7 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", type=names(SECTIONS), default=list(SECTIONS), help=f"of {', '.join(SECTIONS)}")
     parser.add_argument("--rounds", type=int, default=15, help="paired rounds (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=1, help="of an average run (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=2, help="of an average run (default: %(default)s)")
     parser.add_argument("--dir", help="where the servers keep their data (default: the cache directory)")
     parser.add_argument("--build", help="what the pages call the build (default: the commit, or KVORUM_BIN's hash)")
     parser.add_argument("--pages-only", action="store_true", help="measure nothing; write the pages from results.json")

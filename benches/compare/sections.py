@@ -18,7 +18,7 @@ class Kind(NamedTuple):
 
 STRINGS = "Strings with 16-byte keys and 64-byte values. Bytes per key exclude the empty server."
 THREE_NODES = (
-    "kvorum has three shards of three replicas. Valkey has one primary and two asynchronous replicas, so its failover "
+    "kvorum has three replicas. Valkey has one primary and two asynchronous replicas, so its failover "
     "can lose acknowledged writes. All use `appendfsync always`, and CPU time is that of all three servers."
 )
 SECTIONS = {
@@ -34,12 +34,15 @@ SECTIONS = {
         "The data fits in memory.",
     ),
     "cluster-plain": Kind(
-        throughput.plain_client, "Three nodes, plain client", f"{THREE_NODES} All clients connect to one node."
+        throughput.plain_client,
+        "Three nodes, plain client",
+        f"{THREE_NODES} All clients connect to one node, and the leaders have moved there. The default is one shard. "
+        "A number behind a command is its number of keys.",
     ),
     "cluster-aware": Kind(
         throughput.cluster_aware_client,
         "Three nodes, cluster-aware client",
-        f"{THREE_NODES} A third of the clients connect to each leader, and use one hash tag of its shard.",
+        f"{THREE_NODES} A third of the clients connect to each of three leaders, and use one hash tag of its shard.",
     ),
     "always": Kind(throughput.always, "A sync for every write", "Each row uses the faster of Valkey and Redis."),
     "no-log": Kind(throughput.no_log, "Without a log", "No server writes to disk."),

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from statistics import median
 from typing import NamedTuple
 
-from compare.comparisons import HEADLINES, Row
+from compare.comparisons import COMPARISONS, Row
 from compare.paired import Estimate, combine
 from compare.results import EMPTY, HASH, IDLE_CPU, MANY_SHARDS, RESIDENT, SMALL_LIMIT, STORED, VALKEY, Results
 
@@ -16,6 +16,17 @@ SELECTIONS: dict[str, Callable[[Row], bool]] = {
     " of SET": lambda row: row.command == "SET",
     " of reads": lambda row: row.command in READS,
     " of writes": lambda row: row.command not in READS,
+}
+# By command and pipeline, the limits for the default cluster and for one with 8 shards.
+PLAIN_CLIENT = {
+    ("SET_ONE_CLIENT", 1): (0.6, 0.5),
+    ("SET", 1): (0.8, 0.6),
+    ("SET", 16): (1.2, 0.7),
+    ("GET", 1): (1.0, 0.9),
+    ("GET", 16): (1.0, 0.9),
+    ("MGET_10", 1): (1.0, 0.5),
+    ("MSET_2", 1): (0.8, 0.3),
+    ("SCRIPT_2", 1): (0.8, 0.25),
 }
 # The comparison, the statistic, the rows that it covers, and the limit. Only the p99 has an upper limit.
 SPEED = (
@@ -30,8 +41,11 @@ SPEED = (
     ("btree", "lowest", " of reads", 1.5),
     ("btree", "lowest", " of writes", 0.8),
     ("btree", "highest p99", " of writes", 1.0),
-    ("plain", "lowest", " without a pipeline", 0.7),
-    ("plain", "lowest", " at pipeline 16", 1.0),
+    *(
+        (name, "lowest", f" of {command}, pipeline {pipeline}", limit)
+        for (command, pipeline), limits in PLAIN_CLIENT.items()
+        for name, limit in zip(("plain", "sharded"), limits, strict=True)
+    ),
     ("aware", "lowest", " without a pipeline", 0.8),
     ("aware", "lowest", " at pipeline 16", 1.5),
 )
@@ -75,9 +89,10 @@ class Target(NamedTuple):
 
 
 def speed(results: Results, name: str, statistic: str, selection: str, limit: float) -> Target:
-    comparison, is_p99 = HEADLINES[name], statistic == "highest p99"
+    comparison, is_p99 = COMPARISONS[name], statistic == "highest p99"
     what = f"{comparison.title}: {statistic} ratio{selection}"
-    rows = list(filter(SELECTIONS[selection], comparison.rows(results)))
+    is_selected = SELECTIONS.get(selection, lambda row: selection == f" of {row.command}, pipeline {row.pipeline}")
+    rows = list(filter(is_selected, comparison.rows(results)))
     if not rows:
         return Target(what, is_p99, limit, None)
     figures = [row.p99 if is_p99 else row.rate for row in rows]
@@ -85,7 +100,7 @@ def speed(results: Results, name: str, statistic: str, selection: str, limit: fl
         return Target(what, is_p99, limit, combine(median, figures))
     figure = combine(max if is_p99 else min, figures)
     worst = rows[[each.value for each in figures].index(figure.value)]
-    return Target(what, is_p99, limit, figure, f"{worst.command}, pipeline {worst.pipeline}")
+    return Target(what, is_p99, limit, figure, f"{worst.command}, pipeline {worst.pipeline}" if len(rows) > 1 else "")
 
 
 def targets(results: Results) -> list[Target]:

@@ -3,12 +3,14 @@
 from collections.abc import Sequence
 from statistics import median
 
+from harness import leader_ports, wait_until
+
 from compare import workload
 from compare.contenders import ALWAYS, NODES, Bench, Contender, tag_for_each_leader
-from compare.results import BTREE, HASH, KVROCKS, LSM, REDIS, REDIS_AOF, VALKEY, VALKEY_AOF, Case, Run
+from compare.results import BTREE, HASH, KVROCKS, LSM, REDIS, REDIS_AOF, SHARDED, VALKEY, VALKEY_AOF, Case, Run
 
 OTHER_COMMANDS = ("LRANGE_300", "LRANGE_500", "LRANGE_600", "PING_INLINE", "PING_MBULK")
-MAIN_COMMANDS = tuple(name for name in workload.COMMANDS if name not in OTHER_COMMANDS)
+MAIN_COMMANDS = tuple(name for name in workload.COMMANDS if name not in (*OTHER_COMMANDS, *workload.CLUSTER_COMMANDS))
 FEW_COMMANDS = ("GET", "SET", "MSET", "HSET", "INCR")
 
 
@@ -35,7 +37,7 @@ def compare(bench: Bench, contenders: list[Contender], commands: Sequence[str]) 
         contender.settle()
     cases = []
     for command in commands:
-        for pipeline in bench.pipelines:
+        for pipeline in bench.pipelines[: 1 if command in workload.CLUSTER_COMMANDS else None]:
             requests = size(bench, contenders, command, pipeline)
             runs: dict[str, list[Run]] = {contender.name: [] for contender in contenders}
             for number in range(bench.rounds):
@@ -70,7 +72,16 @@ def families(bench: Bench) -> list[Case]:
 
 
 def plain_client(bench: Bench) -> list[Case]:
-    return compare(bench, [Contender(HASH, bench.cluster(NODES).nodes), bench.replicated_valkey()], ("GET", "SET"))
+    default, sharded = Contender(HASH, bench.cluster("auto").nodes), Contender(SHARDED, bench.cluster(8).nodes)
+
+    def leaders_have_followed() -> bool:
+        for each in (default, sharded):
+            workload.timed(each, "GET", 1, 5000, bench.keys)
+        firsts = (default.servers[0], sharded.servers[0])
+        return all(port == node.port for node in firsts for _, _, port in leader_ports(node))
+
+    wait_until("the leaders are where the clients are", leaders_have_followed, 120)
+    return compare(bench, [default, bench.replicated_valkey(), sharded], ("GET", "SET", *workload.CLUSTER_COMMANDS))
 
 
 def cluster_aware_client(bench: Bench) -> list[Case]:

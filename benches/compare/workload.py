@@ -34,6 +34,7 @@ class Command(NamedTuple):
     line: str
     filled_by: str | None = None
     pops: bool = False
+    clients: int = CLIENTS
 
 
 # redis-benchmark's default tests, spelled out so that their keys can be filled. INCR is last because its keys stay.
@@ -56,6 +57,13 @@ COMMANDS = {
     "PING_MBULK": Command("-t ping_mbulk"),
     "INCR": Command(f"INCR counter:{RANDOM}"),
 }
+CLUSTER_COMMANDS = {
+    "SET_ONE_CLIENT": COMMANDS["SET"]._replace(clients=1),
+    "MGET_10": Command("MGET" + f" {KEY}" * 10),
+    "MSET_2": Command("MSET" + f" {KEY} {VALUE}" * 2),
+    "SCRIPT_2": Command(f"EVAL redis.call('SET',KEYS[1],ARGV[1]);redis.call('SET',KEYS[2],ARGV[1]) 2 {KEY} {KEY} {VALUE}"),
+}
+COMMANDS |= CLUSTER_COMMANDS
 LENGTH_OF = {"RPUSH": "LLEN", "SADD": "SCARD", "ZADD": "ZCARD"}
 
 
@@ -118,7 +126,7 @@ def timed(contender: Contender, name: str, pipeline: int, requests: int, keys: i
     with contextlib.ExitStack() as stack:
         processes = []
         for number, route in enumerate(routes):
-            clients = len(range(number, CLIENTS, len(routes)))
+            clients = len(range(number, CLIENTS if request else COMMANDS[name].clients, len(routes)))
             line = benchmark_line(route, name, pipeline, clients, share, keys // len(routes), request)
             process = start_process(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
             processes.append(stack.enter_context(process))
