@@ -26,12 +26,11 @@
 //! changed; one that had expired before does not, whenever it is removed. In the decision which transactions go into one
 //! entry only their arguments are known. So there a write counts for all keys that it may change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use smallvec::SmallVec;
 
 use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
 use crate::clock;
@@ -77,7 +76,8 @@ struct Watch {
 struct State {
     last_number: u64,
     watches: BTreeMap<u64, Watch>,
-    keys: KeyIndex<SmallVec<[u64; 2]>>,
+    /// By key, the watches that have not heard of a change to it.
+    keys: KeyIndex<BTreeSet<u64>>,
 }
 
 /// The watches of a shard.
@@ -123,12 +123,9 @@ impl Watches {
         let watch = watches.get_mut(&number)?;
         watch.until = lasts.map(|lasts| clock::instant() + lasts);
         for (db, key, is_there) in keys {
-            // Few clients watch one key, but one may watch hundreds of thousands, and all others wait meanwhile.
-            let who = by_key.entry(db, key);
-            if who.contains(&number) {
-                continue;
-            }
-            who.push(number);
+            if !by_key.entry(db, key).insert(number) {
+ continue;
+}
             watch.bytes += bytes_of(key);
             watch.keys.push((db, key.to_vec(), is_there));
         }
@@ -148,7 +145,7 @@ impl Watches {
         self.count.store(state.watches.len(), Ordering::Relaxed);
         for (db, key, _) in watch.keys {
             state.keys.remove(db, &key, |numbers| {
-                numbers.retain(|other| *other != number);
+                numbers.remove(&number);
                 numbers.is_empty()
             });
         }
@@ -174,11 +171,10 @@ impl Watches {
     fn touch(&self, db: Db, key: &[u8]) {
         let mut state = self.state.lock();
         let State { watches, keys, .. } = &mut *state;
-        for number in keys.get(db, key).into_iter().flatten() {
-            if let Some(watch) = watches.get_mut(number) {
-                watch.changed = true;
-            }
-        }
+        keys.remove(db, key, |numbers| {
+            numbers.iter().for_each(|number| _ = watches.entry(*number).and_modify(|watch| watch.changed = true));
+            true
+        });
     }
 
     /// Marks the watches of keys in slots: another shard will change them.
@@ -267,6 +263,7 @@ mod tests {
         assert!(watches.holds(id, 3, THERE));
         watches.touch(Db(0), b"b");
         assert!(!watches.holds(id, 3, THERE));
+        assert!(!watches.has(Db(0), b"b"), "further writes to the key pay nothing for its marked watches");
         assert!(watches.holds(other, 3, THERE));
         watches.touch_all();
         assert!(!watches.holds(other, 3, THERE));
