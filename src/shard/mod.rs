@@ -84,6 +84,7 @@ pub use queue::replies::Replies;
 pub use read::Reads;
 pub use read::replica::{EngineReport, ExecuteOptions, Executed};
 pub use read::serve::Read;
+pub use read::together::Together;
 pub use recovery::Recovery;
 pub use recovery::departure::Departure;
 pub use recovery::remedy::{Remedy, ShardError};

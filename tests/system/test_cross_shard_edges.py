@@ -179,3 +179,25 @@ def test_time_stands_still_in_a_script_that_only_reads(server):
         while (seen := node.call("EVAL_RO", twice("redis.call('HEXISTS', KEYS[1], 'field')"), len(KEYS), *KEYS)) == [1, 1]:
             pass
         assert seen == [0, 0]
+
+
+def test_a_read_of_local_shards_sees_whole_transactions_and_whole_expiries(server):
+    node = server({"shards": 4, "cross-shard-max-ms": 30000})
+
+    def write():
+        with node.client() as client:
+            for number in range(200):
+                client.call("MSET", *(word for key in KEYS for word in (key, number)))
+                client.pipeline([("MULTI",), *(("PEXPIRE", key, 3) for key in KEYS), ("EXEC",)])
+                client.pipeline([("INCR", "other")] * 500)
+
+    with ThreadPoolExecutor() as pool, node.client() as client:
+        writing = pool.submit(write)
+        while not writing.done():
+            values, count = client.pipeline([("MGET", *KEYS), ("EXISTS", *KEYS)])
+            assert len(set(values)) == 1 and count in (0, len(KEYS))
+        writing.result()
+        for size in (10, 400_000):
+            values = [bytes([number]) * size for number in range(len(KEYS))]
+            client.pipeline([("SET", *pair) for pair in zip(KEYS, values, strict=True)])
+            assert client.call("MGET", *KEYS, "absent", KEYS[0]) == [*values, None, values[0]]

@@ -1,15 +1,20 @@
 //! Routes the commands with keys in several slots, for clients that may cross shards.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use smallvec::SmallVec;
 
 use super::dispatcher::{Dispatcher, Outcome, full};
 use super::pending::{DRIVER, Routed};
 use super::request::Request;
-use crate::cluster::node::router::Router;
-use crate::command::{CommandError, CommandSpec, Growth, Handler, Waiting, keys_of};
+use crate::clock::Tick;
+use crate::cluster::node::merge::merge;
+use crate::cluster::node::router::{Router, Split};
+use crate::command::{CommandError, CommandOutcome, CommandSpec, Growth, Handler, Waiting, keys_of};
 use crate::level::Level;
+use crate::resp::ReplyBuffer;
 use crate::server::connection::session::Session;
-use crate::shard::{Write, is_heavy};
+use crate::shard::{Together, Write, is_heavy};
 use crate::types::ReadPolicy;
 
 /// The positions of the shards that a command names keys of, or of all if it is about all keys. The table must not be empty.
@@ -38,6 +43,46 @@ impl Dispatcher<'_> {
     pub(super) fn is_atomic(&self, request: &Request<'_>, policy: ReadPolicy) -> bool {
         let by_key = !request.spec.keys.is_empty() && policy != ReadPolicy::Stale && !self.server.splits_commands();
         (by_key || (request.spec.is_swap() && Level::ATOMIC_SWAP.is_in_force())) && self.crosses_shards(request.session)
+    }
+
+    /// Answers a short read that divides by key, if this process can read all its shards now.
+    #[inline(never)]
+    pub(super) fn read_together(&mut self, request: &mut Request<'_>, mut split: Split<'_>) -> Option<Outcome> {
+        const KEYS_MAX: usize = 1024;
+        const REPLIES_MAX_BYTES: usize = 1 << 20;
+        let (spec, args, router) = (request.spec, request.args, self.router);
+        if args.len() > KEYS_MAX {
+            return None;
+        }
+        self.release();
+        split.parts.sort_unstable_by_key(|&(position, _)| router.target(position).id());
+        let wanted =
+            split.parts.iter().map(|(position, args)| (router.target(*position).local().map(|it| &**it), &args[..]));
+        let stores = Together::lock((spec, request.session.db), self.now, wanted)?;
+        let (begun, options, mut replies) = (Tick::now(), request.session.options(), ReplyBuffer::default());
+        replies.limit(REPLIES_MAX_BYTES);
+        let ends = stores.read(options, &mut replies, &mut self.tally)?;
+        // A tracking client must be known before the next write.
+        self.begin(request);
+        drop(stores);
+        let (replies, mut start) = (replies.into_vec(), 0);
+        let parts = split
+            .parts
+            .iter()
+            .zip(ends)
+            .map(|(part, end)| (part.0 as u16, &replies[std::mem::replace(&mut start, end)..end]));
+        let mut merged = Vec::with_capacity(replies.len());
+        merge(split.how, &split.routes, &parts.collect::<SmallVec<[_; 8]>>(), options.protocol, &mut merged);
+        request.out.reply(options.protocol).raw(&merged);
+        let (counters, nanos) = (&self.server.counters, Tick::now().nanos_since(begun));
+        let origin = || request.session.client.mailbox.origin();
+        counters.cross_shard.validated.fetch_add(1, Relaxed);
+        if counters.traffic.is_watched() {
+            counters.traffic.note(spec, args, nanos, merged.len(), origin);
+        }
+        self.tally.note(counters, (spec, args), nanos, &CommandOutcome::Done, origin);
+        self.busy_ns += nanos;
+        Some(Outcome::Done)
     }
 
     /// Routes a command with several slots that does not divide by key.

@@ -59,7 +59,13 @@ impl Dispatcher<'_> {
         };
         match route {
             Route::One(position) => self.route_to_shard(request, Routed { position, slot }, writes, policy),
-            Route::Split(_) if self.is_atomic(request, policy) => self.to_driver(request),
+            Route::Split(split) if self.is_atomic(request, policy) => {
+                let may_read_now = !writes && policy == ReadPolicy::Lease && request.batches.is_empty();
+                may_read_now
+                    .then(|| self.read_together(request, *split))
+                    .flatten()
+                    .unwrap_or_else(|| self.to_driver(request))
+            }
             Route::CrossSlot if self.crosses_shards(request.session) => {
                 self.route_across_slots(request, writes, policy)
             }

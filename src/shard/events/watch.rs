@@ -124,8 +124,8 @@ impl Watches {
         watch.until = lasts.map(|lasts| clock::instant() + lasts);
         for (db, key, is_there) in keys {
             if !by_key.entry(db, key).insert(number) {
- continue;
-}
+                continue;
+            }
             watch.bytes += bytes_of(key);
             watch.keys.push((db, key.to_vec(), is_there));
         }

@@ -5,6 +5,7 @@ mod prefetch;
 pub(super) mod replica;
 pub(super) mod serve;
 pub(super) mod store_lock;
+pub(super) mod together;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

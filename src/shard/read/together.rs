@@ -1,0 +1,74 @@
+//! Reads several shards that this process leads, at one moment and without the driver of transactions.
+//!
+//! While all their stores are locked and none of the slots is, no transaction on the keys is half committed. This is the only place
+//! that holds several stores. It locks them in the order of their shards, and only for reading.
+
+use parking_lot::RwLockReadGuard;
+use smallvec::SmallVec;
+
+use crate::command::{CommandSpec, ReadContext, keys_of};
+use crate::resp::ReplyBuffer;
+use crate::shard::events::key_events::is_there;
+use crate::shard::{ExecuteOptions, Shard, serves_keys};
+use crate::stats::counters::Tally;
+use crate::storage::store::Store;
+use crate::types::{Db, UnixMs};
+
+/// One shard's part of a read that divides by key.
+struct LockedPart<'a> {
+    shard: &'a Shard,
+    store: RwLockReadGuard<'a, Store>,
+    args: &'a [&'a [u8]],
+    time: UnixMs,
+}
+
+/// The stores of such a read, while they show one moment.
+pub struct Together<'a> {
+    spec: &'static CommandSpec,
+    db: Db,
+    parts: SmallVec<[LockedPart<'a>; 8]>,
+}
+
+impl<'a> Together<'a> {
+    /// Locks the shards, which come in ascending order. `None` if a part would have to wait, or its shard is not here.
+    pub fn lock(
+        (spec, db): (&'static CommandSpec, Db),
+        now: UnixMs,
+        wanted: impl Iterator<Item = (Option<&'a Shard>, &'a [&'a [u8]])>,
+    ) -> Option<Self> {
+        let mut parts = SmallVec::<[LockedPart<'a>; 8]>::new();
+        for (shard, args) in wanted {
+            // No other shard is to wait for this one's disk.
+            let shard = shard.filter(|shard| !shard.keyspaces.has_row_engines())?;
+            let store = shard.read().filter(|store| serves_keys(store, spec, args, false))?;
+            parts.push(LockedPart { shard, store, args, time: shard.time.of_read(now) });
+        }
+        // An entry in flight holds its shard's time back.
+        let latest = parts.iter().map(|part| part.time).max()?;
+        let is_current = |LockedPart { shard, store, args, time }: &LockedPart<'_>| {
+            let expires = |key| is_there(store, *time, db, key) && !is_there(store, latest, db, key);
+            let keys = || keys_of(spec, args).unwrap_or_default();
+            // Its lease may have ended while the later stores were locked.
+            shard.leads() && (*time == latest || !keys().iter().any(|&(at, _)| expires(args[at])))
+        };
+        parts.iter().all(is_current).then_some(Self { spec, db, parts })
+    }
+
+    /// Appends the parts' replies, and returns where each ends. `None` if one fails, or they exceed the buffer's limit.
+    pub fn read(
+        &self,
+        options: ExecuteOptions,
+        out: &mut ReplyBuffer,
+        tally: &mut Tally,
+    ) -> Option<SmallVec<[usize; 8]>> {
+        let read = |LockedPart { shard, store, args, time }: &LockedPart<'_>| {
+            let shared = shard.shared();
+            let context =
+                ReadContext { now: *time, touch: options.touch, ..shard.read_context(store, &shared, self.db, *time) };
+            let outcome =
+                shard.execute_read(self.spec, &context, args, &mut out.reply(options.protocol), tally).ok()?;
+            (outcome.error().is_none() && !out.is_cut()).then(|| out.len())
+        };
+        self.parts.iter().map(read).collect()
+    }
+}
