@@ -121,6 +121,20 @@ async fn segments_go_in_order_also_when_some_cannot_go() {
     assert_eq!(all(&mut owned(&open(dir.path(), options()), GROUP)).await.len(), 39);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_segment_that_was_purged_before_it_was_sealed_is_deleted() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = open(dir.path(), LogOptions { segment_bytes: 1 << 20, ..small_segments(FsyncPolicy::No) });
+    let mut group = owned(&log, GROUP);
+    append(&mut group, vec![entry(1, 0, payload(0, 100_000))]).await.expect("appended");
+    group.purge(id(1, 0)).await.expect("purged");
+    // The purge looks for segments to delete too, and should find none.
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    let sealed = segments(dir.path()).remove(0);
+    log.seal_segment().expect("sealed");
+    eventually("the sealed segment goes", || !sealed.exists()).await;
+}
+
 /// What one group lacks does not keep the others from being opened.
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_entries_concern_one_group_and_a_snapshot_makes_up_for_them() {

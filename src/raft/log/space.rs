@@ -63,6 +63,8 @@ impl SharedLog {
             shared.order(|orders| orders.work = true);
             return Err(io::ErrorKind::StorageFull.into());
         }
+        // No purge follows if every group has its snapshot already.
+        shared.order(|orders| orders.collect = true);
         shared.failure().map_or(Ok(()), Err)
     }
 }
