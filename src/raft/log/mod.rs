@@ -11,6 +11,7 @@
 //! | `mount` | whether the file system was mounted again |
 //! | `group` | what memory holds of a group: state, recent entries, index |
 //! | `queue`, `writer` | from encoded records to durable ones, batched across all groups |
+//! | `rounds` | when the groups that this node leads propose |
 //! | `recovery`, `scan` | from segments back to memory |
 //! | `damage` | what cannot be read, and what it costs each group |
 //! | `owner` | who may use a group's part of the log |
@@ -45,6 +46,7 @@ mod owner;
 mod queue;
 mod record;
 mod recovery;
+mod rounds;
 mod scan;
 mod segment;
 mod space;
@@ -66,6 +68,7 @@ pub use archiving::ArchiveHold;
 pub use damage::{OnlyVoter, Snapshots};
 pub use file::{LogFile, LogFiles, OsFiles, StallReason};
 pub use owner::GroupView;
+pub use rounds::Rounds;
 pub use scan::{check_body, check_segment};
 pub use storage::GroupLog;
 
@@ -430,6 +433,8 @@ pub struct SharedLog {
     shared: Arc<Shared>,
     threads: Mutex<Vec<std::thread::JoinHandle<()>>>,
     archive_hold: RwLock<Option<ArchiveHold>>,
+    /// Paces the proposals of its groups.
+    pub rounds: Rounds,
 }
 
 impl SharedLog {
@@ -441,7 +446,12 @@ impl SharedLog {
         let shared = Arc::new(recovery::open(dir, options)?);
         let threads = if shared.has_threads { threads::start(&shared) } else { Ok(Vec::new()) };
         let threads = threads.map_err(|error| LogError::io(dir, error))?;
-        Ok(Arc::new(Self { shared, threads: Mutex::new(threads), archive_hold: RwLock::default() }))
+        Ok(Arc::new(Self {
+            shared,
+            threads: Mutex::new(threads),
+            archive_hold: RwLock::default(),
+            rounds: Rounds::default(),
+        }))
     }
 
     /// Which of these groups the log in a directory has nothing of, not even a purge. Reads it and changes nothing. Blocking.

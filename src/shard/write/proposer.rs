@@ -48,6 +48,9 @@ impl Proposer {
         let begun = clock::instant();
         loop {
             shard.queue.changed().await;
+            if shard.is_replicated() {
+                shard.log.rounds.wait().await;
+            }
             let_others_join(&shard).await;
             gather(&shard, expected).await;
             while shard.queue.in_flight() < PROPOSALS_IN_FLIGHT_MAX {
@@ -163,13 +166,14 @@ pub(super) fn clock_seed(now: UnixMs, sequence: u64) -> u64 {
 
 async fn propose(shard: &Arc<Shard>, sequence: u64, payload: Vec<u8>) {
     let done = {
-        let shard = Arc::clone(shard);
+        let (shard, round) = (Arc::clone(shard), shard.is_replicated().then(|| shard.log.rounds.enter()));
         move |result: Result<LogIndex, ProposeError>| {
             if let Err(error) = result {
                 abandon(&shard, sequence, &error);
             }
             shard.time.entries().forget(sequence);
             shard.queue.entry_done();
+            round.inspect(|&round| shard.log.rounds.leave(round));
         }
     };
     // On an error `done` has run already.

@@ -1,0 +1,97 @@
+//! Keeps the groups that a node leads in step, so that their entries share syncs and writes to the bus.
+//!
+//! A *round* is the entries that were proposed together. The next ones wait until those are applied, but only briefly: a group
+//! that is stuck delays the others once.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+const ROUND_MAX: Duration = Duration::from_millis(5);
+
+#[derive(Default)]
+struct Round {
+    number: u64,
+    /// Its entries in flight.
+    entries: usize,
+    /// When it ends at the latest; `None` until it has an entry.
+    deadline: Option<Instant>,
+}
+
+/// The rounds of one node.
+#[derive(Default)]
+pub struct Rounds {
+    current: Mutex<Round>,
+    ended: Notify,
+}
+
+impl Rounds {
+    /// Waits for the end of the round in flight, if there is one.
+    pub async fn wait(&self) {
+        let ended = self.ended.notified();
+        let Round { number, deadline: Some(deadline), .. } = *self.current.lock() else { return };
+        if deadline <= Instant::now() || tokio::time::timeout_at(deadline, ended).await.is_err() {
+            self.leave_with(number, usize::MAX);
+        }
+    }
+
+    /// Adds an entry to the current round, and returns that round's number.
+    pub fn enter(&self) -> u64 {
+        let mut round = self.current.lock();
+        round.entries += 1;
+        round.deadline.get_or_insert_with(|| Instant::now() + ROUND_MAX);
+        round.number
+    }
+
+    /// Notes that an entry of a round is applied or given up.
+    pub fn leave(&self, number: u64) {
+        self.leave_with(number, 1);
+    }
+
+    fn leave_with(&self, number: u64, entries: usize) {
+        let mut round = self.current.lock();
+        if round.number != number {
+            return;
+        }
+        round.entries = round.entries.saturating_sub(entries);
+        if round.entries == 0 {
+            *round = Round { number: number + 1, ..Round::default() };
+            drop(round);
+            self.ended.notify_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_free(rounds: &Rounds) -> bool {
+        rounds.current.lock().deadline.is_none()
+    }
+
+    #[test]
+    fn a_round_ends_with_its_last_entry() {
+        let rounds = Rounds::default();
+        let (first, second) = (rounds.enter(), rounds.enter());
+        rounds.leave(first);
+        assert!(!is_free(&rounds));
+        rounds.leave(second);
+        assert!(is_free(&rounds));
+    }
+
+    #[tokio::test]
+    async fn a_stuck_entry_delays_the_others_once() {
+        let rounds = Rounds::default();
+        let stuck = rounds.enter();
+        rounds.wait().await;
+        assert!(is_free(&rounds));
+        let later = rounds.enter();
+        rounds.leave(stuck);
+        assert!(!is_free(&rounds));
+        rounds.leave(later);
+        assert!(is_free(&rounds));
+    }
+}
