@@ -38,6 +38,8 @@ if (mode === "cluster") {
 } else {
   const client = new (require("ioredis"))({ sentinels: nodes, name: "mymaster", failoverDetector: true });
   client.on("error", () => {});
+  // ioredis gives up for good if +switch-master arrives while it is asking a sentinel for the master.
+  client.on("end", () => client.connect().catch(() => {}));
   for await (const _ of createInterface({ input: process.stdin })) {
     for (let attempt = 0; ; attempt++) {
       try {
