@@ -1,13 +1,15 @@
 //! Keeps the groups that a node leads in step, so that their entries share syncs and writes to the bus.
 //!
 //! A *round* is the entries that were proposed together. The next ones wait until those are applied, but only briefly: a group
-//! that is stuck delays the others once.
+//! that is stuck delays the others once. A group does not wait for itself, so one shard keeps two entries in flight.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use crate::types::ShardId;
 
 const ROUND_MAX: Duration = Duration::from_millis(5);
 
@@ -16,6 +18,8 @@ struct Round {
     number: u64,
     /// Its entries in flight.
     entries: usize,
+    /// The only group that has entered it, if no other waits.
+    sole: Option<ShardId>,
     /// When it ends at the latest; `None` until it has an entry.
     deadline: Option<Instant>,
 }
@@ -29,17 +33,23 @@ pub struct Rounds {
 
 impl Rounds {
     /// Waits for the end of the round in flight, if there is one.
-    pub async fn wait(&self) {
+    pub async fn wait(&self, group: ShardId) {
         let ended = self.ended.notified();
-        let Round { number, deadline: Some(deadline), .. } = *self.current.lock() else { return };
+        let (number, deadline) = {
+            let mut round = self.current.lock();
+            round.sole.take_if(|sole| *sole != group);
+            let Round { number, deadline: Some(deadline), sole: None, .. } = *round else { return };
+            (number, deadline)
+        };
         if deadline <= Instant::now() || tokio::time::timeout_at(deadline, ended).await.is_err() {
             self.leave_with(number, usize::MAX);
         }
     }
 
     /// Adds an entry to the current round, and returns that round's number.
-    pub fn enter(&self) -> u64 {
+    pub fn enter(&self, group: ShardId) -> u64 {
         let mut round = self.current.lock();
+        round.sole = (round.entries == 0 || round.sole == Some(group)).then_some(group);
         round.entries += 1;
         round.deadline.get_or_insert_with(|| Instant::now() + ROUND_MAX);
         round.number
@@ -75,7 +85,7 @@ mod tests {
     #[test]
     fn a_round_ends_with_its_last_entry() {
         let rounds = Rounds::default();
-        let (first, second) = (rounds.enter(), rounds.enter());
+        let (first, second) = (rounds.enter(ShardId(1)), rounds.enter(ShardId(1)));
         rounds.leave(first);
         assert!(!is_free(&rounds));
         rounds.leave(second);
@@ -85,10 +95,12 @@ mod tests {
     #[tokio::test]
     async fn a_stuck_entry_delays_the_others_once() {
         let rounds = Rounds::default();
-        let stuck = rounds.enter();
-        rounds.wait().await;
+        let stuck = rounds.enter(ShardId(1));
+        rounds.wait(ShardId(1)).await;
+        assert!(!is_free(&rounds), "its own group did not wait");
+        rounds.wait(ShardId(2)).await;
         assert!(is_free(&rounds));
-        let later = rounds.enter();
+        let later = rounds.enter(ShardId(1));
         rounds.leave(stuck);
         assert!(!is_free(&rounds));
         rounds.leave(later);

@@ -49,7 +49,7 @@ impl Proposer {
         loop {
             shard.queue.changed().await;
             if shard.is_replicated() {
-                shard.log.rounds.wait().await;
+                shard.log.rounds.wait(shard.id()).await;
             }
             let_others_join(&shard).await;
             gather(&shard, expected).await;
@@ -166,7 +166,7 @@ pub(super) fn clock_seed(now: UnixMs, sequence: u64) -> u64 {
 
 async fn propose(shard: &Arc<Shard>, sequence: u64, payload: Vec<u8>) {
     let done = {
-        let (shard, round) = (Arc::clone(shard), shard.is_replicated().then(|| shard.log.rounds.enter()));
+        let (shard, round) = (Arc::clone(shard), shard.is_replicated().then(|| shard.log.rounds.enter(shard.id())));
         move |result: Result<LogIndex, ProposeError>| {
             if let Err(error) = result {
                 abandon(&shard, sequence, &error);
