@@ -6,6 +6,8 @@
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
+use super::store_lock::READ_TIMEOUT;
+use crate::command::events::EventClass;
 use crate::command::{CommandSpec, ReadContext, keys_of};
 use crate::resp::ReplyBuffer;
 use crate::shard::events::key_events::is_there;
@@ -29,8 +31,16 @@ pub struct Together<'a> {
     parts: SmallVec<[LockedPart<'a>; 8]>,
 }
 
+/// [`Shard::read`] that gives up soon on a standalone server too.
+fn try_read(shard: &Shard) -> Option<RwLockReadGuard<'_, Store>> {
+    if shard.is_replicated() {
+        return shard.read();
+    }
+    shard.store.try_read_for(READ_TIMEOUT).filter(|_| shard.group().read_gate() && !shard.lifecycle.is_out_of_service())
+}
+
 impl<'a> Together<'a> {
-    /// Locks the shards, which come in ascending order. `None` if a part would have to wait, or its shard is not here.
+    /// Locks the shards, which come in ascending order. `None` if a part would have to wait long, or its shard is not here.
     pub fn lock(
         (spec, db): (&'static CommandSpec, Db),
         now: UnixMs,
@@ -40,7 +50,11 @@ impl<'a> Together<'a> {
         for (shard, args) in wanted {
             // No other shard is to wait for this one's disk.
             let shard = shard.filter(|shard| !shard.keyspaces.has_row_engines())?;
-            let store = shard.read().filter(|store| serves_keys(store, spec, args, false))?;
+            // A read that is given up and repeated would announce its misses twice.
+            if shard.shared().events.has(EventClass::KeyMiss) {
+                return None;
+            }
+            let store = try_read(shard).filter(|store| serves_keys(store, spec, args, false))?;
             parts.push(LockedPart { shard, store, args, time: shard.time.of_read(now) });
         }
         // An entry in flight holds its shard's time back.
@@ -61,6 +75,7 @@ impl<'a> Together<'a> {
         out: &mut ReplyBuffer,
         tally: &mut Tally,
     ) -> Option<SmallVec<[usize; 8]>> {
+        let counted = (tally.hits, tally.misses);
         let read = |LockedPart { shard, store, args, time }: &LockedPart<'_>| {
             let shared = shard.shared();
             let context =
@@ -69,6 +84,10 @@ impl<'a> Together<'a> {
                 shard.execute_read(self.spec, &context, args, &mut out.reply(options.protocol), tally).ok()?;
             (outcome.error().is_none() && !out.is_cut()).then(|| out.len())
         };
-        self.parts.iter().map(read).collect()
+        let ends: Option<_> = self.parts.iter().map(read).collect();
+        if ends.is_none() {
+            (tally.hits, tally.misses) = counted;
+        }
+        ends
     }
 }
