@@ -123,7 +123,7 @@ impl Watches {
         let watch = watches.get_mut(&number)?;
         watch.until = lasts.map(|lasts| clock::instant() + lasts);
         for (db, key, is_there) in keys {
-            if !by_key.entry(db, key).insert(number) {
+            if watch.changed || !by_key.entry(db, key).insert(number) {
                 continue;
             }
             watch.bytes += bytes_of(key);
