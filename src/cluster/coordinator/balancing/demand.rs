@@ -22,6 +22,9 @@ use crate::command::{CommandSpec, Flags, table};
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 
+/// An estimate of the requests from MULTI to EXEC.
+const REQUESTS_PER_BLOCK: u64 = 10;
+
 /// A node's totals since its start; see [`NodeDemand`].
 #[derive(Clone, Copy, Encode, Decode)]
 struct Requests {
@@ -37,13 +40,19 @@ fn requests(node: &ClusterNode) -> Requests {
     let driven = [&counters.cross_shard.direct, &counters.cross_shard.locked, &counters.cross_shard.validated];
     let is_compound = |spec: &&CommandSpec| {
         spec.flags.has(Flags::SCRIPT)
-            || matches!(spec.name, "EXEC" | "MGET" | "MSET" | "LMOVE" | "BLMOVE" | "RPOPLPUSH" | "BRPOPLPUSH")
+            || spec.keys.len() > 1
+            || matches!(spec.name, "EXEC" | "MGET" | "MSET" | "MSETNX" | "MSETEX" | "SINTER" | "SUNION" | "SDIFF")
+            || matches!(spec.name, "SINTERCARD" | "ZINTER" | "ZINTERCARD" | "ZUNION" | "ZDIFF")
     };
+    let weight = |spec: &CommandSpec| if spec.name == "EXEC" { REQUESTS_PER_BLOCK } else { 1 };
     Requests {
         plain: forwarding.requests(false),
         redirected: forwarding.requests(true),
         remote: forwarding.forwarded_batches() + driven.iter().map(|count| count.load(Relaxed)).sum::<u64>(),
-        compound: table::all().filter(is_compound).map(|spec| counters.of(spec).calls.load(Relaxed)).sum(),
+        compound: table::all()
+            .filter(is_compound)
+            .map(|spec| weight(spec) * counters.of(spec).calls.load(Relaxed))
+            .sum(),
         cores: census::cores(node),
     }
 }
