@@ -228,12 +228,10 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 
 /// Why another node may not write now, although it may not know that yet.
 fn refusal_of_writes(node: &ClusterNode, caller: NodeId) -> Option<&'static str> {
-    /// CLIENT PAUSE waits so long for the transactions in flight. Holding them would keep their slots locked.
-    const IN_FLIGHT_MS: i64 = 1000;
     if node.import_excludes(caller) {
         return Some(crate::stats::import_hold::IMPORTING);
     }
-    (node.pauses.lasted_ms()? > IN_FLIGHT_MS)
+    (node.pauses.lasted_ms()? > super::node::pause::IN_FLIGHT_MS)
         .then_some("TRYAGAIN CLIENT PAUSE is in force; the command was not executed")
 }
 

@@ -55,6 +55,13 @@ def test_a_node_that_has_missed_a_pause_or_its_end_obeys_both(divided):
         assert (writer.read(), reader.read()) == ("OK", "PONG")
 
 
+def test_no_transaction_begins_after_the_reply_to_a_pause(divided):
+    _, first, unaware, one, other = divided
+    first.call("CLIENT", "PAUSE", 600_000, "WRITE")
+    with pytest.raises(ReplyError, match="TRYAGAIN"):
+        unaware.call("MSET", one, 1, other, 1)
+
+
 def test_a_leader_refuses_the_writes_of_a_node_that_has_missed_an_import(divided, server):
     (_, first, unaware, one, other), source = divided, server(kind="redis")
     wait_until("the import begins", lambda: first.call("REPLICAOF", HOST, source.port))

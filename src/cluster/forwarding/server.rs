@@ -36,7 +36,10 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 shard.scripts.keep_sources(&batch);
             }
             let writes = !batch.is_read_only();
-            while writes && node.pauses.lasted_ms().is_some() && shard.is_leader() && !node.is_ending() {
+            while writes && node.pauses.lasted_ms().is_some() && shard.is_leader() {
+                if node.is_ending() {
+                    return Ok(answer(Executed::NotLeader(None)));
+                }
                 tokio::time::sleep(crate::limits::FORWARD_RETRY).await;
             }
             if writes && node.import_excludes(incoming.node) {

@@ -1,4 +1,4 @@
-//! The newest CLIENT PAUSE or UNPAUSE for the whole cluster that this node knows of.
+//! What this node knows of CLIENT PAUSE and UNPAUSE for the whole cluster.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
@@ -6,6 +6,9 @@ use parking_lot::Mutex;
 
 use crate::clock;
 use crate::codec::{Decode, Encode};
+
+/// Transactions may still prepare for so long after a pause has begun. Holding them would keep their slots locked.
+pub(in crate::cluster) const IN_FLIGHT_MS: i64 = 1000;
 
 /// A `CLIENT PAUSE`.
 #[derive(Clone, Copy, Encode, Decode)]
@@ -24,11 +27,18 @@ pub(in crate::cluster) struct PauseOrder {
     pub(in crate::cluster) pause: Option<ClientPause>,
 }
 
+#[derive(Default)]
+struct Orders {
+    /// The stamp of the newest UNPAUSE.
+    ended_ms: i64,
+    /// The pauses since then, with their stamps.
+    pauses: Vec<(i64, ClientPause)>,
+}
+
 /// Orders can arrive late, twice and out of order.
 #[derive(Default)]
 pub(in crate::cluster) struct Pauses {
-    /// The stamps of the newest UNPAUSE and of the newest PAUSE.
-    stamps_ms: Mutex<[i64; 2]>,
+    orders: Mutex<Orders>,
     since_ms: AtomicI64,
     until_ms: AtomicI64,
 }
@@ -36,26 +46,43 @@ pub(in crate::cluster) struct Pauses {
 impl Pauses {
     /// An order that overrules all known ones.
     pub(in crate::cluster) fn order(&self, pause: Option<ClientPause>) -> PauseOrder {
-        PauseOrder { stamp_ms: self.stamps_ms.lock().iter().map(|it| it + 1).fold(clock::now().0, i64::max), pause }
+        let orders = self.orders.lock();
+        let newest_ms = orders.pauses.iter().map(|it| it.0).fold(orders.ended_ms, i64::max);
+        PauseOrder { stamp_ms: clock::now().0.max(newest_ms + 1), pause }
     }
 
-    /// Whether an order of the other kind is newer.
+    /// Whether an UNPAUSE is newer.
     pub(in crate::cluster) fn overrule(&self, order: PauseOrder) -> bool {
-        self.stamps_ms.lock()[usize::from(order.pause.is_none())] > order.stamp_ms
+        self.orders.lock().ended_ms > order.stamp_ms
     }
 
-    /// Calls `obey`, unless the order is overruled.
-    pub(in crate::cluster) fn accept<T>(&self, order: PauseOrder, obey: impl FnOnce() -> T) -> Option<T> {
-        let (mut stamps_ms, kind) = (self.stamps_ms.lock(), usize::from(order.pause.is_some()));
-        if stamps_ms[1 - kind] > order.stamp_ms {
+    /// Calls `obey`, unless the order is overruled. After a late UNPAUSE, it does so again for each newer pause.
+    pub(in crate::cluster) fn accept<T>(
+        &self,
+        order: PauseOrder,
+        mut obey: impl FnMut(Option<ClientPause>) -> T,
+    ) -> Option<T> {
+        let (mut orders, now_ms) = (self.orders.lock(), clock::now().0);
+        let Orders { ended_ms, pauses } = &mut *orders;
+        if *ended_ms > order.stamp_ms {
             return None;
         }
-        stamps_ms[kind] = stamps_ms[kind].max(order.stamp_ms);
-        if self.lasted_ms().is_none() {
-            self.since_ms.store(clock::now().0, Relaxed);
+        match order.pause {
+            Some(pause) => pauses.push((order.stamp_ms, pause)),
+            None => *ended_ms = order.stamp_ms,
         }
-        self.until_ms.store(order.pause.map_or(0, |it| it.until_ms.max(self.until_ms())), Relaxed);
-        Some(obey())
+        pauses.retain(|(stamp_ms, pause)| *stamp_ms >= *ended_ms && pause.until_ms > now_ms);
+        if self.lasted_ms().is_none() {
+            self.since_ms.store(now_ms, Relaxed);
+        }
+        self.until_ms.store(pauses.iter().map(|it| it.1.until_ms).max().unwrap_or(0), Relaxed);
+        let obeyed = obey(order.pause);
+        if order.pause.is_none() {
+            for &(_, pause) in &*pauses {
+                obey(Some(pause));
+            }
+        }
+        Some(obeyed)
     }
 
     /// The end of the last pause; 0 if it was ended by an order.
@@ -68,5 +95,26 @@ impl Pauses {
     pub(in crate::cluster) fn lasted_ms(&self) -> Option<i64> {
         let now_ms = (self.until_ms() > 0).then(|| clock::now().0)?;
         (now_ms < self.until_ms()).then(|| now_ms - self.since_ms.load(Relaxed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn orders_have_the_same_effect_in_any_sequence() {
+        let soon_ms = clock::now().0 + 600_000;
+        let pauses = [Some(2 * soon_ms), None, Some(soon_ms)];
+        for sequence in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            let (known, mut obeyed_ms) = (Pauses::default(), 0);
+            for at in sequence {
+                let pause = pauses[at as usize].map(|until_ms| ClientPause { until_ms, holds_reads: false });
+                known.accept(PauseOrder { stamp_ms: at + 1, pause }, |pause| {
+                    obeyed_ms = pause.map_or(0, |it| it.until_ms.max(obeyed_ms));
+                });
+            }
+            assert_eq!((known.until_ms(), obeyed_ms), (soon_ms, soon_ms), "{sequence:?}");
+        }
     }
 }

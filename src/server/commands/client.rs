@@ -11,7 +11,7 @@ use super::{client_kill, client_list, client_tracking, cluster};
 use crate::clock;
 use crate::cluster::node::pause::ClientPause;
 use crate::cluster::node::subscriber::Subscriber;
-use crate::cluster::relay::pauses::pause_cluster;
+use crate::cluster::relay::pauses::{is_cluster_paused, pause_cluster};
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::level::Level;
@@ -168,12 +168,13 @@ fn pause(call: &mut Call<'_>) -> Executed {
 /// Begins or ends a pause on all nodes, or on this one for a client that sees a Redis Cluster. A copy that is made after the
 /// reply to a pause has every acknowledged write.
 fn change_pause(call: &mut Call<'_>, pause: Option<ClientPause>) -> Executed {
-    let server = Arc::clone(call.server);
-    let is_for_all = !server.redirects(call.session) && Level::CLUSTER_PAUSE.is_in_force();
-    let settling = match call.server.cluster.as_ref().filter(|_| is_for_all) {
-        Some(node) => pause_cluster(node, server, pause),
-        None => server.obey_pause(pause),
-    };
+    let server = Arc::clone(call.server) as Arc<dyn Subscriber>;
+    let is_for_all = !call.server.redirects(call.session) && Level::CLUSTER_PAUSE.is_in_force();
+    let settling =
+        match call.server.cluster.as_ref().filter(|node| is_for_all || (pause.is_none() && is_cluster_paused(node))) {
+            Some(node) => pause_cluster(node, &server, pause),
+            None => server.obey_pause(pause),
+        };
     let timeout = pause.map_or(Duration::MAX, |it| Duration::from_millis(it.until_ms.abs_diff(clock::now().0) / 2));
     Ok(Some(Box::pin(async move {
         if !matches!(tokio::time::timeout(timeout, settling).await, Ok(true)) {
