@@ -146,7 +146,7 @@ def summary_parts(results: Results) -> list[str]:
         f'Medians over the commands of {WORKLOAD}. Above 1, kvorum is faster; "Valkey or Redis" is the faster of the two. '
         f"A standalone kvorum has its log on. Peers: {distinct(peer for each in origins for peer in each.peers)}. "
         f"At least {min(each.rounds for each in origins)} paired rounds on {distinct(each.machine for each in origins)}. "
-        f"A round takes at most about {max(each.seconds for each in origins):g} s per server, and leaves out the "
+        f"A round takes as little as {min(each.seconds for each in origins):g} s per server, and leaves out the "
         "compactions and snapshots that follow it."
     )
     heads = ["requests per second", "no pipeline", "pipeline of 16", "slower in", "lowest"]
