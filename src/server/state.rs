@@ -332,7 +332,7 @@ impl Subscriber for Server {
         self.obey_restore();
     }
 
-    fn obey_pause(self: Arc<Self>, pause: Option<ClientPause>) -> futures_util::future::BoxFuture<'static, bool> {
+    fn apply_pause(self: Arc<Self>, pause: Option<ClientPause>) -> futures_util::future::BoxFuture<'static, bool> {
         match pause {
             Some(ClientPause { until_ms, holds_reads }) => {
                 let mode = if holds_reads { PauseMode::All } else { PauseMode::Write };

@@ -37,7 +37,7 @@ def divided(cluster, request):
     return network, first, unaware, one, other
 
 
-def test_a_node_that_has_missed_a_pause_or_its_end_obeys_both(divided):
+def test_a_node_that_has_missed_a_pause_or_its_end_applies_both(divided):
     network, first, unaware, key, _ = divided
 
     def is_held(client, *command):

@@ -56,11 +56,11 @@ impl Pauses {
         self.orders.lock().ended_ms > order.stamp_ms
     }
 
-    /// Calls `obey`, unless the order is overruled. After a late UNPAUSE, it does so again for each newer pause.
+    /// Calls `apply`, unless the order is overruled. After a late UNPAUSE, it does so again for each newer pause.
     pub(in crate::cluster) fn accept<T>(
         &self,
         order: PauseOrder,
-        mut obey: impl FnMut(Option<ClientPause>) -> T,
+        mut apply: impl FnMut(Option<ClientPause>) -> T,
     ) -> Option<T> {
         let (mut orders, now_ms) = (self.orders.lock(), clock::now().0);
         let Orders { ended_ms, pauses } = &mut *orders;
@@ -76,13 +76,13 @@ impl Pauses {
             self.since_ms.store(now_ms, Relaxed);
         }
         self.until_ms.store(pauses.iter().map(|it| it.1.until_ms).max().unwrap_or(0), Relaxed);
-        let obeyed = obey(order.pause);
+        let applied = apply(order.pause);
         if order.pause.is_none() {
             for &(_, pause) in &*pauses {
-                obey(Some(pause));
+                apply(Some(pause));
             }
         }
-        Some(obeyed)
+        Some(applied)
     }
 
     /// The end of the last pause; 0 if it was ended by an order.
@@ -107,14 +107,14 @@ mod tests {
         let soon_ms = clock::now().0 + 600_000;
         let pauses = [Some(2 * soon_ms), None, Some(soon_ms)];
         for sequence in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
-            let (known, mut obeyed_ms) = (Pauses::default(), 0);
+            let (known, mut applied_ms) = (Pauses::default(), 0);
             for at in sequence {
                 let pause = pauses[at as usize].map(|until_ms| ClientPause { until_ms, holds_reads: false });
                 known.accept(PauseOrder { stamp_ms: at + 1, pause }, |pause| {
-                    obeyed_ms = pause.map_or(0, |it| it.until_ms.max(obeyed_ms));
+                    applied_ms = pause.map_or(0, |it| it.until_ms.max(applied_ms));
                 });
             }
-            assert_eq!((known.until_ms(), obeyed_ms), (soon_ms, soon_ms), "{sequence:?}");
+            assert_eq!((known.until_ms(), applied_ms), (soon_ms, soon_ms), "{sequence:?}");
         }
     }
 }

@@ -20,7 +20,7 @@ pub trait Subscriber: Send + Sync + 'static {
     /// Closes the data to clients if the metadata has a restore.
     fn obey_restore(&self);
     /// Begins a pause, or with `None` ends it. The future waits for the writes in flight, and tells whether they have ended.
-    fn obey_pause(self: Arc<Self>, pause: Option<ClientPause>) -> BoxFuture<'static, bool>;
+    fn apply_pause(self: Arc<Self>, pause: Option<ClientPause>) -> BoxFuture<'static, bool>;
     /// Applies a cluster-wide setting.
     ///
     /// # Errors

@@ -19,8 +19,8 @@ const RETRY: Duration = Duration::from_millis(200);
 /// UNPAUSE is repeated at least so long, because a restarted node does not know when the pause ends.
 const UNPAUSE_MIN_MS: i64 = 60_000;
 
-fn obey(node: &ClusterNode, server: &Arc<dyn Subscriber>, order: PauseOrder) -> BoxFuture<'static, bool> {
-    node.pauses.accept(order, |pause| Arc::clone(server).obey_pause(pause)).unwrap_or_else(|| Box::pin(async { true }))
+fn apply(node: &ClusterNode, server: &Arc<dyn Subscriber>, order: PauseOrder) -> BoxFuture<'static, bool> {
+    node.pauses.accept(order, |pause| Arc::clone(server).apply_pause(pause)).unwrap_or_else(|| Box::pin(async { true }))
 }
 
 /// Answers the other nodes.
@@ -29,7 +29,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
         let server = server.upgrade();
         async move {
             let order = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
-            let settling = obey(&node, &server.ok_or("the node is shutting down")?, order);
+            let settling = apply(&node, &server.ok_or("the node is shutting down")?, order);
             node.on_workers(async { codec::encode(&settling.await).map(Into::into).map_err(|error| error.to_string()) })
                 .await
         }
@@ -47,7 +47,7 @@ pub fn pause_cluster(
         node.pauses.order(pause),
         pause.map_or(node.pauses.until_ms().max(clock::now().0 + UNPAUSE_MIN_MS), |it| it.until_ms),
     );
-    let (here, state) = (obey(node, server, order), node.state().unwrap_or_default());
+    let (here, state) = (apply(node, server, order), node.state().unwrap_or_default());
     let tell = |&other: &NodeId| {
         let (node, (first, first_answer)) = (Arc::clone(node), oneshot::channel());
         runtime::spawn(async move {

@@ -173,7 +173,7 @@ fn change_pause(call: &mut Call<'_>, pause: Option<ClientPause>) -> Executed {
     let settling =
         match call.server.cluster.as_ref().filter(|node| is_for_all || (pause.is_none() && is_cluster_paused(node))) {
             Some(node) => pause_cluster(node, &server, pause),
-            None => server.obey_pause(pause),
+            None => server.apply_pause(pause),
         };
     let timeout = pause.map_or(Duration::MAX, |it| Duration::from_millis(it.until_ms.abs_diff(clock::now().0) / 2));
     Ok(Some(Box::pin(async move {
