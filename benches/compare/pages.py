@@ -105,7 +105,7 @@ def section_parts(results: Results, name: str, depth: int, plots: str, has_rows:
     section, kind = results[name], SECTIONS[name]
     parts = [f"{'#' * depth} {kind.title}", paragraph(kind.text), provenance(name, section)]
     for key, comparison in COMPARISONS.items():
-        if comparison.section == name and (rows := comparison.rows(results)):
+        if comparison.section == name and (has_rows or key in HEADLINES) and (rows := comparison.rows(results)):
             if has_rows:
                 parts.append(f"{'#' * (depth + 1)} Ratio: {comparison.title}")
             if key in HEADLINES:
