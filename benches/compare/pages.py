@@ -45,7 +45,7 @@ def interval(figure: Estimate) -> str:
 def provenance(name: str, section: Section) -> str:
     origin = section.origin
     peers = f", against {', '.join(origin.peers)}" if origin.peers else ""
-    rounds = "One measurement"
+    rounds = f"Medians of {origin.rounds} rounds" if SECTIONS[name].has_rounds else "One measurement"
     if section.cases:
         rounds = f"{origin.rounds} paired rounds of about {origin.seconds:g} s per server, with {origin.keys:,} keys"
     return paragraph(

@@ -9,7 +9,7 @@ from typing import NamedTuple
 VALKEY, REDIS, KVROCKS = "Valkey", "Redis", "Kvrocks"
 VALKEY_AOF, REDIS_AOF = "Valkey with AOF", "Redis with AOF"
 HASH, LSM, BTREE = "kvorum hash", "kvorum lsm", "kvorum btree"
-SHARDED = "kvorum hash, 8 shards"
+SHARDED, CLUSTER = "kvorum hash, 8 shards", "kvorum, three nodes"
 
 # The rows and columns that targets refer to.
 RESIDENT, EMPTY, PER_KEY = "resident MB", "resident MB when empty", "resident bytes per key"

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from compare import delays, footprint, throughput
+from compare import delays, footprint, queues, throughput
 from compare.contenders import Bench
 from compare.results import Case, Table
 
@@ -14,6 +14,8 @@ class Kind(NamedTuple):
     measure: Callable[[Bench], list[Case] | Table]
     title: str
     text: str
+    # Whether its table holds medians of rounds.
+    has_rounds: bool = False
 
 
 STRINGS = "Strings with 16-byte keys and 64-byte values. Bytes per key exclude the empty server."
@@ -43,6 +45,13 @@ SECTIONS = {
         throughput.cluster_aware_client,
         "Three nodes, cluster-aware client",
         f"{THREE_NODES} A third of the clients connect to each of three leaders, and use one hash tag of its shard.",
+    ),
+    "programs": Kind(
+        queues.measure,
+        "Job queues",
+        "Jobs per second of server CPU time, with one producer and one worker. Redis has no persistence. Redis with AOF and "
+        "the standalone kvorum sync every second. The replicated servers sync every write, and all three count.",
+        has_rounds=True,
     ),
     "always": Kind(throughput.always, "A sync for every write", "Each row uses the faster of Valkey and Redis."),
     "no-log": Kind(throughput.no_log, "Without a log", "No server writes to disk."),

@@ -6,7 +6,8 @@ from typing import NamedTuple
 
 from compare.comparisons import COMPARISONS, Row
 from compare.paired import Estimate, combine
-from compare.results import EMPTY, HASH, IDLE_CPU, MANY_SHARDS, RESIDENT, SMALL_LIMIT, STORED, VALKEY, Results
+from compare.queues import QUEUES
+from compare.results import CLUSTER, EMPTY, HASH, IDLE_CPU, MANY_SHARDS, REDIS, RESIDENT, SMALL_LIMIT, STORED, VALKEY, Results
 
 READS = ("GET", "LRANGE_100")
 SELECTIONS: dict[str, Callable[[Row], bool]] = {
@@ -51,6 +52,11 @@ SPEED = (
 )
 # The target, its section, row and column, the row that it is divided by, whether the limit is an upper one, the limit.
 COST = (
+    *(
+        (f"{queue} jobs per CPU second ÷ Redis's, {row}", "programs", row, queue, REDIS, False, limit)
+        for row, limit in ((HASH, 0.9), (CLUSTER, 0.3))
+        for queue in QUEUES
+    ),
     ("resident memory ÷ Valkey's, a million keys", "memory", HASH, RESIDENT, VALKEY, True, 0.9),
     ("resident memory ÷ Valkey's, ten million keys", "memory-10m", HASH, RESIDENT, VALKEY, True, 0.9),
     ("resident MB of an empty server", "memory", HASH, EMPTY, None, True, 20),
