@@ -27,6 +27,9 @@ const FIRST_RETRY: Duration = Duration::from_millis(1);
 /// Most bytes of a call that is executed where the connections between nodes are served.
 const QUICK_CALL_MAX_BYTES: usize = 16 * 1024;
 
+/// A leader's refusal of writes during a pause. The driver waits and tries again.
+pub const PAUSED: &str = "TRYAGAIN CLIENT PAUSE is in force; the command was not executed";
+
 /// How long a call may take.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
@@ -231,8 +234,7 @@ fn refusal_of_writes(node: &ClusterNode, caller: NodeId) -> Option<&'static str>
     if node.import_excludes(caller) {
         return Some(crate::stats::import_hold::IMPORTING);
     }
-    (node.pauses.lasted_ms()? > super::node::pause::IN_FLIGHT_MS)
-        .then_some("TRYAGAIN CLIENT PAUSE is in force; the command was not executed")
+    (node.pauses.lasted_ms()? > super::node::pause::IN_FLIGHT_MS).then_some(PAUSED)
 }
 
 async fn execute(shard: &Arc<Shard>, call: Call, (caller, refusal): (NodeId, Option<&str>)) -> Answer {

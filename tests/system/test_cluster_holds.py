@@ -23,6 +23,11 @@ def test_a_pause_holds_the_clients_of_every_node(cluster):
         assert [client.read() for client in clients] == ["OK"] * 4
 
 
+def is_held(client, *command):
+    client.send(Client.encode(command))
+    return not select.select([client.socket], [], [], 1)[0]
+
+
 @pytest.fixture
 def divided(cluster, request):
     """The network, two nodes whose link is cut, and two keys that both can write."""
@@ -39,11 +44,6 @@ def divided(cluster, request):
 
 def test_a_node_that_has_missed_a_pause_or_its_end_applies_both(divided):
     network, first, unaware, key, _ = divided
-
-    def is_held(client, *command):
-        client.send(Client.encode(command))
-        return not select.select([client.socket], [], [], 1)[0]
-
     first.call("CLIENT", "PAUSE", 600_000, "ALL")
     with unaware.client() as writer, unaware.client() as reader:
         assert is_held(writer, "SET", key, 1)
@@ -55,11 +55,14 @@ def test_a_node_that_has_missed_a_pause_or_its_end_applies_both(divided):
         assert (writer.read(), reader.read()) == ("OK", "PONG")
 
 
-def test_no_transaction_begins_after_the_reply_to_a_pause(divided):
+def test_a_transaction_waits_while_its_leaders_are_paused(divided):
     _, first, unaware, one, other = divided
     first.call("CLIENT", "PAUSE", 600_000, "WRITE")
-    with pytest.raises(ReplyError, match="TRYAGAIN"):
-        unaware.call("MSET", one, 1, other, 1)
+    with unaware.client() as writer:
+        assert is_held(writer, "MSET", one, 1, other, 1)
+        assert first.call("MGET", one, other) == [None, None]
+        first.call("CLIENT", "UNPAUSE")
+        assert writer.read() == "OK"
 
 
 def test_a_leader_refuses_the_writes_of_a_node_that_has_missed_an_import(divided, server):

@@ -14,6 +14,8 @@ use super::routes::Routes;
 use super::ways::drive;
 use crate::clock;
 use crate::cluster::node::errors::NO_LEADER;
+use crate::cluster::participants::PAUSED;
+use crate::cluster::relay::pauses::is_cluster_paused;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::runtime;
 use crate::server::Server;
@@ -21,6 +23,7 @@ use crate::types::Slot;
 
 /// A member with less time left fails together with the one whose time is up.
 const TIME_LEFT_MIN: Duration = Duration::from_millis(100);
+const PAUSE_RETRY: Duration = Duration::from_millis(100);
 
 /// Has the members of one job executed, in order.
 pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
@@ -118,6 +121,14 @@ pub(super) fn renew_deadlines(pending: &mut VecDeque<Member>) {
     }
 }
 
+/// A pause and its end reach the nodes at different times, so a leader can be paused while this node is not.
+async fn outwait_pause(server: &Server) {
+    tokio::time::sleep(PAUSE_RETRY).await;
+    while server.cluster.as_deref().is_some_and(is_cluster_paused) && !server.driver.is_ending.load(Relaxed) {
+        tokio::time::sleep(PAUSE_RETRY).await;
+    }
+}
+
 async fn run(server: &Arc<Server>, mut pending: VecDeque<Member>) {
     // Bounds on the next batches, the last one first, after a failure that may be due to their company.
     let mut counts_max: Vec<usize> = Vec::new();
@@ -147,6 +158,10 @@ async fn run(server: &Arc<Server>, mut pending: VecDeque<Member>) {
                 counts_max.push(1)
             }
             Err(Failure::Stopped(position, text)) => batch.remove(position).refuse(server, &text),
+            Err(Failure::Refused(text)) if text == PAUSED => {
+                is_late = false;
+                outwait_pause(server).await;
+            }
             Err(Failure::Refused(_)) if batch.len() > 1 => counts_max = vec![1; batch.len()],
             // The lock may concern only some of the clients, so each gets an attempt of its own.
             Err(Failure::Conflict) if counts_by_client(&batch).len() > 1 => {
