@@ -14,8 +14,7 @@ use super::envelope::{Decoder, Encoder, HEADER_MAX_BYTES, Header};
 use super::error::{ArchiveError, Result};
 use super::names::{ImageRef, Name};
 use super::objects::{ChainId, ImageHeader, Origin};
-use super::store::{blocking, encode};
-use crate::codec;
+use super::store::{blocking, decode_extended, encode};
 use crate::types::ShardId;
 
 /// S3 takes 10,000 parts of 5 MiB to 5 GiB. The size of an image is not known in advance, so parts double after each thousand.
@@ -90,6 +89,19 @@ impl io::Read for Counted {
     }
 }
 
+impl ImageHeader {
+    fn to_bytes(&self) -> Result<Vec<u8>> {
+        let Self { shard, last, first_slots, one_shard, in_cluster, databases, tag_prefixes } = self;
+        let fields = (shard, last, first_slots, one_shard, in_cluster, databases);
+        if tag_prefixes.is_empty() { encode(&fields) } else { encode(&(fields, tag_prefixes)) }
+    }
+
+    fn from_bytes(bytes: &[u8]) -> io::Result<Self> {
+        let ((shard, last, first_slots, one_shard, in_cluster, databases), more) = decode_extended(bytes)?;
+        Ok(Self { shard, last, first_slots, one_shard, in_cluster, databases, tag_prefixes: more.unwrap_or_default() })
+    }
+}
+
 impl Archive {
     /// Stores what `write` produces on a blocking thread, and returns the stored size. `progress` gets the bytes stored so far.
     pub async fn put_image(
@@ -100,7 +112,7 @@ impl Archive {
         progress: impl Fn(u64) + Send + Sync,
     ) -> Result<u64> {
         let name = Name::Image(ImageRef { chain, shard: header.shard, index: header.last.index });
-        let (store, attributes) = (&self.store, encode(&header)?);
+        let (store, attributes) = (&self.store, header.to_bytes()?);
         let failed = |error: object_store::Error| store.failed("write", name, &error);
         store.check_writable(name)?;
         let (mut unfinished, keys) = (Unfinished(None), store.keys.clone());
@@ -140,7 +152,7 @@ impl Archive {
         let header = Decoder::new(&bytes[..])
             .header(&name.to_string(), &store.keys)
             .map_err(|fault| store.fault(name, fault))?;
-        codec::decode(&header.attributes).map_err(|error| store.damaged(name, error))
+        ImageHeader::from_bytes(&header.attributes).map_err(|error| store.damaged(name, error))
     }
 
     /// Writes an image's body to a file, which is removed after a failure. `progress` gets the bytes read and their total.
@@ -197,6 +209,6 @@ impl Archive {
         // To the decoder, a failed download looks like a truncated object.
         fed.map_err(|error: object_store::Error| store.failed("read", name, &error))?;
         let Header { origin, attributes } = decoded.map_err(|fault| store.fault(name, fault))?;
-        Ok((codec::decode(&attributes).map_err(|error| store.damaged(name, error))?, origin))
+        Ok((ImageHeader::from_bytes(&attributes).map_err(|error| store.damaged(name, error))?, origin))
     }
 }

@@ -50,7 +50,7 @@ pub struct Origin {
 }
 
 /// What a replay needs to know about a shard besides the body of its snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageHeader {
     /// The shard.
     pub shard: ShardId,
@@ -64,6 +64,8 @@ pub struct ImageHeader {
     pub in_cluster: bool,
     /// The number of databases.
     pub databases: u16,
+    /// `hash-tag-prefixes`. Images before level 6 end without it.
+    pub tag_prefixes: String,
 }
 
 /// An applied log entry.

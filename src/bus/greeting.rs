@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! 1, 2  opening       magic 8 bytes "kvorumNB" | level in force u8 | newest level u8 | class u8 | nonce 32 bytes
+//!                     | if the newest level is at least 6: XXH3 of `hash-tag-prefixes` u64
 //! 3, 4  introduction  proofs u8 | for each: 32 bytes | cluster u128, 0: none | node u64
 //! ```
 //!
@@ -29,6 +30,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
+use twox_hash::XxHash3_64;
 
 use super::Class;
 use super::frame::{Header, Kind, OutFrame};
@@ -39,6 +41,7 @@ use crate::codec::{DecodeError, Reader};
 use crate::level::Level;
 use crate::limits::{BUS_FRAME_MAX_BYTES, BUS_GUEST_FRAME_MAX_BYTES};
 use crate::types::NodeId;
+use crate::types::tag_prefixes::TagPrefixes;
 
 const MAGIC: &[u8; 8] = b"kvorumNB";
 /// Longest payload of a frame of the greeting.
@@ -100,15 +103,21 @@ struct Opening {
     levels: RangeInclusive<Level>,
     class: u8,
     nonce: Nonce,
+    tag_prefixes: u64,
 }
 
 impl Opening {
     fn new(class: u8) -> io::Result<Self> {
-        Ok(Self { levels: Level::in_force()..=Level::newest(), class, nonce: nonce()? })
+        let tag_prefixes = XxHash3_64::oneshot(TagPrefixes::text_in_force().as_bytes());
+        Ok(Self { levels: Level::in_force()..=Level::newest(), class, nonce: nonce()?, tag_prefixes })
     }
 
     fn encode(&self) -> Vec<u8> {
-        [&MAGIC[..], &[self.levels.start().0, self.levels.end().0, self.class], &self.nonce].concat()
+        let mut bytes = [&MAGIC[..], &[self.levels.start().0, self.levels.end().0, self.class], &self.nonce].concat();
+        if *self.levels.end() >= Level::TAG_PREFIXES {
+            bytes.extend(self.tag_prefixes.to_le_bytes());
+        }
+        bytes
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
@@ -117,11 +126,16 @@ impl Opening {
             return Err(reader.error("the peer does not speak the kvorum bus protocol"));
         }
         let levels = Level(reader.u8()?)..=Level(reader.u8()?);
-        Ok(Self { levels, class: reader.u8()?, nonce: reader.array::<NONCE_BYTES>()? })
+        let (class, nonce) = (reader.u8()?, reader.array::<NONCE_BYTES>()?);
+        let tag_prefixes = if *levels.end() >= Level::TAG_PREFIXES { reader.u64()? } else { XxHash3_64::oneshot(b"") };
+        Ok(Self { levels, class, nonce, tag_prefixes })
     }
 
-    /// Refuses the other side if there is no level at which both can work.
-    fn check_levels(&self, theirs: &Self) -> Result<(), GreetingError> {
+    /// Refuses the other side if it computes other slots, or there is no level at which both can work.
+    fn check_fits(&self, theirs: &Self) -> Result<(), GreetingError> {
+        if self.tag_prefixes != theirs.tag_prefixes {
+            return refused("the nodes have different values of hash-tag-prefixes: set the same on all nodes");
+        }
         let needed = self.levels.start().max(theirs.levels.start());
         let known = self.levels.end().min(theirs.levels.end());
         if needed <= known {
@@ -234,7 +248,7 @@ where
     send(writer, Kind::Hello, ours.encode()).await?;
     let payload = receive(reader, Side::Dialled).await?;
     let opening = Opening::decode(&payload)?;
-    ours.check_levels(&opening)?;
+    ours.check_fits(&opening)?;
     said.add(&payload);
 
     let prove = |proven: &[u8]| own.secrets.prove(&said.with(Side::Dialled, proven));
@@ -274,7 +288,7 @@ where
     let payload = receive(reader, Side::WasDialled).await?;
     let opening = Opening::decode(&payload)?;
     let ours = Opening::new(opening.class)?;
-    ours.check_levels(&opening)?;
+    ours.check_fits(&opening)?;
     let class = Class::from_code(opening.class);
     said.add(&payload);
     said.add(&ours.encode());

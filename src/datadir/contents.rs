@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use super::{
     DataDir, DataDirError, IMPORT, NODE_ID, Persistence, UNFINISHED_RDB_PREFIX, VERSION, failed, read_line,
-    remove_if_present, sync_directory, write_file,
+    remove_if_present, require_level, sync_directory, write_file,
 };
 use crate::disk::{self, own_files};
+use crate::level::Level;
 use crate::types::ShardId;
 
 /// A marker's name and content. Only the content proves that a server wrote it.
@@ -17,11 +18,12 @@ const SAVE_POINTS: Marker = ("SAVE-POINTS", "the data here is set aside at a sta
 
 /// Names the folder to which the data is being moved. Half of the data must not be opened.
 const SETTING_ASIDE: &str = "SETTING-ASIDE";
+const TAG_PREFIXES: &str = "kvorum-tag-prefixes";
 
 /// Each is replaced through a file with `.tmp` after its name.
 const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED RESTORED SAVE-POINTS VERSION clock \
                      cluster-id cluster-users history kvorum-backup-place kvorum-identity kvorum-instance \
-                     kvorum-redis-files node-id ADOPTED SETTING-ASIDE";
+                     kvorum-redis-files kvorum-tag-prefixes node-id ADOPTED SETTING-ASIDE";
 
 /// Whether a server may create, replace or delete an entry of this name in its data directory.
 pub fn is_reserved(name: &str) -> bool {
@@ -103,6 +105,22 @@ impl DataDir {
         self.mark(CACHE, persistence == Persistence::None)
     }
 
+    /// Records `hash-tag-prefixes` while there is no data, and refuses another value afterwards.
+    pub fn check_tag_prefixes(&self, configured: &str, clustered: bool) -> Result<(), DataDirError> {
+        let stored = self.read(TAG_PREFIXES)?.unwrap_or_default();
+        if stored == configured {
+            return Ok(());
+        }
+        // A node has a log before it has a cluster.
+        if self.holds_data()? && (!clustered || self.cluster_id()?.is_some()) {
+            return Err(DataDirError::TagPrefixesChanged { stored, configured: configured.to_owned() });
+        }
+        if !configured.is_empty() {
+            require_level(&self.path, Level::TAG_PREFIXES)?;
+        }
+        write_file(&self.path, TAG_PREFIXES, configured)
+    }
+
     fn mark(&self, marker @ (name, text): Marker, is_set: bool) -> Result<(), DataDirError> {
         let path = self.path.join(name);
         match (is_marked(&self.path, marker)?, is_set) {
@@ -121,7 +139,7 @@ impl DataDir {
         let mut places = (1..).map(|number| self.path.join(format!("{prefix}-{number}")));
         let place = places.find(|path| path.symlink_metadata().is_err()).expect("the numbers do not end");
         disk::create_dir_all(&place).map_err(failed("create", &place))?;
-        for name in [VERSION, NODE_ID, IMPORT] {
+        for name in [VERSION, NODE_ID, IMPORT, TAG_PREFIXES] {
             if let Some(line) = self.read(name)? {
                 write_file(&place, name, &line)?;
             }

@@ -21,6 +21,7 @@
 //! | `kvorum-identity` | only after `kvorum repair --new-identity`: the new and the former ID, in 32 hexadecimal digits each |
 //! | `kvorum-instance` | the names of the RDB and append-only files by which a server finds this directory |
 //! | `kvorum-redis-files` | Redis's files, as they were when they were loaded or ignored (`server/persistence/save/known.rs`) |
+//! | `kvorum-tag-prefixes` | only with `hash-tag-prefixes`: the value by which the keys here got their slots |
 //! | `BOOT` | the boot id of the machine at the last start |
 //! | `CLEAN` | only between a clean shutdown and the next start: the boot id of the machine |
 //!
@@ -152,6 +153,17 @@ pub enum DataDirError {
         path: PathBuf,
         /// The cluster's number.
         cluster: String,
+    },
+    /// Its keys would be looked for in other slots.
+    #[error(
+        "hash-tag-prefixes is {configured:?}, but the keys in this data directory were stored with {stored:?}; restore \
+         the setting, or start with an empty data directory and import the data"
+    )]
+    TagPrefixesChanged {
+        /// What the directory has.
+        stored: String,
+        /// What the configuration says.
+        configured: String,
     },
     /// The operating system refuses something.
     #[error("cannot {action} {}", path.display())]

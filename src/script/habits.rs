@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::invocation::Invocation;
 use crate::command::split_keys;
-use crate::types::slot::hash_tag;
+use crate::types::slot::hashed_part;
 
 const PLACES: usize = 1 << 14;
 /// The lowest bits of a place. The others are those of its [`HabitKey`].
@@ -52,7 +52,7 @@ impl HabitKey {
     /// The key of a call with these declared keys.
     pub fn new(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
         const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
-        let has_tag = keys.first().is_some_and(|key| hash_tag(key).len() < key.len());
+        let has_tag = keys.first().is_some_and(|key| hashed_part(key).len() < key.len());
         let digest = u64::from_le_bytes(std::array::from_fn(|at| invocation.source[at]));
         let variant = ((invocation.function as u64) << 1) | u64::from(has_tag);
         Self((digest ^ variant.wrapping_mul(SPREAD)) & !STATE)

@@ -292,6 +292,11 @@ fn join(numbers: &[i64]) -> String {
     numbers.iter().map(i64::to_string).collect::<Vec<_>>().join(" ")
 }
 
+/// The canonical form of `hash-tag-prefixes`.
+pub(super) fn tag_prefixes(_current: &str, asked: &str) -> Result<String, String> {
+    crate::types::tag_prefixes::TagPrefixes::parse(asked).map(|rules| rules.text()).map_err(|error| error.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

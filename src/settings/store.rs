@@ -467,10 +467,11 @@ impl Settings {
 
     /// The names and values of the settings in which a restore's target should not differ unnoticed.
     pub fn compared_by_restores(&self) -> Vec<(String, String)> {
-        use Setting::{Appendfsync, Appendonly, Databases, DefaultEngine, Maxmemory};
+        use Setting::{Appendfsync, Appendonly, Databases, DefaultEngine, HashTagPrefixes, Maxmemory};
         let is_compared = |spec: &&SettingSpec| {
             (spec.cluster_wide && !spec.sensitive)
-                || [Appendfsync, Appendonly, Databases, DefaultEngine, Maxmemory].contains(&spec.setting)
+                || [Appendfsync, Appendonly, Databases, DefaultEngine, HashTagPrefixes, Maxmemory]
+                    .contains(&spec.setting)
         };
         SETTINGS.iter().filter(is_compared).map(|spec| (spec.name.to_owned(), self.get(spec.setting))).collect()
     }

@@ -242,6 +242,9 @@ with_ignored_settings! {
         /// Number of shards of a standalone server. Shards execute writes in parallel. The number is fixed when the
         /// data directory is created.
         Shards: "shards", Kind::Int { min: 1, max: 1024 }, "1", START;
+        /// Key prefixes that act as hash tags, separated by spaces. A `*` stands for one segment, as in `bull:*:`. The
+        /// list must be the same on all nodes, and is fixed once the data directory has data.
+        HashTagPrefixes: "hash-tag-prefixes", words(super::special::tag_prefixes, "key prefixes"), "", START;
         /// Storage engine for keys that match no `[[keyspace]]`. `hash` is in memory, `lsm` (RocksDB) is on disk and
         /// suits heavy writes, and `btree` (LMDB) is on disk and ordered by key.
         DefaultEngine: "default-engine", Kind::Enum(&["hash", "lsm", "btree"]), "hash", START;

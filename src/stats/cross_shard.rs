@@ -4,6 +4,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
+use super::common_prefixes::CommonPrefixes;
 use crate::limits::CROSS_SHARD_MAX_MS_DEFAULT;
 
 /// The counters of transactions across shards, since start or `CONFIG RESETSTAT`.
@@ -16,6 +19,8 @@ pub struct CrossShard {
     pub locked: AtomicU64,
     /// Transactions that this node has driven to their commit.
     pub commits: AtomicU64,
+    /// Those of them that were answered as soon as all shards had prepared.
+    pub early_replies: AtomicU64,
     /// Attempts that it has given up with nothing written.
     pub aborts: AtomicU64,
     /// Attempts that have met another transaction's lock, or whose validation has failed.
@@ -34,6 +39,8 @@ pub struct CrossShard {
     pub unknown_outcomes: AtomicU64,
     /// `cross-shard-max-ms`, for the shards.
     pub max_ms: AtomicU64,
+    /// What the keys of requests across slots have in common.
+    pub prefixes: Mutex<CommonPrefixes>,
 }
 
 impl Default for CrossShard {
@@ -43,6 +50,7 @@ impl Default for CrossShard {
             direct: AtomicU64::default(),
             locked: AtomicU64::default(),
             commits: AtomicU64::default(),
+            early_replies: AtomicU64::default(),
             aborts: AtomicU64::default(),
             conflicts: AtomicU64::default(),
             lock_waits: AtomicU64::default(),
@@ -52,18 +60,20 @@ impl Default for CrossShard {
             settled: AtomicU64::default(),
             unknown_outcomes: AtomicU64::default(),
             max_ms: AtomicU64::new(CROSS_SHARD_MAX_MS_DEFAULT),
+            prefixes: Mutex::default(),
         }
     }
 }
 
 impl CrossShard {
     /// All counters with their names.
-    pub fn named(&self) -> [(&'static str, &AtomicU64); 12] {
+    pub fn named(&self) -> [(&'static str, &AtomicU64); 13] {
         [
             ("validated", &self.validated),
             ("direct", &self.direct),
             ("locked", &self.locked),
             ("commits", &self.commits),
+            ("early_replies", &self.early_replies),
             ("aborts", &self.aborts),
             ("conflicts", &self.conflicts),
             ("lock_waits", &self.lock_waits),
@@ -87,6 +97,7 @@ impl CrossShard {
     }
 
     pub(super) fn reset(&self) {
+        *self.prefixes.lock() = CommonPrefixes::default();
         for (_, counter) in self.named() {
             counter.store(0, Relaxed);
         }

@@ -6,6 +6,7 @@
 pub mod address_space;
 pub mod budget;
 pub mod command_log;
+pub mod common_prefixes;
 pub mod counters;
 pub mod cpu;
 pub mod cross_shard;

@@ -23,6 +23,7 @@ pub mod score;
 pub mod slot;
 mod slot_set;
 pub mod stream_id;
+pub mod tag_prefixes;
 pub mod text;
 pub mod words;
 

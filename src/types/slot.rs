@@ -2,9 +2,10 @@
 //!
 //! The slot is the CRC-16 of the key modulo [`SLOT_COUNT`], where the CRC is the one called XMODEM
 //! (polynomial 0x1021, initial value 0, nothing reflected). A key with a hash tag (`{…}`) is hashed
-//! by the tag alone, so that a client can keep keys together.
+//! by the tag alone, so that a client can keep keys together. [`TagPrefixes`] can shorten what is hashed further.
 
 use super::ids::{SLOT_COUNT, Slot};
+use super::tag_prefixes::TagPrefixes;
 
 /// `TABLES[k][b]` is the CRC of byte `b` followed by `k` zero bytes; eight of them take in eight
 /// bytes at a step ("slicing by eight", Kounavis and Berry, 2005).
@@ -68,10 +69,21 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
+/// The part of a key that is hashed. Rules apply inside braces too, so that `name` and `{name}:more` stay together.
+#[inline]
+pub fn hashed_part(key: &[u8]) -> &[u8] {
+    let tag = if is_short_without_brace(key) { key } else { hash_tag(key) };
+    TagPrefixes::in_force().map_or(tag, |rules| rules.tag_of(tag))
+}
+
 /// The slot that a key belongs to.
 pub fn slot_of(key: &[u8]) -> Slot {
-    let hashed = if is_short_without_brace(key) { key } else { hash_tag(key) };
-    Slot(crc16(hashed) % SLOT_COUNT)
+    Slot(crc16(hashed_part(key)) % SLOT_COUNT)
+}
+
+/// The slot that a cluster client computes, which knows no rules.
+pub fn client_slot_of(key: &[u8]) -> Slot {
+    Slot(crc16(hash_tag(key)) % SLOT_COUNT)
 }
 
 /// Looks for `{` in a key of 8 to 32 bytes, a word at a time: calling `memchr` would cost as much as the CRC.

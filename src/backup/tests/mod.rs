@@ -32,7 +32,15 @@ fn entry(index: u64) -> Entry {
 
 fn header(shard: ShardId, index: u64) -> ImageHeader {
     let first_slots = SlotSet::default();
-    ImageHeader { shard, last: id(index), first_slots, one_shard: false, in_cluster: true, databases: 16 }
+    ImageHeader {
+        shard,
+        last: id(index),
+        first_slots,
+        one_shard: false,
+        in_cluster: true,
+        databases: 16,
+        tag_prefixes: String::new(),
+    }
 }
 
 fn flush() -> Option<Label> {

@@ -14,7 +14,7 @@ use crate::limits::BULK_MAX_BYTES_DEFAULT;
 use crate::resp::client::{Value, push_request};
 use crate::storage::rdb;
 use crate::storage::rdb::file::Entry;
-use crate::types::slot::slot_of;
+use crate::types::slot::client_slot_of;
 use crate::types::{Db, SLOT_COUNT, human};
 
 /// Bytes of requests that are sent together.
@@ -200,7 +200,7 @@ impl<'i> Sender<'i> {
     }
 
     fn push(&mut self, request: Request) -> Result<(), AdminError> {
-        let position = self.routes[usize::from(slot_of(&request.args[1]).0)];
+        let position = self.routes[usize::from(client_slot_of(&request.args[1]).0)];
         let link = &mut self.links[position];
         if std::mem::replace(&mut link.selected, request.db) != request.db {
             link.node.push(&[b"SELECT", request.db.0.to_string().as_bytes()]);
@@ -244,7 +244,7 @@ impl<'i> Sender<'i> {
             verdict @ (Verdict::Again | Verdict::Moved) => {
                 if verdict == Verdict::Moved {
                     let link = self.link_to(message.rsplit(' ').next().unwrap_or_default())?;
-                    self.routes[usize::from(slot_of(key).0)] = link;
+                    self.routes[usize::from(client_slot_of(key).0)] = link;
                 }
                 self.again.1 |= verdict == Verdict::Again || request.attempts > 0;
                 self.again.0.push(Request { attempts: request.attempts + 1, ..request });

@@ -20,11 +20,14 @@ use crate::server::Server;
 use crate::shard::locks::Client;
 use crate::shard::{Mailbox, Replies, Request};
 use crate::stats::counters::Tally;
+use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Slot, SlotSet};
 
 /// The replies of several clients together may have so many bytes, or as many as those of one.
 const GROUP_REPLIES_MAX_BYTES: usize = 1024 * 1024 * 1024;
+/// The share of requests from which `hash-tag-prefixes` are suggested.
+const SAMPLED_ONE_IN: u64 = 8;
 
 /// An error as a reply.
 pub(super) fn error_reply(text: &str) -> Vec<u8> {
@@ -77,10 +80,15 @@ impl Member {
             let watches = std::mem::take(&mut watches);
             let mut slots: Vec<Slot> = watches.iter().flat_map(|watched| watched.slots.iter().copied()).collect();
             let (mut bytes, mut sources, mut are_divisible) = (0, Vec::new(), true);
+            let seed = server.counters.next_read_seed();
+            let mut sampled_keys = (Rng::new(seed).below(SAMPLED_ONE_IN) == 0).then(Vec::new);
             for step in &request.steps {
                 let args = step.borrowed();
                 let keys = keys_of(step.spec, &args).unwrap_or_default();
                 slots.extend(keys.iter().map(|&(at, _)| slot_of(args[at])));
+                if let Some(sampled) = &mut sampled_keys {
+                    sampled.extend(keys.iter().map(|&(at, _)| args[at]));
+                }
                 if step.spec.is_swap() {
                     slots.extend(SlotSet::all().iter());
                 }
@@ -93,6 +101,9 @@ impl Member {
             }
             slots.sort_unstable();
             slots.dedup();
+            if let Some(keys) = sampled_keys.filter(|_| slots.len() > 1) {
+                server.counters.cross_shard.prefixes.lock().note(&keys);
+            }
             let (answer, answered) = oneshot::channel();
             let member = Self {
                 request,
@@ -102,7 +113,7 @@ impl Member {
                 is_divisible: are_divisible,
                 client,
                 deadline,
-                seed: server.counters.next_read_seed(),
+                seed,
                 mailbox: Arc::clone(&mailbox),
                 is_counted: options.count,
                 _sources: sources,

@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::dispatcher::Dispatcher;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS};
-use crate::command::{CommandError, CommandSpec, keys_of};
+use crate::command::{CommandError, CommandSpec, Shards, keys_of};
 use crate::server::connection::session::Session;
 use crate::server::network::topology::Topology;
 use crate::types::ReadPolicy;
-use crate::types::slot::slot_of;
+use crate::types::slot::{client_slot_of, slot_of};
 
 impl Dispatcher<'_> {
     /// Where a client that is redirected has to go instead, as Redis Cluster puts it.
@@ -29,7 +29,10 @@ impl Dispatcher<'_> {
         let &(first, _) = keys.first()?;
         let slot = slot_of(args[first]);
         if keys.iter().any(|&(index, _)| slot_of(args[index]) != slot) {
-            return Some(CommandError::Static(CROSS_SLOT));
+            // Clients group the keys of MGET and DEL by the slots that they compute. Such a command is split.
+            let is_grouped = matches!(spec.shards, Shards::ByKey { .. })
+                && keys.iter().all(|&(index, _)| client_slot_of(args[index]) == client_slot_of(args[first]));
+            return (!is_grouped).then_some(CommandError::Static(CROSS_SLOT));
         }
         if self.router.is_empty() {
             return Some(CommandError::Static(NO_SHARDS));
@@ -39,7 +42,8 @@ impl Dispatcher<'_> {
             None => false,
             Some(shard) => shard.is_leader() || (target.may_read_here(policy) && !spec.is_write()),
         };
-        if here {
+        // A client cannot follow a redirection to a slot that it does not compute.
+        if here || client_slot_of(args[first]) != slot {
             return None;
         }
         let node = self.server.cluster.as_ref().filter(|node| node.leads_owner_of(slot).is_none())?;

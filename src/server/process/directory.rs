@@ -7,7 +7,9 @@ use anyhow::Context as _;
 
 use super::runtime_files;
 use crate::datadir::DataDir;
-use crate::settings::Settings;
+use crate::level::Level;
+use crate::settings::{Setting, Settings};
+use crate::types::tag_prefixes::TagPrefixes;
 
 /// A cache that cannot write to `dir` gets a temporary directory, because Redis runs there too. Blocking.
 pub(super) fn open(settings: &Settings) -> anyhow::Result<DataDir> {
@@ -28,4 +30,14 @@ pub(super) fn open(settings: &Settings) -> anyhow::Result<DataDir> {
         }
         opened => Ok(opened?),
     }
+}
+
+/// Puts `hash-tag-prefixes` in force. No slot may have been computed yet.
+pub(super) fn enforce_tag_prefixes(settings: &Settings) -> anyhow::Result<()> {
+    let rules = TagPrefixes::parse(&settings.string(Setting::HashTagPrefixes))?;
+    if rules != TagPrefixes::default() {
+        Level::TAG_PREFIXES.known().context("hash-tag-prefixes")?;
+    }
+    assert!(rules.enforce(), "a process starts one server");
+    Ok(())
 }

@@ -71,6 +71,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let mut signals = Signals::catch()?;
     let program_pages = memory::ProgramPages::find();
     super::configuration::apply(&settings)?;
+    super::directory::enforce_tag_prefixes(&settings)?;
     descriptors::hold_maxclients(&settings);
     let listeners = Listeners::open(&settings)?;
     let addresses = listeners.addresses()?;
@@ -99,8 +100,10 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         );
     }
     let clustered = settings.bool(Setting::ClusterEnabled);
-    let clean = data_dir.take_clean_marker()?.is_some();
     data_dir.prepare(settings.persistence())?;
+    data_dir.check_cluster(clustered)?;
+    data_dir.check_tag_prefixes(&settings.string(Setting::HashTagPrefixes), clustered)?;
+    let clean = data_dir.take_clean_marker()?.is_some();
     if let Some(boot_id) = datadir::boot_id() {
         runtime::spawn(ClockFile::resume(data_dir.path(), boot_id).follow());
     }
@@ -114,7 +117,6 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         );
     }
 
-    data_dir.check_cluster(clustered)?;
     if !clustered {
         // No other build has to understand what it writes.
         datadir::require_level(data_dir.path(), Level::newest())?;

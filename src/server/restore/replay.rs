@@ -13,6 +13,7 @@ use crate::limits::THREAD_STACK_BYTES;
 use crate::runtime::block_in_place;
 use crate::shard::offline::{OfflineShard, Origin};
 use crate::types::ShardId;
+use crate::types::tag_prefixes::TagPrefixes;
 
 /// What is being done with a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,7 +135,12 @@ impl<'r> Replayer<'r> {
         let origin = Origin { id, first_slots: header.first_slots.clone(), one_shard, in_cluster, databases };
         let files = tempfile::tempdir_in(&self.work).map_err(RestoreError::of_file(self.work.path()))?;
         let body = self.body_of(id);
-        let shard = on_large_stack(|| OfflineShard::open(files.path(), &origin, (last.term, last.index), &body));
+        let shard = on_large_stack(|| {
+            if !TagPrefixes::parse(&header.tag_prefixes).map_err(io::Error::other)?.enforce() {
+                return Err(io::Error::other("one run cannot replay images with different hash-tag-prefixes"));
+            }
+            OfflineShard::open(files.path(), &origin, (last.term, last.index), &body)
+        });
         let shard = shard.map_err(RestoreError::of_shard(id, last.index))?;
         std::fs::remove_file(&body).map_err(RestoreError::of_file(&body))?;
         Ok(Opened { shard, header, files })

@@ -60,8 +60,8 @@ impl Archiver {
     /// Returns the size of the object.
     async fn transfer(&self, frozen: Frozen) -> Result<u64, Setback> {
         let Origin { id, first_slots, one_shard, in_cluster, databases } = frozen.origin.clone();
-        let header =
-            ImageHeader { shard: id, last: entry_id(frozen.last), first_slots, one_shard, in_cluster, databases };
+        let (last, tag_prefixes) = (entry_id(frozen.last), crate::types::tag_prefixes::TagPrefixes::text_in_force());
+        let header = ImageHeader { shard: id, last, first_slots, one_shard, in_cluster, databases, tag_prefixes };
         let is_wanted = Arc::new(());
         let (backups, shard, upload) = (Arc::clone(&self.backups), Arc::clone(&self.shard), Arc::downgrade(&is_wanted));
         let body = move |out: &mut dyn Write| write(&backups, &shard, frozen, upload, out);

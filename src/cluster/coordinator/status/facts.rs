@@ -272,6 +272,15 @@ impl Facts {
                 ));
             }
         }
+        let reports = self.reports().nodes.values().filter(|_| state.shards.len() > 1);
+        let prefixes: BTreeSet<_> = reports.flat_map(|it| it.health.common_prefixes.split_whitespace()).collect();
+        if !prefixes.is_empty() {
+            notes.push(format!(
+                "many transactions across shards have keys with a common prefix: a new cluster with hash-tag-prefixes \
+                 \"{}\" would run them in one slot, which must then hold all keys with that prefix",
+                Vec::from_iter(prefixes).join(" ")
+            ));
+        }
         // Whoever may see the status may not have the right to see keys.
         notes.extend(self.busy_keys.iter().filter(|key| key.is_hot).map(|key| {
             format!(

@@ -29,10 +29,12 @@ pub(in crate::cluster) struct Health {
     pub(in crate::cluster) network: Findings,
     /// The slots of the shards that it leads.
     pub(in crate::cluster) slots: BTreeMap<ShardId, Slots>,
-    /// The names of its planted bugs, from level 6 on. It and the next field are encoded as no bytes if both are empty.
+    /// The names of its planted bugs, from level 6 on. The fields from here on are encoded only from that level on.
     pub(in crate::cluster) planted_bugs: String,
     /// `total_error_replies`, from level 6 on.
     pub(in crate::cluster) error_replies: Option<u64>,
+    /// What its traffic suggests for `hash-tag-prefixes`.
+    pub(in crate::cluster) common_prefixes: String,
 }
 
 /// The slots of a shard, according to its log.
@@ -143,6 +145,7 @@ impl Health {
             slots: shards.iter().filter(|shard| shard.is_leader()).map(|it| (it.id(), Slots::of(node, it))).collect(),
             planted_bugs: node.factory.counters.planted.names(),
             error_replies: Some(node.factory.counters.errors.total()),
+            common_prefixes: node.factory.counters.cross_shard.prefixes.lock().suggestion(),
         }
     }
 }
@@ -195,12 +198,13 @@ impl Encode for Health {
         if *self == Self::default() {
             return Ok(());
         }
-        let Self { memory, disk, replicas, reserved, network, slots, planted_bugs, error_replies } = self;
+        let Self { memory, disk, replicas, reserved, network, slots, planted_bugs, error_replies, common_prefixes } =
+            self;
         (memory, disk, replicas, reserved, network, slots).encode(encoder)?;
         if planted_bugs.is_empty() && error_replies.is_none() {
             Ok(())
         } else {
-            (planted_bugs, error_replies).encode(encoder)
+            (planted_bugs, error_replies, common_prefixes).encode(encoder)
         }
     }
 }
@@ -212,11 +216,11 @@ impl<Context> Decode<Context> for Health {
             memory => memory?,
         };
         let (disk, replicas, reserved, network, slots) = Decode::decode(decoder)?;
-        let (planted_bugs, error_replies) = match Decode::decode(decoder) {
-            Err(DecodeValueError::UnexpectedEnd { .. }) => (String::new(), None),
+        let (planted_bugs, error_replies, common_prefixes) = match Decode::decode(decoder) {
+            Err(DecodeValueError::UnexpectedEnd { .. }) => Default::default(),
             of_level_6 => of_level_6?,
         };
-        Ok(Self { memory, disk, replicas, reserved, network, slots, planted_bugs, error_replies })
+        Ok(Self { memory, disk, replicas, reserved, network, slots, planted_bugs, error_replies, common_prefixes })
     }
 }
 

@@ -1,0 +1,116 @@
+//! `hash-tag-prefixes`: rules by which the beginning of a key acts as its hash tag.
+//!
+//! They decide slots, which logs, rows and snapshots store. So a process has one list for life, and a data directory, the nodes of
+//! a cluster and the replay of a backup must all have the same.
+
+use std::sync::OnceLock;
+
+const RULES_MAX: usize = 32;
+const RULE_MAX_BYTES: usize = 64;
+
+static IN_FORCE: OnceLock<TagPrefixes> = OnceLock::new();
+
+/// Why a text is no list of rules.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidPrefixes {
+    /// Each costs time for every key.
+    #[error("at most {RULES_MAX} prefixes of {RULE_MAX_BYTES} bytes each are allowed")]
+    TooLong,
+    /// A `*` has no end.
+    #[error("in {0:?}, each '*' needs a separator after it, as in 'bull:*:'; a prefix needs no '*' at its end")]
+    OpenStar(String),
+    /// A rule has a brace, a comma or a control character.
+    #[error("{0:?} contains a brace, a comma or a control character; separate prefixes with spaces")]
+    Character(String),
+}
+
+/// Rules in order of precedence. A `*` stands for the bytes up to the next character of its rule.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct TagPrefixes(Vec<String>);
+
+impl TagPrefixes {
+    /// Reads rules that are separated by spaces.
+    ///
+    /// # Errors
+    /// When one is invalid, or there are too many.
+    pub fn parse(text: &str) -> Result<Self, InvalidPrefixes> {
+        let parse = |(position, rule): (usize, &str)| match rule {
+            _ if position >= RULES_MAX || rule.len() > RULE_MAX_BYTES => Err(InvalidPrefixes::TooLong),
+            _ if rule.contains(['{', '}', ',']) || rule.contains(char::is_control) => {
+                Err(InvalidPrefixes::Character(rule.to_owned()))
+            }
+            _ if !rule.split('*').skip(1).all(|rest| rest.starts_with(|next: char| next.is_ascii())) => {
+                Err(InvalidPrefixes::OpenStar(rule.to_owned()))
+            }
+            _ => Ok(rule.to_owned()),
+        };
+        text.split_whitespace().enumerate().map(parse).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// What [`parse`](Self::parse) reads.
+    pub fn text(&self) -> String {
+        self.0.join(" ")
+    }
+
+    /// Makes these the rules of the process, which must hold no keys. Returns false if it has others.
+    #[must_use]
+    pub fn enforce(self) -> bool {
+        if self.0.is_empty() {
+            return Self::in_force().is_none();
+        }
+        IN_FORCE.set(self).err().is_none_or(|refused| Self::in_force() == Some(&refused))
+    }
+
+    /// The rules of the process, if it has any.
+    #[inline]
+    pub fn in_force() -> Option<&'static Self> {
+        IN_FORCE.get()
+    }
+
+    /// The text of the rules of the process.
+    pub fn text_in_force() -> String {
+        Self::in_force().map(Self::text).unwrap_or_default()
+    }
+
+    /// The beginning of a name that the first fitting rule matches, or else all of it.
+    #[inline(never)]
+    pub fn tag_of<'n>(&self, name: &'n [u8]) -> &'n [u8] {
+        self.0.iter().find_map(|rule| matched_len(rule.as_bytes(), name)).map_or(name, |len| &name[..len])
+    }
+}
+
+fn matched_len(rule: &[u8], name: &[u8]) -> Option<usize> {
+    rule.iter().enumerate().try_fold(0, |len, (at, byte)| match byte {
+        b'*' => memchr::memchr(rule[at + 1], &name[len..]).map(|skipped| len + skipped),
+        _ => (name.get(len) == Some(byte)).then_some(len + 1),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_rule_that_fits_gives_the_tag() {
+        let rules = TagPrefixes::parse(" bull:*:  bull rq: */*/").unwrap();
+        for (name, tag) in [
+            ("bull:mail:17:lock", "bull:mail:"),
+            ("bull::1", "bull::"),
+            ("bull:mail", "bull"),
+            ("rq:job:a/b/c", "rq:"),
+            ("a/b/c", "a/b/"),
+            ("RQ:job", "RQ:job"),
+            ("rq", "rq"),
+            ("", ""),
+        ] {
+            assert_eq!(rules.tag_of(name.as_bytes()), tag.as_bytes(), "{name}");
+        }
+    }
+
+    #[test]
+    fn likely_mistakes_are_refused() {
+        for text in ["bull:*", "a**:", "{a}", "a:,b:", "a\0", &"a ".repeat(33), &"a".repeat(65)] {
+            assert!(TagPrefixes::parse(text).is_err(), "{text}");
+        }
+    }
+}
