@@ -300,6 +300,9 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
                 return not_leader(shard.leader());
             }
             let at = Address::new(Db(*db), key);
+            if shard.locks.is_locked(at.slot) && !shard.catch_up().await {
+                return not_leader(shard.leader());
+            }
             let Some(bytes) = shard.memory_usage(at, *samples as usize) else {
                 return Ok(Reply::Moved(SentTo(shard.slots.sent_to(at.slot))));
             };

@@ -55,6 +55,8 @@ fn usage(call: &mut Call<'_>) -> Executed {
     // Other nodes may be of a build that does not know the question.
     let is_known = Level::VALUE_CONDITIONS.is_in_force();
     let (here, at) = (target.serving().or_else(|| target.local().filter(|_| !is_known)), Address::new(db, key));
+    // The client of a transaction may have its reply already.
+    let here = here.filter(|shard| server.cluster.is_none() || !shard.locks.is_locked(at.slot));
     if let Some(bytes) = here.and_then(|shard| shard.memory_usage(at, samples)) {
         write(&mut call.reply(), bytes?);
         return DONE;

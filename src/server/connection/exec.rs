@@ -117,6 +117,11 @@ impl Connection {
         let mut turn_began = clock::instant();
         let mut has_failed = false;
         for queued in &commands {
+            let early_replies = &self.server.driver.early_replies;
+            if matches!(queued.spec.handler, Handler::Server(command) if early_replies.precede(command, &queued.borrowed()))
+            {
+                early_replies.outwait().await;
+            }
             let needs_block = match queued.spec.handler {
                 Handler::Server(command) => matches!(command, ServerCommand::Publish | ServerCommand::Spublish),
                 _ => true,

@@ -36,6 +36,8 @@ enum Step {
     Exec(Box<Exec>),
     /// Clients are paused.
     Paused,
+    /// Wait until the transactions that were answered early are executed.
+    AwaitCommits,
     /// Other tasks should have a turn.
     Yield,
     /// The session is over once the replies are sent.
@@ -142,6 +144,11 @@ impl Connection {
                 Step::Submit => self.finish_batches().await,
                 Step::Wait(pending) => self.finish_command(pending).await,
                 Step::Exec(transaction) => Box::pin(self.exec(*transaction)).await,
+                Step::AwaitCommits => {
+                    Box::pin(server.driver.early_replies.outwait()).await;
+                    self.session.has_awaited_commits = true;
+                    Ok(())
+                }
                 Step::Paused => match self.session.flush_mark {
                     FlushMark::Wanted(spec) => {
                         Box::pin(server.mark_before_flush(&mut self.session, spec)).await;
@@ -166,7 +173,7 @@ impl Connection {
     fn may_keep_turn(&self, step: &Step) -> bool {
         !self.input.is_empty()
             && match step {
-                Step::Wait(_) | Step::Exec(_) => true,
+                Step::Wait(_) | Step::Exec(_) | Step::AwaitCommits => true,
                 Step::Submit => self.batches.are_read_only(),
                 Step::Drained | Step::Paused | Step::Yield | Step::Close => false,
             }
@@ -252,6 +259,7 @@ impl Connection {
                 let args: Arguments<'_> = aside.iter().map(Vec::as_slice).collect();
                 let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
                 drop(args);
+                self.session.has_awaited_commits = false;
                 if let FlushMark::Tried = self.session.flush_mark {
                     self.session.flush_mark = FlushMark::None;
                 }
@@ -267,7 +275,7 @@ impl Connection {
                 let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
                 dispatcher.requests += 1;
                 if !matches!(outcome, Outcome::Done) || self.session.closing || self.session.skips_next() {
-                    let keep = matches!(outcome, Outcome::FlushFirst | Outcome::Paused);
+                    let keep = matches!(outcome, Outcome::FlushFirst | Outcome::CommitsFirst | Outcome::Paused);
                     let kept: Kept = if keep { args.iter().map(|arg| arg.to_vec()).collect() } else { Vec::new() };
                     drop(args);
                     if let Some(step) = self.after(outcome, || kept) {
@@ -298,6 +306,10 @@ impl Connection {
             Outcome::FlushFirst => {
                 self.aside = Some(request());
                 Step::Submit
+            }
+            Outcome::CommitsFirst => {
+                self.aside = Some(request());
+                Step::AwaitCommits
             }
             Outcome::Paused => {
                 self.aside = Some(request());

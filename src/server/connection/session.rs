@@ -71,6 +71,8 @@ pub struct Session {
     pub is_in_exec: bool,
     /// The backup mark before a flush.
     pub flush_mark: FlushMark,
+    /// The current command has waited for the transactions that were answered early.
+    pub has_awaited_commits: bool,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Option<Arc<Tracker>>,
     /// `CLIENT CACHING` makes an exception of the next command.
@@ -103,6 +105,7 @@ impl Session {
             is_subscribed: false,
             is_in_exec: false,
             flush_mark: FlushMark::None,
+            has_awaited_commits: false,
             tracker: None,
             has_opted: false,
             transaction: None,

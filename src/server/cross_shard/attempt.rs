@@ -11,12 +11,13 @@ use tokio::task::JoinSet;
 
 pub(super) use committing::Proposal;
 
+use super::early_replies::Permit;
 use super::failure::Failure;
 use super::routes::{Routes, until};
 use crate::clock;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::runtime;
-use crate::shard::locks::{Answer, Call, Step, TransactionId};
+use crate::shard::locks::{Answer, Call, Step, Steps, TransactionId};
 use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 
 /// How long the next attempt waits for the locks of this one to be dropped.
@@ -42,13 +43,15 @@ pub(super) struct Attempt {
     held: BTreeMap<ShardId, Held>,
     /// The shards that may have a record which the driver may still abort.
     abortable: BTreeSet<ShardId>,
+    /// The `Commit` calls that follow an early reply.
+    deferred: Option<(Vec<(ShardId, Steps)>, Permit)>,
 }
 
 impl Attempt {
     pub(super) fn new(routes: Routes, deadline: Instant) -> Self {
         let node = routes.participants().node.map_or(NodeId(0), |node| node.number);
         let id = routes.server.driver.next_id(node);
-        Self { routes, id, deadline, held: BTreeMap::new(), abortable: BTreeSet::new() }
+        Self { routes, id, deadline, held: BTreeMap::new(), abortable: BTreeSet::new(), deferred: None }
     }
 
     /// The latest time at which one of its locks was taken.

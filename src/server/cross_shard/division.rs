@@ -98,6 +98,11 @@ impl Division {
 }
 
 impl Assembly {
+    /// Whether its reply depends on the shards'.
+    pub(super) fn needs_replies(&self) -> bool {
+        !self.commands.iter().all(|command| command.is_always_ok)
+    }
+
     /// The request's reply; `None` if a reply that it needs was lost.
     pub(super) fn reply(&self, replies: &ShardReplies, protocol: Protocol) -> Option<Vec<u8>> {
         let mut out = Vec::new();

@@ -133,7 +133,7 @@ impl<T> Groups<T> {
         group
     }
 
-    fn is_any_wanted(&self, slots: &[Slot]) -> bool {
+    pub(super) fn is_any_wanted(&self, slots: &[Slot]) -> bool {
         slots.iter().any(|slot| self.wanted.contains_key(slot))
     }
 

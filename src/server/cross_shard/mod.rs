@@ -14,6 +14,7 @@
 //! | `validated.rs`, `ways.rs` | the ways, and their retries |
 //! | `attempt.rs`, `attempt/` | the steps of one transaction id |
 //! | `trial.rs`, `access.rs`, `execute/` | commands and scripts that run before anything is written |
+//! | `early_replies.rs` | replies that do not wait for `Commit` |
 //! | `routes.rs`, `failure.rs` | where calls go, and why an attempt ends |
 //! | `settling.rs` | leaders finish what drivers have left |
 //!
@@ -25,6 +26,7 @@
 mod access;
 mod attempt;
 mod division;
+mod early_replies;
 mod execute;
 mod failure;
 mod groups;
@@ -51,6 +53,7 @@ use crate::clock;
 use crate::shard::locks::TransactionId;
 use crate::shard::{ExecuteOptions, Mailbox, Request, WatchId};
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
+use early_replies::EarlyReplies;
 use groups::Groups;
 use member::Member;
 
@@ -87,6 +90,7 @@ pub(in crate::server) struct Driver {
     /// The slots that were found locked, and since when they are collected.
     contended: Mutex<Option<(Instant, SlotSet)>>,
     is_ending: AtomicBool,
+    pub(in crate::server) early_replies: EarlyReplies,
 }
 
 impl Default for Driver {
@@ -98,6 +102,7 @@ impl Default for Driver {
             epochs: Mutex::default(),
             contended: Mutex::default(),
             is_ending: AtomicBool::default(),
+            early_replies: EarlyReplies::default(),
         }
     }
 }

@@ -41,8 +41,10 @@ fn enter(server: &Arc<Server>, members: Vec<Member>, slots: Vec<Slot>) {
     }
     let size = size_of_all(&members);
     let group = server.driver.groups.lock().enter(members, slots, size);
-    if let Some(group) = group {
-        start(server, group);
+    match group {
+        Some(group) => start(server, group),
+        // The group that it waits for may have any shards.
+        None => server.router().shards().for_each(|shard| shard.locks.hasten_commits()),
     }
 }
 
@@ -90,7 +92,7 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>) {
     let members: VecDeque<Member> = items.into_iter().flatten().collect();
     runtime.spawn(async move {
         let turn = Turn { server, slots };
-        run(&turn.server, members).await;
+        run(&turn, members).await;
     });
 }
 
@@ -129,7 +131,7 @@ async fn outwait_pause(server: &Server) {
     }
 }
 
-async fn run(server: &Arc<Server>, mut pending: VecDeque<Member>) {
+async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>) {
     // Bounds on the next batches, the last one first, after a failure that may be due to their company.
     let mut counts_max: Vec<usize> = Vec::new();
     let mut is_first = true;
@@ -145,10 +147,12 @@ async fn run(server: &Arc<Server>, mut pending: VecDeque<Member>) {
         let driven = drive(server, &mut batch, may_grow).await;
         let has_advanced = driven.as_ref().err().is_none_or(|it| !it.is_transient() && *it != Failure::Unknown);
         match driven {
-            Ok(answers) => {
+            Ok((answers, attempt)) => {
                 for (member, answered) in batch.drain(..answers.len()).zip(answers) {
                     member.answer(server, answered);
                 }
+                let is_wanted = server.driver.groups.lock().is_any_wanted(slots);
+                attempt.finish(is_wanted || !batch.is_empty() || !pending.is_empty()).await;
             }
             Err(Failure::Stopped(position, text)) if position > 0 && is_shared_limit(&text) => {
                 counts_max.push(position)

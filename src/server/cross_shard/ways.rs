@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::access::Access;
 use super::attempt::{Attempt, Proposal};
-use super::division::Division;
+use super::division::{Assembly, Division};
 use super::failure::{Failure, REPLY_LOST, too_large};
 use super::member::{Answered, Member, client_of, deadline_of, error_reply, size_of_all, slots_of};
 use super::routes::Rounds;
@@ -89,12 +89,13 @@ struct Transaction<'a> {
 }
 
 /// Executes a batch as one transaction. Answers for its first members, one at least; the others are not executed. A transient
-/// failure is returned only after the earliest deadline. With `may_grow`, members may be appended.
+/// failure is returned only after the earliest deadline. With `may_grow`, members may be appended. The caller
+/// [finishes](Attempt::finish) the attempt.
 pub(super) async fn drive(
     server: &Arc<Server>,
     batch: &mut Vec<Member>,
     may_grow: bool,
-) -> Result<Vec<Answered>, Failure> {
+) -> Result<(Vec<Answered>, Attempt), Failure> {
     let (slots, deadline, counters) = (slots_of(batch), deadline_of(batch), &server.counters.cross_shard);
     let mut transaction =
         Transaction { server, batch, may_grow, slots, has_conflicted: false, failed_attempts: 0, strayed_runs: 0 };
@@ -105,7 +106,7 @@ pub(super) async fn drive(
             Ok(routes) => {
                 let mut attempt = Attempt::new(routes, deadline);
                 let failure = match transaction.attempt(&mut attempt).await {
-                    Ok(answers) => return Ok(answers),
+                    Ok(answers) => return Ok((answers, attempt)),
                     Err(failure) => failure,
                 };
                 counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
@@ -180,8 +181,9 @@ impl Transaction<'_> {
             assemblies.push(keys.is_some().then(|| division.add(&member.request, &shard_of)));
         }
         let client = client_of(self.server, batch);
-        let proposal =
-            Proposal { operations: division.operations, slots, client, answers: true, ..Proposal::default() };
+        let (operations, needs_replies) =
+            (division.operations, assemblies.iter().flatten().any(Assembly::needs_replies));
+        let proposal = Proposal { operations, slots, client, answers: true, needs_replies, ..Proposal::default() };
         let replies = attempt.commit(proposal).await?;
         let answers = batch.iter().zip(assemblies).map(|(member, assembly)| match assembly {
             Some(assembly) => assembly.reply(&replies, client.protocol()).unwrap_or_else(|| error_reply(REPLY_LOST)),

@@ -49,6 +49,8 @@ pub enum Outcome {
     Submit,
     /// It must wait for the batches, which are to be submitted first; then it is to be dispatched again.
     FlushFirst,
+    /// Dispatch it again once the transactions that were answered early are executed.
+    CommitsFirst,
     /// Clients are paused: it is to be dispatched again when they are not.
     Paused,
     /// It has begun, and is to go on when the replies so far were sent and others had a turn.
@@ -190,7 +192,7 @@ impl<'s> Dispatcher<'s> {
             }
             _ => self.dispatch_any(session, batches, (spec, args), out),
         };
-        if session.has_opted && !matches!(outcome, Outcome::FlushFirst | Outcome::Paused) {
+        if session.has_opted && !matches!(outcome, Outcome::FlushFirst | Outcome::CommitsFirst | Outcome::Paused) {
             session.spend_caching(spec.map_or(args[0], |spec| spec.name.as_bytes()));
         }
         outcome

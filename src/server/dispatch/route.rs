@@ -90,6 +90,11 @@ impl Dispatcher<'_> {
         match command {
             Multi | Exec | Discard | Watch | Unwatch => self.transact(request, command),
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
+            _ if !request.session.has_awaited_commits
+                && self.server.driver.early_replies.precede(command, request.args) =>
+            {
+                Outcome::CommitsFirst
+            }
             // An extra flush would use up CLIENT REPLY SKIP.
             Publish | Spublish
                 if request.batches.last_publisher == LastPublisher::Script && !request.session.skips_next() =>

@@ -211,6 +211,7 @@ impl Server {
             let mut before = None;
             loop {
                 // Writes that were sent before the pause may still be in flight.
+                self.driver.early_replies.outwait().await;
                 let router = self.router();
                 join_all(router.shards().map(|shard| shard.apply_all())).await;
                 let waiting = self.sum(|shard| shard.reads.prefetching_writes()) + self.waiting_bytes();

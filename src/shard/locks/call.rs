@@ -85,6 +85,7 @@ pub struct Steps {
     /// The steps, in order.
     pub steps: Vec<Step>,
     /// How long a `Lock` or a `Prepare` without locks waits for its turn. After that all steps answer `Busy`, without the log.
+    /// A `Commit` on its own waits so long for another entry to share, unless somebody needs its slots.
     pub wait_ms: u64,
     /// Who gets the replies of a `Commit`, and is the writer for client-side caching.
     pub client: Client,

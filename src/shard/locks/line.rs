@@ -169,6 +169,10 @@ impl Line {
         self.has_locks.load(Relaxed)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.state.lock().waiters.is_empty()
+    }
+
     pub(super) fn is_any_locked(&self, slots: &[Slot]) -> bool {
         let state = self.state.lock();
         slots.iter().any(|&slot| state.locked.contains(slot))

@@ -40,6 +40,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 
 pub use call::{
     Action, Call, Client, Event, Outcome, REPLIES_TOO_LONG, Response, SLOTS_LOCKED, Steps, Try, Value, WatchedKeys,
@@ -66,6 +67,8 @@ pub struct Locking {
     known: RwLock<Known>,
     line: Arc<Line>,
     trials: Trials,
+    /// Somebody has begun to wait for a lock.
+    awaited: Notify,
 }
 
 #[derive(Default)]
@@ -116,6 +119,16 @@ impl Locking {
         self.trials.renew(id);
     }
 
+    /// Ends the delay of the `Commit` steps that wait for another entry.
+    pub fn hasten_commits(&self) {
+        self.awaited.notify_waiters();
+    }
+
+    /// Whether a transaction holds a slot, as far as this replica has applied its log.
+    pub fn is_locked(&self, slot: Slot) -> bool {
+        self.line.is_any_locked(&[slot])
+    }
+
     /// Number of locked slots, as far as this replica has applied its log.
     pub fn locked_slots(&self) -> usize {
         self.known.read().locks.locked_slots().len()
@@ -154,7 +167,11 @@ impl Locking {
 
     /// Enters the line.
     pub(super) fn take_ticket(&self, slots: Vec<Slot>, mode: Mode) -> Ticket {
-        self.line.enter(slots, mode)
+        let ticket = self.line.enter(slots, mode);
+        if !ticket.is_granted() {
+            self.hasten_commits();
+        }
+        ticket
     }
 }
 

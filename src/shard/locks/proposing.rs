@@ -16,6 +16,7 @@ use crate::command::{Flags, find};
 use crate::fail_point::FailPoint;
 use crate::limits::{LOCK_STEPS_MAX_BYTES, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::runtime::block_in_place;
+use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::time::TICK;
 use crate::shard::{Admission, DISK_FULL, Shard, Write};
 use crate::stats::planted::Bug;
@@ -77,6 +78,30 @@ fn fail_point(step: &Step) -> Option<FailPoint> {
     }
 }
 
+/// Wakes the proposer when it is dropped.
+struct Due<'a>(&'a Shard);
+
+impl Drop for Due<'_> {
+    fn drop(&mut self) {
+        self.0.queue.wake_proposer();
+    }
+}
+
+/// Awaits the response to queued steps. They are proposed after the delay at the latest, also if this future is dropped.
+async fn propose_after<T>(shard: &Shard, delay: impl Future, mut response: impl Future<Output = T> + Unpin) -> T {
+    let due = Due(shard);
+    tokio::select! {
+        biased;
+        _ = delay => drop(due),
+        response = &mut response => {
+            // It would cut short the delay of later steps.
+            std::mem::forget(due);
+            return response;
+        }
+    }
+    response.await
+}
+
 impl Steps {
     pub(super) async fn propose(self, shard: &Arc<Shard>) -> Response {
         let Steps { steps, wait_ms, client, events, is_admitted } = self;
@@ -106,8 +131,15 @@ impl Steps {
         let points: Vec<Option<FailPoint>> = steps.iter().map(fail_point).collect();
         let (pending, response) = PendingSteps::new(client, events, ticket);
         shard.queue.submit_lock_steps(&encoded, not_before(&steps), must_sync, pending);
+        let may_wait = wait_ms > 0 && matches!(steps[..], [Step::Commit { .. }]);
         drop((steps, encoded));
-        let response = match response.await {
+        let delay = async {
+            let awaited = shard.locks.awaited.notified();
+            if may_wait && shard.locks.line.is_empty() && !shard.events.blocked().any() {
+                let _ = tokio::time::timeout_at(until.into(), awaited).await;
+            }
+        };
+        let response = match propose_after(shard, delay, response).await {
             Ok(Response::NotLeader(_)) => shard.not_leading(),
             Ok(response) => response,
             Err(_) => Response::Unknown,

@@ -40,6 +40,7 @@ impl Shard {
             if ids.is_empty() || clock::instant() >= until {
                 return ids.is_empty();
             }
+            self.locks.hasten_commits();
             tokio::time::sleep(POLL).await;
         }
     }

@@ -36,7 +36,7 @@ impl Queue {
         }
     }
 
-    /// Adds encoded steps to the entry being gathered, which will not be earlier than `not_before`.
+    /// Adds encoded steps to the entry being gathered, which will not be earlier than `not_before`. The caller wakes the proposer.
     pub(in crate::shard) fn submit_lock_steps(
         &self,
         steps: &[u8],
@@ -44,22 +44,19 @@ impl Queue {
         must_sync: bool,
         call: PendingSteps,
     ) {
-        {
-            let mut waiting = self.waiting.lock();
-            if self.closed.load(Relaxed) {
-                drop(waiting);
-                return call.bounce();
-            }
-            // Under the lock, so that no batch comes behind the steps without a guard.
-            self.guards.store(true, Relaxed);
-            self.knows_locks.store(true, Relaxed);
-            let entry = self.tail(&mut waiting);
-            Encoder(&mut entry.log).lock_steps(steps);
-            entry.not_before = entry.not_before.max(not_before);
-            entry.must_sync |= must_sync;
-            entry.proposal.calls.push_back(call);
+        let mut waiting = self.waiting.lock();
+        if self.closed.load(Relaxed) {
+            drop(waiting);
+            return call.bounce();
         }
-        self.changed.notify_one();
+        // Under the lock, so that no batch comes behind the steps without a guard.
+        self.guards.store(true, Relaxed);
+        self.knows_locks.store(true, Relaxed);
+        let entry = self.tail(&mut waiting);
+        Encoder(&mut entry.log).lock_steps(steps);
+        entry.not_before = entry.not_before.max(not_before);
+        entry.must_sync |= must_sync;
+        entry.proposal.calls.push_back(call);
     }
 
     /// Has a `Forget` ride on the next entry.

@@ -204,7 +204,13 @@ impl Shard {
 
     /// Waits until this replica has everything that was acknowledged before, whether it leads or not; returns whether it does.
     pub async fn catch_up(&self) -> bool {
-        self.barrier(ReadPolicy::Follower).await.is_ok()
+        /// A stuck transaction must not keep the other keys from being saved.
+        const PREPARED_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+        if self.barrier(ReadPolicy::Follower).await.is_err() {
+            return false;
+        }
+        let _ = tokio::time::timeout(PREPARED_WAIT_MAX, self.outwait_prepared()).await;
+        true
     }
 
     /// Waits until a read of this replica is what the policy promises. Returns the read's time, if the leader supplied one.

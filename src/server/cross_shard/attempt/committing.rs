@@ -11,6 +11,7 @@ use crate::fail_point::FailPoint;
 use crate::limits::FORWARD_RETRY;
 use crate::runtime;
 use crate::server::cross_shard::division::ShardReplies;
+use crate::server::cross_shard::early_replies;
 use crate::server::cross_shard::failure::{ENTRY_TOO_LARGE, Failure};
 use crate::server::cross_shard::routes::{brief, until};
 use crate::server::cross_shard::settling::{ask_votes, first_answer};
@@ -23,6 +24,8 @@ use crate::types::{ShardId, Slot, UnixMs};
 const FINISH_MIN: Duration = Duration::from_secs(3);
 /// How long a `Prepare` waits for its turn while another shard may be prepared already.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
+/// How long a `Commit` that nobody waits for may wait for another entry of its shard.
+const COMMIT_DELAY_MS: u64 = 5;
 
 /// What a transaction is to do.
 #[derive(Default)]
@@ -34,6 +37,8 @@ pub(in crate::server::cross_shard) struct Proposal {
     pub(in crate::server::cross_shard) client: Client,
     /// Whether there was no trial.
     pub(in crate::server::cross_shard) answers: bool,
+    /// Whether the clients' replies depend on those of the shards.
+    pub(in crate::server::cross_shard) needs_replies: bool,
     pub(in crate::server::cross_shard) is_admitted: bool,
 }
 
@@ -49,7 +54,7 @@ struct Votes {
 
 impl Attempt {
     /// Makes a proposal take effect, and returns the replies that have arrived. Without operations it only confirms that the locks
-    /// were held.
+    /// were held. Call [`finish`](Self::finish) once the clients are answered.
     pub(in crate::server::cross_shard) async fn commit(
         &mut self,
         mut proposal: Proposal,
@@ -64,7 +69,7 @@ impl Attempt {
         let mut votes = self.prepare(&shards, &mut proposal).await;
         if let Some(replies) = votes.committed.take() {
             self.note_commit();
-            self.forget(&shards);
+            self.forget([shards[0].0]);
             return Ok(ShardReplies::from([(shards[0].0, replies)]));
         }
         let time = self.await_decision(&shards, votes).await?;
@@ -74,13 +79,42 @@ impl Attempt {
         for &(shard, _) in &shards {
             let steps = vec![Step::Commit { id: self.id, time }];
             let events = proposal.events.remove(&shard).unwrap_or_default();
-            calls.push((shard, Call::Steps(Steps { steps, client: proposal.client, events, ..Steps::default() })));
+            calls.push((shard, Steps { steps, client: proposal.client, events, ..Steps::default() }));
         }
+        let server = &self.routes.server;
+        if !proposal.needs_replies
+            && let Some(permit) = server.driver.early_replies.permit(server)
+        {
+            server.counters.cross_shard.early_replies.fetch_add(1, Relaxed);
+            self.deferred = Some((calls, permit));
+            return Ok(ShardReplies::new());
+        }
+        Ok(self.send_commits(calls).await)
+    }
+
+    /// Has the shards execute a transaction that was answered early. Unless it `is_awaited`, that shares their next entries.
+    pub(in crate::server::cross_shard) async fn finish(mut self, is_awaited: bool) {
+        let Some((mut calls, permit)) = self.deferred.take() else { return };
+        for (shard, call) in &mut calls {
+            // Only a leader in this process can be told that a request has begun to wait in the groups.
+            if !is_awaited && self.routes.participants().local(*shard).is_some_and(|replica| replica.is_leader()) {
+                call.wait_ms = COMMIT_DELAY_MS;
+            }
+        }
+        let mut sending = std::pin::pin!(self.send_commits(calls));
+        if tokio::time::timeout(early_replies::WAIT_MAX, &mut sending).await.is_err() {
+            drop(permit);
+            sending.await;
+        }
+    }
+
+    async fn send_commits(&self, calls: Vec<(ShardId, Steps)>) -> ShardReplies {
+        let calls = calls.into_iter().map(|(shard, call)| (shard, Call::Steps(call))).collect();
         // A shard that does not answer keeps its slots locked until it has committed, so the client may hear of the commit.
         let patience = until(self.finish_by());
         let responses = self.routes.call_all(calls, patience, Some(FailPoint::DriverFirstCommitted)).await;
         if may_forget(responses.iter().map(|(_, response)| first_answer(response))) {
-            self.forget(&shards);
+            self.forget(responses.iter().map(|(shard, _)| *shard));
         }
         let mut all = ShardReplies::new();
         for (shard, response) in responses {
@@ -88,7 +122,7 @@ impl Attempt {
                 all.insert(shard, replies);
             }
         }
-        Ok(all)
+        all
     }
 
     fn finish_by(&self) -> Instant {
@@ -190,10 +224,10 @@ impl Attempt {
     }
 
     /// Tells the shards that all have committed, without holding up the clients.
-    fn forget(&self, shards: &[(ShardId, Basis)]) {
+    fn forget(&self, shards: impl IntoIterator<Item = ShardId>) {
         FailPoint::DriverAllCommitted.reach();
         let (id, mut calls) = (self.id, Vec::new());
-        for &(shard, _) in shards {
+        for shard in shards {
             if !self.routes.participants().local(shard).is_some_and(|replica| replica.forget_soon(id, false)) {
                 calls.push((shard, Call::Forget { id }));
             }

@@ -1,8 +1,8 @@
 //! Transactions across shards in all orders of events, over the real `Locks`, `Holdings` and decisions.
 //!
 //! Up to three shards are plain values, and each owns one slot at first. The data of a slot is the list of those who wrote it.
-//! A transaction takes effect in the serial order when its first shard commits, and a reader at its last read. Both moments lie
-//! between request and reply, so data and reads that agree with that order are strictly serializable.
+//! A transaction takes effect in the serial order when its first shard commits, and a reader at its last read. A client may be
+//! answered before that, but its slots stay locked in between. So data and reads that agree with that order are strictly serializable.
 //!
 //! - A request is executed and answered in one event. A late answer is the same as a driver that acts late.
 //! - After a timeout the request stays in the network, and is executed at any later time or never. That includes a lost answer.
@@ -95,6 +95,7 @@ fn larger_scenarios_hold() {
 fn planted_mistakes_are_found() {
     for (mistake, scenario, expected) in [
         (Mistake::TimerAborts, DIRECT_RETRY, Violation::PartialCommit),
+        (Mistake::AnswersBeforeTheVotes, DIRECT_RETRY, Violation::PartialCommit),
         (Mistake::ForgetsEarly, DIRECT_RETRY, Violation::PartialCommit),
         (Mistake::NoKeepsTheEpoch, DIRECT_RETRY, Violation::NoIsNotFinal),
         (Mistake::NoKeepsTheLocks, LOCKED_RETRY, Violation::NoIsNotFinal),

@@ -200,10 +200,14 @@ impl Search {
         let facts = [0, 1, 2].map(|shard| self.facts(world, shard));
         // By client, the clients for whose locks it waits.
         let mut waits_for = [0u8; COUNT];
+        let answered_from = if self.has(Mistake::AnswersBeforeTheVotes) { Stage::Preparing } else { Stage::Committing };
         for (index, plan) in self.scenario.clients.iter().enumerate() {
             let client = self.client(world, index);
             require(client.attempts.iter().filter(|it| it.executed != 0).count() <= 1, Violation::DoubledWrite)?;
-            for (number, attempt) in client.attempts.iter().enumerate().filter(|(_, it)| it.executed != 0) {
+            let is_answered = |number| number == client.number && client.stage == answered_from;
+            for (number, attempt) in
+                client.attempts.iter().enumerate().filter(|&(at, it)| it.executed != 0 || is_answered(at))
+            {
                 for shard in members(attempt.shards & !attempt.executed) {
                     let holds = |slot: usize| facts[shard].holders[slot] == Some(Id { client: index, number });
                     let is_prepared = facts[shard].phases[index][number] == Some(Phase::Prepared);

@@ -78,11 +78,12 @@ pub(super) enum Mistake {
     WriteIgnoresLocks,
     ReadIgnoresLocks,
     LeaderWaitsForTheDriver,
+    AnswersBeforeTheVotes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Violation {
-    /// A shard has committed, and another has neither committed nor holds the slots.
+    /// A shard has committed or the client is answered, and a shard has neither committed nor holds the slots.
     PartialCommit,
     LockedSlotChanged,
     NoIsNotFinal,
