@@ -5,6 +5,9 @@ use crate::codec::{Reader, push_sized, push_varint};
 use crate::types::extension::{AnyHead, ExtensionId, ExtensionType, Head, Malformed};
 use crate::types::{EXTENSIONS, UnixMs};
 
+/// Most edits of heads that a savepoint notes one by one.
+pub(super) const NOTED_EDITS_MAX: usize = 32;
+
 /// What a page counts as in estimates.
 pub const NOMINAL_PAGE_BYTES: u64 = 512;
 

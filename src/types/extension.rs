@@ -1,7 +1,7 @@
 //! Data types that Redis implements as modules.
 //!
 //! A value of such a type is a *head* and any number of *pages*. The head is a Rust value that implements [`Extension`]. The hash
-//! engine keeps it as it is, and the disk engines decode it for each command. Pages are numbered byte strings that every engine
+//! engine keeps it as it is, and the disk engines decode it for each command unless it is large. Pages are numbered byte strings that every engine
 //! reads and writes one at a time, so a type keeps in them whatever must not be loaded as a whole.
 
 use std::any::Any;
@@ -52,7 +52,10 @@ pub enum RdbField<'a> {
     String(Cow<'a, [u8]>),
 }
 
-/// The head of a value. Snapshots, savepoints and COPY clone it, so a large head must share its parts with its clones.
+/// Reverts an edit of a head, once all later edits are reverted.
+pub type Undo<T = dyn AnyHead> = Box<dyn FnOnce(&mut T) + Send + Sync>;
+
+/// The head of a value. Snapshots, forks and COPY clone it, so a large head must share its parts with its clones.
 pub trait Extension: Any + Clone + Debug + Send + Sync {
     /// The type's number and names.
     const IDENTITY: Identity;
@@ -68,6 +71,13 @@ pub trait Extension: Any + Clone + Debug + Send + Sync {
 
     /// Approximate bytes of memory, the same for equal heads. Every write calls it, so it must not walk the value.
     fn memory_bytes(&self) -> usize;
+
+    /// Makes an edit under a savepoint. A type with large heads should note only what the edit replaces.
+    fn undoably(&mut self, edit: &mut dyn FnMut(&mut Self)) -> Undo<Self> {
+        let old = self.clone();
+        edit(self);
+        Box::new(|head| *head = old)
+    }
 
     /// Whether the value can have this page. RESTORE asks for each.
     fn accepts_page(&self, _number: u32, _page: &[u8]) -> bool {
@@ -138,6 +148,8 @@ pub trait AnyHead: Any + Debug + Send + Sync {
     fn visit_pages_of(&self, item: &[u8], visit: &mut dyn FnMut(u32));
     /// See [`Extension::to_rdb`].
     fn rdb_fields(&self) -> Vec<RdbField<'static>>;
+    /// See [`Extension::undoably`].
+    fn edit_undoably(&mut self, edit: &mut dyn FnMut(&mut dyn AnyHead)) -> Undo;
     /// A clone.
     fn cloned(&self) -> Head;
 }
@@ -167,6 +179,11 @@ impl<T: Extension> AnyHead for T {
 
     fn rdb_fields(&self) -> Vec<RdbField<'static>> {
         self.to_rdb()
+    }
+
+    fn edit_undoably(&mut self, edit: &mut dyn FnMut(&mut dyn AnyHead)) -> Undo {
+        let undo = self.undoably(&mut |head| edit(head));
+        Box::new(|head| undo((head as &mut dyn Any).downcast_mut().expect("it is the head that was edited")))
     }
 
     fn cloned(&self) -> Head {

@@ -16,9 +16,10 @@ use super::sharing::Live;
 use super::slot_table::Large;
 use super::sorted::LargeZset;
 use super::stream::StreamJournal;
+use crate::storage::extension::NOTED_EDITS_MAX;
 use crate::storage::zsets::{ScoreRule, ZaddOutcome};
 use crate::types::UnixMs;
-use crate::types::extension::Head;
+use crate::types::extension::{AnyHead, Head, Undo};
 
 /// Entries that a journal keeps room for between two savepoints.
 pub(super) const KEPT_ENTRIES_MAX: usize = 64;
@@ -46,6 +47,8 @@ enum Change {
     Stream(StreamJournal),
     /// A value of an extension type had this head. Its pages change as the fields of a hash do.
     Head(Live<Head>),
+    /// Its head was edited.
+    Edited(Undo),
 }
 
 /// The changes inside the large values of a database since the savepoint began. Without one nothing is noted.
@@ -211,14 +214,19 @@ impl Changes {
         }
     }
 
-    /// The head of an extension type's value, to change it. A savepoint keeps it before its first edit only.
-    pub(super) fn edit_head<'h>(&mut self, head: &'h mut Live<Head>) -> &'h mut Head {
+    /// Edits the head of an extension type's value. A short request has each edit noted. After that the head is kept once
+    /// instead, so that a loop of edits needs no more memory.
+    pub(super) fn edit_head(&mut self, head: &mut Live<Head>, mut edit: impl FnMut(&mut dyn AnyHead, &mut Self)) {
         let address = |head: &Head| std::ptr::from_ref(head).addr();
+        if self.is_open && self.list.len() < NOTED_EDITS_MAX {
+            let undo = head.make_mut().edit_undoably(&mut |head| edit(head, self));
+            return self.list.push(Change::Edited(undo));
+        }
         if self.is_open && !self.new_heads.contains(&address(head)) {
             self.list.push(Change::Head(head.clone()));
             self.new_heads.insert(address(head.make_mut()));
         }
-        head.make_mut()
+        edit(&mut **head.make_mut(), self);
     }
 
     /// The journal for one edit of a stream, if there is a savepoint.
@@ -277,6 +285,7 @@ impl Change {
             }
             (Self::Stream(journal), Large::Stream(stream)) => stream.undo(journal),
             (Self::Head(head), Large::Extension(value)) => value.head = head,
+            (Self::Edited(undo), Large::Extension(value)) => undo(&mut **value.head.make_mut()),
             (Self::Added, Large::Extension(value)) => remove_last_field(value.pages.fields_mut()),
             (Self::Field(position, blob), Large::Extension(value)) => {
                 value.pages.fields_mut().restore_value(position, blob)

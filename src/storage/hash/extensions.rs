@@ -75,7 +75,7 @@ impl ExtensionEngine for HashEngine {
         let (index, _) = value_of(table, table.table.record(position).payload(), id)?;
         database.change_large(at.slot, position, index, self.clock, |large, changes| {
             let Large::Extension(ExtensionValue { head, pages }) = large else { unreachable!("its type was checked") };
-            edit(&mut **changes.edit_head(head), &mut NotedPages { pages, changes, scratch });
+            changes.edit_head(head, |head, changes| _ = edit(head, &mut NotedPages { pages, changes, scratch }));
         });
         Ok(())
     }

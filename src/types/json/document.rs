@@ -2,15 +2,18 @@
 
 use smallvec::{SmallVec, smallvec};
 
+use super::journal::{Change, Journal};
 use super::limits::{LimitError, Work, check_depth, check_size};
 use super::path::Location;
 use super::{Node, Style, Value, cbor, codec, parse};
-use crate::types::extension::{Extension, ExtensionId, Identity, Malformed, RdbField, RdbFields};
+use crate::types::extension::{Extension, ExtensionId, Identity, Malformed, RdbField, RdbFields, Undo};
 
 /// The RDB encoding that is one string of JSON text. Redis and Valkey both load it.
 const RDB_TEXT: u16 = 3;
 /// The RDB encoding of Redis 8.8: one string of CBOR.
 const RDB_CBOR: u16 = 4;
+/// For more edits, copying their containers takes less memory than a journal.
+const JOURNALED_EDITS_MAX: usize = 1024;
 
 /// A value within the limits, and its size.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,6 +21,8 @@ pub struct Document {
     root: Value,
     /// Always equal to `root.size_bytes()`.
     size_bytes: usize,
+    /// Open only during an edit that may be undone.
+    journal: Journal,
 }
 
 impl Document {
@@ -29,7 +34,7 @@ impl Document {
         check_depth(root.depth())?;
         let size_bytes = root.size_bytes();
         check_size(size_bytes)?;
-        Ok(Self { root, size_bytes })
+        Ok(Self { root, size_bytes, journal: Journal::default() })
     }
 
     /// The whole value.
@@ -37,9 +42,25 @@ impl Document {
         &self.root
     }
 
-    fn node<'a>(&'a mut self, location: &[usize], work: &'a mut Work) -> Option<Node<'a>> {
-        let value = location.iter().try_fold(&mut self.root, |value, &position| value.child_mut(position))?;
-        Some(Node::new(value, location.len(), &mut self.size_bytes, work))
+    fn edit_node<T>(
+        &mut self,
+        location: &[usize],
+        work: &mut Work,
+        edit: impl FnOnce(&mut Node<'_>) -> T,
+    ) -> Option<T> {
+        let (value, bytes) = (self.root.descendant_mut(location)?, &mut self.size_bytes);
+        Some(self.journal.within(location, |journal| edit(&mut Node::new(value, location.len(), bytes, work, journal))))
+    }
+
+    /// Runs an edit with a journal of its own.
+    fn journaled<T>(&mut self, edit: impl FnOnce(&mut Self) -> T) -> (T, Journal) {
+        let outer = std::mem::replace(&mut self.journal, Journal::open());
+        (edit(self), std::mem::replace(&mut self.journal, outer))
+    }
+
+    fn undo(&mut self, journal: Journal, size_bytes: usize) {
+        journal.undo(&mut self.root);
+        self.size_bytes = size_bytes;
     }
 
     /// Calls `edit` for each location, and returns the results in the order of the locations. Descendants are edited
@@ -54,7 +75,7 @@ impl Document {
         mut edit: impl FnMut(&mut Node<'_>) -> Result<Option<T>, E>,
     ) -> Result<SmallVec<[Option<T>; 1]>, E> {
         let mut edit_at = |document: &mut Self, location: &Location| {
-            document.node(location, work).map_or(Ok(None), |mut node| edit(&mut node))
+            document.edit_node(location, work, &mut edit).unwrap_or(Ok(None))
         };
         if let [location] = locations {
             return Ok(smallvec![edit_at(self, location)?]);
@@ -62,12 +83,24 @@ impl Document {
         let mut order: Vec<_> = locations.iter().enumerate().collect();
         order.sort_by_key(|(_, location)| std::cmp::Reverse(location.len()));
         let mut results = smallvec![None; locations.len()];
-        let mut edited = self.clone();
-        for (index, location) in order {
-            results[index] = edit_at(&mut edited, location)?;
+        let edit_all = |document: &mut Self| {
+            order.into_iter().try_for_each(|(at, location)| edit_at(document, location).map(|it| results[at] = it))
+        };
+        let size_bytes = self.size_bytes;
+        if locations.len() > JOURNALED_EDITS_MAX {
+            let mut edited = Self { root: self.root.clone(), size_bytes, journal: Journal::default() };
+            edit_all(&mut edited)?;
+            let old = std::mem::replace(&mut self.root, edited.root);
+            self.journal.note(|| Change::Replaced(old));
+            self.size_bytes = edited.size_bytes;
+            return Ok(results);
         }
-        *self = edited;
-        Ok(results)
+        let (edited, journal) = self.journaled(edit_all);
+        match edited {
+            Ok(()) => self.journal.append(journal),
+            Err(_) => self.undo(journal, size_bytes),
+        }
+        edited.map(|()| results)
     }
 
     /// Removes values other than the root. Returns their number, without repetitions and those inside another.
@@ -78,9 +111,8 @@ impl Document {
         // The sort is stable, so siblings stay together and in order.
         children.sort_by_key(|(_, parent)| std::cmp::Reverse(parent.len()));
         for siblings in children.chunk_by(|(_, one), (_, other)| one == other) {
-            if let Some(mut parent) = self.node(siblings[0].1, &mut Work::default()) {
-                parent.remove_children(siblings.iter().map(|&(&position, _)| position));
-            }
+            let positions = siblings.iter().map(|&(&position, _)| position);
+            self.edit_node(siblings[0].1, &mut Work::default(), |parent| parent.remove_children(positions));
         }
         children.len()
     }
@@ -102,11 +134,16 @@ impl Extension for Document {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        codec::decode(bytes).map(|(root, size_bytes)| Self { root, size_bytes })
+        codec::decode(bytes).map(|(root, size_bytes)| Self { root, size_bytes, journal: Journal::default() })
     }
 
     fn memory_bytes(&self) -> usize {
         self.size_bytes
+    }
+
+    fn undoably(&mut self, edit: &mut dyn FnMut(&mut Self)) -> Undo<Self> {
+        let (size_bytes, ((), journal)) = (self.size_bytes, self.journaled(edit));
+        Box::new(move |document| document.undo(journal, size_bytes))
     }
 
     fn to_rdb(&self) -> Vec<RdbField<'static>> {

@@ -8,6 +8,7 @@
 mod cbor;
 mod codec;
 mod document;
+mod journal;
 pub mod limits;
 mod node;
 mod object;

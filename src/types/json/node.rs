@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
+use super::journal::{Change, Journal};
 use super::limits::{LimitError, Work, check_depth, check_size};
 use super::value::{VALUE_BYTES, release_spare};
 use super::{Object, Text, Value};
@@ -15,14 +16,21 @@ pub struct Node<'a> {
     depth: usize,
     document_bytes: &'a mut usize,
     work: &'a mut Work,
+    journal: &'a mut Journal,
 }
 
 /// The result of an edit. After an error the document is unchanged.
 type Edited = Result<(), LimitError>;
 
 impl<'a> Node<'a> {
-    pub(super) fn new(value: &'a mut Value, depth: usize, document_bytes: &'a mut usize, work: &'a mut Work) -> Self {
-        Self { value, depth, document_bytes, work }
+    pub(super) fn new(
+        value: &'a mut Value,
+        depth: usize,
+        document_bytes: &'a mut usize,
+        work: &'a mut Work,
+        journal: &'a mut Journal,
+    ) -> Self {
+        Self { value, depth, document_bytes, work, journal }
     }
 
     /// The value as it is now.
@@ -36,7 +44,8 @@ impl<'a> Node<'a> {
         let new_bytes = new.heap_bytes();
         self.work.charge(new_bytes)?;
         resize(self.document_bytes, self.value.heap_bytes(), new_bytes)?;
-        *self.value = new.clone();
+        let old = std::mem::replace(self.value, new.clone());
+        self.journal.note(|| Change::Replaced(old));
         Ok(())
     }
 
@@ -44,6 +53,7 @@ impl<'a> Node<'a> {
     pub fn append_text(&mut self, suffix: &str) -> Edited {
         let Value::String(text) = self.value else { return Ok(()) };
         resize(self.document_bytes, text.heap_bytes(), Text::heap_bytes_for(text.len() + suffix.len()))?;
+        self.journal.note(|| Change::Appended(text.len()));
         text.push_str(suffix);
         Ok(())
     }
@@ -54,6 +64,7 @@ impl<'a> Node<'a> {
         check_depth(self.depth + 1 + new.iter().map(Value::depth).max().unwrap_or(0))?;
         self.work.charge((array.len() - range.end) * VALUE_BYTES)?;
         resize(self.document_bytes, total_bytes(&array[range.clone()]), total_bytes(new))?;
+        self.journal.note(|| Change::Spliced(range.start..range.start + new.len(), array[range.clone()].to_vec()));
         let elements = array.elements_mut();
         elements.splice(range, new.iter().cloned());
         release_spare(elements);
@@ -65,6 +76,8 @@ impl<'a> Node<'a> {
         let Value::Array(array) = self.value else { return Ok(()) };
         self.work.charge(kept.len() * VALUE_BYTES)?;
         *self.document_bytes -= total_bytes(&array[..kept.start]) + total_bytes(&array[kept.end..]);
+        self.journal.note(|| Change::Spliced(kept.end..kept.end, array[kept.end..].to_vec()));
+        self.journal.note(|| Change::Spliced(0..0, array[..kept.start].to_vec()));
         let elements = array.elements_mut();
         elements.truncate(kept.end);
         elements.drain(..kept.start);
@@ -81,6 +94,7 @@ impl<'a> Node<'a> {
         check_depth(self.depth + 1 + value.depth())?;
         let name = Text::from(name);
         resize(self.document_bytes, 0, member_bytes(object, &name, value))?;
+        self.journal.note(|| Change::AddedMember(name.clone()));
         object.push(name, value.clone());
         Ok(true)
     }
@@ -90,25 +104,25 @@ impl<'a> Node<'a> {
         check_depth(self.depth + patch.depth())?;
         let patch_bytes = patch.heap_bytes();
         self.work.charge(patch_bytes)?;
-        // A member that gives its object an index adds several times its own size, but less than eight times. Only a
-        // merge that may exceed the limit pays for the copies that keeping the original causes.
-        let original = check_size(*self.document_bytes + 8 * patch_bytes).is_err().then(|| self.value.clone());
-        let mut merged_bytes = *self.document_bytes;
-        merge(self.value, patch, &mut merged_bytes);
-        if let (Some(original), Err(error)) = (original, check_size(merged_bytes)) {
-            *self.value = original;
+        let (mut merged_bytes, mut journal) = (*self.document_bytes, Journal::open());
+        merge(self.value, patch, &mut merged_bytes, &mut journal);
+        if let Err(error) = check_size(merged_bytes) {
+            journal.undo(self.value);
             return Err(error);
         }
+        self.journal.append(journal);
         *self.document_bytes = merged_bytes;
         Ok(())
     }
 
     /// Removes the children at ascending positions, in one pass.
-    pub(super) fn remove_children(&mut self, positions: impl Iterator<Item = usize>) {
+    pub(super) fn remove_children(&mut self, positions: impl Iterator<Item = usize> + Clone) {
         match self.value {
             Value::Array(array) => {
                 let mut positions = positions.peekable();
                 let Some(&first) = positions.peek() else { return };
+                self.journal
+                    .note(|| Change::RemovedElements(positions.clone().map(|at| (at, array[at].clone())).collect()));
                 let mut visited = first..;
                 let is_removed = |_: &mut Value| visited.next().and_then(|at| positions.next_if_eq(&at)).is_some();
                 let elements = array.elements_mut();
@@ -125,7 +139,7 @@ impl<'a> Node<'a> {
                 names.sort_unstable_by(|one, other| {
                     (number(one), one.as_bytes()).cmp(&(number(other), other.as_bytes()))
                 });
-                names.iter().for_each(|name| remove_member(object, name, self.document_bytes));
+                names.iter().for_each(|name| remove_member(object, name, self.document_bytes, self.journal));
             }
             _ => {}
         }
@@ -149,13 +163,14 @@ fn member_bytes(object: &Object, name: &Text, value: &Value) -> usize {
     slot_bytes + name.heap_bytes() + value.heap_bytes()
 }
 
-fn remove_member(object: &mut Object, name: &Text, document_bytes: &mut usize) {
-    if let Some(value) = object.remove(name) {
+fn remove_member(object: &mut Object, name: &Text, document_bytes: &mut usize, journal: &mut Journal) {
+    if let Some((position, value)) = object.remove(name) {
         *document_bytes -= member_bytes(object, name, &value);
+        journal.note(|| Change::RemovedMember(position, name.clone(), value));
     }
 }
 
-fn merge(target: &mut Value, patch: &Value, document_bytes: &mut usize) {
+fn merge(target: &mut Value, patch: &Value, document_bytes: &mut usize, journal: &mut Journal) {
     let replacement = match (&*target, patch) {
         (Value::Object(_), Value::Object(_)) => None,
         (_, Value::Object(_)) => Some(Value::Object(Object::default())),
@@ -163,21 +178,23 @@ fn merge(target: &mut Value, patch: &Value, document_bytes: &mut usize) {
     };
     if let Some(new) = replacement {
         *document_bytes = *document_bytes - target.heap_bytes() + new.heap_bytes();
-        *target = new;
+        let old = std::mem::replace(target, new);
+        journal.note(|| Change::Replaced(old));
     }
     let (Value::Object(object), Value::Object(patch)) = (target, patch) else { return };
     for (name, value) in patch.iter() {
         if matches!(value, Value::Null) {
-            remove_member(object, name, document_bytes);
+            remove_member(object, name, document_bytes, journal);
             continue;
         }
         let position = object.position(name).unwrap_or_else(|| {
             *document_bytes += member_bytes(object, name, &Value::Null);
             object.push(name.clone(), Value::Null);
+            journal.note(|| Change::AddedMember(name.clone()));
             object.len() - 1
         });
         if let Some(member) = object.value_mut(position) {
-            merge(member, value, document_bytes);
+            journal.within(&[position], |journal| merge(member, value, document_bytes, journal));
         }
     }
 }

@@ -123,7 +123,7 @@ impl Object {
     }
 
     /// Removes a member in constant time. As in Redis, the last member takes its position.
-    pub(super) fn remove(&mut self, name: &Text) -> Option<Value> {
+    pub(super) fn remove(&mut self, name: &Text) -> Option<(usize, Value)> {
         let position = self.0.position(name.as_bytes())? as u32;
         let members = Arc::make_mut(&mut self.0);
         if let Some(index) = &mut members.index {
@@ -137,7 +137,23 @@ impl Object {
         }
         let (_, value) = members.list.swap_remove(position as usize);
         members.release_spare();
-        Some(value)
+        Some((position as usize, value))
+    }
+
+    /// Undoes [`remove`](Self::remove).
+    pub(super) fn restore(&mut self, position: usize, name: Text, value: Value) {
+        let (members, mut last) = (Arc::make_mut(&mut self.0), (name, value));
+        if let Some(member) = members.list.get_mut(position) {
+            std::mem::swap(member, &mut last);
+            if let Some(index) = &mut members.index {
+                let position = position as u32;
+                if let Ok(entry) = index.find_entry(keyed_hash(last.0.as_bytes()), |&at| at == position) {
+                    entry.remove();
+                }
+                index.insert_unique(hash_at(&members.list, position), position, |&at| hash_at(&members.list, at));
+            }
+        }
+        self.push(last.0, last.1);
     }
 
     /// The memory of an object of `len` members, without what their names and values allocate.

@@ -167,17 +167,19 @@ fn an_edited_document_equals_its_decoded_copy() {
             let mut decoded = Document::decode(&encoded(&kept)).unwrap();
             let (path, operation) = (PATHS[rng.next_u64() as usize % PATHS.len()], rng.next_u64() % 8);
             let new = random_value(rng, if path == "$" { 0 } else { 2 });
-            for document in [&mut kept, &mut decoded] {
-                match operation {
-                    0 => edit(document, path, |node| node.replace(&new)).unwrap(),
-                    1 => edit(document, path, |node| node.append_text("\n\u{1}é")).unwrap(),
-                    2 => edit(document, path, |node| node.splice(0..0, std::slice::from_ref(&new))).unwrap(),
-                    3 => edit(document, path, |node| node.trim(0..node.value().children().count() / 2)).unwrap(),
-                    4 => edit(document, path, |node| node.add_member("nn", &new).map(drop)).unwrap(),
-                    5 => _ = document.remove(locate(document, path)),
-                    _ => edit(document, path, |node| node.merge(&new)).unwrap(),
-                }
-            }
+            let mut change = |document: &mut Document| match operation {
+                0 => edit(document, path, |node| node.replace(&new)).unwrap(),
+                1 => edit(document, path, |node| node.append_text("\n\u{1}é")).unwrap(),
+                2 => edit(document, path, |node| node.splice(0..0, std::slice::from_ref(&new))).unwrap(),
+                3 => edit(document, path, |node| node.trim(0..node.value().children().count() / 2)).unwrap(),
+                4 => edit(document, path, |node| node.add_member("nn", &new).map(drop)).unwrap(),
+                5 => _ = document.remove(locate(document, path)),
+                _ => edit(document, path, |node| node.merge(&new)).unwrap(),
+            };
+            kept.undoably(&mut change)(&mut kept);
+            assert_eq!((encoded(&decoded), &decoded), (encoded(&kept), &kept), "undone, seed {seed}");
+            change(&mut kept);
+            change(&mut decoded);
             assert_eq!(encoded(&kept), encoded(&decoded), "seed {seed}");
             assert_eq!(decoded, kept, "seed {seed}");
             assert_eq!(document(&printed(&kept)), kept, "seed {seed}");

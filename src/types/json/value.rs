@@ -56,7 +56,11 @@ impl Value {
         positions.iter().try_fold(self, |value, &position| value.child(position))
     }
 
-    pub(super) fn child_mut(&mut self, position: usize) -> Option<&mut Self> {
+    pub(super) fn descendant_mut(&mut self, positions: &[usize]) -> Option<&mut Self> {
+        positions.iter().try_fold(self, |value, &position| value.child_mut(position))
+    }
+
+    fn child_mut(&mut self, position: usize) -> Option<&mut Self> {
         match self {
             Self::Array(array) => array.elements_mut().get_mut(position),
             Self::Object(object) => object.value_mut(position),
