@@ -109,6 +109,7 @@ pub struct Libraries {
     by_name: BTreeMap<String, Arc<Library>>,
     /// By the name in lower case.
     functions: BTreeMap<Vec<u8>, Arc<Program>>,
+    bytes: usize,
 }
 
 impl Libraries {
@@ -134,7 +135,20 @@ impl Libraries {
 
     /// The memory of all libraries.
     pub fn bytes(&self) -> usize {
-        self.iter().map(|library| library.bytes()).sum()
+        self.bytes
+    }
+
+    /// Only the library with a name, and those that have one of these functions.
+    #[must_use]
+    pub fn concerning(&self, name: &str, functions: &[Declaration]) -> Self {
+        let owner =
+            |it: &Declaration| self.get(&name_of_library(&self.function(it.name.as_bytes())?.source.text).ok()?);
+        let mut some = Self::default();
+        for library in functions.iter().filter_map(owner).chain(self.get(name)) {
+            // It fails only for a library that is there already.
+            let _ = some.add(library);
+        }
+        some
     }
 
     /// Adds a library.
@@ -161,6 +175,7 @@ impl Libraries {
             };
             self.functions.insert(name.as_bytes().to_ascii_lowercase(), Arc::new(program));
         }
+        self.bytes += library.bytes();
         self.by_name.insert(library.name.clone(), Arc::clone(library));
         Ok(())
     }
@@ -168,6 +183,7 @@ impl Libraries {
     /// Removes a library. Returns whether it was there.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.by_name.remove(name) else { return false };
+        self.bytes -= library.bytes();
         for function in &library.functions {
             self.functions.remove(&function.name.as_bytes().to_ascii_lowercase());
         }

@@ -102,15 +102,20 @@ pub(super) fn check_library_bytes(bytes: usize) -> Result<(), CommandError> {
 
 impl Known {
     fn follow(&mut self, metadata: &Metadata) {
-        self.epoch = metadata.epoch();
+        let followed = std::mem::replace(&mut self.epoch, metadata.epoch());
         let flushed = metadata.get(FLUSHED);
         if flushed != self.flushed {
             (self.scripts, self.flushed) = (Catalog::default(), flushed);
         }
-        let before = std::mem::take(&mut self.libraries);
-        let found = metadata.map_prefixed(LIBRARY, |name, text| {
-            before.get(name).filter(|library| *library.source.text == *text).cloned().ok_or_else(|| text.to_vec())
-        });
+        let found = if let Some(changed) = metadata.changed_since(followed, LIBRARY) {
+            changed.keys().for_each(|name| _ = self.libraries.remove(name));
+            changed.into_values().flatten().map(Err).collect()
+        } else {
+            let before = std::mem::take(&mut self.libraries);
+            metadata.map_prefixed(LIBRARY, |name, text| {
+                before.get(name).filter(|library| *library.source.text == *text).cloned().ok_or_else(|| text.to_vec())
+            })
+        };
         for library in found {
             if let Err(error) =
                 library.or_else(|text| Library::load(&text, &|| false)).and_then(|it| self.libraries.add(&it))
@@ -200,16 +205,19 @@ impl Server {
         .await
     }
 
-    /// Changes the libraries of all nodes. `edit` may be called several times.
+    /// Changes the libraries of all nodes. `edit` sees those that `select` returns, and may be called several times.
     pub(super) async fn change_libraries(
         &self,
+        select: impl Fn(&Libraries) -> Libraries,
         edit: impl Fn(&mut Libraries) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
         self.change_scripts(|_| {
-            let before = self.known_scripts().libraries.clone();
+            let known = self.known_scripts();
+            let (before, all_bytes) = (select(&known.libraries), known.libraries.bytes());
+            drop(known);
             let mut after = before.clone();
             edit(&mut after)?;
-            check_library_bytes(after.bytes())?;
+            check_library_bytes(all_bytes - before.bytes() + after.bytes())?;
             let gone = before.iter().filter(|old| after.get(&old.name).is_none()).map(|old| (old, None));
             let new = after.iter().filter(|new| before.get(&new.name).is_none_or(|old| old.source.id != new.source.id));
             let changed = gone.chain(new.map(|new| (new, Some(new.source.text.to_vec()))));

@@ -18,7 +18,7 @@ pub mod records;
 pub mod ring;
 pub mod state;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,6 +45,8 @@ pub const METADATA_GROUP: ShardId = ShardId(0);
 const EPOCH: &str = "epoch";
 /// Name of the number of shards of a standalone server.
 const SHARDS: &str = "shards";
+/// The transactions whose names are remembered.
+const RECENT_MAX: usize = 16;
 
 /// What the metadata cannot do.
 #[derive(Debug, thiserror::Error)]
@@ -104,6 +106,8 @@ pub struct Metadata {
 /// What the group's machine shares with the handle.
 struct Inner {
     map: RwLock<Map>,
+    /// The names that the latest transactions have changed, by the epoch before each. Used under the map's lock.
+    recent: Mutex<BTreeMap<u64, Vec<String>>>,
     state: watch::Sender<Arc<ClusterState>>,
     /// Transactions proposed here, by ticket; whether they were accepted, once they are applied.
     outcomes: Mutex<HashMap<u64, Option<bool>>>,
@@ -116,6 +120,7 @@ impl Inner {
     fn new(first_ticket: u64) -> Arc<Self> {
         Arc::new(Self {
             map: RwLock::default(),
+            recent: Mutex::default(),
             state: watch::Sender::new(Arc::default()),
             outcomes: Mutex::default(),
             tickets: std::sync::atomic::AtomicU64::new(first_ticket),
@@ -141,6 +146,11 @@ impl Inner {
             };
         }
         map.insert(EPOCH.to_owned(), (epoch + 1).to_le_bytes().to_vec());
+        let mut recent = self.recent.lock();
+        recent.insert(epoch, transaction.changes.iter().map(|(name, _)| name.clone()).collect());
+        if recent.len() > RECENT_MAX {
+            recent.pop_first();
+        }
         true
     }
 
@@ -210,6 +220,15 @@ impl Metadata {
         map.range(prefix.to_owned()..)
             .map_while(|(name, value)| Some(make(name.strip_prefix(prefix)?, value)))
             .collect()
+    }
+
+    /// The current values of the names with a prefix that have changed after an epoch, by the rest of the name. `None` if that
+    /// is too long ago.
+    pub fn changed_since(&self, epoch: u64, prefix: &str) -> Option<BTreeMap<String, Option<Vec<u8>>>> {
+        let (map, recent) = (self.inner.map.read(), self.inner.recent.lock());
+        let names: Vec<_> = (epoch..Inner::epoch(&map)).map(|epoch| recent.get(&epoch)).collect::<Option<_>>()?;
+        let current = |name: &String| Some((name.strip_prefix(prefix)?.to_owned(), map.get(name).cloned()));
+        (epoch <= Inner::epoch(&map)).then(|| names.into_iter().flatten().filter_map(current).collect())
     }
 
     /// All names and values.
@@ -386,6 +405,7 @@ impl StateMachine for Machine {
         let (restored, mut map) = (crate::codec::decode(bytes)?, self.inner.map.write());
         if !self.inner.is_copy.load(Relaxed) {
             *map = restored;
+            self.inner.recent.lock().clear();
         }
         drop(map);
         self.inner.publish()

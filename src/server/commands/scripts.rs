@@ -91,7 +91,7 @@ fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
             server.wait_unpaused().await;
         }
         let edit = |all: &mut Libraries| if is_repeated && change.is_made(all) { Ok(()) } else { change.apply(all) };
-        match (server.change_libraries(edit).await, &change) {
+        match (server.change_libraries(|all| change.select(all), edit).await, &change) {
             (Ok(()), LibraryChange::Load { library, .. }) => late_bulk(&library.name),
             (Ok(()), _) => late_ok(),
             (Err(error), _) => late_error(&server, protocol, &error.to_string()),
@@ -144,6 +144,15 @@ impl LibraryChange {
                 Ok(Self::Restore { libraries, replaces, flushes })
             }
             _ => Err(SYNTAX),
+        }
+    }
+
+    /// The libraries that it may replace or collide with.
+    pub(in crate::server) fn select(&self, all: &Libraries) -> Libraries {
+        match self {
+            Self::Delete(name) => all.concerning(name, &[]),
+            Self::Load { library, .. } => all.concerning(&library.name, &library.functions),
+            Self::Restore { .. } => all.clone(),
         }
     }
 

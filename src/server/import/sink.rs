@@ -144,10 +144,13 @@ impl<'s> Sink<'s> {
         if let LibraryChange::Load { replaces, .. } | LibraryChange::Restore { replaces, .. } = &mut change {
             *replaces = true;
         }
-        let changing = self.server.change_libraries(|libraries| match &change {
-            LibraryChange::Delete(name) if libraries.get(name).is_none() => Ok(()),
-            _ => change.apply(libraries),
-        });
+        let changing = self.server.change_libraries(
+            |all| change.select(all),
+            |libraries| match &change {
+                LibraryChange::Delete(name) if libraries.get(name).is_none() => Ok(()),
+                _ => change.apply(libraries),
+            },
+        );
         changing.await.map_err(|error| refused(args, &error.to_string()))
     }
 

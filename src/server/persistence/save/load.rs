@@ -297,5 +297,5 @@ async fn execute(server: &Server, target: &Target, batch: &mut CommandBatch) -> 
 async fn change_libraries(server: &Server, args: &[&[u8]]) -> Result<(), LoadError> {
     let failed = |error| LoadError::Store(format!("a function library cannot be stored: {error}"));
     let change = LibraryChange::parse(server, args).map_err(failed)?;
-    server.change_libraries(|libraries| change.apply(libraries)).await.map_err(failed)
+    server.change_libraries(|all| change.select(all), |libraries| change.apply(libraries)).await.map_err(failed)
 }
