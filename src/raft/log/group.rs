@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -19,6 +19,13 @@ use super::damage::Doubt;
 use super::flushes::Flushes;
 use super::record::{ENTRY_OVERHEAD_BYTES, Position};
 use crate::limits::LOG_INDEX_STRIDE_BYTES;
+
+/// The groups of a process share the cache of so many.
+const FULL_CACHES_MAX: u64 = 16;
+/// A group's share does not apply to its newest entries, which are still being replicated and applied.
+const NEWEST_ENTRIES: usize = 8;
+
+static GROUPS: AtomicU64 = AtomicU64::new(0);
 
 /// One group of the log.
 pub(super) struct GroupState {
@@ -111,8 +118,15 @@ pub(super) fn entry_bytes(entry: &Entry) -> u64 {
     (ENTRY_OVERHEAD_BYTES + payload) as u64
 }
 
+impl Drop for GroupState {
+    fn drop(&mut self) {
+        GROUPS.fetch_sub(1, Relaxed);
+    }
+}
+
 impl GroupState {
     pub(super) fn new(id: u32, cache_max_bytes: u64) -> Self {
+        GROUPS.fetch_add(1, Relaxed);
         Self {
             id,
             inner: Mutex::new(GroupInner::new(cache_max_bytes)),
@@ -326,7 +340,10 @@ impl GroupInner {
 
     /// Forgets the oldest entries that can be read back.
     fn shrink_cache(&mut self) {
-        while self.cache_bytes > self.cache_max_bytes && self.cache_first() < self.written {
+        let max_bytes = self.cache_max_bytes;
+        let share_bytes = max_bytes / GROUPS.load(Relaxed).div_ceil(FULL_CACHES_MAX).max(1);
+        let limit_bytes = |entries| if entries > NEWEST_ENTRIES { share_bytes } else { max_bytes };
+        while self.cache_bytes > limit_bytes(self.cache.len()) && self.cache_first() < self.written {
             let Some(cached) = self.cache.pop_front() else { break };
             self.cache_bytes -= entry_bytes(&cached.entry);
         }

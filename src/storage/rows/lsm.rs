@@ -152,7 +152,10 @@ fn database_options(shared: &Shared, files_max: i32) -> StorageResult<Options> {
     options.set_write_buffer_size(WRITE_BUFFER_NEVER_BYTES);
     options.set_max_write_buffer_number(WRITE_BUFFER_COUNT);
     options.set_memtable_whole_key_filtering(true);
-    options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_SHARE);
+    // The filter is allocated whole, but the memtables of many engines share one budget and stay small.
+    let share_bytes = shared.buffers_max_bytes / shared.open.load(Ordering::Relaxed).max(1);
+    let filled = (share_bytes as f64 / WRITE_BUFFER_BYTES as f64).min(1.0);
+    options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_SHARE * filled);
     options.set_max_background_jobs(background_jobs());
     // A manual flush waits, under the store's lock, wherever RocksDB would merely slow writes down. So there is no such stage.
     options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_MAX);
