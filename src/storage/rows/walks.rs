@@ -286,10 +286,11 @@ impl RowEngine {
         }
         for place in 1..=RANDOM_PLACES_MAX {
             let position = rng.below(POSITION_COUNT);
-            let window = (RANDOM_WINDOW, RANDOM_ROWS_MAX);
-            let (keys, first) = self.live_keys_from(&reads, physical, position, window, now)?;
+            let (_, first) = self.live_keys_from(&reads, physical, position, (1, 1), now)?;
             let in_slot = first.is_some_and(|first| slot_of_position(first) == slot_of_position(position));
-            if !keys.is_empty() && (in_slot || place == RANDOM_PLACES_MAX) {
+            let Some(first) = first.filter(|_| in_slot || place == RANDOM_PLACES_MAX) else { continue };
+            let (keys, _) = self.live_keys_from(&reads, physical, first, (RANDOM_WINDOW, RANDOM_ROWS_MAX), now)?;
+            if !keys.is_empty() {
                 return Ok(pick(keys, rng));
             }
         }
