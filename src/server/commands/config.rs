@@ -226,6 +226,7 @@ impl Server {
             bytes => bytes.max(OUTPUT_CHUNK_BYTES as u64),
         };
         limits.replies_max_bytes.store(size(replies_max_bytes), Ordering::Relaxed);
+        crate::storage::rows::limit_decoded_heads(settings.unsigned(Setting::Maxmemory));
         limits.memory_max_bytes.store(settings.unsigned(Setting::Maxmemory), Ordering::Relaxed);
         limits.clients_max.store(size(settings.unsigned(Setting::Maxclients)), Ordering::Relaxed);
         limits.idle_ms.store(settings.int(Setting::Timeout).saturating_mul(1000), Ordering::Relaxed);

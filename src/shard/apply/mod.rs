@@ -38,7 +38,6 @@ use crate::command::effects::Effects;
 use crate::command::events::EventFilter;
 use crate::command::{Shared, table};
 use crate::level::Level;
-use crate::limits::SHORT_WRITE_MAX_BYTES;
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
@@ -110,8 +109,7 @@ fn apply(
         shard.queue.texts().add(&settings.sources, header.level);
     }
     let mut wakers = Wakers::default();
-    // A row engine learns the size of a value only by reading it, which may wait for the disk.
-    let is_long = shard.is_replicated() && (shard.keyspaces.has_row_engines() || payload.len() > SHORT_WRITE_MAX_BYTES);
+    let is_long = shard.is_replicated() && pacing::is_long_entry(shard, payload);
     let pacing = (shard.is_replicated() && !is_long).then(Pacing::begin);
     let waited = proposal.as_ref().filter(|own| !own.batches.is_empty() || !own.answers.is_empty()).map(|own| {
         let logged = shard.is_replicated().then(|| shard.log.view(shard.id).flushed_at(index)).flatten();
@@ -207,7 +205,9 @@ fn execute(
         };
         execution.tally.flush(&shard.counters);
         execution.count_changes();
-        result.and_then(|()| shard.space.engine_result(execution.store.commit(index.0)))
+        result?;
+        let commit = |this: &mut Execution<'_, '_>| shard.space.engine_result(this.store.commit(index.0));
+        if execution.store.commit_uses_files() { execution.aside(commit) } else { commit(&mut execution) }
     }));
     let result = executed.unwrap_or_else(|_| Err(shard.recovery.note_panic(index, execution.part, None, &[])));
     let executed_calls = std::mem::take(&mut execution.executed_calls);

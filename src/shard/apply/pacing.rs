@@ -6,9 +6,10 @@
 
 use super::Execution;
 use crate::clock::Tick;
-use crate::command::{CommandSpec, Flags, Group, Growth, keys_of};
+use crate::command::{CommandSpec, Flags, Group, Growth, for_each_look_up, keys_of};
+use crate::limits::SHORT_WRITE_MAX_BYTES;
 use crate::runtime::{block_in_place, wait_for_relief};
-use crate::shard::Write;
+use crate::shard::{Shard, Write};
 use crate::storage::Address;
 use crate::storage::store::Store;
 use crate::types::UnixMs;
@@ -18,6 +19,13 @@ const TURN_NS: u64 = 10_000_000;
 /// A command passes over so many bytes of values in a few milliseconds.
 const SMALL_VALUES_MAX_BYTES: usize = 1 << 20;
 const FEW_ARGUMENTS_MAX: usize = 1024;
+/// On the disk engines each command needs a probe. For the commands of a longer entry, one change of thread costs less.
+const PROBED_ENTRY_MAX_BYTES: usize = 2048;
+
+/// Whether all of an entry has to run aside.
+pub(super) fn is_long_entry(shard: &Shard, payload: &[u8]) -> bool {
+    payload.len() > if shard.keyspaces.has_row_engines() { PROBED_ENTRY_MAX_BYTES } else { SHORT_WRITE_MAX_BYTES }
+}
 
 /// An entry that runs on raft's thread.
 pub(super) struct Pacing {
@@ -51,6 +59,20 @@ fn is_quick(store: &Store, (spec, db, args): Write<'_>) -> bool {
     is_bounded_by_values(spec) && args.len() <= FEW_ARGUMENTS_MAX && bytes() <= SMALL_VALUES_MAX_BYTES
 }
 
+/// A disk engine learns the size of a value only by reading it, so the command must be short and a probe must find its rows.
+fn is_quick_on_disk(store: &Store, (spec, db, args): Write<'_>) -> bool {
+    // Probes do not follow streams, random members, or values that move.
+    let mut is_quick = spec.is_short_with(args)
+        && matches!(
+            spec.group,
+            Group::Generic | Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::String
+        )
+        && !spec.keys.is_empty()
+        && !matches!(spec.name, "SPOP" | "RENAME" | "RENAMENX" | "MOVE");
+    for_each_look_up(spec, args, |key, part| is_quick = is_quick && store.reads_quickly(Address::new(db, key), part));
+    is_quick
+}
+
 impl Execution<'_, '_> {
     /// Whether a command has to run [aside](Self::aside).
     #[inline]
@@ -60,6 +82,9 @@ impl Execution<'_, '_> {
         if spec.flags.has(Flags::SCRIPT) {
             // The commands of a script that only reads do not pass here.
             return !spec.is_write() || is_late();
+        }
+        if self.store.has_files() {
+            return pacing.asides > 0 || is_late() || !is_quick_on_disk(self.store, command);
         }
         is_late() || !(spec.is_short_with(args) || is_quick(self.store, command))
     }

@@ -17,6 +17,10 @@ use crate::types::{Db, UnixMs};
 impl Execution<'_, '_> {
     /// Executes a record that is not a client's command.
     pub(super) fn internal(&mut self, record: Record<'_>) -> StorageResult<()> {
+        let may_read = !matches!(record, Record::Setting { .. } | Record::Fence { .. } | Record::LockSteps { .. });
+        if may_read && self.pacing.is_some() && self.store.has_files() {
+            return self.aside(|this| this.internal(record));
+        }
         match record {
             Record::Command { .. } => unreachable!("commands are executed where their arguments are"),
             Record::Guard(_) => {

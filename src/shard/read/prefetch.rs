@@ -27,6 +27,8 @@ use crate::storage::store::Store;
 pub(super) const DISK_READ_MIN_NS: u64 = 15_000;
 /// The probes that one read from the disk pays for.
 const FULL_CREDIT: i64 = 1 << 16;
+/// Above this, it is not worth a system call to learn whether a read went to the disk.
+const NEARLY_FULL_CREDIT: i64 = FULL_CREDIT - 1024;
 /// What it costs, in probes, to hand a read to another thread.
 const NEEDLESS_READ_COST: i64 = 32;
 /// Most look-ups that are probed under one lock, and then read together.
@@ -41,9 +43,9 @@ const LOOK_UPS_MAX: usize = 1 << 16;
 pub(super) struct Credit(Arc<AtomicI64>);
 
 impl Credit {
-    /// Fills the credit if this thread has read from the disk. Returns whether it has.
+    /// Fills the credit if this thread has read from the disk. Returns whether it did.
     fn fill_if_disk_was_read(&self) -> bool {
-        let has_read = disk::thread_has_read();
+        let has_read = self.0.load(Relaxed) < NEARLY_FULL_CREDIT && disk::thread_has_read();
         if has_read {
             self.0.store(FULL_CREDIT, Relaxed);
         }

@@ -19,6 +19,8 @@ const SLOW_SYNC_US: u64 = 1000;
 const JOIN_ROUNDS_MAX: usize = 8;
 /// How long an entry waits for more commands at most.
 const GATHER_MAX: Duration = Duration::from_millis(1);
+/// Writes that outrun the files wait here, where no reader waits with them.
+const WRITE_PAUSE: Duration = Duration::from_millis(1);
 
 /// How long a shard that was just opened writes nothing because its time is not known yet.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -48,6 +50,11 @@ impl Proposer {
         let begun = clock::instant();
         loop {
             shard.queue.changed().await;
+            while shard.keyspaces.has_row_engines()
+                && shard.store.try_read().is_some_and(|store| store.asks_for_pause())
+            {
+                tokio::time::sleep(WRITE_PAUSE).await;
+            }
             if shard.is_replicated() {
                 shard.log.rounds.wait(shard.id()).await;
             }

@@ -67,6 +67,9 @@ impl RowEngine {
 
     /// About how many bytes the rows of a collection's elements take, by the first `samples`; 0 is all.
     fn sampled_element_bytes(&self, version: u64, len: u64, samples: usize) -> StorageResult<usize> {
+        if let Some(head) = self.heads.unwritten(version) {
+            return Ok(super::extensions::head_row(version).len() + head.encoded().len() + ROW_OVERHEAD_BYTES);
+        }
         let (mut bytes, mut rows) = (0, 0);
         self.reads().walk(&elements_from(version, 0), &mut |row, value| {
             bytes += row.len() + value.len() + ROW_OVERHEAD_BYTES;
@@ -215,7 +218,7 @@ impl Engine for RowEngine {
 
     fn usage(&self) -> EngineUsage {
         let files = self.files.usage();
-        EngineUsage { memory_bytes: files.memory_bytes + self.overlay.bytes() as u64, ..files }
+        EngineUsage { memory_bytes: files.memory_bytes + (self.overlay.bytes() + self.heads.bytes()) as u64, ..files }
     }
 
     fn remove(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {

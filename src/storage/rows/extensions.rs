@@ -124,6 +124,11 @@ impl RowEdit<'_> {
 }
 
 impl RowEngine {
+    /// Brings the rows of edited heads up to date. Call it before the rows are written or copied as a whole.
+    pub(super) fn encode_heads(&mut self) {
+        self.heads.write(|version, bytes| self.overlay.put(head_row(version), bytes));
+    }
+
     fn extension_value(&self, at: Address<'_>, id: ExtensionId, now: UnixMs) -> StorageResult<Option<RowValue<'_>>> {
         let reads = self.reads();
         let found = self.read_collection(&reads, at, now, |meta| {
@@ -135,8 +140,10 @@ impl RowEngine {
         })?;
         let Some((known, (version, rows), mut head)) = found else { return Ok(None) };
         let has_head_row = head.is_none();
-        if has_head_row {
+        head = head.or_else(|| self.heads.get(version));
+        if head.is_none() {
             head = reads.get_with(&head_row(version), |bytes| decode_head(id, bytes))?;
+            head.iter().filter(|_| rows == 1).for_each(|head| self.heads.offer(version, head));
         }
         let head = head.ok_or_else(|| corrupt("head row", b""))?;
         let layout = Layout { version, pages: rows.saturating_sub(has_head_row.into()), has_head_row };
@@ -163,7 +170,19 @@ impl ExtensionEngine for RowEngine {
     ) -> StorageResult<()> {
         let Some(RowValue { known, layout, mut head, .. }) = self.extension_value(at, id, now)? else { return Ok(()) };
         let mut rows = RowEdit { engine: self, layout };
-        if edit(&mut *head, &mut rows) { rows.finish(at, Some(known), &head, known.expires_at) } else { Ok(()) }
+        let to_write = if rows.engine.heads.has(layout.version) {
+            // While this clone exists, an edit would copy the containers on its path.
+            drop(head);
+            let mut heads = std::mem::take(&mut rows.engine.heads);
+            rows.engine.entry_open = true;
+            let left = heads.edit(layout.version, &mut |head| edit(head, &mut rows));
+            rows.engine.heads = heads;
+            assert_eq!(rows.layout.pages, 0, "a type with large heads has no pages");
+            left
+        } else {
+            edit(&mut *head, &mut rows).then_some(head)
+        };
+        to_write.map_or(Ok(()), |head| rows.finish(at, Some(known), &head, known.expires_at))
     }
 
     fn put_extension(

@@ -38,6 +38,7 @@ impl RowEngine {
         }
         for version in versions {
             self.borrowed.add(version, real.lender.lend(&real.files));
+            self.heads.copy_from(&real.heads, version);
             for prefix in [element_prefix(version), node_prefix(version)] {
                 self.overlay.copy_from(&real.overlay, &RowRange::with_prefix(prefix));
             }

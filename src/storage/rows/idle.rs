@@ -16,6 +16,7 @@ pub(super) struct Activity {
 
 impl RowEngine {
     pub(in crate::storage) fn start_period(&self) {
+        self.heads.start_period();
         self.activity.previous.store(self.activity.current.swap(self.committed, Relaxed), Relaxed);
     }
 

@@ -57,6 +57,7 @@ mod format;
 mod front;
 mod frozen;
 mod hash_view;
+mod heads;
 mod idle;
 mod image;
 mod keys;
@@ -101,6 +102,7 @@ use std::sync::{Arc, OnceLock};
 pub use format::Position;
 pub(super) use format::{POSITION_COUNT, position_of};
 pub use hash_view::RowHash;
+pub use heads::limit_decoded_heads;
 pub(super) use image::RowImage;
 pub use list_view::RowList;
 pub use options::{LogSync, RowOptions};
@@ -115,6 +117,7 @@ use databases::Databases;
 use field_times::FirstTimes;
 use format::{Garbage, KeyOrder, RowRange, STATE_ROW, StateRow};
 use front::Front;
+use heads::Heads;
 use loans::{Borrowed, Lender};
 use lsm::LsmStore;
 use overlay::{Merged, Overlay};
@@ -176,6 +179,7 @@ pub struct RowEngine {
     order: KeyOrder,
     flush: FlushLimits,
     overlay: Overlay,
+    heads: Heads,
     backlog: Option<Backlog>,
     databases: Databases,
     next_version: u64,
@@ -272,6 +276,7 @@ impl RowEngine {
             order,
             flush,
             overlay: Overlay::default(),
+            heads: Heads::default(),
             backlog: None,
             databases,
             next_version: state.next_version,
@@ -352,7 +357,7 @@ impl RowEngine {
         self.lender = Lender::default();
         self.overlay = Overlay::default();
         // The other's collections may have the same versions.
-        (self.removed, self.first_times) = Default::default();
+        (self.removed, self.first_times, self.heads) = Default::default();
         // Rows begin with a letter, and none is empty.
         self.files.write(&Rows::new(), &[RowRange { start: vec![0], end: vec![0xff; 4] }])
     }
@@ -426,6 +431,10 @@ impl RowEngine {
         }
     }
 
+    pub(super) fn is_overlay_large(&self) -> bool {
+        self.overlay.len() >= self.flush.rows || self.overlay.bytes() >= self.flush.bytes
+    }
+
     fn write_if_large(&mut self) -> StorageResult<()> {
         if let Some(writer) = &mut self.writer
             && writer.lets_rows_gather(self.overlay.len(), self.overlay.new_bytes(), self.flush)
@@ -433,7 +442,7 @@ impl RowEngine {
             return Ok(());
         }
         let had_room = self.finish_batch()?;
-        if self.overlay.len() < self.flush.rows && self.overlay.bytes() < self.flush.bytes {
+        if !self.is_overlay_large() {
             return Ok(());
         }
         if had_room && self.can_start_batch() { self.start_batch() } else { self.write_out() }
@@ -455,6 +464,7 @@ impl RowEngine {
 
     /// Adds the counters and the applied index to the overlay, which is about to be written.
     fn complete_batch(&mut self) {
+        self.encode_heads();
         self.databases.write(&mut self.overlay);
         // The overlay keeps these rows until they are in the files.
         self.databases.written();

@@ -13,6 +13,7 @@ use super::RowEngine;
 use super::counted_btree::{CountedBTree, NodeRows};
 use super::extensions::{head_row, inline_head, page_row};
 use super::format::{Meta, RowRange, Shape, element_body, element_row, elements_from, key_row, node_row};
+use super::heads::Heads;
 use super::lists::tree_of;
 use super::overlay::Overlay;
 use super::store::{OrderedStore, StoreView};
@@ -22,6 +23,7 @@ use crate::storage::{Address, StorageError, StorageResult};
 
 /// Elements that are read from the beginning of a hash or set.
 const FIRST_ELEMENTS: usize = 128;
+const QUICK_ROWS_MAX_BYTES: usize = 256 << 10;
 
 /// What a command reads of a value, besides the row of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,8 +94,11 @@ impl RowRead {
 /// Reads that fail instead of waiting for the disk.
 struct Probe<'a> {
     overlay: &'a Overlay,
+    heads: &'a Heads,
     view: Box<dyn StoreView + 'a>,
     missing: Cell<Option<Missing>>,
+    /// Of the rows that it has found.
+    bytes: Cell<usize>,
 }
 
 impl Probe<'_> {
@@ -105,7 +110,10 @@ impl Probe<'_> {
     /// What `read` makes of a row. An absent row ends the lookup with an error too.
     fn get<T>(&self, row: Vec<u8>, read: impl FnOnce(&[u8]) -> StorageResult<T>) -> StorageResult<T> {
         let (mut read, mut result) = (Some(read), None);
-        let mut found = |value: &[u8]| result = read.take().map(|read| read(value));
+        let mut found = |value: &[u8]| {
+            self.bytes.update(|bytes| bytes + value.len());
+            result = read.take().map(|read| read(value));
+        };
         match self.overlay.get(&row) {
             Some(value) => value.into_iter().for_each(found),
             None if self.view.get_from_memory(&row, &mut found) => {}
@@ -139,6 +147,7 @@ impl Probe<'_> {
             (Shape::List, ValuePart::Ends) => self.follow_ends(&tree_of(meta)?),
             (Shape::Zset, ValuePart::Ends) => self.follow_ends(&Head::of(meta)?.tree),
             (Shape::Extension(id), _) => match (inline_head(meta), part) {
+                (None, _) if self.heads.has(version) => Ok(()),
                 (None, _) => self.get(head_row(version), |_| Ok(())),
                 (Some(head), ValuePart::Member(item)) => {
                     // A page that does not exist must not end the lookup.
@@ -170,9 +179,21 @@ impl NodeRows for Probe<'_> {
 impl RowEngine {
     /// The first read from the disk that a lookup needs, if any. It may need more after that one.
     pub(in crate::storage) fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
+        let missing = self.probe(at, part)?.missing.take()?;
+        Some(RowRead { files: Arc::clone(&self.readable.0), missing })
+    }
+
+    /// Whether the rows of a lookup are in memory, and short.
+    pub(in crate::storage) fn reads_quickly(&self, at: Address<'_>, part: ValuePart<'_>) -> bool {
+        self.probe(at, part)
+            .is_none_or(|probe| probe.missing.take().is_none() && probe.bytes.get() <= QUICK_ROWS_MAX_BYTES)
+    }
+
+    fn probe(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<Probe<'_>> {
         let row = key_row(self.order, self.databases.get(at.db)?.physical, at.slot, at.key);
-        let probe = Probe { overlay: &self.overlay, view: self.files.view().ok()?, missing: Cell::new(None) };
+        let (view, (missing, bytes)) = (self.files.view().ok()?, Default::default());
+        let probe = Probe { overlay: &self.overlay, heads: &self.heads, view, missing, bytes };
         let _ = probe.get(row, |value| probe.follow(&Meta::decode(value)?, part));
-        probe.missing.take().map(|missing| RowRead { files: Arc::clone(&self.readable.0), missing })
+        Some(probe)
     }
 }

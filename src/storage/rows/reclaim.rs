@@ -95,7 +95,8 @@ impl RowEngine {
         let has_removals = self.overlay.has_removals()
             && (self.overlay.len() >= WAITING_ROWS_MIN || self.files.stored_bytes() >= HOLLOW_MIN_BYTES);
         let has_idle_rows = self.is_idle() && self.overlay.len() > 0 && self.files.stored_bytes() >= IDLE_MIN_BYTES;
-        (has_removals || has_idle_rows) && if self.writer.is_some() { self.can_start_batch() } else { may_write() }
+        (has_removals || has_idle_rows || self.heads.awaits_write())
+            && if self.writer.is_some() { self.can_start_batch() } else { may_write() }
     }
 
     /// Does for an idle engine what further entries would: ends a batch, and writes the rows that wait.
@@ -208,6 +209,7 @@ impl RowEngine {
             copy.add_checksums(0)?;
         }
         if !self.has_no_keys() {
+            self.encode_heads();
             self.databases.write(&mut self.overlay);
             let (mut rows, mut bytes) = (Rows::new(), 0);
             self.walk_live_rows(&mut |row, value| {

@@ -46,6 +46,7 @@ impl RowEngine {
     pub(in crate::storage) fn set_savepoint(&mut self, is_open: bool) {
         self.savepoint = is_open.then(Savepoint::default);
         self.overlay.set_savepoint(is_open);
+        self.heads.set_savepoint(is_open);
     }
 
     /// Ends the savepoint and undoes its writes.
@@ -58,6 +59,7 @@ impl RowEngine {
             self.garbage.removed(row);
         }
         self.overlay.roll_back();
+        self.heads.roll_back();
         // Rows may have come back before these bounds.
         self.first_times = FirstTimes::default();
     }

@@ -65,6 +65,7 @@ impl RowEngine {
     }
 
     fn sweep_collection(&mut self, version: u64, len: u64, limit: usize) -> StorageResult<usize> {
+        self.heads.forget(version);
         let elements = RowRange::with_prefix(element_prefix(version));
         let nodes = RowRange::with_prefix(node_prefix(version));
         let mut removed = self.sweep_rows(elements, len > RANGE_MIN_ELEMENTS, limit)?;

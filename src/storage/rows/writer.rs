@@ -12,7 +12,6 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use super::{FlushLimits, RowEngine};
 use crate::disk;
@@ -26,7 +25,6 @@ const GROWTH_MIN: usize = 2;
 /// The overlay's room is counted in this many parts. Each part of the second half costs a pause, so that writes slow down
 /// gradually instead of stopping for a whole commit.
 const ROOM_PARTS: usize = 256;
-const PAUSE: Duration = Duration::from_millis(2);
 /// With less room on the disk or in the map, entries wait for their batch, so that writes are refused as soon as one does not fit.
 const ROOM_MIN_BYTES: u64 = 256 << 20;
 
@@ -39,7 +37,8 @@ struct Batch {
     /// Its last entry.
     index: u64,
     /// The parts of the overlay's room that cost no further pause.
-    paused_parts: usize,
+    paused_parts: AtomicUsize,
+    used_parts: usize,
 }
 
 /// Owns the thread of an engine's batch. Dropping it waits for the thread.
@@ -51,20 +50,13 @@ impl Writer {
         Self(None)
     }
 
-    /// Whether a batch is being written and the overlay, with this many new rows and bytes, has room for more. Pauses if the
-    /// room is running out.
+    /// Whether a batch is being written and the overlay, with this many new rows and bytes, has room for more.
     pub(super) fn lets_rows_gather(&mut self, rows: usize, bytes: usize, limits: FlushLimits) -> bool {
         let Some(batch) = &mut self.0 else { return false };
         let rows_max = limits.rows * (ROWS_GROWTH_SHARED / WRITERS.load(Relaxed).max(1)).max(GROWTH_MIN);
         let parts = (rows * ROOM_PARTS / rows_max.max(1)).max(bytes * ROOM_PARTS / (limits.bytes * GROWTH_MIN));
-        if parts >= ROOM_PARTS {
-            return false;
-        }
-        while batch.paused_parts < parts && !batch.thread.is_finished() {
-            thread::sleep(PAUSE);
-            batch.paused_parts += 1;
-        }
-        !batch.thread.is_finished()
+        batch.used_parts = parts;
+        parts < ROOM_PARTS && !batch.thread.is_finished()
     }
 }
 
@@ -82,6 +74,13 @@ fn interrupted() -> StorageError {
 }
 
 impl RowEngine {
+    /// Whether the overlay's room is running out. Each call that says so counts as a pause.
+    pub(in crate::storage) fn asks_for_pause(&self) -> bool {
+        let Some(Writer(Some(batch))) = &self.writer else { return false };
+        let count = |paused| (paused < batch.used_parts).then_some(paused + 1);
+        !batch.thread.is_finished() && batch.paused_parts.fetch_update(Relaxed, Relaxed, count).is_ok()
+    }
+
     /// Whether [`start_batch`](Self::start_batch) may be called.
     pub(super) fn can_start_batch(&self) -> bool {
         matches!(self.writer, Some(Writer(None)))
@@ -104,7 +103,7 @@ impl RowEngine {
             return self.write_out();
         };
         let writer = self.writer.as_mut().expect("only an engine with a writer starts batches");
-        writer.0 = Some(Batch { thread, index: self.committed, paused_parts: ROOM_PARTS / 2 });
+        writer.0 = Some(Batch { thread, index: self.committed, paused_parts: (ROOM_PARTS / 2).into(), used_parts: 0 });
         Ok(())
     }
 

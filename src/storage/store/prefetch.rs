@@ -1,7 +1,7 @@
 //! What the row engines would have to read from the disk.
 
 use super::Store;
-use crate::storage::rows::{RowRead, ValuePart};
+use crate::storage::rows::{RowEngine, RowRead, ValuePart};
 use crate::storage::{Address, EngineKind};
 
 impl Store {
@@ -13,11 +13,29 @@ impl Store {
 
     /// The first read from the disk that a lookup needs, if any. This never waits for the disk itself.
     pub fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
-        let engine = match self.placement.engine_for(at.db, at.key) {
-            EngineKind::Hash => return None,
-            EngineKind::Lsm => &self.lsm,
-            EngineKind::BTree => &self.btree,
-        };
-        engine.as_ref()?.missing_rows(at, part)
+        self.row_engine_of(at)?.missing_rows(at, part)
+    }
+
+    /// Whether a lookup needs neither the disk nor a long row.
+    pub fn reads_quickly(&self, at: Address<'_>, part: ValuePart<'_>) -> bool {
+        self.row_engine_of(at).is_none_or(|engine| engine.reads_quickly(at, part))
+    }
+
+    /// Whether [`commit`](Self::commit) may read or write files.
+    pub fn commit_uses_files(&self) -> bool {
+        self.lsm.iter().chain(&self.btree).any(|engine| engine.has_garbage() || engine.is_overlay_large())
+    }
+
+    /// Whether writes outrun the files, so that the next entry should wait a moment. Ask again after each pause.
+    pub fn asks_for_pause(&self) -> bool {
+        self.btree.as_ref().is_some_and(RowEngine::asks_for_pause)
+    }
+
+    fn row_engine_of(&self, at: Address<'_>) -> Option<&RowEngine> {
+        match self.placement.engine_for(at.db, at.key) {
+            EngineKind::Hash => None,
+            EngineKind::Lsm => self.lsm.as_ref(),
+            EngineKind::BTree => self.btree.as_ref(),
+        }
     }
 }

@@ -185,7 +185,8 @@ impl Tree {
         let mut descend = || {
             let mut number = root.page;
             for level in 1..=root.depth {
-                if !pages.is_in_memory(number) {
+                // Asking takes a system call, and the few upper pages are used too often to be evicted.
+                if level + 1 >= root.depth && !pages.is_in_memory(number) {
                     return Ok(false);
                 }
                 let page = pages.page(number, level == root.depth)?;

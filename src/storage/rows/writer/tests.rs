@@ -13,6 +13,7 @@ use crate::storage::{Engine, Expiry};
 use crate::types::Db;
 
 const BATCH_KEYS: u32 = 100;
+const PAUSE: std::time::Duration = std::time::Duration::from_millis(2);
 
 /// An engine whose commits each wait for the result of their log sync. They succeed once the sender is dropped.
 fn open_held(path: &Path) -> (RowEngine, Sender<io::Result<()>>) {
@@ -178,4 +179,16 @@ fn near_the_end_of_the_map_the_entry_that_does_not_fit_gets_the_error() {
     let mut engine = RowEngine::open_btree_with(dir.path(), &options).unwrap();
     set(&mut engine, 0..1, &vec![b'v'; 5 << 20]);
     assert!(engine.commit(1).unwrap_err().is_storage_full());
+}
+
+#[test]
+fn a_filling_overlay_asks_for_a_bounded_number_of_pauses() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut engine, _log) = open_held(dir.path());
+    two_entries(&mut engine);
+    assert!(!engine.asks_for_pause());
+    set(&mut engine, 1_000..1_000 + BATCH_KEYS * ROWS_GROWTH_SHARED as u32 * 3 / 4, b"more");
+    engine.commit(3).unwrap();
+    let pauses = (0..ROOM_PARTS).take_while(|_| engine.asks_for_pause()).count();
+    assert!((ROOM_PARTS / 4..ROOM_PARTS / 3).contains(&pauses), "{pauses}");
 }

@@ -1,0 +1,210 @@
+//! Keeps large heads of extension types decoded, so that a small read or edit does not cost the whole value.
+//!
+//! A head here takes precedence over its row. An edited one is encoded when the overlay is written, so the files still hold the
+//! state at the end of an entry. No result depends on what is here.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+
+use crate::storage::extension::NOTED_EDITS_MAX;
+use crate::types::extension::{AnyHead, Head, Undo};
+
+/// A head that takes this much memory never fits into the row of its key, so its edits leave that row as it is.
+const HEAD_MIN_BYTES: usize = 256 << 10;
+const ALL_MAX_BYTES: usize = 256 << 20;
+/// They count towards `maxmemory`, and may take this part of it.
+const MAXMEMORY_DIVISOR: u64 = 16;
+const IDLE_PERIODS_MAX: u32 = 30;
+
+/// Of all engines of the process.
+static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
+static LIMIT_BYTES: AtomicUsize = AtomicUsize::new(ALL_MAX_BYTES);
+
+/// Fits the memory for decoded heads to `maxmemory`, which is 0 if there is no limit.
+pub fn limit_decoded_heads(maxmemory: u64) {
+    let share = if maxmemory == 0 { usize::MAX } else { (maxmemory / MAXMEMORY_DIVISOR) as usize };
+    LIMIT_BYTES.store(share.min(ALL_MAX_BYTES), Relaxed);
+}
+
+/// Bytes that count as used until it is dropped.
+struct Counted(usize);
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        USED_BYTES.fetch_sub(self.0, Relaxed);
+    }
+}
+
+struct Kept {
+    head: Head,
+    /// Its row is outdated.
+    is_unwritten: bool,
+    idle_periods: u32,
+    bytes: Counted,
+}
+
+impl Kept {
+    fn new(head: Head, is_unwritten: bool) -> Self {
+        USED_BYTES.fetch_add(head.bytes(), Relaxed);
+        Self { bytes: Counted(head.bytes()), head, is_unwritten, idle_periods: 0 }
+    }
+}
+
+fn is_worth_keeping(head: &Head) -> bool {
+    head.bytes() >= HEAD_MIN_BYTES && USED_BYTES.load(Relaxed) + head.bytes() <= LIMIT_BYTES.load(Relaxed)
+}
+
+/// How a rollback gets a head back.
+#[derive(Default)]
+struct Before {
+    /// Otherwise its row has it.
+    was_unwritten: bool,
+    edits: Vec<Undo>,
+    /// The head after those edits, if it has changed further or is no longer kept.
+    copy: Option<Head>,
+}
+
+/// The heads of an engine's values without pages, by version.
+#[derive(Default)]
+pub(super) struct Heads {
+    kept: Mutex<BTreeMap<u64, Kept>>,
+    savepoint: Option<BTreeMap<u64, Before>>,
+}
+
+impl Heads {
+    pub(super) fn get(&self, version: u64) -> Option<Head> {
+        self.kept.lock().get_mut(&version).map(|kept| {
+            kept.idle_periods = 0;
+            kept.head.clone()
+        })
+    }
+
+    pub(super) fn has(&self, version: u64) -> bool {
+        self.kept.lock().contains_key(&version)
+    }
+
+    /// The head, if its row is outdated.
+    pub(super) fn unwritten(&self, version: u64) -> Option<Head> {
+        self.kept.lock().get(&version).filter(|kept| kept.is_unwritten).map(|kept| kept.head.clone())
+    }
+
+    /// May keep a head that was decoded from its row.
+    pub(super) fn offer(&self, version: u64, head: &Head) {
+        if is_worth_keeping(head) {
+            self.kept.lock().entry(version).or_insert_with(|| Kept::new(head.clone(), false));
+        }
+    }
+
+    /// Gives a fork what the real engine has of a value.
+    pub(super) fn copy_from(&mut self, real: &Self, version: u64) {
+        self.kept.get_mut().extend(real.get(version).map(|head| (version, Kept::new(head, true))));
+    }
+
+    /// Edits a head that is kept. Returns it if it is kept no longer, and its row has to be written.
+    pub(super) fn edit(&mut self, version: u64, edit: &mut dyn FnMut(&mut dyn AnyHead) -> bool) -> Option<Head> {
+        let Kept { mut head, mut is_unwritten, .. } = self.kept.get_mut().remove(&version).expect("it is kept");
+        let first = Before { was_unwritten: is_unwritten, ..Before::default() };
+        let before = self.savepoint.as_mut().map(|all| all.entry(version).or_insert(first));
+        let mut before = before.filter(|before| before.was_unwritten && before.copy.is_none());
+        match &mut before {
+            Some(before) => before.edits.push(head.edit_undoably(&mut |head| is_unwritten |= edit(head))),
+            None => is_unwritten |= edit(&mut *head),
+        }
+        let stays = is_worth_keeping(&head);
+        if let Some(before) = before.filter(|before| !stays || before.edits.len() >= NOTED_EDITS_MAX) {
+            before.copy = Some(head.clone());
+        }
+        if !stays {
+            return is_unwritten.then_some(head);
+        }
+        self.kept.get_mut().insert(version, Kept::new(head, is_unwritten));
+        None
+    }
+
+    pub(super) fn set_savepoint(&mut self, is_open: bool) {
+        self.savepoint = is_open.then(BTreeMap::new);
+    }
+
+    pub(super) fn roll_back(&mut self) {
+        let kept = self.kept.get_mut();
+        // They may have been decoded from rows that are rolled back.
+        kept.retain(|_, kept| kept.is_unwritten);
+        for (version, Before { was_unwritten, edits, copy }) in self.savepoint.take().unwrap_or_default() {
+            let latest = kept.remove(&version).map(|kept| kept.head);
+            if was_unwritten {
+                let mut head = copy.or(latest).expect("a head that leaves is copied");
+                edits.into_iter().rev().for_each(|undo| undo(&mut *head));
+                kept.insert(version, Kept::new(head, true));
+            }
+        }
+    }
+
+    /// Passes the stored form of each edited head to `write`.
+    pub(super) fn write(&mut self, mut write: impl FnMut(u64, Vec<u8>)) {
+        for (&version, kept) in self.kept.get_mut() {
+            if std::mem::take(&mut kept.is_unwritten) {
+                write(version, kept.head.encoded());
+            }
+        }
+    }
+
+    /// Drops the head of a value whose rows are swept.
+    pub(super) fn forget(&mut self, version: u64) {
+        self.kept.get_mut().remove(&version);
+    }
+
+    /// Drops the heads that were not used for a while.
+    pub(super) fn start_period(&self) {
+        self.kept.lock().retain(|_, kept| {
+            kept.idle_periods += 1;
+            kept.idle_periods < IDLE_PERIODS_MAX || kept.is_unwritten
+        });
+    }
+
+    /// Whether a head that nobody uses is kept only because it is not written yet.
+    pub(super) fn awaits_write(&self) -> bool {
+        self.kept.lock().values().any(|kept| kept.is_unwritten && kept.idle_periods >= IDLE_PERIODS_MAX)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.kept.lock().values().map(|kept| kept.bytes.0).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::any::Any;
+
+    use crate::storage::extension::{ExtensionEngine, ExtensionObject};
+    use crate::storage::rows::tests::{NOW, at, sync};
+    use crate::storage::rows::{RowEngine, RowOptions};
+    use crate::storage::{Engine, Expiry};
+    use crate::types::extension::Extension;
+    use crate::types::json::{Document, Value};
+
+    #[test]
+    fn an_edit_writes_no_row_but_is_in_a_copy_of_the_files() {
+        let (dir, id) = (tempfile::tempdir().unwrap(), Document::IDENTITY.id);
+        let document = |value| Document::new(Value::Array(vec![value; 20_000].into())).unwrap();
+        let mut engine = RowEngine::open_btree(&dir.path().join("rows")).unwrap();
+        let object = ExtensionObject { head: Box::new(document(Value::Null)), pages: Default::default() };
+        engine.put_extension(at(b"k"), object, Expiry::Clear, NOW).unwrap();
+        engine.set_string(at(b"filler"), &vec![1; 32 << 20], Expiry::Clear, NOW).unwrap();
+        engine.commit(1).unwrap();
+        sync(&mut engine);
+        let edited = engine.edit_extension(at(b"k"), id, NOW, &mut |head, _| {
+            *(head as &mut dyn Any).downcast_mut().unwrap() = document(Value::Int(1));
+            true
+        });
+        assert_eq!((edited.ok(), engine.overlay.len()), (Some(()), 0));
+        engine.remove(at(b"filler"), NOW).unwrap();
+        engine.commit(2).unwrap();
+        assert!(engine.write_replacement(&RowOptions::default(), u64::MAX).unwrap());
+        let copy = RowEngine::open_btree(&dir.path().join("rows.new")).unwrap();
+        let found = copy.extension(at(b"k"), id, NOW).unwrap().unwrap();
+        assert!((found.head() as &dyn Any).downcast_ref() == Some(&document(Value::Int(1))));
+    }
+}
