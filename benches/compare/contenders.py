@@ -69,6 +69,8 @@ class Contender:
     servers: list[Server]
     tags: list[str] = field(default_factory=lambda: [""])
     is_cluster_aware: bool = False
+    # It gets so many times the usual number of clients.
+    load: int = 1
 
     def routes(self) -> list[Route]:
         if not self.is_cluster_aware:
@@ -125,8 +127,8 @@ class Bench:
     def standalone(self, name: str, settings: dict[str, str] | None = None) -> Contender:
         return Contender(name, [self.stack.enter_context(self.server(name, settings))])
 
-    def cluster(self, shards: int | str) -> Cluster:
-        cluster = Cluster(self.new_directory(self.stack), nodes=NODES, shards=shards)
+    def cluster(self, shards: int | str, nodes: int = NODES) -> Cluster:
+        cluster = Cluster(self.new_directory(self.stack), nodes=nodes, shards=shards)
         self.stack.push(cluster)
         cluster.start().wait_leaders_at_home()
         return cluster

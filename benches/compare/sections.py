@@ -46,6 +46,13 @@ SECTIONS = {
         "Three nodes, cluster-aware client",
         f"{THREE_NODES} A third of the clients connect to each of three leaders, and use one hash tag of its shard.",
     ),
+    "cluster-growth": Kind(
+        throughput.more_nodes,
+        "Three and nine nodes",
+        "CPU µs of all nodes per request, with cluster-aware clients, three replicas and one shard for each node. With fewer "
+        "clients for each shard, fewer writes share a log entry.",
+        has_rounds=True,
+    ),
     "programs": Kind(
         queues.measure,
         "Job queues",

@@ -8,6 +8,7 @@ from compare.comparisons import COMPARISONS, Row
 from compare.paired import Estimate, combine
 from compare.queues import QUEUES
 from compare.results import CLUSTER, EMPTY, HASH, IDLE_CPU, MANY_SHARDS, REDIS, RESIDENT, SMALL_LIMIT, STORED, VALKEY, Results
+from compare.throughput import NINE, NINE_LOADED, THREE
 
 READS = ("GET", "LRANGE_100")
 SELECTIONS: dict[str, Callable[[Row], bool]] = {
@@ -52,6 +53,11 @@ SPEED = (
 )
 # The target, its section, row and column, the row that it is divided by, whether the limit is an upper one, the limit.
 COST = (
+    *(
+        (f"CPU time of {case}: {row} ÷ {THREE}", "cluster-growth", row, case, THREE, True, 1.2)
+        for row in (NINE, NINE_LOADED)
+        for case in ("GET, pipeline 1", "SET, pipeline 1")
+    ),
     *(
         (f"{queue} jobs per CPU second ÷ Redis's, {row}", "programs", row, queue, REDIS, False, limit)
         for row, limit in ((HASH, 0.9), (CLUSTER, 0.3))
@@ -113,7 +119,7 @@ def targets(results: Results) -> list[Target]:
     found = [speed(results, *target) for target in SPEED]
     for what, section, row, column, divisor, is_upper, limit in COST:
         figure = None
-        if section in results:
+        if section in results and column in results[section].table[row]:
             table = results[section].table
             figure = table[row][column] / (table[divisor][column] if divisor else 1)
         found.append(Target(what, is_upper, limit, figure))

@@ -7,11 +7,12 @@ from harness import leader_ports, wait_until
 
 from compare import workload
 from compare.contenders import ALWAYS, NODES, Bench, Contender, tag_for_each_leader
-from compare.results import BTREE, HASH, KVROCKS, LSM, REDIS, REDIS_AOF, SHARDED, VALKEY, VALKEY_AOF, Case, Run
+from compare.results import BTREE, HASH, KVROCKS, LSM, REDIS, REDIS_AOF, SHARDED, VALKEY, VALKEY_AOF, Case, Run, Table
 
 OTHER_COMMANDS = ("LRANGE_300", "LRANGE_500", "LRANGE_600", "PING_INLINE", "PING_MBULK")
 MAIN_COMMANDS = tuple(name for name in workload.COMMANDS if name not in (*OTHER_COMMANDS, *workload.CLUSTER_COMMANDS))
 FEW_COMMANDS = ("GET", "SET", "MSET", "HSET", "INCR")
+THREE, NINE, NINE_LOADED = "3 nodes, 50 clients", "9 nodes, 50 clients", "9 nodes, 150 clients"
 
 
 def size(bench: Bench, contenders: list[Contender], command: str, pipeline: int) -> int:
@@ -88,3 +89,14 @@ def cluster_aware_client(bench: Bench) -> list[Case]:
     nodes, valkey = bench.cluster(NODES).nodes, bench.replicated_valkey()
     valkey.tags = tag_for_each_leader(nodes[0])
     return compare(bench, [Contender(HASH, nodes, valkey.tags, is_cluster_aware=True), valkey], ("GET", "SET"))
+
+
+def more_nodes(bench: Bench) -> Table:
+    three, nine = (bench.cluster(count, count).nodes for count in (NODES, 3 * NODES))
+    shapes = ((THREE, three, 1), (NINE, nine, 1), (NINE_LOADED, nine, 3))
+    contenders = [Contender(name, nodes, tag_for_each_leader(nodes[0]), True, load) for name, nodes, load in shapes]
+    cases = compare(bench, contenders, ("GET", "SET"))
+    return {
+        name: {f"{case.command}, pipeline {case.pipeline}": median(run.cpu_us for run in case.runs[name]) for case in cases}
+        for name, _, _ in shapes
+    }

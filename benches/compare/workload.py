@@ -126,7 +126,7 @@ def timed(contender: Contender, name: str, pipeline: int, requests: int, keys: i
     with contextlib.ExitStack() as stack:
         processes = []
         for number, route in enumerate(routes):
-            clients = len(range(number, CLIENTS if request else COMMANDS[name].clients, len(routes)))
+            clients = len(range(number, contender.load * (CLIENTS if request else COMMANDS[name].clients), len(routes)))
             line = benchmark_line(route, name, pipeline, clients, share, keys // len(routes), request)
             process = start_process(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
             processes.append(stack.enter_context(process))
