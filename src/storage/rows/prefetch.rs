@@ -197,3 +197,25 @@ impl RowEngine {
         Some(probe)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::rows::tests::{NOW, at, sync};
+    use crate::storage::{Engine, Expiry};
+
+    #[test]
+    fn a_long_row_is_never_read_quickly() {
+        for open in [RowEngine::open_lsm, RowEngine::open_btree] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut engine = open(dir.path()).unwrap();
+            engine.set_string(at(b"short"), b"v", Expiry::Clear, NOW).unwrap();
+            engine.set_string(at(b"long"), &vec![0; 2 * QUICK_ROWS_MAX_BYTES], Expiry::Clear, NOW).unwrap();
+            engine.commit(1).unwrap();
+            assert!(engine.reads_quickly(at(b"short"), ValuePart::Key));
+            assert!(!engine.reads_quickly(at(b"long"), ValuePart::Key));
+            sync(&mut engine);
+            assert!(!engine.reads_quickly(at(b"long"), ValuePart::Key));
+        }
+    }
+}
