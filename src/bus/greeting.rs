@@ -108,7 +108,7 @@ struct Opening {
 
 impl Opening {
     fn new(class: u8) -> io::Result<Self> {
-        let tag_prefixes = XxHash3_64::oneshot(TagPrefixes::text_in_force().as_bytes());
+        let tag_prefixes = XxHash3_64::oneshot(TagPrefixes::text_of_process().as_bytes());
         Ok(Self { levels: Level::in_force()..=Level::newest(), class, nonce: nonce()?, tag_prefixes })
     }
 

@@ -73,7 +73,7 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
 #[inline]
 pub fn hashed_part(key: &[u8]) -> &[u8] {
     let tag = if is_short_without_brace(key) { key } else { hash_tag(key) };
-    TagPrefixes::in_force().map_or(tag, |rules| rules.tag_of(tag))
+    TagPrefixes::of_process().map_or(tag, |rules| rules.tag_of(tag))
 }
 
 /// The slot that a key belongs to.

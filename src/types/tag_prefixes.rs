@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 const RULES_MAX: usize = 32;
 const RULE_MAX_BYTES: usize = 64;
 
-static IN_FORCE: OnceLock<TagPrefixes> = OnceLock::new();
+static OF_PROCESS: OnceLock<TagPrefixes> = OnceLock::new();
 
 /// Why a text is no list of rules.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,20 +56,20 @@ impl TagPrefixes {
     #[must_use]
     pub fn enforce(self) -> bool {
         if self.0.is_empty() {
-            return Self::in_force().is_none();
+            return Self::of_process().is_none();
         }
-        IN_FORCE.set(self).err().is_none_or(|refused| Self::in_force() == Some(&refused))
+        OF_PROCESS.set(self).err().is_none_or(|refused| Self::of_process() == Some(&refused))
     }
 
     /// The rules of the process, if it has any.
     #[inline]
-    pub fn in_force() -> Option<&'static Self> {
-        IN_FORCE.get()
+    pub fn of_process() -> Option<&'static Self> {
+        OF_PROCESS.get()
     }
 
     /// The text of the rules of the process.
-    pub fn text_in_force() -> String {
-        Self::in_force().map(Self::text).unwrap_or_default()
+    pub fn text_of_process() -> String {
+        Self::of_process().map(Self::text).unwrap_or_default()
     }
 
     /// The beginning of a name that the first fitting rule matches, or else all of it.

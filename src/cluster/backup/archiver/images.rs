@@ -60,7 +60,7 @@ impl Archiver {
     /// Returns the size of the object.
     async fn transfer(&self, frozen: Frozen) -> Result<u64, Setback> {
         let Origin { id, first_slots, one_shard, in_cluster, databases } = frozen.origin.clone();
-        let (last, tag_prefixes) = (entry_id(frozen.last), crate::types::tag_prefixes::TagPrefixes::text_in_force());
+        let (last, tag_prefixes) = (entry_id(frozen.last), crate::types::tag_prefixes::TagPrefixes::text_of_process());
         let header = ImageHeader { shard: id, last, first_slots, one_shard, in_cluster, databases, tag_prefixes };
         let is_wanted = Arc::new(());
         let (backups, shard, upload) = (Arc::clone(&self.backups), Arc::clone(&self.shard), Arc::downgrade(&is_wanted));
