@@ -78,8 +78,13 @@ install: build ## put the program into PREFIX/bin (~/.cargo)
 	install -D $(KVORUM) $(PREFIX)/bin/kvorum
 
 .PHONY: dist
-dist: build ## build a tarball and a Debian package in dist/
+dist: $(if $(filter no,$(PROFILED)),build,setup) ## build a tarball and a Debian package in dist/ (PROFILED=no: sooner, but slower)
+ifeq ($(PROFILED),no)
 	scripts/dist $(KVORUM) dist
+else
+	scripts/build-profiled $(KVORUM)-profiled
+	scripts/dist $(KVORUM)-profiled dist
+endif
 
 .PHONY: check
 check: setup-build ## find errors without making a program: the quickest answer
