@@ -97,6 +97,12 @@ impl Level {
 
     /// A hash whose fields have all expired is absent, even before a sweep removes it.
     pub const EXPIRED_HASHES: Self = Self(6);
+    /// SCAN's cursors have at most 14 digits, and medium-sized collections are scanned in the order of their names' hashes.
+    pub const SCAN_CURSORS: Self = Self(6);
+    /// LTRIM and HGETEX without effect count for WATCH as in Redis.
+    pub const NO_OP_WRITES: Self = Self(6);
+    /// A repetition in a JSON filter's pattern is charged only for the copies that can be active.
+    pub const JSON_REPETITIONS: Self = Self(6);
     /// The keys that a script reads are tracked for its client's cache.
     pub const SCRIPT_TRACKING: Self = Self(6);
     /// A transaction across shards can swap databases.

@@ -10,6 +10,7 @@
 
 use std::ops::Range;
 
+use super::slot_walk::step_start;
 use crate::command::context::ReadContext;
 use crate::storage::placement::{Position, position, slot_at};
 use crate::storage::{Engine, EngineKind, Kind, StorageResult};
@@ -43,11 +44,11 @@ pub(super) fn step(
     met.sort_unstable_by(|a, b| (a.position, &a.key).cmp(&(b.position, &b.key)));
     let mut last = None;
     for (number, Met { position, key, kind }) in met.iter().enumerate() {
-        // Keys of one position stay together.
-        if number >= wanted && last != Some(*position) {
-            return Ok(Some(*position));
+        let start = step_start(*position, ctx.level);
+        if number >= wanted && last != Some(start) {
+            return Ok(Some(start));
         }
-        last = Some(*position);
+        last = Some(start);
         visit(key, *kind);
     }
     Ok(until)
@@ -73,7 +74,7 @@ fn gather(
             return false;
         }
         // Within this the engine's order is not that of positions.
-        let unit = if kind == EngineKind::Hash { position >> 32 << 32 } else { position };
+        let unit = if kind == EngineKind::Hash { position >> 32 << 32 } else { step_start(position, ctx.level) };
         if met.len() - before >= count && last != Some(unit) {
             until = Some(unit);
             return false;

@@ -6,8 +6,8 @@
 //! shard. Where a shard would say *from the beginning*, which holds no slot, the client gets the
 //! cursor of the shard's first slot instead.
 
-use super::walk::{ENGINE_CURSOR_BITS, POSITIONS, joined};
-use crate::storage::placement::slot_at;
+use super::slot_walk::Place;
+use super::walk::{ENGINE_CURSOR_BITS, joined};
 use crate::storage::{EngineKind, ScanCursor};
 use crate::types::Slot;
 
@@ -24,8 +24,8 @@ pub fn beginning_at(first: Slot) -> u64 {
 
 /// The slot at which a client's cursor goes on; `None` if it is no cursor of ours.
 pub fn slot_of(cursor: u64) -> Option<Slot> {
-    if cursor >> ENGINE_CURSOR_BITS == POSITIONS {
-        return Some(slot_at(cursor & ((1 << ENGINE_CURSOR_BITS) - 1)));
+    if let Some(place @ Place::Position(_)) = Place::of(cursor) {
+        return Some(place.slot());
     }
     let (kind, inner) = split(cursor)?;
     Some(kind.slot_of_cursor(inner))
@@ -50,7 +50,9 @@ pub fn leave(cursor: u64, first: Slot) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use super::super::walk::POSITIONS;
     use super::*;
+    use crate::storage::placement::slot_at;
 
     #[test]
     fn a_shard_is_left_and_entered_at_the_same_place() {

@@ -5,6 +5,9 @@
 //! keeps both: the target loads a slot in the source's order, and then redoes the same changes.
 //!
 //! A shard that cannot use a cursor's kind of place restarts the slot.
+//!
+//! Lua's `tostring` keeps 14 digits, so from level 6 on clients get *short* cursors, which are below 2^46. They use numbers
+//! that the hash engine reaches only with 2^30 keys in one slot. Nodes send each other the long form.
 
 use super::merged;
 use super::walk::{ENGINE_CURSOR_BITS, POSITIONS};
@@ -22,6 +25,15 @@ pub(super) const END: Position = 1 << ENGINE_CURSOR_BITS;
 const SLOT_POSITIONS: Position = END / SLOT_COUNT as Position;
 /// What the upper bits of a cursor say where the lower ones are a cursor of the hash engine, in a walk by slots.
 const IN_HASH_ENGINE: u64 = POSITIONS + 1;
+/// A short cursor is this plus half of an even position.
+const SHORT_POSITIONS: u64 = END / 2;
+/// Or it is this plus a cursor of the hash engine.
+const SHORT_HASH: u64 = END / 4;
+
+/// The positions that a step visits together have the same start, at which a walk can resume.
+pub fn step_start(position: Position, level: Level) -> Position {
+    if level >= Level::SCAN_CURSORS { position & !1 } else { position }
+}
 
 /// The point at which a walk goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,15 +55,27 @@ impl Place {
         match cursor >> ENGINE_CURSOR_BITS {
             POSITIONS => Some(Self::Position(cursor % END)),
             IN_HASH_ENGINE => Some(Self::Hash(ScanCursor(cursor % END))),
+            0 if cursor >= SHORT_POSITIONS => Some(Self::Position((cursor - SHORT_POSITIONS) * 2)),
+            0 if cursor >= SHORT_HASH => Some(Self::Hash(ScanCursor(cursor - SHORT_HASH))),
             _ => None,
         }
     }
 
-    /// Its cursor, which is never 0.
+    /// Its long cursor, which is never 0.
     pub fn cursor(self) -> u64 {
         match self {
             Self::Position(position) => POSITIONS << ENGINE_CURSOR_BITS | position,
             Self::Hash(cursor) => IN_HASH_ENGINE << ENGINE_CURSOR_BITS | cursor.0,
+        }
+    }
+
+    /// Its cursor for a client: the short one, if it has one at that level.
+    pub fn client_cursor(self, level: Level) -> u64 {
+        match self {
+            _ if level < Level::SCAN_CURSORS => self.cursor(),
+            Self::Position(position) if position.is_multiple_of(2) => SHORT_POSITIONS + position / 2,
+            Self::Hash(ScanCursor(cursor)) if cursor < SHORT_HASH => SHORT_HASH + cursor,
+            _ => self.cursor(),
         }
     }
 
@@ -122,7 +146,7 @@ impl Step {
     pub fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
         let cursor = parse_cursor(args[1], Level::REDIS_8)?.0;
         let options = Options::of_scan(args, Level::REDIS_8)?;
-        let from = if cursor >> ENGINE_CURSOR_BITS < POSITIONS { Some(Place::Position(0)) } else { Place::of(cursor) };
+        let from = Place::of(cursor).or((cursor >> ENGINE_CURSOR_BITS < POSITIONS).then_some(Place::Position(0)));
         Ok(Self { from, count: options.count, may_use_prefix: cursor == 0 && !options.prefix.is_empty() })
     }
 }
@@ -139,6 +163,7 @@ mod tests {
     fn a_cursor_keeps_its_place() {
         for place in [Place::Position((5000 << 32) + 78), Place::Hash(ScanCursor(7 << 14 | 5000))] {
             assert_eq!((from(place.cursor()), place.slot()), (Some(place), Slot(5000)));
+            assert_eq!(from(place.client_cursor(Level::SCAN_CURSORS)), Some(place));
         }
     }
 

@@ -3,13 +3,14 @@
 //! A cursor of SCAN has 46 bits of its own, and says in two more what they are: a cursor of one of the engines, by its
 //! number in [`EngineKind::ALL`], or a position (`merged`), by which all engines are walked where a database has keys in
 //! several. A cursor of 0 begins and ends. One of an engine that does not have all keys of the database any more restarts the scan.
-//! A step that names its slots has the cursors of `slot_walk`.
+//! A step that names its slots has the cursors of `slot_walk`, which also has the short form of a position.
 
 use super::merged;
 use super::slot_walk::{self, END, Place};
 use crate::command::context::ReadContext;
 use crate::command::error::CommandResult;
 use crate::command::scan::{Options, parse_cursor};
+use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer};
 use crate::storage::{Engine, EngineKind, ScanCursor, StorageResult};
 use crate::types::glob;
@@ -65,12 +66,16 @@ impl Found {
 pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let ScanCursor(cursor) = parse_cursor(args[1], ctx.level)?;
     let options = Options::of_scan(args, ctx.level)?;
+    let is_short = ctx.level >= Level::SCAN_CURSORS;
+    let cursor = Place::of(cursor).filter(|_| is_short).map_or(cursor, Place::cursor);
     let walk = cursor >> ENGINE_CURSOR_BITS;
     let inner = cursor & ((1 << ENGINE_CURSOR_BITS) - 1);
     let mut found = Found::new(reply);
     let mut engines = ctx.store.engines_of(ctx.db);
+    // The cursors of a disk engine have no short form, so only a walk that began with them goes on with them.
+    let has_own_cursors = |kind| !is_short || kind == EngineKind::Hash || walk == index(kind) as u64;
     let next = match (engines.next(), engines.next()) {
-        (Some((kind, engine)), None) if walk != POSITIONS && ctx.scope.is_none() => {
+        (Some((kind, engine)), None) if walk != POSITIONS && ctx.scope.is_none() && has_own_cursors(kind) => {
             let inner = if walk == index(kind) as u64 { inner } else { 0 };
             match step(ctx, engine, ScanCursor(inner), &options, &mut found)? {
                 ScanCursor::START => ScanCursor::START,
@@ -93,7 +98,7 @@ pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
                     found.push(key);
                 }
             })?;
-            next.map_or(ScanCursor::START, |next| ScanCursor(POSITIONS << ENGINE_CURSOR_BITS | next))
+            next.map_or(ScanCursor::START, |next| ScanCursor(Place::Position(next).client_cursor(ctx.level)))
         }
     };
     reply.array(2);

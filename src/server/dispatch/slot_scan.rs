@@ -7,6 +7,7 @@ use super::all_keys::AllKeys;
 use crate::cluster::node::router::{Args, Router};
 use crate::command::CommandSpec;
 use crate::command::slot_walk::{Place, Step};
+use crate::level::Level;
 use crate::resp::{Reply, ReplyReader};
 use crate::server::replies::LateReply;
 use crate::types::number::parse_u64;
@@ -64,7 +65,7 @@ impl AllKeys {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, protocol);
         reply.array(2);
-        reply.bulk_display(next.map_or(0, Place::cursor));
+        reply.bulk_display(next.map_or(0, |next| next.client_cursor(Level::in_force())));
         reply.array(found.count);
         reply.raw(&found.bytes);
         out.into()
