@@ -6,6 +6,7 @@ use super::write::encode_for_pairs;
 use crate::command::context::WriteContext;
 use crate::command::error::CommandResult;
 use crate::command::events::EventClass;
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::StorageResult;
 
@@ -62,7 +63,9 @@ pub(super) fn hgetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         let there = reply_value(ctx, args[1], field, reply)?;
         if let Some(expires_at) = change.filter(|_| there) {
             is_changed = is_changed || expires_at.is_some() || field_expiry(ctx, args[1], field)? != Some(None);
-            set_or_remove(ctx, args[1], field, expires_at)?;
+            if is_changed || ctx.level < Level::NO_OP_WRITES {
+                set_or_remove(ctx, args[1], field, expires_at)?;
+            }
         }
     }
     if is_changed {

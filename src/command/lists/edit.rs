@@ -8,6 +8,7 @@ use super::read::{absolute, clamp};
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, SYNTAX, not_between};
 use crate::command::events::EventClass;
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::StorageResult;
 use crate::types::number::parse_i64;
@@ -102,6 +103,8 @@ pub(super) fn ltrim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
         let mut ranges = vec![0..kept.start, kept.end..len];
         ranges.retain(|range| !range.is_empty());
         remove(ctx, args[1], &ranges)?;
+        // In Redis it fails a WATCH even if it removes nothing.
+        ctx.dirty += u64::from(ranges.is_empty() && ctx.level >= Level::NO_OP_WRITES);
         ctx.notify_removal(EventClass::List, "ltrim", args[1]);
     }
     reply.ok();
