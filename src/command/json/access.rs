@@ -68,10 +68,10 @@ impl Edit {
         target: Target<'_>,
         mut edit: impl FnMut(&mut Node<'_>) -> Result<Option<T>, CommandError>,
     ) -> Result<Edited<T>, CommandError> {
-        let mut edited = None;
+        let (mut edited, mut budget) = (None, Budget::at(ctx.level));
         edit_document(ctx, target.key, self.event, |document| {
             let path = Path::parse(target.path)?;
-            let locations = path.locate(document.root(), &mut Budget::new())?;
+            let locations = path.locate(document.root(), &mut budget)?;
             let values = locations.iter().filter_map(|location| document.root().descendant(location));
             let accepted = values.filter(|value| (self.accepts)(value)).count();
             check_size(accepted.saturating_mul(self.growth_bytes))?;
@@ -160,7 +160,7 @@ impl Query {
             }
             parsed => parsed?,
         };
-        let matches = path.select(document.root(), &mut Budget::new())?;
+        let matches = path.select(document.root(), &mut Budget::at(ctx.level))?;
         if path.is_legacy() {
             let Some(first) = matches.first() else { return error_or_nil(reply, self.legacy_no_match) };
             let Some(result) = read(first)? else { return error_or_nil(reply, self.legacy_wrong_type) };

@@ -43,8 +43,10 @@ pub(super) fn get(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) 
     let root = document.root();
     let text = match paths[..] {
         [] => style.print(root, REPLY_MAX_BYTES)?,
-        [path] => text_at(root, &Path::parse(path)?, style, &mut Budget::new(), REPLY_MAX_BYTES)?.ok_or(NO_PATH)?,
-        _ => style.print(&matches_by_path(root, &paths)?, REPLY_MAX_BYTES)?,
+        [path] => {
+            text_at(root, &Path::parse(path)?, style, &mut Budget::at(ctx.level), REPLY_MAX_BYTES)?.ok_or(NO_PATH)?
+        }
+        _ => style.print(&matches_by_path(ctx, root, &paths)?, REPLY_MAX_BYTES)?,
     };
     reply.bulk(&text);
     Ok(())
@@ -80,9 +82,9 @@ fn room_after(matches: &[Cow<'_, Value>], room_bytes: usize) -> Result<usize, Li
 }
 
 /// An object with a member for each path. As in Redis, a path with a syntax error is left out.
-fn matches_by_path(root: &Value, paths: &[&[u8]]) -> Result<Value, CommandError> {
+fn matches_by_path(ctx: &ReadContext<'_>, root: &Value, paths: &[&[u8]]) -> Result<Value, CommandError> {
     let are_legacy = paths.iter().all(|path| is_legacy(path));
-    let (mut budget, mut room_bytes) = (Budget::new(), REPLY_MAX_BYTES);
+    let (mut budget, mut room_bytes) = (Budget::at(ctx.level), REPLY_MAX_BYTES);
     let mut members = Vec::with_capacity(paths.len());
     for path in paths {
         let path = match Path::parse(path) {
@@ -106,7 +108,7 @@ pub(super) fn mget(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
         Err(PathError::Syntax { .. }) => None,
         parsed => Some(parsed?),
     };
-    let (mut budget, mut room_bytes) = (Budget::new(), REPLY_MAX_BYTES);
+    let (mut budget, mut room_bytes) = (Budget::at(ctx.level), REPLY_MAX_BYTES);
     // The disk engines would decode a repeated key's document each time.
     let mut texts = BTreeMap::new();
     for key in keys {

@@ -16,8 +16,9 @@ pub(super) fn del(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<
     let keeps_empty = args.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"KEEPEMPTY"));
     let (mut count, mut removes_key) = (0, false);
     if !target.is_root() {
+        let mut budget = Budget::at(ctx.level);
         edit_document(ctx, target.key, "json.del", |document| {
-            count = document.remove(Path::parse(target.path)?.locate(document.root(), &mut Budget::new())?);
+            count = document.remove(Path::parse(target.path)?.locate(document.root(), &mut budget)?);
             removes_key = count > 0 && !keeps_empty && document.root().child(0).is_none();
             Ok(count > 0)
         })?;

@@ -9,6 +9,7 @@ use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
 use crate::command::events::EventClass;
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::{Expiry, Kind};
 use crate::types::extension::Extension;
@@ -38,8 +39,8 @@ struct Setter {
 }
 
 impl Setter {
-    fn new(mode: Mode) -> Self {
-        Self { mode, budget: Budget::new(), work: Work::default() }
+    fn new(mode: Mode, level: Level) -> Self {
+        Self { mode, budget: Budget::at(level), work: Work::default() }
     }
 
     /// Updates the matches of a path, or else adds the member that it names. Returns whether it did either.
@@ -83,7 +84,8 @@ pub(super) fn set(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<
         }
         mode != refusing_mode
     } else {
-        let store = |document: &mut Document| Setter::new(mode).store(document, target.path, &value);
+        let mut setter = Setter::new(mode, ctx.level);
+        let store = |document: &mut Document| setter.store(document, target.path, &value);
         match edit_document(ctx, target.key, "json.set", store)? {
             None if mode != Mode::IfPresent => return Err(NOT_ROOT),
             changed => changed == Some(true),
@@ -134,7 +136,8 @@ fn put(ctx: &mut WriteContext<'_>, key: &[u8], root: Value, event: &'static str)
 pub(super) fn merge(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let [_, _, _, patch] = args else { return Err(SYNTAX) };
     let (target, patch) = (Target::of(args), parse(patch)?);
-    let store = |document: &mut Document| Setter::new(Mode::Merge).store(document, target.path, &patch);
+    let mut setter = Setter::new(Mode::Merge, ctx.level);
+    let store = |document: &mut Document| setter.store(document, target.path, &patch);
     match edit_document(ctx, target.key, "json.merge", store)? {
         Some(true) => reply.ok(),
         Some(false) => reply.null(),
@@ -150,7 +153,7 @@ pub(super) fn merge(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
 /// `JSON.MSET key path value [key path value ...]`. It edits clones, and stores them once no triple can fail.
 pub(super) fn mset(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (triples, []) = args[1..].as_chunks() else { return Err(wrong_arity(args)) };
-    let mut setter = Setter::new(Mode::Set);
+    let mut setter = Setter::new(Mode::Set, ctx.level);
     let mut staged = BTreeMap::new();
     let mut changed_keys = Vec::with_capacity(triples.len());
     for &[key, path, value] in triples {

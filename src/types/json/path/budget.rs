@@ -5,6 +5,7 @@
 
 use super::pattern::Patterns;
 use super::{MEMORY_MAX_BYTES, PathError, STEPS_MAX};
+use crate::level::Level;
 
 /// Bytes that one step compares, hashes or copies.
 const BYTES_PER_STEP: usize = 16;
@@ -15,6 +16,7 @@ pub struct Budget {
     steps: usize,
     memory_bytes: usize,
     pub(super) patterns: Patterns,
+    pub(super) level: Level,
 }
 
 /// A limit that evaluation ran into. Unlike [`PathError`], it is returned in a register.
@@ -51,9 +53,14 @@ impl Budget {
         Self::with_steps(STEPS_MAX)
     }
 
+    /// The same with the charges of a feature level, which a command's handler must use.
+    pub fn at(level: Level) -> Self {
+        Self { level, ..Self::new() }
+    }
+
     /// A budget with another step limit, for tests and fuzzing.
     pub fn with_steps(steps: usize) -> Self {
-        Self { steps, memory_bytes: MEMORY_MAX_BYTES, patterns: Patterns::default() }
+        Self { steps, memory_bytes: MEMORY_MAX_BYTES, patterns: Patterns::default(), level: Level::OF_BUILD }
     }
 
     pub(super) fn charge(&mut self, steps: usize) -> Limited<()> {

@@ -10,9 +10,11 @@ use std::collections::BTreeMap;
 
 use regex::{Regex, RegexBuilder};
 use regex_syntax::ast::{self, Ast, ClassSet, ClassSetItem, Flag, GroupKind, RepetitionKind, RepetitionRange};
+use regex_syntax::hir::{Class, Hir, HirKind, Look};
 
 use super::PATTERN_MAX_BYTES;
 use super::budget::{Budget, Exceeded, Limited};
+use crate::level::Level;
 
 /// The compiler recurses over groups and repetitions.
 const PATTERN_NESTING_MAX: u32 = 32;
@@ -24,6 +26,10 @@ const STEPS_PER_SOURCE_BYTE: usize = 100;
 const UNICODE_CLASS_STEPS: usize = 50_000;
 /// Steps for finding a compiled pattern and starting a search.
 const SEARCH_STEPS: usize = 10;
+/// A pattern with more steps per byte is translated again for a closer estimate.
+const CHEAP_STEPS_PER_BYTE_MAX: usize = 32;
+/// Texts are classed by the bits in their length. The last class has all longer ones.
+const LENGTH_CLASSES: usize = 12;
 const CODE_POINTS: usize = char::MAX as usize + 1;
 
 #[derive(Clone, Copy)]
@@ -39,7 +45,7 @@ pub(super) struct Patterns([BTreeMap<Box<str>, Option<Pattern>>; 2]);
 #[derive(Debug)]
 struct Pattern {
     regex: Regex,
-    steps_per_byte: usize,
+    steps_per_byte: [usize; LENGTH_CLASSES],
 }
 
 /// Whether `text` matches. An invalid pattern matches nothing.
@@ -49,7 +55,9 @@ pub(super) fn is_match(source: &str, anchoring: Anchoring, text: &str, budget: &
     }
     budget.charge(SEARCH_STEPS + source.len() / 4)?;
     let table = anchoring as usize;
-    let steps_per_byte = |pattern: &Option<Pattern>| pattern.as_ref().map_or(0, |pattern| pattern.steps_per_byte);
+    let class = ((usize::BITS - text.len().leading_zeros()) as usize).min(LENGTH_CLASSES - 1);
+    let steps_per_byte =
+        |pattern: &Option<Pattern>| pattern.as_ref().map_or(0, |pattern| pattern.steps_per_byte[class]);
     if !budget.patterns.0[table].contains_key(source) {
         let pattern = compile(source, anchoring, budget)?;
         budget.patterns.0[table].insert(source.into(), pattern);
@@ -68,11 +76,19 @@ fn compile(source: &str, anchoring: Anchoring, budget: &mut Budget) -> Limited<O
     };
     remove_captures(&mut tree);
     let mut cost = Cost { compile_steps: source_steps, ignores_case: false };
-    let steps_per_byte = cost.states(&tree).saturating_add(2);
+    let mut steps_per_byte = [cost.states(&tree).saturating_add(2); LENGTH_CLASSES];
     let source = match anchoring {
         Anchoring::Anywhere => tree.to_string(),
         Anchoring::Whole => format!(r"\A(?:{tree})\z"),
     };
+    if budget.level >= Level::JSON_REPETITIONS && steps_per_byte[0] > CHEAP_STEPS_PER_BYTE_MAX {
+        budget.charge(cost.compile_steps)?;
+        let Ok(tree) = regex_syntax::parse(&source) else { return Ok(None) };
+        for (class, steps) in steps_per_byte.iter_mut().enumerate() {
+            let text_bytes = if class + 1 < LENGTH_CLASSES { 1 << class } else { usize::MAX };
+            *steps = active_states(&tree, None, text_bytes).saturating_add(2).min(*steps);
+        }
+    }
     for limit_bytes in SIZE_LIMITS_BYTES {
         budget.charge(cost.compile_steps.saturating_add(limit_bytes))?;
         match RegexBuilder::new(&source).size_limit(limit_bytes).dfa_size_limit(limit_bytes).build() {
@@ -82,6 +98,44 @@ fn compile(source: &str, anchoring: Anchoring, budget: &mut Budget) -> Limited<O
         }
     }
     Err(Exceeded::Pattern)
+}
+
+/// Like [`Cost::states`], without the copies of a repetition that the text's length or the expression `before` rules out.
+fn active_states(tree: &Hir, before: Option<&Hir>, text_bytes: usize) -> usize {
+    let states = |tree, before| active_states(tree, before, text_bytes);
+    match tree.kind() {
+        HirKind::Empty => 1,
+        HirKind::Literal(literal) => literal.0.len(),
+        HirKind::Class(_) => 2,
+        HirKind::Look(_) => 3,
+        HirKind::Capture(capture) => states(&capture.sub, before),
+        HirKind::Alternation(trees) => trees.iter().map(|tree| states(tree, before)).fold(1, usize::saturating_add),
+        HirKind::Concat(trees) => {
+            let preceding = std::iter::once(before).chain(trees.iter().map(Some));
+            trees.iter().zip(preceding).map(|(tree, before)| states(tree, before)).fold(0, usize::saturating_add)
+        }
+        HirKind::Repetition(repetition) => {
+            let body = &*repetition.sub;
+            let reachable = match body.properties().minimum_len() {
+                _ if before.is_some_and(|before| delimits(before, body)) => 1,
+                Some(body_bytes @ 1..) => (text_bytes / body_bytes).saturating_add(1),
+                _ => usize::MAX,
+            };
+            let copies = repetition.max.unwrap_or(repetition.min).max(1) as usize;
+            states(body, None).saturating_add(1).saturating_mul(copies.min(reachable))
+        }
+    }
+}
+
+/// Whether `before` cannot end within a run of the class `body`, so that such runs never overlap.
+fn delimits(before: &Hir, body: &Hir) -> bool {
+    let HirKind::Class(Class::Unicode(class)) = body.kind() else { return false };
+    let has = |character| class.iter().any(|range| (range.start()..=range.end()).contains(&character));
+    match before.kind() {
+        HirKind::Look(Look::Start) => true,
+        HirKind::Literal(literal) => literal.0.last().is_some_and(|&last| last.is_ascii() && !has(char::from(last))),
+        _ => false,
+    }
 }
 
 /// A search allocates a slot for every capture in every state, outside the size limit. Nothing here reads captures.
