@@ -139,7 +139,7 @@ def test_replicas_names_and_a_dead_master(cluster):
 
     ask = ("SENTINEL", "get-master-addr-by-name", "mymaster")
     assert [node.call(*ask) for node in made.nodes] == [[HOST.encode(), b"%d" % leader.port]] * 3
-    for subcommand, expected in (("REPLICAS", {other, last}), ("SENTINELS", {leader, last})):
+    for subcommand, expected in (("REPLICAS", set()), ("SENTINELS", {leader, last})):
         told = {int(pairs(it)[b"port"]) for it in other.call("SENTINEL", subcommand, "mymaster")}
         assert told == {node.port for node in expected}
     with other.client() as listener:

@@ -29,9 +29,9 @@ pub(super) const SENTINEL: CommandSpec = CommandSpec {
         look("MYID", "6.2.0", "Returns the name of this node.", &[]),
         look("PRIMARIES", "8.0.0", "Describes the master under each of its names.", &[]),
         look("PRIMARY", "8.0.0", "Describes the master.", NAME),
-        look("REPLICAS", "5.0.0", "Describes all nodes but the master.", NAME),
+        look("REPLICAS", "5.0.0", "Returns an empty list, because every node accepts writes.", NAME),
         look("SENTINELS", "2.8.4", "Describes all nodes but this one.", NAME),
-        look("SLAVES", "2.8.0", "Describes all nodes but the master.", NAME),
+        look("SLAVES", "2.8.0", "Returns an empty list, because every node accepts writes.", NAME),
     ],
     handler: Handler::Server(ServerCommand::Sentinel),
     ..CommandSpec::BASE

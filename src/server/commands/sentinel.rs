@@ -1,5 +1,7 @@
-//! `SENTINEL`: the subcommands with which clients find their master. Every node is a sentinel, and all but the master are
-//! replicas. [`crate::server::network::sentinel`] chooses the master.
+//! `SENTINEL`: the subcommands with which clients find their master. Every node is a sentinel.
+//! [`crate::server::network::sentinel`] chooses the master.
+//!
+//! No replicas are listed: clients check a replica with ROLE, which every node answers with `master`.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -91,24 +93,9 @@ impl Instances {
             ("down-after-milliseconds", self.down_after_ms.to_string()),
             ("role-reported", "master".to_owned()),
             ("config-epoch", self.epoch.to_string()),
-            ("num-slaves", (self.all.len() - 1).to_string()),
+            ("num-slaves", "0".to_owned()),
             ("num-other-sentinels", self.except(self.own).count().to_string()),
             ("quorum", self.quorum().to_string()),
-        ]);
-        fields
-    }
-
-    fn describe_replica(&self, replica: &Instance) -> Fields {
-        let master = &self.all[self.shown_master()];
-        let mut fields = replica.fields(format!("{}:{}", replica.host, replica.port), "slave", replica.is_down);
-        fields.extend([
-            ("role-reported", "slave".to_owned()),
-            ("master-link-down-time", "0".to_owned()),
-            ("master-link-status", if replica.is_down { "err" } else { "ok" }.to_owned()),
-            ("master-host", master.host.clone()),
-            ("master-port", master.port.to_string()),
-            ("slave-priority", "100".to_owned()),
-            ("replica-announced", "1".to_owned()),
         ]);
         fields
     }
@@ -151,9 +138,7 @@ pub(super) fn sentinel(call: &mut Call<'_>) -> Executed {
         }
         (_, None) => return Err(CommandError::Static("ERR No such master with that name")),
         ("MASTER" | "PRIMARY", Some(name)) => write(reply, &nodes.describe_master(name)),
-        ("REPLICAS" | "SLAVES", _) => {
-            write_all(reply, nodes.except(Some(nodes.shown_master())).map(|it| nodes.describe_replica(it)));
-        }
+        ("REPLICAS" | "SLAVES", _) => reply.array(0),
         ("SENTINELS", _) => {
             write_all(reply, nodes.except(nodes.own).map(|it| it.fields(it.id.clone(), "sentinel", it.is_down)));
         }

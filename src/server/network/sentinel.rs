@@ -82,7 +82,6 @@ fn announce(server: &Server, old: &Master, new: &Master) {
                 send("+sdown", format!("master {name} {from}"));
             }
             send("+switch-master", format!("{name} {from} {to}"));
-            send("+slave", format!("slave {} {from} @ {name} {to}", from.replace(' ', ":")));
         }
     }
 }
