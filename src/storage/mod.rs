@@ -126,6 +126,8 @@ pub trait Engine:
     ) -> StorageResult<Option<()>>;
     /// The whole value as an engine-independent object, for COPY, RENAME, DUMP, DIGEST and snapshots.
     fn object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<(Object, Option<UnixMs>)>>;
+    /// The earliest expiry times of a database, for statistics. `count` is at least 1.
+    fn first_expiries(&self, db: Db, count: usize) -> StorageResult<Vec<UnixMs>>;
     /// Earliest expiry of all keys, if any key has one.
     fn next_expiry(&self) -> Option<UnixMs>;
     /// Whether a key or a field has an expiry before `now`.

@@ -75,6 +75,10 @@ impl Engine for NullEngine {
         Ok(None)
     }
 
+    fn first_expiries(&self, _: Db, _: usize) -> StorageResult<Vec<UnixMs>> {
+        Ok(Vec::new())
+    }
+
     fn next_expiry(&self) -> Option<UnixMs> {
         None
     }

@@ -1,12 +1,12 @@
 //! Redis's commands about replication, answered by raft and by the live import and export.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::call::{Call, DONE, Executed, late_error, late_ok};
 use super::client;
+use crate::cluster::metadata::records::NodeRecord;
 use crate::cluster::relay::replication::Marks;
 use crate::command::CommandError;
 use crate::command::error::{NOT_INTEGER, SYNTAX};
@@ -127,7 +127,7 @@ pub(super) fn failover(call: &mut Call<'_>) -> Executed {
     })
 }
 
-/// `ROLE`: the replicas of a node are the followers of the shards that it leads. Offsets count log entries.
+/// `ROLE`: lists the [`connected_followers`]. Offsets count log entries.
 pub(super) fn role(call: &mut Call<'_>) -> Executed {
     let is_tls = call.server.is_tls_client(&call.session.client);
     let (server, mut reply) = (call.server, call.reply());
@@ -144,30 +144,36 @@ pub(super) fn role(call: &mut Call<'_>) -> Executed {
         reply.integer(status.offset.cast_signed());
         return DONE;
     }
-    let mut lags = BTreeMap::new();
-    if let Some((own, state)) = server.cluster.as_ref().and_then(|node| Some((node.number, node.state()?))) {
-        for status in server.router().shards().filter(|shard| shard.is_leader()).map(|shard| shard.status()) {
-            for (node, matched) in status.matched.iter().filter(|(node, _)| **node != own) {
-                let Some(record) = state.record_for(*node, is_tls) else {
-                    continue;
-                };
-                let lag = status.applied.unwrap_or(0).saturating_sub(matched.unwrap_or(0));
-                *lags.entry((record.host, record.port)).or_insert(0) += lag;
-            }
-        }
-    }
-    let offset = server.applied_total();
+    let (followers, offset) = (connected_followers(server, is_tls), server.applied_total());
     reply.array(3);
     reply.bulk(b"master");
     reply.integer(offset.cast_signed());
-    reply.array(lags.len());
-    for ((host, port), lag) in lags {
+    reply.array(followers.len());
+    for (NodeRecord { host, port, .. }, lag) in followers {
         reply.array(3);
         reply.bulk(host.as_bytes());
         reply.bulk_display(port);
         reply.bulk_display(offset.saturating_sub(lag));
     }
     DONE
+}
+
+/// As many other nodes as WAIT can count now, because clients pass that number to it. They hold the shard with the fewest
+/// running replicas. Each comes with the entries that it lacks of the shards that this node leads.
+pub(super) fn connected_followers(server: &Server, is_tls: bool) -> Vec<(NodeRecord, u64)> {
+    let Some((node, state)) = server.cluster.as_ref().and_then(|node| Some((node, node.state()?))) else {
+        return Vec::new();
+    };
+    let shards =
+        state.shards.values().map(|shard| Vec::from_iter(shard.replicas.iter().filter(|it| !node.is_down(**it))));
+    let running = shards.min_by_key(Vec::len).unwrap_or_default();
+    let led = Vec::from_iter(server.router().shards().filter(|shard| shard.is_leader()).map(|shard| shard.status()));
+    let describe = |&other| {
+        let lags = led.iter().filter_map(|it| Some(it.applied?.saturating_sub(it.matched.get(&other)?.unwrap_or(0))));
+        Some((state.record_for(other, is_tls)?, lags.sum()))
+    };
+    let count = running.len().saturating_sub(1);
+    running.into_iter().filter(|other| **other != node.number).take(count).filter_map(describe).collect()
 }
 
 /// The followers of the shard that has the fewest.

@@ -128,6 +128,11 @@ impl Database {
         self.expiries.first(&self.hidden, last)
     }
 
+    /// The expiry times of all keys in order, hidden ones included.
+    pub(super) fn expiry_times(&self) -> impl Iterator<Item = UnixMs> {
+        self.expiries.index.after(None).map(|due| due.at)
+    }
+
     /// The visible hash with the earliest expiry of a field, unless that is later than `last`.
     pub(super) fn first_field_due(&self, last: UnixMs) -> Option<Due> {
         self.field_expiries.first(&self.hidden, last)

@@ -393,6 +393,10 @@ impl Engine for HashEngine {
         Ok(object.map(|object| (object, found.record.expires_at())))
     }
 
+    fn first_expiries(&self, db: Db, count: usize) -> StorageResult<Vec<UnixMs>> {
+        Ok(self.database(db).into_iter().flat_map(|it| it.expiry_times()).take(count).collect())
+    }
+
     fn next_expiry(&self) -> Option<UnixMs> {
         let first = self.databases.iter().flatten().filter_map(|database| database.first_due(UnixMs(i64::MAX)));
         first.map(|due| due.at).min()

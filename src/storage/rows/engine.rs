@@ -6,7 +6,7 @@ use std::ops::Bound;
 use super::counted_btree::scaled_bytes;
 use super::databases::Database;
 use super::field_times::FieldTimes;
-use super::format::{Garbage, KeyOrder, Meta, Shape, canonical_int, elements_from, is_digested, key_row};
+use super::format::{Garbage, KeyOrder, Meta, Shape, canonical_int, elements_from, is_digested, key_row, split_expiry};
 use super::hash_view::RowHash;
 use super::known::{Known, expires_at};
 use super::{RowEngine, SWEEP_ROWS_PER_COMMIT};
@@ -201,6 +201,17 @@ impl Engine for RowEngine {
             },
         };
         Ok(object.map(|object| (object, expires_at)))
+    }
+
+    fn first_expiries(&self, db: Db, count: usize) -> StorageResult<Vec<UnixMs>> {
+        let mut times = Vec::new();
+        if let Some(database) = self.databases.get(db) {
+            database.expiries_until(&self.reads(), UnixMs(i64::MAX), &mut |row, _| {
+                times.push(split_expiry(row)?.0);
+                Ok(times.len() < count)
+            })?;
+        }
+        Ok(times)
     }
 
     fn next_expiry(&self) -> Option<UnixMs> {

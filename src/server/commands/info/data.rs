@@ -3,8 +3,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Writer;
+use super::average_ttl::average_ttl_ms;
 use crate::clock;
 use crate::server::Server;
+use crate::server::commands::replication::connected_followers;
 use crate::server::dispatch::all_shards::KeyCount;
 use crate::server::import::status::{Phase, Status};
 use crate::server::persistence::save::progress;
@@ -71,7 +73,7 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
     }
 }
 
-/// To Redis's eyes a master without replicas.
+/// Redis replicas come first, and then the followers that ROLE lists.
 pub(super) fn replication(out: &mut Writer, server: &Server) {
     let offset = server.applied_total();
     out.title("Replication");
@@ -79,12 +81,16 @@ pub(super) fn replication(out: &mut Writer, server: &Server) {
         Some(status) => import(out, &status),
         None => out.field("role", "master"),
     }
-    let replicas: Vec<_> = server
+    let mut replicas: Vec<_> = server
         .clients
         .all()
         .iter()
-        .filter_map(|client| Some((client.peer.ip(), client.replica.get()?.describe(clock::now().0)?)))
+        .filter_map(|client| Some((client.peer.ip().to_string(), client.replica.get()?.describe(clock::now().0)?)))
         .collect();
+    for (node, lag) in connected_followers(server, out.is_tls) {
+        replicas
+            .push((node.host, format!("port={},state=online,offset={},lag=0", node.port, offset.saturating_sub(lag))));
+    }
     out.field("connected_slaves", replicas.len());
     for (number, (ip, progress)) in replicas.iter().enumerate() {
         out.field(format_args!("slave{number}"), format_args!("ip={ip},{progress}"));
@@ -123,11 +129,13 @@ fn import(out: &mut Writer, status: &Status) {
 
 pub(super) fn keyspace(out: &mut Writer, server: &Server) {
     out.title("Keyspace");
+    let shards = out.shards(server);
     for db in server.databases() {
         let KeyCount { keys, expires } =
             if out.is_for_member { server.count_led_keys(db) } else { server.count_keys(db).unwrap_or_default() };
         if keys > 0 {
-            out.field(format_args!("db{}", db.0), format_args!("keys={keys},expires={expires},avg_ttl=0"));
+            let ttl_ms = if expires > 0 { average_ttl_ms(&shards, db) } else { 0 };
+            out.field(format_args!("db{}", db.0), format_args!("keys={keys},expires={expires},avg_ttl={ttl_ms}"));
         }
     }
 }

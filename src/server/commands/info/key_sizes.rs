@@ -26,13 +26,13 @@ const HISTOGRAMS: [(Kind, &str); 5] = [
 /// The number of values in each bucket. A bucket is the base 2 logarithm of a size, and `None` for empty strings.
 type Histogram = BTreeMap<Option<u32>, u64>;
 
-/// Writes the section for this node's replicas. It blocks for the whole walk.
+/// Writes the section. It blocks for the whole walk.
 pub(super) fn key_sizes(out: &mut Writer, server: &Server) -> StorageResult<()> {
     out.title("Keysizes");
-    let router = server.router();
+    let shards = out.shards(server);
     for db in server.databases() {
         let mut histograms = <[Histogram; HISTOGRAMS.len()]>::default();
-        for shard in router.shards() {
+        for shard in &shards {
             for engine in EngineKind::ALL {
                 walk(shard, engine, db, &mut histograms)?;
             }

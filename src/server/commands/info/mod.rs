@@ -3,6 +3,7 @@
 //! Fields of features that are not here are 0, so that tools find what they expect. What is ours alone
 //! stands in the sections `raft`, `engines`, `scrub`, `backup` and `shards` and in the field `kvorum_version`.
 
+mod average_ttl;
 mod counters;
 mod data;
 mod key_sizes;
@@ -16,6 +17,7 @@ use super::call::{Call, Executed, late_error};
 use crate::resp::Reply;
 use crate::runtime;
 use crate::server::Server;
+use crate::shard::Shard;
 use crate::types::text::one_line;
 
 /// A section: its name in arguments, whether it is shown by default, and what writes it.
@@ -65,9 +67,16 @@ struct Writer {
     text: String,
     /// The client adds up the keys of all nodes.
     is_for_member: bool,
+    /// The client is told TLS ports.
+    is_tls: bool,
 }
 
 impl Writer {
+    /// The replicas whose keys are described.
+    fn shards(&self, server: &Server) -> Vec<Arc<Shard>> {
+        server.router().shards().filter(|shard| !self.is_for_member || shard.is_leader()).cloned().collect()
+    }
+
     /// Begins a section.
     fn title(&mut self, title: &str) {
         if !self.text.is_empty() {
@@ -106,7 +115,11 @@ fn backup(out: &mut Writer, server: &Server) {
 /// `INFO [section …]`
 pub(super) fn info(call: &mut Call<'_>) -> Executed {
     let wanted = Wanted::parse(&call.args[1..]);
-    let mut writer = Writer { is_for_member: call.session.kind.is_member(), ..Writer::default() };
+    let mut writer = Writer {
+        is_for_member: call.server.redirects(call.session),
+        is_tls: call.server.is_tls_client(&call.session.client),
+        ..Writer::default()
+    };
     for section in SECTIONS.iter().filter(|section| wanted.includes(section)) {
         (section.write)(&mut writer, call.server);
     }
