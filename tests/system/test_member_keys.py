@@ -1,6 +1,7 @@
 """The answers of all primaries about their keys add up to each key once."""
 
 import re
+import subprocess
 
 import pytest
 from harness import Client
@@ -36,3 +37,12 @@ def counts(port):
 def test_counts_add_up(cluster, routing):
     ports = primaries(cluster(shards=4, engine="btree", settings={"cluster-routing": routing, "cluster-balance": "off"}))
     assert [sum(column) for column in zip(*map(counts, ports), strict=True)] == [KEYS] * 8
+
+
+@pytest.mark.parametrize("replicas", [2, 3])
+def test_a_cluster_backup_has_each_key_once(cluster, tmp_path_factory, replicas):
+    made, folder = cluster(shards=4, replicas=replicas, settings={"cluster-balance": "off"}), tmp_path_factory.mktemp("backup")
+    primaries(made)
+    subprocess.run(["redis-cli", "--cluster", "backup", made.nodes[0].address, folder], check=True, timeout=120)
+    keys = [key for file in folder.glob("*.rdb") for key in re.findall(rb"key:\d+", file.read_bytes())]
+    assert len(keys) == len(set(keys)) == KEYS

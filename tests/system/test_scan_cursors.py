@@ -27,7 +27,7 @@ def walk(node, *command, cursor=0, digits=14):
     return found
 
 
-@pytest.mark.parametrize("shards", [1])
+@pytest.mark.parametrize("shards", [1, 4])
 def test_a_script_converts_cursors(server, engine, shards):
     node = fill(server({"shards": shards, "cross-shard-max-ms": 30000}, engine))
     assert sorted(node.call("EVAL", WALK, 0)) == KEYS

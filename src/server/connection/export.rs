@@ -27,6 +27,7 @@ use crate::server::Server;
 use crate::settings::Setting;
 use crate::shard::Feed;
 use crate::storage::rdb::functions;
+use crate::types::ShardId;
 use crate::types::number::parse_i64;
 
 /// The time between two signs of life before the copy, and between two looks at the libraries after it.
@@ -55,18 +56,20 @@ pub(super) async fn export(server: &Arc<Server>, session: &Session, socket: &mut
     tracing::info!(client = %client.peer, "a Redis replica requested a full sync");
     socket.output.limit(0);
     let mut export = Export { server, client, socket, replica, parser: RequestParser::new(), input: Vec::new() };
-    if let Err(why) = export.run(&feed, wishes).await {
+    // A cluster tool syncs from every primary.
+    let only = session.kind.is_member().then(|| server.own_shards(session));
+    if let Err(why) = export.run(&feed, wishes, only.as_deref()).await {
         tracing::info!(client = %client.peer, %why, "closing the connection to a Redis replica");
         client.kill();
     }
 }
 
 impl Export<'_> {
-    async fn run(&mut self, feed: &Arc<Feed>, wishes: Wishes) -> io::Result<()> {
+    async fn run(&mut self, feed: &Arc<Feed>, wishes: Wishes, only: Option<&[ShardId]>) -> io::Result<()> {
         let server = self.server;
         let libraries = server.known_scripts().libraries.clone();
         let feed_of_copy = (!wishes.only_copy).then(|| Arc::clone(feed));
-        let mut copying = pin!(server.copy_for_replica(libraries.clone(), wishes, feed_of_copy));
+        let mut copying = pin!(server.copy_for_replica(libraries.clone(), wishes, only, feed_of_copy));
         let copy = loop {
             match self.attend(timeout(TICK, &mut copying)).await? {
                 Ok(copy) => break copy,

@@ -36,7 +36,7 @@ use crate::settings::{SavePoint, Setting, Settings};
 use crate::shard::{Feed, Shard, ShardImage};
 use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::{self, Dialect, SaveOptions};
-use crate::types::{SLOT_COUNT, Slot, SlotSet};
+use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 
 /// Why nothing was saved.
 #[derive(Debug, thiserror::Error)]
@@ -254,11 +254,13 @@ impl Server {
         }
     }
 
-    /// Writes all shards to a file without a name, for a live export. The feed gets every change that the file lacks.
+    /// Writes all shards, or `only` some, to a file without a name, for a live export. The feed gets every change that the
+    /// file lacks.
     pub(in crate::server) async fn copy_for_replica(
         self: &Arc<Self>,
         libraries: Libraries,
         wishes: Wishes,
+        only: Option<&[ShardId]>,
         feed: Option<Arc<Feed>>,
     ) -> io::Result<File> {
         let turn = Arc::clone(&self.saves.copying).lock_owned().await;
@@ -266,11 +268,16 @@ impl Server {
             Vec::new()
         } else {
             let router = self.router();
-            let all = self.complete_replicas(&router).await.ok().filter(|shards| shards.len() == router.len());
-            let all =
-                all.ok_or_else(|| io::Error::other("this node does not have a complete replica of every shard"))?;
+            let is_wanted = |id| only.is_none_or(|only| only.contains(&id));
+            let wanted = Vec::from_iter(router.targets().iter().map(|target| is_wanted(target.id())));
+            let incomplete = || io::Error::other("this node does not have a complete replica of every shard");
+            let mut all = self.complete_replicas(&router).await.ok().ok_or_else(incomplete)?;
+            all.retain(|shard| is_wanted(shard.id()));
+            if all.len() < wanted.iter().filter(|&&it| it).count() {
+                return Err(incomplete());
+            }
             let (images, covered) = self.images(all, feed.clone()).await?;
-            if !covered.is_all() {
+            if (0..SLOT_COUNT).map(Slot).any(|slot| wanted[router.position_of(slot)] && !covered.contains(slot)) {
                 // The feed has begun, so there is no second attempt. The Redis replica asks again.
                 return Err(io::Error::other("some slots are migrating between shards"));
             }

@@ -5,7 +5,7 @@
 use super::parts::{Part, checked, kind_of};
 use super::{Command, Key, Scene, encoded, failed, is_error};
 use crate::cluster::node::merge::{Merge, merge};
-use crate::command::slot_walk::{Place, Step};
+use crate::command::slot_walk::{Place, Step, step_start};
 use crate::command::{Replacement, shard_walk};
 use crate::level::Level;
 use crate::resp::{Reply, ReplyReader};
@@ -165,7 +165,7 @@ impl Scene {
         };
         Ok(encoded(self.client.protocol(), |reply| {
             reply.array(2);
-            reply.bulk_display(next.map_or(0, |next| Place::Position(next).cursor()));
+            reply.bulk_display(next.map_or(0, |next| Place::Position(next).client_cursor(Level::in_force())));
             write_keys(&keys, reply);
         }))
     }
@@ -188,7 +188,7 @@ impl Scene {
         let pattern = option(options, b"MATCH").filter(|&it| it != b"*").map(|it| Pattern::new(it, false));
         let (kind_name, mut last) = (option(options, b"TYPE"), None);
         for (visited, (at, key, kind)) in self.overlay.added_from(db, from).enumerate() {
-            // Keys of one position stay together.
+            let at = step_start(at, Level::in_force());
             if visited >= count && last != Some(at) {
                 stops.push(at);
                 break;
