@@ -50,7 +50,13 @@ impl Pipeline {
 
     /// Connects, and authenticates if there is a password.
     pub(super) fn open(address: &str, credentials: &Credentials) -> Result<Self, AdminError> {
-        Ok(Self { connection: Connection::open(address, credentials, REPLY_TIMEOUT)?, unsent: Vec::new() })
+        let mut pipeline =
+            Self { connection: Connection::open(address, credentials, REPLY_TIMEOUT)?, unsent: Vec::new() };
+        // Only the order for each key matters. Other servers refuse this.
+        pipeline.push(&[b"CLIENT", b"ORDERED", b"OFF"]);
+        pipeline.send()?;
+        pipeline.reply()?;
+        Ok(pipeline)
     }
 
     /// An error about what the node answers.

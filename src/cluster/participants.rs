@@ -172,7 +172,7 @@ impl<'a> Participants<'a> {
     }
 }
 
-/// Sends a call to a node; gives up soon after another is elected.
+/// Sends a call to a node; gives up soon after another is elected, or it is down.
 async fn send(node: &ClusterNode, target: &Target, to: NodeId, payload: Bytes) -> Response {
     let (bus, peer) = (&node.bus, to.into());
     let asked = async {
@@ -190,10 +190,17 @@ async fn send(node: &ClusterNode, target: &Target, to: NodeId, payload: Bytes) -
         }
         tokio::time::sleep(GRACE).await;
     };
+    let is_down = async {
+        tokio::time::sleep(GRACE).await;
+        while !node.is_down(to) {
+            tokio::time::sleep(GRACE).await;
+        }
+    };
     let answer: Result<Bytes, BusError> = tokio::select! {
         biased;
         answer = asked => answer,
         () = other_leads => Err(BusError::Timeout),
+        () = is_down => Err(BusError::Timeout),
     };
     match answer {
         Ok(bytes) => codec::decode_large(&bytes).unwrap_or_else(|error| {

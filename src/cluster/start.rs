@@ -103,6 +103,7 @@ impl ClusterNode {
         scripts::serve(self);
         catch_up::serve(self, server.clone());
         crate::cluster::relay::pauses::serve(self, server.clone());
+        crate::cluster::relay::clients::serve(self, server.clone());
         addresses::serve(self);
         membership::serve(self);
         crate::cluster::migration::serve(self);

@@ -1,13 +1,17 @@
 //! Channels and patterns with their subscribers.
 //!
-//! A message for another node is this record:
+//! Other nodes get these records; the last three since level 6:
 //!
 //! ```text
-//! 1 for a shard channel, else 0: u8 | length varint, channel | length varint, message
+//! message           0 u8, or 1 for a shard channel | length varint, channel | length varint, message
+//! keyspace event    2 u8 | the same
+//! subscribers       3 u8 | 1 for a pattern, else 0: u8 | length varint, name | count varint
+//! all counts follow 4 u8
 //! ```
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -16,14 +20,22 @@ use tokio::time::Instant;
 use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
 use super::remote_counts::RemoteCounts;
+use super::remote_topics::RemoteTopics;
 use super::slot_leases::{GrantedLeases, HeldLease};
 use super::tracking::Tracking;
-use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX_BYTES, push_sized};
+use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
+use crate::level::Level;
 use crate::limits::{INBOX_MAX_BYTES, POOLED_BUFFER_MAX_BYTES};
 use crate::resp::{Protocol, Reply};
 use crate::types::NodeId;
 use crate::types::glob::Pattern;
 use crate::types::slot::slot_of;
+
+const MESSAGE: u8 = 0;
+const SHARD_MESSAGE: u8 = 1;
+const EVENT: u8 = 2;
+const COUNT: u8 = 3;
+const RESET: u8 = 4;
 
 /// The subscriptions of all clients of the process.
 #[derive(Default)]
@@ -63,6 +75,7 @@ struct State {
     /// By kind of subscription.
     topics: [HashMap<Vec<u8>, Topic>; 3],
     peers: BTreeMap<NodeId, Arc<Peer>>,
+    remote: RemoteTopics,
     /// The hard output limit of subscribers; 0 for none.
     limit_bytes: usize,
     /// Room for the push that is being delivered.
@@ -77,13 +90,56 @@ struct Topic {
 
 impl PubSub {
     /// Publishes a message on all nodes. Returns how many subscriptions of this node got it.
-    pub fn publish(&self, channel: &[u8], message: &[u8]) -> usize {
-        self.state.lock().publish(false, channel, message)
+    pub fn publish_to(&self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
+        self.state.lock().publish(if is_sharded { SHARD_MESSAGE } else { MESSAGE }, channel, message)
     }
 
-    /// The same for a shard channel.
-    pub fn publish_sharded(&self, channel: &[u8], message: &[u8]) -> usize {
-        self.state.lock().publish(true, channel, message)
+    /// Publishes a keyspace notification. On other nodes, [local](Inbox::is_local) subscribers do not get it.
+    pub fn publish_event(&self, channel: &[u8], message: &[u8]) {
+        self.state.lock().publish(if Level::ALL_CLIENTS.is_in_force() { EVENT } else { MESSAGE }, channel, message);
+    }
+
+    /// How many subscriptions of this node would get a message.
+    pub fn local_receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
+        self.state.lock().deliver_to(is_sharded, channel, &[], |_, _| false)
+    }
+
+    /// How many subscriptions of other nodes get a message of PUBLISH.
+    pub fn remote_receivers(&self, channel: &[u8]) -> usize {
+        self.state.lock().remote.receivers(channel)
+    }
+
+    /// The subscribers of a channel or pattern: those of this node, and unless `is_local` those that others have told of.
+    pub fn known_subscribers(&self, kind: Subscription, is_local: bool, name: &[u8]) -> usize {
+        let state = self.state.lock();
+        let remote: usize = state.remote.counts(kind).filter(|_| !is_local).filter_map(|counts| counts.get(name)).sum();
+        remote + state.topics[kind as usize].get(name).map_or(0, |topic| topic.subscribers.len())
+    }
+
+    /// The same for all names; `None` if there are more than `max`.
+    pub fn all_known_subscribers(&self, kind: Subscription, is_local: bool, max: usize) -> Option<SubscriberCounts> {
+        let (state, mut all) = (self.state.lock(), SubscriberCounts::new());
+        let here = state.topics[kind as usize].iter().map(|(name, topic)| (name, topic.subscribers.len()));
+        let remote = || state.remote.counts(kind).filter(|_| !is_local);
+        if here.len() > max || remote().any(|counts| counts.len() > max) {
+            return None;
+        }
+        for (name, count) in here.chain(remote().flatten().map(|(name, &count)| (name, count))) {
+            *all.entry(name.clone()).or_default() += count;
+        }
+        (all.len() <= max).then_some(all)
+    }
+
+    /// Tells a node of all channels and patterns.
+    pub fn send_all_counts(&self, peer: &Peer) {
+        let state = self.state.lock();
+        PeerQueue::push_to_all([&peer.queue].into_iter(), || {
+            let mut records = vec![RESET];
+            for kind in [Subscription::Channel, Subscription::Pattern] {
+                records.extend(state.topics[kind as usize].keys().flat_map(|name| state.count_record(kind, name)));
+            }
+            records
+        });
     }
 
     /// The other nodes that may have subscribers of a shard channel.
@@ -100,25 +156,38 @@ impl PubSub {
 
     /// Publishes a message to some of this node's subscribers. `is_for` gets each one's ID, and whether it has a pattern.
     pub fn publish_here(&self, channel: &[u8], message: &[u8], is_for: impl Fn(u64, bool) -> bool) {
-        self.state.lock().deliver_to(false, channel, message, is_for);
+        self.state.lock().deliver_to(false, channel, message, |inbox, has_pattern| is_for(inbox.id, has_pattern));
     }
 
-    /// Delivers the messages that another node has published.
+    /// Delivers the messages that the process of another node has published. Returns whether all its counts are known.
     ///
     /// # Errors
     /// When a record is damaged. Those before it are delivered.
-    pub fn receive(&self, records: &[u8]) -> Result<(), DecodeError> {
+    pub fn receive(&self, sender: (NodeId, u64), records: &[u8]) -> Result<bool, DecodeError> {
         let mut reader = Reader::new(records, "published messages");
         while reader.remaining() > 0 {
-            let (is_sharded, channel, message) = (reader.flag()?, reader.sized()?, reader.sized()?);
-            self.state.lock().deliver(is_sharded, channel, message);
+            let mut state = self.state.lock();
+            match reader.u8()? {
+                code @ (MESSAGE | SHARD_MESSAGE | EVENT) => {
+                    let is_for = |inbox: &Inbox, _| code != EVENT || !inbox.is_local.load(Relaxed);
+                    state.deliver_to(code == SHARD_MESSAGE, reader.sized()?, reader.sized()?, is_for);
+                }
+                COUNT => {
+                    let kind = if reader.flag()? { Subscription::Pattern } else { Subscription::Channel };
+                    state.remote.hear(sender).set(kind, reader.sized()?, reader.varint()? as usize);
+                }
+                RESET => state.remote.hear(sender).reset(),
+                _ => return Err(reader.error("an unknown kind of record")),
+            }
         }
-        Ok(())
+        Ok(self.state.lock().remote.hear(sender).is_complete)
     }
 
     /// Replaces the other nodes.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, Arc<Peer>>) {
-        self.state.lock().peers = peers;
+        let mut state = self.state.lock();
+        state.remote.0.retain(|node, _| peers.contains_key(node));
+        state.peers = peers;
     }
 
     /// The other nodes.
@@ -144,17 +213,20 @@ impl PubSub {
         confirm();
         let pattern = (kind == Subscription::Pattern).then(|| Box::new(Pattern::new(name, false)));
         let new = Topic { pattern, subscribers: BTreeMap::new() };
-        let topics = &mut self.state.lock().topics[kind as usize];
+        let mut state = self.state.lock();
+        let topics = &mut state.topics[kind as usize];
         if kind == Subscription::ShardChannel && !topics.contains_key(name) {
             self.slot_leases.add_channel(slot_of(name));
         }
         topics.entry(name.to_vec()).or_insert(new).subscribers.insert(inbox.id, Arc::clone(inbox));
+        state.send_count(kind, name);
     }
 
     /// Removes a subscription, if the client has it. No message of it arrives afterwards.
     pub fn unsubscribe(&self, inbox: &Inbox, kind: Subscription, name: &[u8]) {
         inbox.remove(kind, name);
-        let topics = &mut self.state.lock().topics[kind as usize];
+        let mut state = self.state.lock();
+        let topics = &mut state.topics[kind as usize];
         let Some(topic) = topics.get_mut(name) else { return };
         topic.subscribers.remove(&inbox.id);
         if topic.subscribers.is_empty() {
@@ -165,6 +237,7 @@ impl PubSub {
             // Each message walks the table of patterns, with its empty places.
             topics.shrink_to(4 * topics.len());
         }
+        state.send_count(kind, name);
     }
 
     /// Removes all subscriptions of a client.
@@ -203,21 +276,31 @@ impl PubSub {
 }
 
 impl State {
-    fn publish(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
+    fn count_record(&self, kind: Subscription, name: &[u8]) -> Vec<u8> {
+        let mut record = vec![COUNT, (kind == Subscription::Pattern).into()];
+        push_sized(&mut record, name);
+        push_varint(&mut record, self.topics[kind as usize].get(name).map_or(0, |it| it.subscribers.len() as u64));
+        record
+    }
+
+    fn send_count(&self, kind: Subscription, name: &[u8]) {
+        if kind != Subscription::ShardChannel && Level::ALL_CLIENTS.is_in_force() {
+            PeerQueue::push_to_all(self.peers.values().map(|peer| &peer.queue), || self.count_record(kind, name));
+        }
+    }
+
+    fn publish(&mut self, code: u8, channel: &[u8], message: &[u8]) -> usize {
+        let is_sharded = code == SHARD_MESSAGE;
         let sharded = (is_sharded && !self.peers.is_empty()).then(|| (slot_of(channel), Instant::now()));
         let peers = self.peers.values();
         let peers = peers.filter(|peer| sharded.is_none_or(|(slot, now)| peer.slot_lease.may_want(slot, now)));
         PeerQueue::push_to_all(peers.map(|peer| &peer.queue), || {
             let mut record = Vec::with_capacity(1 + 2 * VARINT_MAX_BYTES + channel.len() + message.len());
-            record.push(is_sharded.into());
+            record.push(code);
             push_sized(&mut record, channel);
             push_sized(&mut record, message);
             record
         });
-        self.deliver(is_sharded, channel, message)
-    }
-
-    fn deliver(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
         self.deliver_to(is_sharded, channel, message, |_, _| true)
     }
 
@@ -226,7 +309,7 @@ impl State {
         is_sharded: bool,
         channel: &[u8],
         message: &[u8],
-        is_for: impl Fn(u64, bool) -> bool,
+        is_for: impl Fn(&Inbox, bool) -> bool,
     ) -> usize {
         let Self { topics: [channels, patterns, shard_channels], limit_bytes, encoded, .. } = self;
         let max_bytes = if *limit_bytes == 0 { INBOX_MAX_BYTES } else { *limit_bytes };
@@ -234,7 +317,7 @@ impl State {
             let mut reply = Reply::new(encoded, Protocol::Resp2);
             reply.array(parts.len());
             parts.iter().for_each(|part| reply.bulk(part));
-            let receivers = topic.subscribers.values().filter(|inbox| is_for(inbox.id, topic.pattern.is_some()));
+            let receivers = topic.subscribers.values().filter(|inbox| is_for(inbox, topic.pattern.is_some()));
             receivers.for_each(|inbox| inbox.push_encoded(encoded, max_bytes));
             encoded.clear();
             encoded.shrink_to(POOLED_BUFFER_MAX_BYTES);

@@ -38,6 +38,8 @@ pub struct Overflow;
 pub struct Inbox {
     /// The client's id.
     pub(super) id: u64,
+    /// The client listens on every node, and hears from each only what happens there.
+    pub is_local: AtomicBool,
     state: Mutex<State>,
     /// Changed only while `state` is locked.
     has_pushes: AtomicBool,
@@ -61,6 +63,7 @@ impl Inbox {
     pub fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             id,
+            is_local: AtomicBool::new(false),
             state: Mutex::default(),
             has_pushes: AtomicBool::new(false),
             is_subscribed: AtomicBool::new(false),

@@ -13,6 +13,7 @@ mod channels;
 mod inbox;
 mod peer_queue;
 mod remote_counts;
+mod remote_topics;
 mod slot_leases;
 mod tracked_keys;
 mod tracker;

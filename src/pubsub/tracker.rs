@@ -51,7 +51,7 @@ pub struct TrackingOptions {
 pub struct Tracker {
     /// Its name in the cluster.
     pub id: TrackerId,
-    inbox: Arc<Inbox>,
+    pub(super) inbox: Arc<Inbox>,
     pub(super) options: Mutex<TrackingOptions>,
     /// Counts the writes that the client has begun.
     pub(super) writes: AtomicU64,

@@ -257,7 +257,9 @@ impl State {
         for (prefix, mut matching) in by_prefix {
             matching.sort_unstable();
             matching.dedup();
-            let trackers = self.prefixes[prefix].values().filter(|tracker| !is_deaf(tracker));
+            let trackers = self.prefixes[prefix]
+                .values()
+                .filter(|it| !is_deaf(it) && (is_local || !it.inbox.is_local.load(Relaxed)));
             trackers.for_each(|tracker| tracker.invalidate(Some(&matching)));
         }
     }

@@ -7,7 +7,7 @@ use super::declared::DeclaredSlots;
 use super::host::{Abort, Environment, Event, Host};
 use super::invocation::Invocation;
 use super::memory::Claim;
-use super::server_commands;
+use super::server_commands::{self, Subscriptions};
 use crate::acl::Permissions;
 use crate::command::error::{CommandResult, NOT_INTEGER, OUT_OF_MEMORY, arity_error};
 use crate::command::renames::Renames;
@@ -27,7 +27,8 @@ const UNKNOWN: CommandError = CommandError::Static("ERR Unknown Redis command ca
 const ARITY: CommandError = CommandError::Static("ERR Wrong number of args calling Redis command from script");
 const NOT_ALLOWED: CommandError = CommandError::Static("ERR This Redis command is not allowed from script");
 const READ_ONLY: CommandError = CommandError::Static("ERR Write commands are not allowed from read-only scripts.");
-const OTHER_SLOT: CommandError =
+/// The error for a key outside the one slot that a script or its command may use.
+pub const OTHER_SLOT: CommandError =
     CommandError::Static("ERR Script attempted to access keys that do not hash to the same slot");
 const NO_SLOT: CommandError = CommandError::Static(
     "ERR Script attempted to access a non local key in a cluster node: pass a key of its slot in KEYS",
@@ -40,6 +41,7 @@ const BLOCKING_POPS: [&str; 6] = ["BLMOVE", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZP
 /// Subcommands that are unknown below a level.
 const NEW_SUBCOMMANDS: &[(&str, &str, Level)] = &[
     ("CLIENT", "CAPA", Level::REDIS_8),
+    ("CLIENT", "ORDERED", Level::ORDER),
     ("BACKUP", "RELEASE", Level::ARCHIVE_WRITER),
     ("BACKUP", "TAKEOVER", Level::ARCHIVE_WRITER),
     ("CLUSTER", "ACCEPT-LOSS", Level::RECOVERY_COMMANDS),
@@ -70,6 +72,8 @@ pub(super) struct Commands<'c> {
     /// The last error. It is counted when it is known not to end the script.
     last_error: Option<String>,
     spare: Vec<u8>,
+    /// Those of the invocation, from its first message on.
+    subscriptions: Option<Box<Subscriptions>>,
 }
 
 impl<'c> Commands<'c> {
@@ -101,6 +105,7 @@ impl<'c> Commands<'c> {
             is_bounded,
             last_error,
             spare,
+            subscriptions: None,
         }
     }
 
@@ -300,8 +305,22 @@ impl<'c> Commands<'c> {
         if outcome.has_left() {
             return Err(Abort::Left);
         }
+        if spec.is_message()
+            && let Some(count) = self.receivers(spec, args[1])
+        {
+            let reply = &mut buffer.reply(self.protocol);
+            reply.truncate(0);
+            reply.integer(count as i64);
+        }
         self.host.note(Event::Executed(spec, db, args, outcome.error().is_some()));
         Ok(outcome)
+    }
+
+    fn receivers(&mut self, spec: &CommandSpec, channel: &[u8]) -> Option<usize> {
+        if self.subscriptions.is_none() {
+            self.subscriptions = Subscriptions::decode(self.invocation.subscriptions?).ok().map(Box::new);
+        }
+        self.subscriptions.as_ref()?.receivers(spec.name == "SPUBLISH", channel)
     }
 
     fn answer(&mut self, command: ServerCommand, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {

@@ -17,6 +17,8 @@ impl ScriptFlags {
     pub const ALLOW_OOM: Self = Self(1 << 1);
     /// It is refused in a cluster.
     pub const NO_CLUSTER: Self = Self(1 << 3);
+    /// On a member port, it may use keys of several slots.
+    pub const ALLOW_CROSS_SLOT_KEYS: Self = Self(1 << 4);
     /// It has declared its flags, perhaps none. Of other scripts nobody knows beforehand whether they write.
     pub const DECLARED: Self = Self(1 << 7);
 

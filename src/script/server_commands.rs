@@ -4,7 +4,7 @@
 //! [`Invocation`](super::Invocation), and all replicas answer from there.
 //!
 //! ```text
-//! subscriptions = patterns varint | channels | shard channels
+//! subscriptions = patterns varint | channels | shard channels | [patterns, encoded as channels; since level 6]
 //! channels      = is complete u8 | count varint | count × (length varint | name | subscribers varint)
 //! ```
 
@@ -40,6 +40,8 @@ pub struct Subscriptions {
     pub patterns: usize,
     /// The ordinary channels and the shard channels.
     pub channels: [Channels; 2],
+    /// The subscribers of patterns, if PUBLISH is to count its receivers.
+    pub of_patterns: Option<Channels>,
 }
 
 impl Subscriptions {
@@ -47,7 +49,7 @@ impl Subscriptions {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         push_varint(&mut out, self.patterns as u64);
-        for Channels { is_complete, subscribers } in &self.channels {
+        for Channels { is_complete, subscribers } in self.channels.iter().chain(&self.of_patterns) {
             out.push(u8::from(*is_complete));
             push_varint(&mut out, subscribers.len() as u64);
             for (name, &count) in subscribers {
@@ -58,22 +60,42 @@ impl Subscriptions {
         out
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes, "subscriptions");
-        let mut decoded = Self { patterns: reader.varint()? as usize, channels: Default::default() };
-        for channels in &mut decoded.channels {
-            channels.is_complete = reader.flag()?;
-            for _ in 0..reader.varint()? {
-                channels.subscribers.insert(reader.sized()?.to_vec(), reader.varint()? as usize);
-            }
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let reader = &mut Reader::new(bytes, "subscriptions");
+        let (patterns, channels) = (reader.varint()? as usize, [Channels::decode(reader)?, Channels::decode(reader)?]);
+        Ok(Self {
+            patterns,
+            channels,
+            of_patterns: (reader.remaining() > 0).then(|| Channels::decode(reader)).transpose()?,
+        })
+    }
+
+    /// The reply of PUBLISH or SPUBLISH, if it was prepared.
+    pub(super) fn receivers(&self, is_sharded: bool, channel: &[u8]) -> Option<usize> {
+        let patterns = self.of_patterns.as_ref()?.subscribers.iter();
+        let matching = patterns.filter(|(pattern, _)| !is_sharded && Pattern::new(pattern, false).matches(channel));
+        Some(
+            matching
+                .map(|(_, count)| count)
+                .chain(self.channels[usize::from(is_sharded)].subscribers.get(channel))
+                .sum(),
+        )
+    }
+}
+
+impl Channels {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut channels = Self { is_complete: reader.flag()?, subscribers: BTreeMap::new() };
+        for _ in 0..reader.varint()? {
+            channels.subscribers.insert(reader.sized()?.to_vec(), reader.varint()? as usize);
         }
-        Ok(decoded)
+        Ok(channels)
     }
 }
 
 /// `PUBSUB subcommand …`
 pub(super) fn pubsub(prepared: Option<&[u8]>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let Subscriptions { patterns, channels } =
+    let Subscriptions { patterns, channels, .. } =
         prepared.and_then(|bytes| Subscriptions::decode(bytes).ok()).ok_or(NOT_PREPARED)?;
     let subcommand = args[1].to_ascii_lowercase();
     let Channels { is_complete, subscribers } = &channels[usize::from(subcommand.starts_with(b"shard"))];

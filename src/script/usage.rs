@@ -22,6 +22,10 @@ pub struct Usage {
     has_variable_commands: bool,
     /// It may call PUBLISH or SPUBLISH.
     pub may_publish: bool,
+    /// It may use the reply of one of those that it names.
+    counts_receivers: bool,
+    /// It names a command about all keys.
+    pub names_all_keys: bool,
 }
 
 impl Usage {
@@ -49,7 +53,17 @@ impl Usage {
         let names_pubsub =
             uses(&text, "pubsub").any(|(before, _)| before.ends_with(b"(") || may_become_command(before));
         let may_publish = has_variable_commands || memmem::find(&text, b"publish").is_some();
-        Self { sections, names_pubsub, has_variable_commands, may_publish }
+        let counts_receivers =
+            uses(&text, "publish").chain(uses(&text, "spublish")).any(|(before, _)| !is_statement(before));
+        let names_all_keys = ["keys", "scan", "dbsize", "randomkey", "flushdb", "flushall"]
+            .iter()
+            .any(|name| uses(&text, name).next().is_some());
+        Self { sections, names_pubsub, has_variable_commands, may_publish, counts_receivers, names_all_keys }
+    }
+
+    /// Whether a call with these keys and arguments may use the reply of PUBLISH or SPUBLISH.
+    pub fn may_count_receivers(&self, values: &[&[u8]]) -> bool {
+        self.counts_receivers || self.is_passed(values, b"publish") || self.is_passed(values, b"spublish")
     }
 
     /// The sections of INFO that a call with these keys and arguments may ask for.
@@ -85,6 +99,21 @@ fn may_become_command(before: &[u8]) -> bool {
     before.ends_with(b"{") || before.ends_with(b"call,") || (before.ends_with(b"=") && !before.ends_with(b"=="))
 }
 
+/// Whether this text ends with the beginning of a call whose result is dropped.
+fn is_statement(before: &[u8]) -> bool {
+    const BEFORE_EXPRESSIONS: [&str; 9] = ["return", "if", "elseif", "while", "until", "and", "or", "not", "in"];
+    let last_word = |text: &[u8]| {
+        text.iter().rposition(|it| !it.is_ascii_alphanumeric() && !b"._".contains(it)).map_or(0, |at| at + 1)
+    };
+    let Some(callee) = before.strip_suffix(b"(").map(<[u8]>::trim_ascii_end) else { return false };
+    let (before, name) = callee.split_at(last_word(callee));
+    let before = before.trim_ascii_end();
+    let word = &before[last_word(before)..];
+    memmem::find(name, b"..").is_none()
+        && before.last().is_none_or(|it| it.is_ascii_alphanumeric() || b"_;)]}'\"".contains(it))
+        && !BEFORE_EXPRESSIONS.iter().any(|it| it.as_bytes() == word)
+}
+
 /// Splits off a string literal that is one word.
 fn literal(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let [quote @ (b'"' | b'\''), rest @ ..] = text.trim_ascii_start() else { return None };
@@ -108,6 +137,19 @@ fn literal_arguments(mut rest: &[u8]) -> Option<Vec<&[u8]>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn receivers_are_counted_only_for_a_reply_that_is_used() {
+        let counts = |before: &str| {
+            Usage::of(format!("{before}redis.call('PUBLISH', c, m)").as_bytes()).may_count_receivers(&[])
+        };
+        assert!(
+            ["return ", "local n = ", "if ", "n = n + ", "f(", "t = {1, ", "s = s..", "s = s .. "]
+                .into_iter()
+                .all(counts)
+        );
+        assert!(!["", "f() ", "if x then ", "x = 1;\n", "x = 'a' "].into_iter().any(counts));
+    }
 
     #[test]
     fn info_is_prepared_only_where_it_may_be_called() {

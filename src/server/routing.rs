@@ -19,6 +19,8 @@ pub(super) struct RoutingTable {
     pub(super) has_transactions: AtomicBool,
     /// `multi-key-commands split`
     pub(super) splits: AtomicBool,
+    /// `ordered-pipelines`
+    pub(super) is_ordered: AtomicBool,
 }
 
 impl RoutingTable {
@@ -27,6 +29,7 @@ impl RoutingTable {
             epoch: AtomicU64::new(router.epoch()),
             is_undivided: AtomicBool::new(router.is_undivided()),
             has_transactions: AtomicBool::new(false),
+            is_ordered: AtomicBool::new(false),
             splits: AtomicBool::new(false),
             router: RwLock::new(Arc::new(router)),
         }

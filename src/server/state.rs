@@ -14,7 +14,7 @@ use crate::cluster::backup::Backups;
 use crate::cluster::node::errors::OUT_OF_MEMORY;
 use crate::cluster::node::pause::ClientPause;
 use crate::cluster::node::router::{Router, Target};
-use crate::cluster::node::subscriber::Subscriber;
+use crate::cluster::node::subscriber::{ClientQuestion, Subscriber};
 use crate::cluster::node::{ClusterNode, OptionalNode};
 use crate::command::{CommandError, CommandSpec, Databases, Flags};
 use crate::datadir::DataDir;
@@ -330,6 +330,14 @@ impl Subscriber for Server {
 
     fn obey_restore(&self) {
         self.obey_restore();
+    }
+
+    fn answer(
+        self: Arc<Self>,
+        node: crate::types::NodeId,
+        question: ClientQuestion,
+    ) -> futures_util::future::BoxFuture<'static, Vec<Vec<u8>>> {
+        Box::pin(self.answer_node(node, question))
     }
 
     fn apply_pause(self: Arc<Self>, pause: Option<ClientPause>) -> futures_util::future::BoxFuture<'static, bool> {

@@ -159,13 +159,18 @@ with_ignored_settings! {
         /// How MSET, MGET, DEL, UNLINK, EXISTS and TOUCH run over several shards. `atomic`: as one transaction. `split`:
         /// each shard executes its part at a moment of its own, which is faster.
         MultiKeyCommands: "multi-key-commands", Kind::Enum(&["atomic", "split"]), "atomic", CLUSTER_WIDE;
+        /// Make a connection's pipelined commands take effect in the order sent, also on different shards. With `no`, shards
+        /// execute their commands concurrently, which is faster. CLIENT ORDERED overrides it for one connection.
+        OrderedPipelines: "ordered-pipelines", Kind::Bool, "yes", CLUSTER_WIDE;
+        /// What a node calls itself on `port`. With `standalone`, INFO, HELLO and CLUSTER answer as a standalone Redis
+        /// does, and cluster clients must start from a member port.
+        ClusterIdentity: "cluster-identity", Kind::Enum(&["cluster", "standalone"]), "cluster", CLUSTER_WIDE;
         /// Time that a transaction across shards may run while it holds its locks, in milliseconds. Beyond it, the
-        /// transaction fails with nothing written. Abandoned locks are settled after twice this time, or sooner if their
-        /// node is disconnected.
-        CrossShardMaxMs: "cross-shard-max-ms", Kind::Int { min: 10, max: 600_000 }, "1000", CLUSTER_WIDE;
+        /// transaction fails with nothing written.
+        CrossShardMaxMs: "cross-shard-max-ms", Kind::Int { min: 10, max: 600_000 }, "600000", CLUSTER_WIDE;
         /// Limit on the data that one transaction across shards copies or writes. Beyond it, the transaction fails with
         /// nothing written.
-        CrossShardMaxBytes: "cross-shard-max-bytes", Kind::Bytes { min: 1024, max: 512 * 1024 * 1024 }, "32mb",
+        CrossShardMaxBytes: "cross-shard-max-bytes", Kind::Bytes { min: 1024, max: 512 * 1024 * 1024 }, "512mb",
             CLUSTER_WIDE;
         /// Which replica answers reads in a cluster. `lease`: the leader, while its lease is valid. `read-index`: the
         /// leader, after confirming with a majority. `follower`: any replica, after catching up with the leader. These

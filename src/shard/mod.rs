@@ -69,11 +69,13 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 
-pub use apply::guard::{Moved, Needs, SentTo, owns_keys, serves_keys};
+pub use apply::guard::{Moved, NOT_OWNED, Needs, SentTo, owns_keys, serves_keys};
 pub use events::Events;
+pub use events::blocked_clients::claims::{PATIENCE, Turn, arrival_order};
 pub use events::blocked_clients::probes::{Finding, PROBE_WAIT_MAX, Probe, Probed};
 pub use events::blocked_clients::{Blocked, BlockedClients, CallOff, Unserved};
 pub use events::feed::Feed;
+pub(crate) use events::key_events::{ChangedKeys, changed_keys, used_keys};
 pub use events::watch::{REMOTE_WATCH_LASTS, WatchId};
 pub use expiry::{ActiveExpiry, may_have_met_expired};
 pub use moving::{Keyspaces, Progress};

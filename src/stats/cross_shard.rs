@@ -7,7 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::common_prefixes::CommonPrefixes;
-use crate::limits::CROSS_SHARD_MAX_MS_DEFAULT;
+use crate::level::Level;
+use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX};
 
 /// The counters of transactions across shards, since start or `CONFIG RESETSTAT`.
 pub struct CrossShard {
@@ -29,6 +30,8 @@ pub struct CrossShard {
     pub lock_waits: AtomicU64,
     /// Runs of scripts that were repeated with more slots.
     pub reruns: AtomicU64,
+    /// Round trips to other nodes, to read keys or to try commands.
+    pub remote_calls: AtomicU64,
     /// Scripts in the log that were undone because they reached a slot that they had not declared.
     pub undone_scripts: AtomicU64,
     /// Requests that have exceeded `cross-shard-max-ms` or `cross-shard-max-bytes`.
@@ -54,6 +57,7 @@ impl Default for CrossShard {
             aborts: AtomicU64::default(),
             conflicts: AtomicU64::default(),
             lock_waits: AtomicU64::default(),
+            remote_calls: AtomicU64::default(),
             reruns: AtomicU64::default(),
             undone_scripts: AtomicU64::default(),
             limit_failures: AtomicU64::default(),
@@ -67,7 +71,7 @@ impl Default for CrossShard {
 
 impl CrossShard {
     /// All counters with their names.
-    pub fn named(&self) -> [(&'static str, &AtomicU64); 13] {
+    pub fn named(&self) -> [(&'static str, &AtomicU64); 14] {
         [
             ("validated", &self.validated),
             ("direct", &self.direct),
@@ -78,6 +82,7 @@ impl CrossShard {
             ("conflicts", &self.conflicts),
             ("lock_waits", &self.lock_waits),
             ("reruns", &self.reruns),
+            ("remote_calls", &self.remote_calls),
             ("undone_scripts", &self.undone_scripts),
             ("limit_failures", &self.limit_failures),
             ("settled", &self.settled),
@@ -85,9 +90,18 @@ impl CrossShard {
         ]
     }
 
+    /// How long a run may take. Where locks cannot be renewed, the default is that of the older builds, which would settle them.
+    pub fn time_max(&self) -> Duration {
+        match self.max_ms.load(Relaxed) {
+            CROSS_SHARD_MAX_MS_DEFAULT if !Level::LONG_TRANSACTIONS.is_in_force() => DRIVER_SILENCE_MAX / 2,
+            max_ms => Duration::from_millis(max_ms),
+        }
+    }
+
     /// A transaction that has not advanced for so long is overdue.
     pub fn overdue_after(&self) -> Duration {
-        Duration::from_millis(self.max_ms.load(Relaxed).saturating_mul(2))
+        let twice = self.time_max() * 2;
+        if Level::LONG_TRANSACTIONS.is_in_force() { twice.min(DRIVER_SILENCE_MAX) } else { twice }
     }
 
     /// A transaction that holds slots and has not advanced for so long is stuck: settling it has had time for an election.

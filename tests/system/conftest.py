@@ -88,3 +88,11 @@ def cluster(tmp_path, servers):
         return made
 
     return make
+
+
+@pytest.fixture(params=["server", "cluster"])
+def sharded(request, server, cluster):
+    """Four entrances to four shards: one server four times, or the nodes of a cluster with more nodes than replicas."""
+    if request.param == "server":
+        return [server({"shards": 4})] * 4
+    return cluster(nodes=4, shards=4, settings={"cluster-balance": "off"}).nodes

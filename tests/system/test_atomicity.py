@@ -10,7 +10,7 @@ import time
 from dataclasses import replace
 
 import pytest
-from atomicity.appends import Appends
+from atomicity.appends import Appends, Skews
 from atomicity.bank import Bank
 from atomicity.load import Load
 from atomicity.queues import Sleepers
@@ -31,6 +31,7 @@ PLANTED = {
     "validate-ignores-locks": (("transfer", "pause"), (Registers, Bank, Appends)),
     "no-wake-after-unlock": (("transfer",), (Sleepers,)),
     "first-run-counts": (("transfer",), (Bank, Appends)),
+    "guard-without-watches": (("transfer",), (Skews,)),
 }
 ROUNDS_TO_FIND = 100
 # Random rounds need minutes to hit this bug. `sweeps_stop_at_a_lock` in src/shard/locks/tests.rs plants it in `make test`.
@@ -103,6 +104,16 @@ def test_standalone_transactions_survive_a_crash(server, tmp_path):
     finish(load, tmp_path)
     wait_unlocked([node])
     check_no_panic([node])
+
+
+def test_unordered_pipelines_show_a_cycle(stage):
+    nodes = stage("hash").nodes
+    nodes[0].call("CONFIG", "SET", "ordered-pipelines", "no")
+    with pytest.raises(Violation, match="sent on its connection before"):
+        for number in range(ROUNDS_TO_FIND):
+            with Load(nodes, [Appends(f"round-{number}")], SEED + number) as load:
+                load.wait_for_successes(20)
+            load.finish()
 
 
 def test_split_commands_show_a_mixture(stage):

@@ -8,11 +8,6 @@ from programs import run_program
 
 RUN = "tests/clients/programs"
 PROGRAMS = tables_of(RUN)
-DUE_JOBS = 1000
-
-
-class ScriptTimeLimit(Exception):
-    """A library's script exceeds `cross-shard-max-ms` at every attempt."""
 
 
 @pytest.mark.parametrize("name", PROGRAMS.commands())
@@ -20,26 +15,16 @@ def test_program_on_a_server(name):
     run_program(RUN, "--only", name)
 
 
-# No program may see an error, so there must be no election and no script that waits a second for a core.
+# No program may see an error, so there must be no election.
 @pytest.mark.quiet
 @pytest.mark.parametrize("name", ["bullmq", "rq", "sidekiq"])
 def test_program_on_six_nodes(name):
     run_program(RUN, "--only", name, "--cluster", *WIDE, "--shards", 4, "--no-tag", "--no-kill")
 
 
-@pytest.mark.quiet
-@pytest.mark.xfail(
-    raises=ScriptTimeLimit,
-    strict=True,
-    reason="a script makes a round trip for each call on a shard without a local replica, and exceeds its time limit",
-)
-def test_bullmq_takes_due_jobs_on_six_nodes(server, cluster, request):
-    modules = PROGRAMS.install_node(cache_dir() / "programs" / "node", PROGRAMS.NODE_PROGRAMS)
-
-    def bullmq(mode, node, *arguments):
-        command = ("node", PROGRAMS.APPS / "bullmq_backlog.cjs", mode, node.port, *arguments)
-        return run_program(*command, environment={"NODE_PATH": modules}, limit_s=150)
-
+@pytest.fixture
+def node_without(cluster, request):
+    """`node_without(key)` is one of six nodes, with a delay on their bus, that has no replica of the key."""
     wide = cluster(WIDE_NODES, 4, start=False)
     network = Network(wide.nodes, WIDE_DELAY_MS / 1000)
     request.addfinalizer(network.close)
@@ -47,21 +32,40 @@ def test_bullmq_takes_due_jobs_on_six_nodes(server, cluster, request):
     wide.wait_healthy()
     check_spread(wide)
 
-    # Copying the jobs from a standalone server takes a fraction of the CPU time of adding them across shards.
-    source = server()
-    bullmq("add", source, DUE_JOBS)
-    with source.client() as reader, wide.nodes[0].client(120) as writer:
-        keys = reader.call("KEYS", "*")
-        dumps = reader.pipeline([["DUMP", key] for key in keys])
-        restores = [["RESTORE", key, 0, dump] for key, dump in zip(keys, dumps, strict=True)]
-        assert set(writer.pipeline(restores)) == {"OK"}
-        assert writer.call("ZCARD", "bull:jobs:delayed") == DUE_JOBS
-        slot = writer.call("CLUSTER", "KEYSLOT", "bull:jobs:events")
+    def choose(key):
+        slot = wide.nodes[0].call("CLUSTER", "KEYSLOT", key)
+        (shard,) = (it for it in raft_shards(wide.nodes[0]) if any(low <= slot <= high for low, high in it["ranges"]))
+        return next(node for node in wide.nodes if node.port not in {replica[b"port"] for replica in shard["nodes"]})
 
-    # Each due job adds an event, so the worker uses a node that lacks the shard of the events.
-    (shard,) = (it for it in raft_shards(wide.nodes[0]) if any(low <= slot <= high for low, high in it["ranges"]))
-    holders = {replica[b"port"] for replica in shard["nodes"]}
-    output = bullmq("work", next(node for node in wide.nodes if node.port not in holders))
-    if "gave up" in output and "cross-shard-max-ms" in output:
-        raise ScriptTimeLimit(output)
-    assert "took job" in output
+    return choose
+
+
+@pytest.mark.quiet
+@pytest.mark.parametrize("jobs", [2000, pytest.param(20_000, marks=pytest.mark.slow)])
+def test_bullmq_takes_due_jobs_on_six_nodes(node_without, jobs):
+    modules = PROGRAMS.install_node(cache_dir() / "programs" / "node", PROGRAMS.NODE_PROGRAMS)
+    # Each due job adds an event.
+    node = node_without("bull:jobs:events")
+
+    def bullmq(mode, *arguments):
+        command = ("node", PROGRAMS.APPS / "bullmq_backlog.cjs", mode, node.port, *arguments)
+        return run_program(*command, environment={"NODE_PATH": modules}, limit_s=200)
+
+    bullmq("add", jobs)
+    assert node.call("ZCARD", "bull:jobs:delayed") == jobs
+    assert "took job" in bullmq("work")
+    assert "0 jobs are left" in bullmq("drain").splitlines()
+
+
+@pytest.mark.quiet
+def test_rq_empties_a_long_queue_on_six_nodes(node_without):
+    python = PROGRAMS.install_python(cache_dir() / "programs" / "python", PROGRAMS.PYTHON_PROGRAMS)
+    node, jobs = node_without("rq:queue:default"), 200_000
+    with node.client(120) as client:
+        client.call("CLIENT", "ORDERED", "OFF")
+        for ids in (range(first, first + 10_000) for first in range(0, jobs, 10_000)):
+            client.pipeline([("RPUSH", "rq:queue:default", *ids), *(("HSET", f"rq:job:{it}", "data", it) for it in ids)])
+        assert client.call("DBSIZE") == jobs + 1
+        connection = f"redis.Redis(port={node.port}, socket_timeout=None)"
+        assert int(run_program(python, "-c", f"import redis, rq; print(rq.Queue(connection={connection}).empty())")) == jobs
+        assert client.call("DBSIZE") == 0

@@ -53,7 +53,7 @@ pub async fn execute(
 
 /// Executes a batch that a shard has given back, at the owners of its slots.
 ///
-/// If the caller `takes_back`, only the requests before the first that may need several slots are executed and answered.
+/// If the caller `takes_back`, only the requests before the first that may need a second slot are executed and answered.
 pub async fn reroute(
     node: &ClusterNode,
     moved: &Moved,
@@ -71,7 +71,7 @@ pub async fn reroute(
     }
     let deadline = Instant::now() + FORWARD_TIMEOUT;
     let (mut rerouting, mut hints) = (Rerouting::new(batch, moved.shard), Hints::default());
-    if takes_back {
+    if takes_back || batch.may_be_handed_back() {
         rerouting.hand_back();
     }
     hints.learn(moved);

@@ -10,7 +10,7 @@ use crate::cluster::node::router::Target;
 use crate::cluster::node::{ClusterNode, errors, services};
 use crate::codec;
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX, REMOTE_WAITS_MAX};
-use crate::shard::{Probe, Probed};
+use crate::shard::{Probe, Probed, Turn};
 use crate::types::ShardId;
 
 /// Probes of other nodes that may wait here; more are answered at once.
@@ -21,20 +21,30 @@ const LEADER_CHECK: Duration = Duration::from_millis(500);
 /// Answers the probes of other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let room = Arc::new(Semaphore::new(WAITING_MAX));
+    for service in [services::KEY_PROBE, services::KEY_TURN] {
+        serve_one(node, service, Arc::clone(&room));
+    }
+}
+
+fn serve_one(node: &Arc<ClusterNode>, service: u8, room: Arc<Semaphore>) {
     node.bus.serve_waiting(
-        services::KEY_PROBE,
+        service,
         node.frame_handler(move |node, incoming| {
             let room = Arc::clone(&room);
             async move {
                 let shard = node.shard(ShardId(incoming.group));
                 let answering = async move {
-                    let mut probe: Probe = codec::decode_large(&incoming.payload).map_err(|error| error.to_string())?;
+                    let decoded = match service {
+                        services::KEY_TURN => codec::decode_large(&incoming.payload),
+                        _ => codec::decode_large(&incoming.payload).map(|probe| (probe, None)),
+                    };
+                    let (mut probe, turn): (Probe, Option<Turn>) = decoded.map_err(|error| error.to_string())?;
                     let permit = if probe.wait_ms > 0 { room.try_acquire().ok() } else { None };
                     if permit.is_none() {
                         probe.wait_ms = 0;
                     }
                     let probed = match shard {
-                        Some(shard) => probe.answer(&shard).await,
+                        Some(shard) => probe.answer(&shard, turn).await,
                         None => Probed::NotLeader(None),
                     };
                     codec::encode(&probed).map(Body::from).map_err(|error| error.to_string())
@@ -49,9 +59,18 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 ///
 /// # Errors
 /// The text for the client, if the probe is too large for the bus.
-pub(crate) async fn ask(node: &ClusterNode, target: &Target, probe: &Probe) -> Result<Probed, &'static str> {
+pub(crate) async fn ask(
+    node: &ClusterNode,
+    target: &Target,
+    probe: &Probe,
+    turn: Option<Turn>,
+) -> Result<Probed, &'static str> {
     let Some(leader) = target.leader(node.number, None) else { return Ok(Probed::NotLeader(None)) };
-    let payload = codec::encode(probe).map_err(|_| errors::TOO_LARGE)?;
+    let (service, payload) = match turn {
+        Some(_) => (services::KEY_TURN, codec::encode(&(probe, turn))),
+        None => (services::KEY_PROBE, codec::encode(probe)),
+    };
+    let payload = payload.map_err(|_| errors::TOO_LARGE)?;
     let (peer, known) = (leader.into(), target.known_leader());
     let timeout = Duration::from_millis(probe.wait_ms) + LOCK_WAIT_MAX + FORWARD_TIMEOUT;
     // A leader that is cut off does not say that it was replaced.
@@ -61,7 +80,7 @@ pub(crate) async fn ask(node: &ClusterNode, target: &Target, probe: &Probe) -> R
         }
     };
     let answered = tokio::select! {
-        answered = node.bus.call(&peer, Class::Forward, services::KEY_PROBE, target.id().0, payload, timeout) => answered,
+        answered = node.bus.call(&peer, Class::Forward, service, target.id().0, payload, timeout) => answered,
         () = other_leads => return Ok(Probed::NotLeader(None)),
     };
     let probed = match answered {

@@ -182,9 +182,14 @@ impl Rerouting {
         Self { requests: batch.requests().into_iter().map(Routed::new).collect(), first, is_part: batch.is_part() }
     }
 
-    /// Leaves out the first request that may need several slots, and all behind it. To be called before the first round.
+    /// Leaves out the first request that may need a second slot, and all behind it: shares are executed concurrently. To be
+    /// called before the first round.
     pub(super) fn hand_back(&mut self) {
-        let first = self.requests.iter().position(|routed| may_need_several_slots(&routed.request));
+        let mut needs = Needs::default();
+        let first = self.requests.iter().position(|Routed { request, .. }| {
+            request.steps.iter().for_each(|step| needs.add(step.spec, &step.borrowed(), request.is_transaction));
+            may_need_several_slots(request) || (self.requests.len() > 1 && needs.to_set().len() > 1)
+        });
         self.requests.truncate(first.unwrap_or(usize::MAX));
     }
 
@@ -338,14 +343,13 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_handed_back_from_the_first_with_several_slots() {
-        for several in ["RENAME a b", "MSET a 1 b 2", "SORT a BY w*"] {
-            let mut all = rerouting(&["INCR a", "RENAME {b}1 {b}2", several, "INCR a"]);
+    fn requests_are_handed_back_from_the_first_with_a_second_slot() {
+        for several in ["INCR b", "RENAME a b", "MSET a 1 b 2", "SORT a BY w*"] {
+            let mut all = rerouting(&["INCR a", "RENAME {a}1 {a}2", several, "INCR a"]);
             all.hand_back();
             let shares = all.divide(owner("a"));
-            assert_eq!(commands(&shares[&TARGET]), ["INCR a"]);
-            all.answer(&shares[&TARGET], replies(&[":1\r\n"]));
-            all.answer(&shares[&SOURCE], replies(&["+OK\r\n"]));
+            assert_eq!(commands(&shares[&TARGET]), ["INCR a", "RENAME {a}1 {a}2"]);
+            all.answer(&shares[&TARGET], replies(&[":1\r\n", "+OK\r\n"]));
             assert_eq!(finished(all), ":1\r\n+OK\r\n");
         }
     }

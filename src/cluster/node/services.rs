@@ -88,3 +88,7 @@ pub(in crate::cluster) const ADMIT: u8 = SERVICE_FIRST_FREE + 121;
 pub(in crate::cluster) const PAUSE: u8 = SERVICE_FIRST_FREE + 122;
 /// How many requests have your clients sent? See `balancing`.
 pub(in crate::cluster) const REQUESTS: u8 = SERVICE_FIRST_FREE + 123;
+/// A question about your clients or cached scripts; see `clients`.
+pub(in crate::cluster) const CLIENTS: u8 = SERVICE_FIRST_FREE + 124;
+/// Like [`KEY_PROBE`], with the client's place among those who wait.
+pub(in crate::cluster) const KEY_TURN: u8 = SERVICE_FIRST_FREE + 125;

@@ -1,4 +1,4 @@
-//! Notifies this node's server of changes in the metadata, and of pauses.
+//! Notifies this node's server of changes in the metadata, and of what other nodes want from it.
 
 use std::sync::Arc;
 
@@ -6,8 +6,23 @@ use futures_util::future::BoxFuture;
 
 use super::pause::ClientPause;
 use super::router::Router;
+use crate::codec::{Decode, Encode};
 use crate::settings::SettingError;
 use crate::storage::KeyspaceRules;
+use crate::types::NodeId;
+
+/// What one node's server asks another's. It crosses the bus, so new variants go at the end.
+#[derive(Encode, Decode)]
+pub enum ClientQuestion {
+    /// A CLIENT command. The answer is its reply.
+    Command(Vec<Vec<u8>>),
+    /// The SHA-1s of scripts. The answer has the texts of those that are cached.
+    Scripts(Vec<Vec<u8>>),
+    /// The asking node has its first MONITOR client.
+    BeginMonitor,
+    /// The answer has the lines for MONITOR since the last question.
+    MonitorLines,
+}
 
 /// Applies the metadata to the server. The controller calls it from a single task.
 pub trait Subscriber: Send + Sync + 'static {
@@ -21,6 +36,8 @@ pub trait Subscriber: Send + Sync + 'static {
     fn obey_restore(&self);
     /// Begins a pause, or with `None` ends it. The future waits for the writes in flight, and tells whether they have ended.
     fn apply_pause(self: Arc<Self>, pause: Option<ClientPause>) -> BoxFuture<'static, bool>;
+    /// Answers another node.
+    fn answer(self: Arc<Self>, node: NodeId, question: ClientQuestion) -> BoxFuture<'static, Vec<Vec<u8>>>;
     /// Applies a cluster-wide setting.
     ///
     /// # Errors

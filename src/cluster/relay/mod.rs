@@ -5,10 +5,12 @@
 //! | `publishing` | messages for subscribers; `subscriptions` knows on which nodes they are |
 //! | `invalidations` | changed keys that clients may have cached |
 //! | `scripts` | SCRIPT KILL |
+//! | `clients` | CLIENT LIST, KILL and UNBLOCK, MONITOR, cached scripts |
 //! | `pauses` | CLIENT PAUSE and UNPAUSE |
 //! | `replication` | the hold of a live import, and the counts of WAIT |
 //! | `evictor` | offers of keys to evict |
 
+pub mod clients;
 pub mod evictor;
 pub(super) mod invalidations;
 pub mod pauses;

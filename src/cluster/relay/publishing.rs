@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! request  the sender's process u64 | number of the chunk u64 | records, see `pubsub::channels`
-//! answer   empty
+//! answer   empty; since level 6, one byte if the peer needs all counts of subscribers
 //! ```
 
 use std::collections::BTreeMap;
@@ -28,6 +28,8 @@ use crate::types::NodeId;
 
 /// The pause before a chunk is repeated.
 const RETRY: Duration = Duration::from_millis(50);
+/// How often a node that has subscribers shows that it is alive.
+const HEARTBEAT: Duration = Duration::from_secs(1);
 /// Losses of one peer are logged at most once in this time.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 /// How long a client waits for a slow peer to keep the order of its messages.
@@ -42,7 +44,13 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(move |node, incoming| {
         let (pubsub, delivered) = (Arc::clone(&node.factory.pubsub), Arc::clone(&delivered));
         let delivering = async move {
-            deliver(&pubsub, &delivered, &incoming).map(|()| Body::default()).map_err(|error| error.to_string())
+            deliver(&pubsub, &delivered, &incoming)
+                .map(
+                    |has_counts| {
+                        if has_counts || !Level::ALL_CLIENTS.is_in_force() { Body::default() } else { vec![1].into() }
+                    },
+                )
+                .map_err(|error| error.to_string())
         };
         async move { node.on_workers(delivering).await }
     });
@@ -75,16 +83,16 @@ impl ClusterNode {
     }
 }
 
-fn deliver(pubsub: &PubSub, delivered: &Delivered, incoming: &Incoming) -> Result<(), DecodeError> {
+fn deliver(pubsub: &PubSub, delivered: &Delivered, incoming: &Incoming) -> Result<bool, DecodeError> {
     let mut reader = Reader::new(&incoming.payload, "published messages");
     let (process, number) = (reader.u64()?, reader.u64()?);
     // Held to the end: the answer to a repetition must not let the next chunk overtake the original.
     let mut delivered = delivered.lock();
     if delivered.get(&incoming.node).is_some_and(|last| last.0 == process && last.1 >= number) {
-        return Ok(());
+        return Ok(true);
     }
     delivered.insert(incoming.node, (process, number));
-    pubsub.receive(reader.take_rest())
+    pubsub.receive((incoming.node, process), reader.take_rest())
 }
 
 /// Keeps a queue and a task for each other node of the metadata.
@@ -116,10 +124,13 @@ async fn follow_peers(node: Arc<ClusterNode>) {
 
 async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
     let (bus, queue) = (&node.bus, &peer.queue);
-    let mut quiet_until = clock::instant();
+    let (pubsub, mut quiet_until, mut lacks_counts) = (&node.factory.pubsub, clock::instant(), false);
+    let mut counts_due = clock::instant();
     for number in 0..u64::MAX {
-        let records = queue.next().await;
-        if !Level::PROGRAMS.is_in_force() {
+        let records = tokio::time::timeout(HEARTBEAT, queue.next()).await.unwrap_or_default();
+        let tells_counts = Level::ALL_CLIENTS.is_in_force();
+        let is_needless = records.is_empty() && !(tells_counts && pubsub.has_subscribers() && !node.is_down(id));
+        if is_needless || !Level::PROGRAMS.is_in_force() {
             continue;
         }
         let head = [node.process.to_le_bytes(), number.to_le_bytes()].concat();
@@ -127,7 +138,15 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
         loop {
             let mut body = Body::from(head.clone());
             body.push(records.clone());
-            if bus.call(&id.into(), Class::Publish, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await.is_ok() {
+            if let Ok(answer) =
+                bus.call(&id.into(), Class::Publish, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await
+            {
+                lacks_counts |= !answer.is_empty();
+                // Behind a backlog they would be asked for again and again.
+                if tells_counts && begun >= counts_due && std::mem::take(&mut lacks_counts) {
+                    pubsub.send_all_counts(&peer);
+                    counts_due = begun + HEARTBEAT;
+                }
                 peer.slot_lease.renew(node.request_slot_lease(id)).await;
                 break;
             }
@@ -137,7 +156,9 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
             }
             tokio::time::sleep(RETRY).await;
         }
-        if begun >= quiet_until && queue.take_dropped() {
+        let has_dropped = queue.take_dropped();
+        lacks_counts |= has_dropped;
+        if has_dropped && begun >= quiet_until {
             quiet_until = begun + WARNING_PAUSE;
             tracing::warn!(node = id.0, "a node is unreachable or too slow: its subscribers have missed messages");
         }

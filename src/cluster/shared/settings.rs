@@ -33,6 +33,8 @@ const WITH_REDIS_8: [Setting; 3] =
 /// The settings that need [`Level::TRANSACTIONS`].
 const WITH_TRANSACTIONS: [Setting; 4] =
     [Setting::CrossShardTransactions, Setting::MultiKeyCommands, Setting::CrossShardMaxMs, Setting::CrossShardMaxBytes];
+/// The settings that need [`Level::DEMAND`].
+const WITH_DEMAND: [Setting; 3] = [Setting::ClusterShardMaxBytes, Setting::OrderedPipelines, Setting::ClusterIdentity];
 
 impl ClusterNode {
     /// Checks that all nodes can share a setting.
@@ -40,7 +42,7 @@ impl ClusterNode {
     /// # Errors
     /// When the feature level is too low.
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
-        if self.state().is_none_or(|state| state.level < Level::DEMAND) && setting == Setting::ClusterShardMaxBytes {
+        if self.state().is_none_or(|state| state.level < Level::DEMAND) && WITH_DEMAND.contains(&setting) {
             return Err(SharedError::SettingNeedsLevel(Level::DEMAND));
         }
         if self.state().is_none_or(|state| state.level < Level::TRANSACTIONS) && WITH_TRANSACTIONS.contains(&setting) {

@@ -186,6 +186,16 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
                 ..Subcommand::BASE
             },
             Subcommand {
+                name: "ORDERED",
+                since: "7.2.0",
+                arity: Arity::exactly(3),
+                flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::CONNECTION),
+                summary: "Sets whether the connection's pipelined commands keep their order across shards.",
+                complexity: "O(1)",
+                args: &[Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")])],
+                ..Subcommand::BASE
+            },
+            Subcommand {
                 name: "PAUSE",
                 since: "3.0.0",
                 arity: Arity::at_least(3),

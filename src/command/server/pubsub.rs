@@ -9,6 +9,34 @@ const LOOKS: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
 const SUBSCRIBES: Flags = LOOKS.or(Flags::NOSCRIPT);
 const PUBLISHES: Flags = LOOKS.or(Flags::FAST).or(Flags::MAY_REPLICATE);
 
+/// As a read, a message goes with its block to the leader, and is not logged. The handler's reply says that nobody has sent it.
+const IN_BLOCK: CommandSpec = CommandSpec {
+    group: Group::Pubsub,
+    arity: Arity::exactly(3),
+    flags: PUBLISHES,
+    handler: Handler::Read(|_, _, reply| {
+        reply.integer(-1);
+        Ok(())
+    }),
+    ..CommandSpec::BASE
+};
+static IN_BLOCKS: [CommandSpec; 2] =
+    [CommandSpec { name: "PUBLISH", ..IN_BLOCK }, CommandSpec { name: "SPUBLISH", ..IN_BLOCK }];
+
+impl CommandSpec {
+    /// Whether it is PUBLISH or SPUBLISH.
+    #[inline]
+    pub fn is_message(&self) -> bool {
+        self.group == Group::Pubsub && self.flags.has(Flags::MAY_REPLICATE)
+    }
+
+    /// The variant of a message that a block can include, since level 6; otherwise the command itself.
+    #[inline]
+    pub fn in_block(&'static self) -> &'static Self {
+        if self.is_message() { &IN_BLOCKS[usize::from(self.name == "SPUBLISH")] } else { self }
+    }
+}
+
 /// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {

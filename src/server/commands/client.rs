@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use super::all_nodes::everywhere;
 use super::call::{Call, DONE, Executed, late_ok};
 use super::{client_kill, client_list, client_tracking, cluster};
 use crate::clock;
@@ -33,10 +34,14 @@ pub(super) fn client(call: &mut Call<'_>) -> Executed {
             call.integer(id)
         }
         "INFO" => client_list::info(call),
-        "KILL" => client_kill::kill(call),
-        "LIST" => client_list::list(call),
+        "KILL" => everywhere(call, client_kill::kill),
+        "LIST" => everywhere(call, client_list::list),
         "NO-EVICT" => switch(call, |session| &session.client.no_evict),
         "NO-TOUCH" => switch(call, |session| &session.client.no_touch),
+        "ORDERED" => {
+            call.session.is_ordered = Some(is_on(call)?);
+            call.ok()
+        }
         "PAUSE" => pause(call),
         "READ-POLICY" => cluster::read_policy(call),
         "REPLY" => reply(call),
@@ -44,7 +49,7 @@ pub(super) fn client(call: &mut Call<'_>) -> Executed {
         "SETNAME" => setname(call),
         "TRACKING" => client_tracking::tracking(call),
         "TRACKINGINFO" => client_tracking::trackinginfo(call),
-        "UNBLOCK" => unblock(call),
+        "UNBLOCK" => everywhere(call, unblock),
         "UNPAUSE" => change_pause(call, None),
         _ => Err(call.wrong_subcommand()),
     }
@@ -127,12 +132,12 @@ fn capa(call: &mut Call<'_>) -> Executed {
 }
 
 /// `ON` or `OFF`.
+fn is_on(call: &Call<'_>) -> Result<bool, CommandError> {
+    Some(call.is_word(2, "on")).filter(|&on| on || call.is_word(2, "off")).ok_or(SYNTAX)
+}
+
 fn switch(call: &mut Call<'_>, flag: impl FnOnce(&Session) -> &AtomicBool) -> Executed {
-    let on = call.is_word(2, "on");
-    if !on && !call.is_word(2, "off") {
-        return Err(SYNTAX);
-    }
-    flag(call.session).store(on, Ordering::Relaxed);
+    flag(call.session).store(is_on(call)?, Ordering::Relaxed);
     call.ok()
 }
 

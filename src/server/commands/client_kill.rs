@@ -22,7 +22,7 @@ pub(super) fn kill(call: &mut Call<'_>) -> Executed {
         killed += 1;
     }
     match (old_form, killed) {
-        (true, 0) => Err(CommandError::Static("ERR No such client")),
+        (true, 0) => Err(CommandError::Static(super::all_nodes::NO_SUCH_CLIENT)),
         (true, _) => call.ok(),
         (false, _) => call.integer(killed),
     }

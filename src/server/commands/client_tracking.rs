@@ -37,6 +37,7 @@ pub(super) fn tracking(call: &mut Call<'_>) -> Executed {
     if options.mode == Broadcast {
         options.prefixes = joined_prefixes(before.unwrap_or_default().prefixes, options.prefixes)?;
     }
+    call.server.note_listener(call.session);
     turn_on(call, options)
 }
 

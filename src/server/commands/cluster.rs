@@ -52,6 +52,7 @@ pub(super) fn asking(call: &mut Call<'_>) -> Executed {
 pub(super) fn readonly(call: &mut Call<'_>) -> Executed {
     node(call)?;
     call.session.read_policy = Some(ReadPolicy::Follower);
+    call.server.note_listener(call.session);
     call.ok()
 }
 
@@ -59,6 +60,7 @@ pub(super) fn readonly(call: &mut Call<'_>) -> Executed {
 pub(super) fn readwrite(call: &mut Call<'_>) -> Executed {
     node(call)?;
     call.session.read_policy = None;
+    call.server.note_listener(call.session);
     call.ok()
 }
 
@@ -76,6 +78,7 @@ pub(super) fn read_policy(call: &mut Call<'_>) -> Executed {
     let chosen =
         if call.is_word(2, "DEFAULT") { None } else { Some(ReadPolicy::from_name(&lossy(name)).ok_or(SYNTAX)?) };
     call.session.read_policy = chosen;
+    call.server.note_listener(call.session);
     call.ok()
 }
 
@@ -88,6 +91,10 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
     match subcommand.as_str() {
         "CONVERT" => return cluster_orders::convert(call),
         "DESCRIBE" => return describe(call),
+        // Clients detect a cluster by these.
+        "INFO" | "KEYSLOT" | "MYID" | "NODES" | "SHARDS" | "SLOTS" if !call.server.says_cluster(call.session) => {
+            return Err(DISABLED);
+        }
         _ => {}
     }
     let node = Arc::clone(node(call)?);

@@ -94,7 +94,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> Executed {
         }
     }
     let id = client::id(call.session);
-    let mode = if call.server.cluster.is_some() { "cluster" } else { "standalone" };
+    let mode = if call.server.says_cluster(call.session) { "cluster" } else { "standalone" };
     let version = if call.session.protocol == Protocol::Resp3 { 3 } else { 2 };
     let mut reply = call.reply();
     reply.map(7);
@@ -148,7 +148,11 @@ pub(super) fn quit(call: &mut Call<'_>) -> Executed {
 
 /// `MONITOR`
 pub(super) fn monitor(call: &mut Call<'_>) -> Executed {
+    call.server.note_listener(call.session);
     call.server.monitors.add(&call.session.client);
+    if let Some(node) = call.server.whole_cluster(call.session) {
+        crate::runtime::spawn(std::sync::Arc::clone(call.server).follow_nodes(node));
+    }
     call.server.check_again(&call.session.client, call.session.user_generation);
     call.ok()
 }

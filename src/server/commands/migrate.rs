@@ -293,7 +293,9 @@ impl Migration {
         let (mailbox, options) = (Arc::clone(&self.mailbox), self.options);
         let replies = match place {
             Place::Shard(target, _) => execute_batch(&self.server, target, &mut batch, &mailbox, options).await,
-            Place::Driver(_) => Single { batch, watches, mailbox, options }.at_driver(&self.server).await,
+            Place::Driver(_) => {
+                Single { is_redirected: false, batch, watches, mailbox, options }.at_driver(&self.server).await
+            }
         };
         match replies.outcome {
             CommandOutcome::Failed(error) => Err(error),

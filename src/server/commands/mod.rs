@@ -10,6 +10,7 @@
 //!   only through the log.
 
 mod acl;
+mod all_nodes;
 mod backup;
 mod balance;
 mod call;

@@ -2,23 +2,27 @@
 
 use std::sync::Arc;
 
+use futures_util::future::OptionFuture;
 use tokio::time::Instant;
 
 use super::call::{Call, DONE, Executed};
+use crate::command::CommandSpec;
 use crate::pubsub::Subscription::{self, Channel, Pattern, ShardChannel};
 use crate::pubsub::{Selection, SubscriberCounts};
 use crate::resp::Reply;
-use crate::server::connection::session::ReplyMode;
+use crate::server::Server;
+use crate::server::connection::session::{ReplyMode, Session};
 
 /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`
 pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     let (server, args, inbox) = (call.server, call.args, Arc::clone(&call.session.client.inbox));
+    server.note_listener(call.session);
     for name in &args[1..] {
         server.pubsub.subscribe(&inbox, kind, name, || confirm(call, kind, Some(name)));
     }
     call.session.is_subscribed = true;
     call.server.check_again(&call.session.client, call.session.user_generation);
-    let Some(node) = server.cluster.clone().filter(|_| kind == ShardChannel) else { return DONE };
+    let Some(node) = server.cluster.clone().filter(|_| kind == ShardChannel) else { return await_counts(call) };
     // The confirmations stay in the inbox meanwhile.
     Ok(Some(Box::pin(async move {
         node.revoke_outdated_slot_leases().await;
@@ -41,7 +45,16 @@ pub(super) fn unsubscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
         confirm(call, kind, None);
     }
     call.session.is_subscribed = inbox.is_subscribed();
-    DONE
+    await_counts(call)
+}
+
+/// Holds the confirmations back until PUBLISH on any node counts the change.
+fn await_counts(call: &Call<'_>) -> Executed {
+    let Some(node) = call.server.whole_cluster(call.session) else { return DONE };
+    Ok(Some(Box::pin(async move {
+        node.flush_messages().await;
+        Vec::new().into()
+    })))
 }
 
 /// Confirms a change of subscriptions. The confirmation is a push: it keeps its place among the messages, and
@@ -67,13 +80,39 @@ fn confirm(call: &mut Call<'_>, kind: Subscription, name: Option<&[u8]>) {
 
 /// `PUBLISH channel message`
 pub(super) fn publish(call: &mut Call<'_>) -> Executed {
-    call.integer(call.server.pubsub.publish(call.args[1], call.args[2]) as i64)
+    let here = call.server.pubsub.publish_to(false, call.args[1], call.args[2]);
+    call.integer((here + call.server.remote_receivers(call.session, call.args[1])) as i64)
+}
+
+impl Server {
+    fn remote_receivers(&self, session: &Session, channel: &[u8]) -> usize {
+        if self.cluster.is_none() || self.redirects(session) { 0 } else { self.pubsub.remote_receivers(channel) }
+    }
+
+    /// The reply to a PUBLISH or SPUBLISH whose message was sent elsewhere.
+    pub(in crate::server) fn receivers(
+        &self,
+        session: &Session,
+        spec: &CommandSpec,
+        channel: &[u8],
+    ) -> impl Future<Output = usize> + use<> {
+        let is_sharded = spec.name == "SPUBLISH";
+        let remote = if is_sharded {
+            self.pubsub.remote_counts.get(channel, Instant::now())
+        } else {
+            Some(self.remote_receivers(session, channel))
+        };
+        let counting =
+            self.cluster.as_ref().filter(|_| remote.is_none()).and_then(|node| node.count_remote_subscribers(channel));
+        let known = self.pubsub.local_receivers(is_sharded, channel) + remote.unwrap_or(0);
+        async move { known + OptionFuture::from(counting).await.unwrap_or(0) }
+    }
 }
 
 /// `SPUBLISH shardchannel message` counts the subscribers of all nodes: in Redis Cluster they would all be on this one.
 pub(super) fn spublish(call: &mut Call<'_>) -> Executed {
     let (server, channel, protocol) = (call.server, call.args[1], call.session.protocol);
-    let here = server.pubsub.publish_sharded(channel, call.args[2]);
+    let here = server.pubsub.publish_to(true, channel, call.args[2]);
     let node = server.cluster.as_ref().filter(|_| call.session.reply_mode == ReplyMode::On);
     let Some(counting) = node.and_then(|node| node.count_remote_subscribers(channel)) else {
         return call.integer(here as i64);

@@ -99,7 +99,7 @@ impl Connection {
     }
 
     async fn execute_commands(&mut self, transaction: Exec, audience: &mut Audience) {
-        let Exec { commands, mut block, decides } = transaction;
+        let Exec { commands, mut block, decides, has_messages } = transaction;
         let is_block_alone = commands.iter().all(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
         let mut block_replies = BlockReplies::default();
         if (decides || may_begin_with_block(&commands))
@@ -131,7 +131,13 @@ impl Connection {
                 has_failed = !is_executed(&replies.outcome);
                 block_replies = BlockReplies::of(replies);
             }
-            if let Handler::Server(command) = queued.spec.handler
+            // A block that ran outside of the log has sent no message.
+            let is_sent = has_messages && queued.spec.is_message() && !has_failed && block_replies.next() != b":-1\r\n";
+            if is_sent {
+                let receivers = self.server.receivers(&self.session, queued.spec, queued.borrowed()[1]);
+                let count = self.see_through(Box::pin(receivers), audience).await;
+                self.answer(audience, |out| out.reply(protocol).integer(count as i64));
+            } else if let Handler::Server(command) = queued.spec.handler
                 && !(needs_block && has_failed)
             {
                 self.serve_queued(queued, command, audience).await;
@@ -162,7 +168,10 @@ impl Connection {
         }
         let mailbox = self.session.client.mailbox.sibling();
         let options = ExecuteOptions { policy, ..self.session.options() };
-        let (single, may_transact) = (Single { batch, watches, mailbox, options }, server.may_transact(&self.session));
+        let (single, may_transact) = (
+            Single { batch, watches, mailbox, options, is_redirected: server.redirects(&self.session) },
+            server.may_transact(&self.session),
+        );
         let executing = Box::pin(async move {
             let Some(shard) = shard else { return Box::pin(single.at_driver(&server)).await };
             // Only the shard of a watch can be missing. No other knows the watch, so any answers nil.

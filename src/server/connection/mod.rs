@@ -4,7 +4,8 @@
 
 pub mod accept;
 mod administrators;
-pub mod buffers;
+pub mod arrival;
+mod buffers;
 pub(super) mod client_kind;
 pub mod clients;
 mod exec;

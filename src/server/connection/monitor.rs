@@ -3,9 +3,10 @@
 //! While there is none, a command costs one relaxed load. Each has a feed of lines that its connection takes
 //! when it is poked; a client that does not read its feed is closed when the feed has grown too large.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
@@ -14,7 +15,7 @@ use crate::clock;
 use crate::command::{CommandSpec, Flags, Handler, find_subcommand};
 use crate::script::{Invocation, Source};
 use crate::server::access::redact::redacted;
-use crate::types::Db;
+use crate::types::{Db, NodeId};
 
 /// Most bytes of lines that wait for a monitor's connection.
 const FEED_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -26,6 +27,10 @@ const SHOWN_BYTES_MAX: usize = 1024 * 1024;
 pub struct Monitors {
     count: AtomicUsize,
     clients: Mutex<Vec<Arc<Client>>>,
+    /// Those of them that stand for the monitors of another node.
+    pub(in crate::server) of_nodes: Mutex<BTreeMap<NodeId, Arc<Client>>>,
+    /// A task is fetching the lines of the other nodes.
+    pub(in crate::server) is_following: AtomicBool,
 }
 
 impl Monitors {
@@ -48,7 +53,7 @@ impl Monitors {
     pub fn remove(&self, client: &Client) {
         let mut clients = self.clients.lock();
         if client.monitor.swap(false, Ordering::Relaxed) {
-            clients.retain(|other| other.id != client.id);
+            clients.retain(|other| !std::ptr::eq(&**other, client));
             self.count.store(clients.len(), Ordering::Relaxed);
         }
     }
@@ -77,19 +82,29 @@ impl Monitors {
             }
             _ => line(&from.peer.in_monitor(), db, args),
         };
-        self.feed(&line, Some(from));
+        self.feed(line.as_bytes(), Some(from), |_| true);
     }
 
     /// Shows a command of a script.
     #[cold]
     pub fn show_of_script(&self, db: Db, args: &[&[u8]]) {
-        self.feed(&line("lua", db, args), None);
+        self.feed(line("lua", db, args).as_bytes(), None, |_| true);
     }
 
-    fn feed(&self, line: &str, from: Option<&Client>) {
-        for client in self.clients.lock().iter().filter(|client| !client.is_killed()) {
+    /// Whether any is shown the commands of other nodes too.
+    pub fn any_of_all_nodes(&self) -> bool {
+        self.clients.lock().iter().any(|client| hears_all_nodes(client))
+    }
+
+    /// Shows the lines of another node.
+    pub fn show_of_node(&self, lines: &[u8]) {
+        self.feed(lines, None, hears_all_nodes);
+    }
+
+    fn feed(&self, lines: &[u8], from: Option<&Client>, is_for: fn(&Client) -> bool) {
+        for client in self.clients.lock().iter().filter(|client| !client.is_killed() && is_for(client)) {
             let mut feed = client.feed.lock();
-            feed.extend_from_slice(line.as_bytes());
+            feed.extend_from_slice(lines);
             let over = feed.len() > FEED_BYTES_MAX;
             if over {
                 *feed = Vec::new();
@@ -103,6 +118,10 @@ impl Monitors {
             }
         }
     }
+}
+
+fn hears_all_nodes(client: &Client) -> bool {
+    !client.inbox.is_local.load(Ordering::Relaxed)
 }
 
 /// The line of one command, as Redis writes it.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use super::arrival::Arrival;
 use super::buffers::recycle;
 use super::clients::Client;
 use super::export::export;
@@ -19,7 +20,7 @@ use crate::limits::{
 };
 use crate::resp::{ParseLimits, Parsed, Protocol, ProtocolError, Reply, ReplyBuffer, RequestParser};
 use crate::server::Server;
-use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, drops_replies};
+use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Prerequisite, drops_replies};
 use crate::server::dispatch::pending::{How, PendingBatches};
 use crate::server::dispatch::transaction::Exec;
 use crate::server::replies::Pending;
@@ -36,8 +37,8 @@ enum Step {
     Exec(Box<Exec>),
     /// Clients are paused.
     Paused,
-    /// Wait until the transactions that were answered early are executed.
-    AwaitCommits,
+    /// Wait for the prerequisite of the next command.
+    Await(Prerequisite),
     /// Other tasks should have a turn.
     Yield,
     /// The session is over once the replies are sent.
@@ -57,6 +58,7 @@ pub(super) struct Connection {
     /// The shards, as they were when the commands in `batches` were dispatched.
     pub(super) router: Arc<Router>,
     pub(super) batches: PendingBatches,
+    pub(super) arrival: Arrival,
     /// Requests that are parsed and not dispatched.
     read_ahead: ReadAhead,
     /// An inline request that comes after those.
@@ -77,6 +79,7 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>, inp
         input,
         router: server.router(),
         batches: PendingBatches::default(),
+        arrival: Arrival::default(),
         read_ahead: ReadAhead::default(),
         inline: None,
         aside: None,
@@ -144,9 +147,9 @@ impl Connection {
                 Step::Submit => self.finish_batches().await,
                 Step::Wait(pending) => self.finish_command(pending).await,
                 Step::Exec(transaction) => Box::pin(self.exec(*transaction)).await,
-                Step::AwaitCommits => {
-                    Box::pin(server.driver.early_replies.outwait()).await;
-                    self.session.has_awaited_commits = true;
+                Step::Await(prerequisite) => {
+                    prerequisite.await;
+                    self.session.has_prerequisite = true;
                     Ok(())
                 }
                 Step::Paused => match self.session.flush_mark {
@@ -173,7 +176,7 @@ impl Connection {
     fn may_keep_turn(&self, step: &Step) -> bool {
         !self.input.is_empty()
             && match step {
-                Step::Wait(_) | Step::Exec(_) | Step::AwaitCommits => true,
+                Step::Wait(_) | Step::Exec(_) | Step::Await(_) => true,
                 Step::Submit => self.batches.are_read_only(),
                 Step::Drained | Step::Paused | Step::Yield | Step::Close => false,
             }
@@ -259,7 +262,7 @@ impl Connection {
                 let args: Arguments<'_> = aside.iter().map(Vec::as_slice).collect();
                 let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
                 drop(args);
-                self.session.has_awaited_commits = false;
+                self.session.has_prerequisite = false;
                 if let FlushMark::Tried = self.session.flush_mark {
                     self.session.flush_mark = FlushMark::None;
                 }
@@ -275,7 +278,7 @@ impl Connection {
                 let outcome = dispatcher.dispatch(&mut self.session, &mut self.batches, &args, &mut self.socket.output);
                 dispatcher.requests += 1;
                 if !matches!(outcome, Outcome::Done) || self.session.closing || self.session.skips_next() {
-                    let keep = matches!(outcome, Outcome::FlushFirst | Outcome::CommitsFirst | Outcome::Paused);
+                    let keep = matches!(outcome, Outcome::FlushFirst | Outcome::After(_) | Outcome::Paused);
                     let kept: Kept = if keep { args.iter().map(|arg| arg.to_vec()).collect() } else { Vec::new() };
                     drop(args);
                     if let Some(step) = self.after(outcome, || kept) {
@@ -307,9 +310,9 @@ impl Connection {
                 self.aside = Some(request());
                 Step::Submit
             }
-            Outcome::CommitsFirst => {
+            Outcome::After(prerequisite) => {
                 self.aside = Some(request());
-                Step::AwaitCommits
+                Step::Await(prerequisite)
             }
             Outcome::Paused => {
                 self.aside = Some(request());
@@ -389,6 +392,8 @@ impl Connection {
         let how = How {
             server: &self.server,
             may_transact: self.server.may_transact(&self.session),
+            keeps_order: self.server.keeps_order(&self.session),
+            is_redirected: self.server.redirects(&self.session),
             router: &self.router,
             cluster: self.server.cluster.as_deref(),
             mailbox: &mailbox,

@@ -63,6 +63,8 @@ pub struct Session {
     pub batch_heavy_max: usize,
     /// How reads make sure that they miss nothing, if the client has chosen.
     pub read_policy: Option<ReadPolicy>,
+    /// `CLIENT ORDERED`, if the client has chosen.
+    pub is_ordered: Option<bool>,
     /// Close after the replies so far were sent.
     pub closing: bool,
     /// The client has a subscription.
@@ -71,8 +73,8 @@ pub struct Session {
     pub is_in_exec: bool,
     /// The backup mark before a flush.
     pub flush_mark: FlushMark,
-    /// The current command has waited for the transactions that were answered early.
-    pub has_awaited_commits: bool,
+    /// The current command has waited for its prerequisite.
+    pub has_prerequisite: bool,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Option<Arc<Tracker>>,
     /// `CLIENT CACHING` makes an exception of the next command.
@@ -101,11 +103,12 @@ impl Session {
             reply_start: usize::MAX,
             batch_heavy_max: BATCH_HEAVY_AT_FIRST,
             read_policy: None,
+            is_ordered: None,
             closing: false,
             is_subscribed: false,
             is_in_exec: false,
             flush_mark: FlushMark::None,
-            has_awaited_commits: false,
+            has_prerequisite: false,
             tracker: None,
             has_opted: false,
             transaction: None,
@@ -178,6 +181,7 @@ impl Session {
         self.set_user(Arc::clone(&UNRESOLVED));
         self.reply_mode = ReplyMode::On;
         self.read_policy = None;
+        self.is_ordered = None;
         self.take_transaction();
         self.client.set_name("");
         self.client.no_evict.store(false, Ordering::Relaxed);

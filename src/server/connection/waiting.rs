@@ -56,7 +56,7 @@ impl Connection {
         if !drops_replies(&mut self.session) {
             self.socket.output.push(reply.bytes);
         }
-        Ok(())
+        if self.session.closing { Err(End::Closed) } else { Ok(()) }
     }
 
     /// Waits until a pause of clients may be over.
@@ -114,10 +114,11 @@ impl Connection {
             let wants_write = self.socket.output.unsent() > 0;
             let (mut poked, mut writable, mut read) = (false, false, false);
             std::future::poll_fn(|cx| {
+                let waker = std::task::ready!(self.arrival.poll_turn(cx));
                 poked = self.session.client.mailbox.poll_poked(cx).is_ready();
                 writable = wants_write && self.socket.stream.poll_write_ready(cx).is_ready();
                 // A buffer is taken only when there is something to read into it.
-                if self.socket.stream.poll_read_ready(cx).is_ready() {
+                if self.socket.stream.poll_read_ready(&mut Context::from_waker(waker)).is_ready() {
                     match self.poll_fill(cx) {
                         Poll::Ready(Err(end)) => return Poll::Ready(Err(end)),
                         filled => read = filled.is_ready(),

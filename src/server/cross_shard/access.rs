@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 
 use super::attempt::Attempt;
 use super::failure::{Failure, too_slow};
+use super::predictions::Predictions;
 use super::routes::{Routes, brief};
 use crate::clock;
 use crate::cluster::participants::{Patience, Replica};
 use crate::shard::WatchId;
 use crate::shard::locks::{Action, Call, Client, Outcome, Response, TransactionId, Try};
-use crate::types::{LogIndex, SLOT_COUNT, ShardId, Slot, UnixMs};
+use crate::types::{LogIndex, SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
 
 /// How long a run with many calls waits for this node's replica to apply the locks, before it goes to the leader.
 const LOCAL_WAIT_MS: u64 = 3;
@@ -21,6 +23,11 @@ const LOCAL_WAIT_MS: u64 = 3;
 const LEADER_WAIT_MS: u64 = 500;
 /// A read that takes longer has waited for a lock, which does not count towards the run's time.
 const READ_WAIT_MIN: Duration = Duration::from_millis(20);
+
+/// After so many calls, a script that only reads takes locks: under them its calls need not wait for the leaders.
+const UNLOCKED_CALLS_MAX: usize = 64;
+/// A run that has used so many slots without their locks ends at once, and takes all.
+const STRAYED_SLOTS_MAX: usize = 2048;
 
 /// Why a run does not go on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,8 +43,19 @@ pub(super) enum Stop {
 /// The slots that a run has used.
 #[derive(Default)]
 pub(super) struct Usage {
-    pub(super) slots: BTreeSet<Slot>,
+    /// Those of a trial that are not locked.
+    pub(super) unlocked: BTreeSet<Slot>,
     pub(super) is_all: bool,
+}
+
+/// What the runs of a transaction pass on to each other.
+#[derive(Default)]
+pub(super) struct Lessons {
+    pub(super) predictions: Predictions,
+    /// A command about all keys follows a write.
+    pub(super) needs_overlay: bool,
+    /// The members for which a run has had time.
+    pub(super) members_max: Option<usize>,
 }
 
 /// A run under the locks of an attempt.
@@ -45,8 +63,9 @@ struct Trial {
     id: TransactionId,
     run: u32,
     lock_entries: BTreeMap<ShardId, LogIndex>,
+    locked: SlotSet,
     has_all_slots: bool,
-    /// Whether it is worth waiting for this node's replicas.
+    /// Whether it is worth waiting for this node's replicas, and predicting the replies of others.
     has_many_calls: bool,
     /// The replica that has each shard's part, and the number of calls that it has answered.
     replicas: BTreeMap<ShardId, (Replica, u32)>,
@@ -62,6 +81,11 @@ pub(super) struct Access {
     /// The latest time at which a shard has served one of them.
     observed_at: UnixMs,
     usage: Usage,
+    pub(super) lessons: Lessons,
+    /// The client of the calls that are not sent yet.
+    deferring_client: Client,
+    /// The calls of the current request.
+    calls: usize,
     /// Why the run is void.
     failure: Option<Failure>,
     client: Client,
@@ -81,6 +105,9 @@ impl Access {
             watches: BTreeMap::new(),
             observed_at: UnixMs::default(),
             usage: Usage::default(),
+            lessons: Lessons::default(),
+            deferring_client: Client::default(),
+            calls: 0,
             failure: None,
             client: Client::default(),
             time: clock::now(),
@@ -91,40 +118,131 @@ impl Access {
     }
 
     /// For a trial, which counts only if it stays within the attempt's locks.
-    pub(super) fn locked(attempt: &Attempt, run: u32, has_many_calls: bool) -> Self {
-        let (lock_entries, has_all_slots) = (attempt.lock_entries(), attempt.locked_slots().is_all());
-        let trial =
-            Trial { id: attempt.id, run, lock_entries, has_all_slots, has_many_calls, replicas: BTreeMap::new() };
+    pub(super) fn locked(attempt: &Attempt, run: u32, has_many_calls: bool, mut lessons: Lessons) -> Self {
+        let (lock_entries, locked, replicas) = (attempt.lock_entries(), attempt.locked_slots(), BTreeMap::new());
+        let trial = Trial {
+            id: attempt.id,
+            run,
+            lock_entries,
+            has_all_slots: locked.is_all(),
+            locked,
+            has_many_calls,
+            replicas,
+        };
         let access = Self::unlocked(attempt.routes.clone(), attempt.deadline);
-        Self { trial: Some(trial), time: attempt.time().unwrap_or(access.time), ..access }
+        lessons.predictions.begin_run();
+        Self { trial: Some(trial), time: attempt.time().unwrap_or(access.time), lessons, ..access }
     }
 
-    /// Runs actions: in order on each shard, and on all shards at once. Answers their outcomes in the order of the actions.
-    pub(super) async fn act(&mut self, actions: Vec<(Slot, Action)>) -> Result<Vec<Outcome>, Stop> {
-        if self.failure.is_some() {
+    pub(super) fn begin_request(&mut self) {
+        self.calls = 0;
+    }
+
+    /// Runs actions: in order on each shard, and on all shards at once. Answers their outcomes in the order of the actions. With
+    /// `may_predict` these count only after [`check_predictions`](Self::check_predictions).
+    pub(super) async fn act(&mut self, actions: Vec<(Slot, Action)>, may_predict: bool) -> Result<Vec<Outcome>, Stop> {
+        if self.failure.is_some() || self.lessons.predictions.is_futile() {
             return Err(Stop::Retry);
         }
-        let begun = clock::instant();
-        if begun >= self.deadline {
-            return Err(self.overdue());
+        self.calls += 1;
+        actions.iter().for_each(|&(slot, _)| self.note_slot(slot));
+        self.usage.is_all |= self.usage.unlocked.len() > STRAYED_SLOTS_MAX;
+        if (self.usage.is_all && !self.has_all_slots()) || (self.trial.is_none() && self.calls > UNLOCKED_CALLS_MAX) {
+            return Err(Stop::NeedsLocks);
         }
-        let (mut order, mut shares) = (Vec::with_capacity(actions.len()), BTreeMap::<ShardId, Vec<Action>>::new());
-        for (slot, action) in actions {
-            self.note_slot(slot);
-            let shard = self.shard_of(slot);
-            order.push(shard);
-            shares.entry(shard).or_default().push(action);
+        if let [(slot, _)] = actions[..]
+            && let shard = self.shard_of(slot)
+            && let Some(trial) = &self.trial
+            && let Some((Replica::Here(replica), _)) = trial.replicas.get(&shard)
+        {
+            let call = self.try_of(trial, shard, actions.into_iter().map(|(_, action)| action).collect());
+            let response = call.run(replica).await;
+            return self.accept(shard, response, None).map_err(|failure| self.stop_for(failure));
         }
-        let mut outcomes = BTreeMap::new();
-        for (shard, of_shard) in self.act_on_shards(shares).await? {
-            outcomes.insert(shard, of_shard.into_iter());
-        }
+        let (begun, order) = (clock::instant(), Vec::from_iter(actions.iter().map(|&(slot, _)| self.shard_of(slot))));
+        let divided = order.iter().copied().zip(actions.into_iter().map(|(_, action)| action)).collect();
+        let outcomes = Box::pin(self.act_or_predict(divided, may_predict)).await?;
         let waited = begun.elapsed();
-        if self.trial.is_none() && waited >= READ_WAIT_MIN && begun < self.request_deadline {
-            self.deadline += waited;
+        if self.trial.is_none() && waited >= READ_WAIT_MIN {
+            self.excuse(waited);
         }
+        let mut outcomes = BTreeMap::from_iter(outcomes.into_iter().map(|(shard, all)| (shard, all.into_iter())));
         let in_order: Option<Vec<Outcome>> = order.iter().map(|shard| outcomes.get_mut(shard)?.next()).collect();
         in_order.ok_or(Stop::Retry)
+    }
+
+    /// Whether a shard's part of the trial runs on another node, and its calls are sent in batches.
+    fn is_deferred(&self, shard: ShardId) -> bool {
+        let trial = self.trial.as_ref().filter(|trial| trial.has_many_calls && self.lessons.predictions.is_on());
+        trial.is_some_and(|trial| match trial.replicas.get(&shard) {
+            Some((replica, _)) => matches!(replica, Replica::At(_)),
+            None => self.lessons.predictions.has_unsent_for(shard) || self.routes.participants().local(shard).is_none(),
+        })
+    }
+
+    async fn act_or_predict(
+        &mut self,
+        actions: Vec<(ShardId, Action)>,
+        may_predict: bool,
+    ) -> Result<BTreeMap<ShardId, Vec<Outcome>>, Stop> {
+        if self.client != self.deferring_client {
+            self.check_predictions().await?;
+            self.deferring_client = self.client;
+        }
+        let (mut shares, mut remote, mut choices) =
+            (BTreeMap::<ShardId, Vec<Action>>::new(), Vec::new(), BTreeMap::new());
+        for (shard, action) in actions {
+            if *choices.entry(shard).or_insert_with(|| self.is_deferred(shard)) {
+                remote.push((shard, self.lessons.predictions.tag(&action), action));
+            } else {
+                shares.entry(shard).or_default().push(action);
+            }
+        }
+        let predictions = &mut self.lessons.predictions;
+        let predicted: Option<Vec<Outcome>> =
+            remote.iter().map(|it| may_predict.then(|| predictions.predict(it.1))?).collect();
+        let Some(predicted) = predicted else {
+            let has_predicted = predictions.has_unsent();
+            remote.into_iter().for_each(|(shard, tag, action)| predictions.defer(shard, action, tag, None));
+            return self.send_deferred(shares, has_predicted).await;
+        };
+        let mut outcomes = self.act_on_shards(shares).await?;
+        for ((shard, tag, action), outcome) in remote.into_iter().zip(predicted) {
+            outcomes.entry(shard).or_default().push(outcome.clone());
+            self.lessons.predictions.defer(shard, action, tag, Some(outcome));
+        }
+        Ok(outcomes)
+    }
+
+    /// Sends the calls whose outcomes were predicted. The predictions then know whether the run is void.
+    pub(super) async fn check_predictions(&mut self) -> Result<(), Stop> {
+        if !self.lessons.predictions.has_unsent() || self.failure.is_some() {
+            return Ok(());
+        }
+        let client = std::mem::replace(&mut self.client, self.deferring_client);
+        let sent = self.send_deferred(BTreeMap::new(), true).await;
+        self.client = client;
+        sent.map(drop)
+    }
+
+    async fn send_deferred(
+        &mut self,
+        mut shares: BTreeMap<ShardId, Vec<Action>>,
+        has_predicted: bool,
+    ) -> Result<BTreeMap<ShardId, Vec<Outcome>>, Stop> {
+        shares.append(&mut self.lessons.predictions.take_unsent());
+        match self.act_on_shards(shares).await {
+            Ok(mut outcomes) => {
+                self.lessons.predictions.check(&mut outcomes);
+                Ok(outcomes)
+            }
+            // The cause may be a wrong guess, or the size of the batch.
+            Err(Stop::Failed(_)) if has_predicted => {
+                self.lessons.predictions.give_up();
+                Err(Stop::Retry)
+            }
+            Err(stop) => Err(stop),
+        }
     }
 
     /// The same for actions that are divided already, and whose slots are not noted.
@@ -141,28 +259,62 @@ impl Access {
         };
         let (mut all, mut failure) = (BTreeMap::new(), None);
         for (shard, response, replica) in responses {
-            match (response, replica, &mut self.trial) {
-                (Response::Tried(outcomes), Some(replica), Some(trial)) => {
-                    trial.replicas.entry(shard).or_insert((replica, 0)).1 += 1;
-                    all.insert(shard, outcomes);
-                }
-                (Response::Observed { watch, time, outcomes }, _, None) => {
-                    self.observed_at = self.observed_at.max(time);
-                    self.watches.insert(shard, watch);
-                    all.insert(shard, outcomes);
-                }
-                // It may be the watch that is too large or cannot cover the keys, and a trial needs none.
-                (Response::TooLarge, _, None) => failure = Some(Failure::Strayed(None).or_worse(failure)),
-                (response, ..) => failure = Some(Failure::of(shard, response, self.limits.1).or_worse(failure)),
+            let is_remote = matches!(replica, Some(Replica::At(_)));
+            self.routes.server.counters.cross_shard.remote_calls.fetch_add(is_remote.into(), Relaxed);
+            match self.accept(shard, response, replica) {
+                Ok(outcomes) => drop(all.insert(shard, outcomes)),
+                Err(other) => failure = Some(other.or_worse(failure)),
             }
         }
-        match failure {
-            None => Ok(all),
-            Some(Failure::Refused(text)) => Err(Stop::Failed(text)),
-            Some(failure) => {
-                self.failure = Some(failure);
-                Err(Stop::Retry)
+        failure.map_or(Ok(all), |failure| Err(self.stop_for(failure)))
+    }
+
+    /// Takes a shard's response. Its first one in a trial comes with the replica.
+    fn accept(
+        &mut self,
+        shard: ShardId,
+        response: Response,
+        replica: Option<Replica>,
+    ) -> Result<Vec<Outcome>, Failure> {
+        match (response, &mut self.trial) {
+            (Response::Tried(outcomes), Some(trial)) => {
+                match trial.replicas.get_mut(&shard) {
+                    Some((_, calls)) => *calls += 1,
+                    None => drop(trial.replicas.insert(shard, (replica.ok_or(Failure::Void)?, 1))),
+                }
+                Ok(outcomes)
             }
+            (Response::Observed { watch, time, outcomes }, None) => {
+                self.observed_at = self.observed_at.max(time);
+                self.watches.insert(shard, watch);
+                Ok(outcomes)
+            }
+            // It may be the watch that is too large or cannot cover the keys, and a trial needs none.
+            (Response::TooLarge, None) => Err(Failure::Strayed(None)),
+            (response, _) => Err(Failure::of(shard, response, self.limits.1)),
+        }
+    }
+
+    fn stop_for(&mut self, failure: Failure) -> Stop {
+        if let Failure::Refused(text) = failure {
+            return Stop::Failed(text);
+        }
+        self.failure = Some(failure);
+        Stop::Retry
+    }
+
+    fn try_of(&self, trial: &Trial, shard: ShardId, actions: Vec<Action>) -> Try {
+        Try {
+            id: trial.id,
+            run: trial.run,
+            calls_before: trial.replicas.get(&shard).map_or(0, |(_, calls)| *calls),
+            after: trial.lock_entries.get(&shard).copied().unwrap_or_default(),
+            // Each further run suggests a longer script.
+            wait_ms: LOCAL_WAIT_MS << (2 * trial.run.min(2)),
+            time: self.time,
+            client: self.client,
+            max_bytes: self.limits.1,
+            actions,
         }
     }
 
@@ -175,19 +327,9 @@ impl Access {
             return (shard, response, replica);
         };
         let patience = Patience { answer_by: patience.answer_by.max(self.deadline), ..patience };
-        let (after, known) = (trial.lock_entries.get(&shard).copied().unwrap_or_default(), trial.replicas.get(&shard));
-        let mut call = Call::Try(Try {
-            id: trial.id,
-            run: trial.run,
-            calls_before: known.map_or(0, |(_, calls)| *calls),
-            after,
-            wait_ms: LOCAL_WAIT_MS,
-            time: self.time,
-            client,
-            max_bytes,
-            actions,
-        });
-        if let Some((replica, _)) = known {
+        let call = self.try_of(trial, shard, actions);
+        let (after, mut call) = (call.after, Call::Try(call));
+        if let Some((replica, _)) = trial.replicas.get(&shard) {
             let response = participants.call_replica(shard, replica, &call, patience.answer_by).await;
             return (shard, response, Some(replica.clone()));
         }
@@ -240,7 +382,9 @@ impl Access {
 
     /// Notes the slot of a write that is not tried yet, or of a further key of an action.
     pub(super) fn note_slot(&mut self, slot: Slot) {
-        self.usage.slots.insert(slot);
+        if self.trial.as_ref().is_some_and(|trial| !trial.locked.contains(slot)) {
+            self.usage.unlocked.insert(slot);
+        }
     }
 
     /// Fails unless all slots are locked.
@@ -250,7 +394,7 @@ impl Access {
     }
 
     /// Whether all slots are locked. That does not change during a run.
-    pub(super) fn has_all_slots(&self) -> bool {
+    fn has_all_slots(&self) -> bool {
         self.trial.as_ref().is_some_and(|trial| trial.has_all_slots)
     }
 
@@ -261,8 +405,14 @@ impl Access {
         owners.filter(|&(shard, _)| seen.insert(shard)).collect()
     }
 
-    pub(super) fn has_only_shard(&self) -> bool {
-        self.routes.only_shard().is_some()
+    /// Whether this node leads a shard.
+    pub(super) fn is_led_here(&self, shard: ShardId) -> bool {
+        self.routes.participants().local(shard).is_some_and(|replica| replica.is_leader())
+    }
+
+    /// Takes a wait out of the run's time.
+    pub(super) fn excuse(&mut self, waited: Duration) {
+        self.deadline += waited;
     }
 
     pub(super) fn may_write(&self) -> bool {

@@ -1,29 +1,28 @@
 //! One attempt of a transaction: an id, the locks that it holds, and its end.
 
 mod committing;
+mod holding;
 mod locking;
+mod renewing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use tokio::task::JoinSet;
-
 pub(super) use committing::Proposal;
+pub(super) use renewing::{Renewals, Renewing};
 
 use super::early_replies::Permit;
 use super::failure::Failure;
 use super::routes::{Routes, until};
 use crate::clock;
-use crate::limits::FORWARD_TIMEOUT;
+use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX};
 use crate::runtime;
 use crate::shard::locks::{Answer, Call, Step, Steps, TransactionId};
 use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 
 /// How long the next attempt waits for the locks of this one to be dropped.
 const ABORT_WAIT_MAX: Duration = Duration::from_millis(100);
-/// Several renewals fit into the shortest time after which a leader settles a transaction.
-const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The locks on one shard.
 #[derive(Default)]
@@ -68,19 +67,15 @@ impl Attempt {
         self.held.iter().map(|(&shard, held)| (shard, held.index)).collect()
     }
 
-    /// On an only shard a run may exceed `cross-shard-max-ms`. This keeps it from being settled, until the result is dropped.
-    pub(super) fn renew_locks(&self) -> Option<JoinSet<()>> {
-        let (shard, routes, id, mut task) = (self.routes.only_shard()?, self.routes.clone(), self.id, JoinSet::new());
-        task.spawn(async move {
-            loop {
-                tokio::time::sleep(RENEWAL_INTERVAL).await;
-                // The trial may run on this node's follower.
-                routes.participants().local(shard).inspect(|replica| replica.locks.renew(id));
-                let patience = until(clock::instant() + RENEWAL_INTERVAL);
-                routes.call_all(vec![(shard, Call::Renew { id })], patience, None).await;
-            }
-        });
-        Some(task)
+    /// Keeps it from being settled, until the result is dropped.
+    pub(super) fn renew_locks(&self) -> Renewing {
+        self.routes.server.driver.renewals.begin(self.id)
+    }
+
+    /// Notes that the slots are held by a transaction which is making progress. Waiting for that is not limited.
+    fn outwait(&mut self, slots: &[Slot]) {
+        self.deadline = self.deadline.max(clock::instant() + LOCK_WAIT_MAX);
+        self.routes.server.driver.note_contention(slots);
     }
 
     /// Gives the id up. A shard without a leader gets its `Abort` later, and holds up nobody.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::node::merge::{Merge, Part, merge};
 use crate::command::{CommandSpec, Databases, Flags, Shards, keys_of};
+use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::shard::locks::Operation;
 use crate::shard::{Request, Step};
@@ -16,6 +17,7 @@ pub(super) type ShardReplies = BTreeMap<ShardId, Vec<Vec<u8>>>;
 /// Whether each shard can execute its part of a command without the others.
 pub(super) fn is_divisible(spec: &CommandSpec, arg_count: usize, key_count: usize) -> bool {
     match spec.shards {
+        _ if spec.is_message() => true,
         Shards::ByKey { .. } => key_count > 0 && !spec.lacks_a_value(arg_count),
         // The patterns of SORT name further keys.
         Shards::One => {
@@ -24,7 +26,7 @@ pub(super) fn is_divisible(spec: &CommandSpec, arg_count: usize, key_count: usiz
                 && !spec.flags.has(Flags::SCRIPT)
                 && !matches!(spec.name, "SORT" | "SORT_RO")
         }
-        Shards::All(_) => spec.is_swap(),
+        Shards::All(_) => spec.is_write() && Level::LONG_TRANSACTIONS.is_in_force(),
         Shards::InTurn | Shards::AnyOne => false,
     }
 }
@@ -51,6 +53,8 @@ pub(super) struct Assembly {
 #[derive(Default)]
 pub(super) struct Division {
     pub(super) operations: BTreeMap<ShardId, Vec<Operation>>,
+    /// PUBLISH and SPUBLISH, which have no parts.
+    pub(super) messages: Vec<Step>,
 }
 
 impl Division {
@@ -75,7 +79,10 @@ impl Division {
                 routes.push(position as u16);
             }
             Some(Merge::of(combine, &args))
-        } else if step.spec.is_swap() {
+        } else if step.spec.is_message() {
+            self.messages.push(Step { args: step.args.clone(), ..*step });
+            None
+        } else if step.spec.is_about_all_keys() {
             let shards: BTreeSet<ShardId> = SlotSet::all().iter().map(shard_of).collect();
             parts.extend(shards.into_iter().map(|shard| (shard, step.args.clone())));
             // All shards give the same reply.
@@ -100,7 +107,7 @@ impl Division {
 impl Assembly {
     /// Whether its reply depends on the shards'.
     pub(super) fn needs_replies(&self) -> bool {
-        !self.commands.iter().all(|command| command.is_always_ok)
+        !self.commands.iter().all(|command| command.is_always_ok || command.parts.is_empty())
     }
 
     /// The request's reply; `None` if a reply that it needs was lost.
@@ -121,7 +128,7 @@ impl Assembly {
             if let Some(how) = command.how {
                 merge(how, &command.routes, &parts, protocol, &mut out);
             } else {
-                out.extend_from_slice(parts.first()?.1);
+                out.extend_from_slice(parts.first().map_or(b":0\r\n", |part| part.1));
             }
         }
         Some(out)

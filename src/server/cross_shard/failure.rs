@@ -18,7 +18,7 @@ pub(super) const ENTRY_TOO_LARGE: &str =
     "ERR a shard's part of the transaction is too large for one log entry; it was not executed";
 pub(super) const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const UNSTEADY: &str = "TRYAGAIN the transaction kept losing its locks, to changes of leader or because a step took \
-    longer than twice cross-shard-max-ms; the command was not executed";
+    longer than two seconds or twice cross-shard-max-ms; the command was not executed";
 
 const ADVICE: &str = "nothing was written. Give the keys a common hash tag, or raise the limit";
 
@@ -53,7 +53,7 @@ pub(super) enum Failure {
     Moved(Moved),
     /// A shard's leader was not found, or has not answered.
     NoLeader(ShardId),
-    /// A run has used these slots without their locks; with `None` it needs all.
+    /// A run has to be repeated, with these slots locked too; with `None` it needs all.
     Strayed(Option<Vec<Slot>>),
     /// The transaction as a whole gets this error.
     Refused(String),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::types::{Slot, SlotSet};
 
 /// A group takes no further member beyond these.
-const REQUESTS_MAX: usize = 256;
+const REQUESTS_MAX: usize = 1024;
 const BYTES_MAX: usize = 1024 * 1024;
 
 /// How much some requests are.
@@ -184,9 +184,9 @@ mod tests {
         let mut groups = Groups::new();
         let first = enter(&mut groups, 0, &[1, 2]).unwrap();
         assert!((1..=REQUESTS_MAX + 1).all(|item| enter(&mut groups, item, &[1]).is_none()));
-        assert!(groups.enter(999, vec![Slot(2)], Size { requests: 1, bytes: 2 * BYTES_MAX }).is_none());
+        assert!(groups.enter(9999, vec![Slot(2)], Size { requests: 1, bytes: 2 * BYTES_MAX }).is_none());
         let next = groups.finish(&first.slots);
-        assert_eq!(items(&next), [(1..=REQUESTS_MAX).collect(), vec![999]]);
+        assert_eq!(items(&next), [(1..=REQUESTS_MAX).collect(), vec![9999]]);
         assert_eq!(items(&groups.finish(&next[0].slots)), [[REQUESTS_MAX + 1]]);
     }
 
@@ -208,7 +208,7 @@ mod tests {
         while entered < 2000 || !running.is_empty() {
             if entered < 2000 && (running.is_empty() || rng.next_u64() % 3 > 0) {
                 let slots = vec![Slot((rng.next_u64() % 8) as u16), Slot(8 + (rng.next_u64() % 8) as u16)];
-                let size = Size { requests: 1 + (rng.next_u64() % 150) as usize, bytes: 0 };
+                let size = Size { requests: 1 + (rng.next_u64() % 600) as usize, bytes: 0 };
                 running.extend(groups.enter(entered, slots, size));
                 entered += 1;
             } else {

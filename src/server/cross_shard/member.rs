@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::division::is_divisible;
 use super::failure::{REPLY_LOST, UNDECIDED, names_limit};
@@ -58,10 +58,14 @@ pub(super) struct Member {
     /// Whether it needs no trial.
     pub(super) is_divisible: bool,
     pub(super) client: Client,
+    /// See [`Job::is_redirected`].
+    pub(super) is_redirected: bool,
     /// No attempt but the first begins later.
     pub(super) deadline: Instant,
     /// For `math.random`: a script draws the same numbers in each run, and so finds the same keys.
     pub(super) seed: u64,
+    /// Holds back the next [gathering](super::gathering) of pipelines.
+    pub(super) until_answered: Option<OwnedMutexGuard<()>>,
     mailbox: Arc<Mailbox>,
     is_counted: bool,
     /// Keeps the texts of its scripts known after its client has left.
@@ -72,14 +76,14 @@ pub(super) struct Member {
 impl Member {
     /// The members of a job, and where their replies arrive.
     pub(super) fn all_of(server: &Server, job: Job) -> (Vec<Self>, Vec<oneshot::Receiver<Vec<u8>>>) {
-        let Job { requests, mut watches, mailbox, options } = job;
+        let Job { requests, mut watches, mailbox, options, is_redirected } = job;
         let replies_max_bytes = server.limits.replies_max_bytes.load(Relaxed);
         let client = Client::new(options.protocol, options.touch, mailbox.tracker(), replies_max_bytes);
         let deadline = clock::instant() + LOCK_WAIT_MAX;
         let member_of = |request: Request| {
             let watches = std::mem::take(&mut watches);
             let mut slots: Vec<Slot> = watches.iter().flat_map(|watched| watched.slots.iter().copied()).collect();
-            let (mut bytes, mut sources, mut are_divisible) = (0, Vec::new(), true);
+            let (mut bytes, mut sources, mut are_divisible, mut has_all_slots) = (0, Vec::new(), true, false);
             let seed = server.counters.next_read_seed();
             let mut sampled_keys = (Rng::new(seed).below(SAMPLED_ONE_IN) == 0).then(Vec::new);
             for step in &request.steps {
@@ -89,7 +93,7 @@ impl Member {
                 if let Some(sampled) = &mut sampled_keys {
                     sampled.extend(keys.iter().map(|&(at, _)| args[at]));
                 }
-                if step.spec.is_swap() {
+                if step.spec.is_about_all_keys() && !std::mem::replace(&mut has_all_slots, true) {
                     slots.extend(SlotSet::all().iter());
                 }
                 bytes += args.iter().map(|arg| arg.len()).sum::<usize>();
@@ -101,7 +105,7 @@ impl Member {
             }
             slots.sort_unstable();
             slots.dedup();
-            if let Some(keys) = sampled_keys.filter(|_| slots.len() > 1) {
+            if let Some(keys) = sampled_keys.filter(|_| slots.len() > 1 && !has_all_slots) {
                 server.counters.cross_shard.prefixes.lock().note(&keys);
             }
             let (answer, answered) = oneshot::channel();
@@ -112,8 +116,10 @@ impl Member {
                 bytes,
                 is_divisible: are_divisible,
                 client,
+                is_redirected,
                 deadline,
                 seed,
+                until_answered: None,
                 mailbox: Arc::clone(&mailbox),
                 is_counted: options.count,
                 _sources: sources,
@@ -126,7 +132,8 @@ impl Member {
 
     /// Whether it can do without locks.
     pub(super) fn only_reads(&self) -> bool {
-        self.watches.is_empty() && !self.request.steps.iter().any(|step| step.spec.is_write())
+        self.watches.is_empty()
+            && !self.request.steps.iter().any(|step| step.spec.is_write() || step.spec.is_about_all_keys())
     }
 
     pub(super) fn has_script(&self) -> bool {

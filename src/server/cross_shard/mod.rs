@@ -11,9 +11,11 @@
 //! | `job.rs` | takes a job and collects its replies |
 //! | `member.rs`, `division.rs` | a request, what it needs, and its parts on each shard |
 //! | `groups.rs`, `running.rs` | one transaction in flight for each slot, and the task that runs a group |
+//! | `gathering.rs` | pipelines share a transaction |
 //! | `validated.rs`, `ways.rs` | the ways, and their retries |
 //! | `attempt.rs`, `attempt/` | the steps of one transaction id |
 //! | `trial.rs`, `access.rs`, `execute/` | commands and scripts that run before anything is written |
+//! | `predictions.rs` | scripts go on without waiting for other nodes |
 //! | `early_replies.rs` | replies that do not wait for `Commit` |
 //! | `routes.rs`, `failure.rs` | where calls go, and why an attempt ends |
 //! | `settling.rs` | leaders finish what drivers have left |
@@ -29,9 +31,11 @@ mod division;
 mod early_replies;
 mod execute;
 mod failure;
+mod gathering;
 mod groups;
 mod job;
 mod member;
+mod predictions;
 mod routes;
 mod running;
 mod settling;
@@ -53,6 +57,7 @@ use crate::clock;
 use crate::shard::locks::TransactionId;
 use crate::shard::{ExecuteOptions, Mailbox, Request, WatchId};
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
+use attempt::Renewals;
 use early_replies::EarlyReplies;
 use groups::Groups;
 use member::Member;
@@ -78,6 +83,8 @@ pub(in crate::server) struct Job {
     pub(in crate::server) watches: Vec<Watched>,
     pub(in crate::server) mailbox: Arc<Mailbox>,
     pub(in crate::server) options: ExecuteOptions,
+    /// The client sees a member of a Redis Cluster, which has only the slots that this node leads.
+    pub(in crate::server) is_redirected: bool,
 }
 
 /// What a process keeps for the transactions that it drives.
@@ -89,6 +96,8 @@ pub(in crate::server) struct Driver {
     epochs: Mutex<BTreeMap<ShardId, u64>>,
     /// The slots that were found locked, and since when they are collected.
     contended: Mutex<Option<(Instant, SlotSet)>>,
+    gathering: gathering::Gathering,
+    renewals: Renewals,
     is_ending: AtomicBool,
     pub(in crate::server) early_replies: EarlyReplies,
 }
@@ -101,6 +110,8 @@ impl Default for Driver {
             groups: Mutex::new(Groups::new()),
             epochs: Mutex::default(),
             contended: Mutex::default(),
+            gathering: gathering::Gathering::default(),
+            renewals: Renewals::default(),
             is_ending: AtomicBool::default(),
             early_replies: EarlyReplies::default(),
         }

@@ -66,7 +66,7 @@ impl Routes {
     }
 
     /// The shard that has all slots, if the driver only serves to cross its engines.
-    pub(super) fn only_shard(&self) -> Option<ShardId> {
+    fn only_shard(&self) -> Option<ShardId> {
         let is_undivided = self.router.is_undivided() && self.moved.is_empty();
         (is_undivided && Level::ENGINE_TRANSACTIONS.is_in_force()).then(|| self.shard_of(Slot(0)))
     }

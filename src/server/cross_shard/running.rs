@@ -28,10 +28,17 @@ const PAUSE_RETRY: Duration = Duration::from_millis(100);
 /// Has the members of one job executed, in order.
 pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
     let slots = slots_of(&members);
-    if Routes::new(server).doubtful(&slots).is_empty() {
-        enter(server, members, slots);
-    } else {
+    if !Routes::new(server).doubtful(&slots).is_empty() {
         runtime::spawn(enter_with_leaders(Arc::clone(server), members));
+    } else if members.len() < 2 || !members.iter().all(|member| member.is_divisible) {
+        enter(server, members, slots);
+    } else if server.driver.gathering.join(members) {
+        let server = Arc::clone(server);
+        runtime::spawn(async move {
+            let members = server.driver.gathering.collect().await;
+            let slots = slots_of(&members);
+            enter(&server, members, slots);
+        });
     }
 }
 
@@ -89,7 +96,10 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>) {
     // The runtime is gone only when the process ends.
     let Ok(runtime) = Handle::try_current() else { return };
     let (server, Group { items, slots, .. }) = (Arc::clone(server), group);
-    let members: VecDeque<Member> = items.into_iter().flatten().collect();
+    let mut members: VecDeque<Member> = items.into_iter().flatten().collect();
+    if server.driver.renewals.are_recent() {
+        renew_deadlines(&mut members);
+    }
     runtime.spawn(async move {
         let turn = Turn { server, slots };
         run(&turn, members).await;

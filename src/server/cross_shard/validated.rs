@@ -13,7 +13,7 @@ use super::running::{put_back, renew_deadlines, take_batch};
 use super::trial;
 use crate::clock;
 use crate::server::Server;
-use crate::shard::locks::{Action, Client, Operation, Outcome, REPLIES_TOO_LONG, WatchedKeys};
+use crate::shard::locks::{Action, Client, Event, Operation, Outcome, REPLIES_TOO_LONG, WatchedKeys};
 use crate::types::ShardId;
 
 /// After so many failed validations the reads take locks.
@@ -73,11 +73,11 @@ async fn read_batch(server: &Arc<Server>, batch: &[Member]) -> Result<Vec<Answer
 
 async fn read_on_scene(server: &Arc<Server>, routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
     let watched = vec![Some(WatchedKeys::new()); batch.len()];
-    let ran = trial::run(server, Access::unlocked(routes, deadline_of(batch)), batch, &watched, None).await?;
-    ran.access.validate().await?;
-    // The misses of commands that ran here, on fetched values.
+    let (access, ran) = trial::run(server, Access::unlocked(routes, deadline_of(batch)), batch, &watched, true).await;
+    let ran = ran?;
+    access.validate().await?;
     ran.results.events.iter().for_each(|(_, event)| event.publish(&server.pubsub, server.shared().events));
-    trial::conclude(server, &ran.results.calls, &ran.results.messages);
+    ran.results.calls.report(server);
     Ok(ran.answers)
 }
 
@@ -88,11 +88,12 @@ async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>,
     let mut access = Access::unlocked(routes.clone(), deadline);
     // Each shard has its share of the client's limit. If one needs more, they are read in turn, each with what is left.
     access.set_client(client.with_share(division.len()));
-    let mut read = access.act_on_shards(division).await.map(replies_of);
+    let mut events = Vec::new();
+    let mut read = access.act_on_shards(division).await.map(|outcomes| replies_of(outcomes, &mut events));
     if matches!(&read, Err(Stop::Failed(text)) if text == REPLIES_TOO_LONG) {
         let (division, _) = divide(&routes, batch);
-        access = Access::unlocked(routes, deadline);
-        read = read_in_turn(&mut access, client, division).await;
+        access = Access::unlocked(routes.clone(), deadline);
+        read = read_in_turn(&mut access, client, division, &mut events).await;
     }
     let replies = match read {
         Ok(replies) => replies,
@@ -101,6 +102,7 @@ async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>,
         Err(Stop::Retry | Stop::NeedsLocks) => return Err(access.take_failure().unwrap_or(Failure::Void)),
     };
     access.validate().await?;
+    events.iter().for_each(|event| event.publish(&routes.server.pubsub, routes.server.shared().events));
     let answers = assemblies.iter().map(|assembly| assembly.reply(&replies, client.protocol()).map(Answered::from));
     answers.collect::<Option<Vec<Answered>>>().ok_or(Failure::Void)
 }
@@ -111,7 +113,7 @@ fn divide(routes: &Routes, batch: &[Member]) -> (BTreeMap<ShardId, Vec<Action>>,
     let assemblies = batch.iter().map(|member| division.add(&member.request, &|slot| routes.shard_of(slot))).collect();
     let action = |operation: Operation| match operation {
         Operation::Command { db, args } => Some(Action::Command { db, args }),
-        Operation::Put { .. } => None,
+        Operation::Put { .. } | Operation::EndArrivals => None,
     };
     let shares = division.operations.into_iter();
     (
@@ -124,21 +126,28 @@ async fn read_in_turn(
     access: &mut Access,
     client: Client,
     shares: BTreeMap<ShardId, Vec<Action>>,
+    events: &mut Vec<Event>,
 ) -> Result<ShardReplies, Stop> {
     let (mut all, mut bytes) = (ShardReplies::new(), 0);
     for share in shares {
         access.set_client(client.behind(bytes));
-        let replies = replies_of(access.act_on_shards(BTreeMap::from([share])).await?);
+        let replies = replies_of(access.act_on_shards(BTreeMap::from([share])).await?, events);
         bytes += replies.values().flatten().map(Vec::len).sum::<usize>();
         all.extend(replies);
     }
     Ok(all)
 }
 
-fn replies_of(outcomes: BTreeMap<ShardId, Vec<Outcome>>) -> ShardReplies {
-    let reply = |outcome: Outcome| match outcome {
-        Outcome::Replied { reply, .. } => Some(reply),
+fn replies_of(outcomes: BTreeMap<ShardId, Vec<Outcome>>, all_events: &mut Vec<Event>) -> ShardReplies {
+    let mut reply = |outcome: Outcome| match outcome {
+        Outcome::Replied { reply, events, .. } => {
+            all_events.extend(events);
+            Some(reply)
+        }
         Outcome::Fetched(_) | Outcome::Stored => None,
     };
-    outcomes.into_iter().map(|(shard, outcomes)| (shard, outcomes.into_iter().filter_map(reply).collect())).collect()
+    outcomes
+        .into_iter()
+        .map(|(shard, outcomes)| (shard, outcomes.into_iter().filter_map(&mut reply).collect()))
+        .collect()
 }

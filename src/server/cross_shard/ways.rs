@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::access::Access;
+use super::access::{Access, Lessons};
 use super::attempt::{Attempt, Proposal};
 use super::division::{Assembly, Division};
 use super::failure::{Failure, REPLY_LOST, too_large};
@@ -22,6 +22,8 @@ use crate::types::{ShardId, Slot, SlotSet};
 const RUNS_MAX: u32 = 4;
 /// After so many failed attempts no `Prepare` takes locks by itself.
 const OPTIMISTIC_ATTEMPTS_MAX: u32 = 2;
+/// After so many failed attempts the time of runs counts towards the deadline.
+const EXCUSED_ATTEMPTS_MAX: u32 = 16;
 
 /// The least that a batch needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +87,10 @@ struct Transaction<'a> {
     slots: Vec<Slot>,
     has_conflicted: bool,
     failed_attempts: u32,
+    runs: u32,
+    /// Those that have left their locks, although their predictions were right.
     strayed_runs: u32,
+    lessons: Lessons,
 }
 
 /// Executes a batch as one transaction. Answers for its first members, one at least; the others are not executed. A transient
@@ -96,9 +101,18 @@ pub(super) async fn drive(
     batch: &mut Vec<Member>,
     may_grow: bool,
 ) -> Result<(Vec<Answered>, Attempt), Failure> {
-    let (slots, deadline, counters) = (slots_of(batch), deadline_of(batch), &server.counters.cross_shard);
-    let mut transaction =
-        Transaction { server, batch, may_grow, slots, has_conflicted: false, failed_attempts: 0, strayed_runs: 0 };
+    let (slots, mut deadline, counters) = (slots_of(batch), deadline_of(batch), &server.counters.cross_shard);
+    let mut transaction = Transaction {
+        server,
+        batch,
+        may_grow,
+        slots,
+        has_conflicted: false,
+        failed_attempts: 0,
+        runs: 0,
+        strayed_runs: 0,
+        lessons: Lessons::default(),
+    };
     let mut rounds = Rounds::default();
     loop {
         let routes = rounds.next(server, &transaction.slots, deadline).await;
@@ -110,6 +124,7 @@ pub(super) async fn drive(
                     Err(failure) => failure,
                 };
                 counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
+                deadline = attempt.deadline;
                 attempt.abort().await;
                 failure
             }
@@ -183,7 +198,15 @@ impl Transaction<'_> {
         let client = client_of(self.server, batch);
         let (operations, needs_replies) =
             (division.operations, assemblies.iter().flatten().any(Assembly::needs_replies));
-        let proposal = Proposal { operations, slots, client, answers: true, needs_replies, ..Proposal::default() };
+        let proposal = Proposal {
+            operations,
+            messages: division.messages,
+            slots,
+            client,
+            answers: true,
+            needs_replies,
+            ..Proposal::default()
+        };
         let replies = attempt.commit(proposal).await?;
         let answers = batch.iter().zip(assemblies).map(|(member, assembly)| match assembly {
             Some(assembly) => assembly.reply(&replies, client.protocol()).unwrap_or_else(|| error_reply(REPLY_LOST)),
@@ -194,15 +217,15 @@ impl Transaction<'_> {
 
     /// A trial yields the replies, and the shards execute its writes.
     async fn commit_tried(&mut self, attempt: &mut Attempt) -> Result<Vec<Answered>, Failure> {
-        let _renewing = attempt.renew_locks();
-        let Ran { answers, results, .. } = self.run_within_locks(attempt).await?;
+        let Ran { answers, results } = self.run_within_locks(attempt).await?;
         FailPoint::DriverTried.reach();
         let max_bytes = attempt.routes.limits().1;
         if results.writes.iter().map(|(_, operation)| operation.bytes() as u64).sum::<u64>() > max_bytes {
             return Err(Failure::Refused(too_large(max_bytes)));
         }
         let client = client_of(self.server, &self.batch[..answers.len()]);
-        let mut proposal = Proposal { client, is_admitted: !results.needs_memory, ..Proposal::default() };
+        let mut proposal =
+            Proposal { client, messages: results.messages, is_admitted: !results.needs_memory, ..Proposal::default() };
         for (slot, operation) in results.writes {
             proposal.operations.entry(attempt.routes.shard_of(slot)).or_default().push(operation);
         }
@@ -210,7 +233,7 @@ impl Transaction<'_> {
             proposal.events.entry(attempt.routes.shard_of(slot)).or_default().push(event);
         }
         attempt.commit(proposal).await?;
-        trial::conclude(self.server, &results.calls, &results.messages);
+        results.calls.report(self.server);
         Ok(answers)
     }
 
@@ -218,18 +241,30 @@ impl Transaction<'_> {
     async fn run_within_locks(&mut self, attempt: &mut Attempt) -> Result<Ran, Failure> {
         let (server, batch) = (self.server, self.batch.as_slice());
         let has_script = batch.iter().any(Member::has_script);
+        let _renewing = attempt.renew_locks();
         loop {
-            let access = Access::locked(attempt, self.strayed_runs, has_script || batch.len() > 1);
-            let watched = attempt.check_watches(batch, access.time()).await?;
-            let locked = attempt.locked_slots();
+            let watched = attempt.check_watches(batch, attempt.time().unwrap_or_else(clock::now)).await?;
+            let (locked, begun) = (attempt.locked_slots(), clock::instant());
+            let access =
+                Access::locked(attempt, self.runs, has_script || batch.len() > 1, std::mem::take(&mut self.lessons));
             let is_checked = self.strayed_runs > 0 || !server.counters.planted.has(Bug::FirstRunCounts);
-            let found = match trial::run(server, access, batch, &watched, is_checked.then_some(&locked)).await {
+            let (access, ran) = trial::run(server, access, batch, &watched, is_checked).await;
+            self.lessons = access.lessons;
+            self.runs += 1;
+            // The deadline limits waiting, not work. It still ends a transaction that fails again and again.
+            if self.failed_attempts < EXCUSED_ATTEMPTS_MAX {
+                attempt.deadline += begun.elapsed();
+            }
+            let found = match ran {
                 Ok(ran) if !is_checked => return lock_late(attempt, ran).await,
-                Err(Failure::Strayed(found)) if !locked.is_all() => found,
+                Err(Failure::Strayed(found)) if found.is_some() || !locked.is_all() => found,
                 other => return other,
             };
-            self.strayed_runs += 1;
             server.counters.cross_shard.reruns.fetch_add(u64::from(has_script), Relaxed);
+            if found.as_ref().is_some_and(Vec::is_empty) {
+                continue;
+            }
+            self.strayed_runs += u32::from(!self.lessons.predictions.is_wrong());
             let found = found.filter(|_| self.strayed_runs < RUNS_MAX);
             let found = found.unwrap_or_else(|| SlotSet::all().difference(&locked).iter().collect());
             self.slots.extend_from_slice(&found);

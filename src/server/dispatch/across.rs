@@ -42,7 +42,21 @@ impl Dispatcher<'_> {
     /// Whether a command that divides over several shards runs as a transaction.
     pub(super) fn is_atomic(&self, request: &Request<'_>, policy: ReadPolicy) -> bool {
         let by_key = !request.spec.keys.is_empty() && policy != ReadPolicy::Stale && !self.server.splits_commands();
-        (by_key || (request.spec.is_swap() && Level::ATOMIC_SWAP.is_in_force())) && self.crosses_shards(request.session)
+        by_key && self.crosses_shards(request.session)
+    }
+
+    /// Whether a command about all keys runs as a transaction. A flush concerns all shards, whoever sends it.
+    #[cold]
+    pub(super) fn locks_all_slots(&self, request: &Request<'_>, policy: ReadPolicy) -> bool {
+        let spec = request.spec;
+        // Locks would use up the reserve, and there are few transactions to divide.
+        if !spec.is_swap() && self.router.shards().any(|shard| shard.space.is_full()) {
+            return false;
+        }
+        let is_wanted = spec.is_swap() || (spec.name == "KEYS" && policy != ReadPolicy::Stale);
+        let flushes_shards = spec.is_flush() && self.router.len() > 1 && self.server.has_transactions();
+        (flushes_shards || (is_wanted && self.crosses_shards(request.session)))
+            && Level::LONG_TRANSACTIONS.is_in_force()
     }
 
     /// Answers a short read that divides by key, if this process can read all its shards now.
@@ -124,6 +138,11 @@ impl Dispatcher<'_> {
             return self.reject_write(request, &error);
         }
         let policy = self.policy(request);
+        if self.server.redirects(request.session)
+            && let Some(error) = self.redirection(request.session, policy, spec, args)
+        {
+            return self.refuse_in_turn(request, &error);
+        }
         self.begin(request);
         self.release();
         request.batches.push(Routed { position: DRIVER, slot: None }, spec, request.session.db, args);

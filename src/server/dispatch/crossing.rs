@@ -14,6 +14,7 @@ impl Server {
         let (routing, settings) = (&self.routing, &self.settings);
         routing.has_transactions.store(settings.bool(Setting::CrossShardTransactions), Relaxed);
         routing.splits.store(settings.word(Setting::MultiKeyCommands) == "split", Relaxed);
+        routing.is_ordered.store(settings.bool(Setting::OrderedPipelines), Relaxed);
         self.counters.cross_shard.max_ms.store(settings.unsigned(Setting::CrossShardMaxMs), Relaxed);
     }
 
@@ -35,6 +36,20 @@ impl Server {
         self.may_transact(session) && !self.routing.is_undivided.load(Relaxed)
     }
 
+    /// Whether a redirected client's scripts and blocks may use all slots that this node leads, as in Redis Cluster.
+    pub(in crate::server) fn crosses_own_shards(&self, session: &Session) -> bool {
+        let is_divided = self.cluster.is_some() && !self.routing.is_undivided.load(Relaxed);
+        is_divided && self.redirects(session) && self.has_transactions() && Level::LONG_TRANSACTIONS.is_in_force()
+    }
+
+    /// Whether a client's commands for different shards take effect in the order sent.
+    #[inline]
+    pub(in crate::server) fn keeps_order(&self, session: &Session) -> bool {
+        self.crosses_shards(session)
+            && session.is_ordered.unwrap_or_else(|| self.routing.is_ordered.load(Relaxed))
+            && Level::ORDER.is_in_force()
+    }
+
     /// Whether commands that divide by key are executed shard by shard.
     pub(in crate::server) fn splits_commands(&self) -> bool {
         self.routing.splits.load(Relaxed)
@@ -42,7 +57,6 @@ impl Server {
 
     /// `cross-shard-max-ms` and `cross-shard-max-bytes`.
     pub(in crate::server) fn cross_shard_limits(&self) -> (Duration, u64) {
-        let time = Duration::from_millis(self.counters.cross_shard.max_ms.load(Relaxed));
-        (time, self.settings.unsigned(Setting::CrossShardMaxBytes))
+        (self.counters.cross_shard.time_max(), self.settings.unsigned(Setting::CrossShardMaxBytes))
     }
 }

@@ -41,6 +41,9 @@ use crate::storage::{Address, LookUp};
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
+/// What must happen before a command.
+pub type Prerequisite = futures_util::future::BoxFuture<'static, ()>;
+
 /// What became of a command.
 pub enum Outcome {
     /// It is executed, or it is in the batch.
@@ -49,8 +52,8 @@ pub enum Outcome {
     Submit,
     /// It must wait for the batches, which are to be submitted first; then it is to be dispatched again.
     FlushFirst,
-    /// Dispatch it again once the transactions that were answered early are executed.
-    CommitsFirst,
+    /// Dispatch it again after this.
+    After(Prerequisite),
     /// Clients are paused: it is to be dispatched again when they are not.
     Paused,
     /// It has begun, and is to go on when the replies so far were sent and others had a turn.
@@ -192,7 +195,7 @@ impl<'s> Dispatcher<'s> {
             }
             _ => self.dispatch_any(session, batches, (spec, args), out),
         };
-        if session.has_opted && !matches!(outcome, Outcome::FlushFirst | Outcome::CommitsFirst | Outcome::Paused) {
+        if session.has_opted && !matches!(outcome, Outcome::FlushFirst | Outcome::After(_) | Outcome::Paused) {
             session.spend_caching(spec.map_or(args[0], |spec| spec.name.as_bytes()));
         }
         outcome

@@ -25,6 +25,8 @@ pub(in crate::server) struct Single {
     pub(in crate::server) watches: Vec<Watched>,
     pub(in crate::server) mailbox: Arc<Mailbox>,
     pub(in crate::server) options: ExecuteOptions,
+    /// The client sees a member of a Redis Cluster.
+    pub(in crate::server) is_redirected: bool,
 }
 
 impl Single {
@@ -46,10 +48,11 @@ impl Single {
     /// Executes it as a transaction across shards.
     pub(in crate::server) async fn at_driver(self, server: &Arc<Server>) -> Replies {
         // The batch keeps the sources of its scripts until the end.
-        let Self { batch, watches, mailbox, options } = self;
+        let Self { batch, watches, mailbox, options, is_redirected } = self;
         mailbox.limit_replies(server.limits.replies_max_bytes.load(Relaxed));
         let options = ExecuteOptions { policy: options.policy.stricter(ReadPolicy::Lease), ..options };
-        let mut replies = server.transact(Job { requests: batch.requests(), watches, mailbox, options }).await;
+        let mut replies =
+            server.transact(Job { requests: batch.requests(), watches, mailbox, options, is_redirected }).await;
         if replies.bytes.is_cut() {
             return as_one_reply(server, replies, options);
         }

@@ -6,6 +6,7 @@
 use super::dispatcher::{Dispatcher, Outcome};
 use super::request::Request;
 use crate::command::{CommandSpec, Replacement};
+use crate::level::Level;
 use crate::server::Server;
 use crate::server::connection::session::{FlushMark, Session};
 
@@ -17,8 +18,11 @@ impl Dispatcher<'_> {
     #[cold]
     pub(super) fn await_flush_mark(&self, request: &mut Request<'_>) -> Option<Outcome> {
         let backups = self.server.backups.get()?;
-        // A cluster with several shards refuses SWAPDB.
-        let swaps = |spec: &CommandSpec| spec.is_swap() && (self.server.cluster.is_none() || self.router.len() == 1);
+        // Without a transaction, a cluster with several shards refuses SWAPDB.
+        let is_atomic = self.crosses_shards(request.session) && Level::LONG_TRANSACTIONS.is_in_force();
+        let swaps = |spec: &CommandSpec| {
+            spec.is_swap() && (is_atomic || self.server.cluster.is_none() || self.router.len() == 1)
+        };
         let may_run = |spec: &'static CommandSpec| spec.is_flush() || swaps(spec);
         // A label for a mistyped command would hide the last real flush from `restore --before-flush`.
         let (db, databases) = (request.session.db, self.server.shared().databases);

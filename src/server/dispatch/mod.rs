@@ -20,6 +20,7 @@ mod key_count;
 mod owner;
 pub(super) mod pause;
 pub mod pending;
+mod prerequisites;
 mod redirect;
 pub mod renames;
 pub(super) mod request;

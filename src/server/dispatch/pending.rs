@@ -1,11 +1,11 @@
 //! The commands of a connection that are pending at shards, and the order of their replies.
 //!
-//! Each shard that the requests of one turn write to gets one `CommandBatch`. All are submitted together, and when all have
-//! answered the replies are put in the order of the requests. As long as there is one batch only, which with one
+//! Each shard that the requests of one turn write to gets one `CommandBatch`. When all have
+//! answered, the replies are put in the order of the requests. As long as there is one batch only, which with one
 //! shard is always so, nothing of this is noted and the shard's replies are the connection's.
 //!
-//! A read of a shard that has no batch of this connection does not wait: it is executed at once, and its reply is
-//! held until its turn comes.
+//! To keep a connection's order, a few batches that do not interleave are executed one after the other, and all others as one
+//! transaction. Without that order, a read of a shard that has no batch is executed at once, and its reply is held.
 //!
 //! Consecutive requests for the driver of transactions form a batch too, which is never pending beside one for a shard. The
 //! driver also gets what shards hand back, once all have answered.
@@ -36,6 +36,8 @@ pub use publisher::LastPublisher;
 pub(super) const DRIVER: usize = usize::MAX;
 /// Stands for more than one position, and equals none.
 const SEVERAL: usize = DRIVER - 1;
+/// So many batches in a row take hardly longer than a transaction, and half as many log entries.
+const BATCHES_IN_TURN_MAX: usize = 3;
 
 /// What the router has found out about a command.
 #[derive(Clone, Copy)]
@@ -52,6 +54,10 @@ pub struct How<'a> {
     pub server: &'a Arc<Server>,
     /// Requests with several slots go to the driver if their slots have migrated.
     pub may_transact: bool,
+    /// Commands for different shards take effect in their order.
+    pub keeps_order: bool,
+    /// The client sees a member of a Redis Cluster.
+    pub is_redirected: bool,
     /// Where the shards are.
     pub router: &'a Router,
     /// This node's part in a cluster, if it has one.
@@ -332,17 +338,10 @@ impl PendingBatches {
                 self.last_publisher.before_batch(node, &part.batch).await;
             }
         }
-        let ordered = !self.order.is_empty();
-        let parts = &mut self.parts[..self.active];
-        for (index, part) in parts.iter_mut().enumerate() {
-            let own = || how.mailbox.sibling();
-            let mailbox = if index == 0 { how.mailbox } else { part.mailbox.get_or_insert_with(own) };
-            mailbox.limit_replies(self.replies_max_bytes);
-            mailbox.set_tracker(how.mailbox.tracker());
-            part.state = submit(&mut part.batch, how, part.position, mailbox, ordered).await;
-        }
-        if !ordered {
-            let part = &mut parts[0];
+        if self.order.is_empty() {
+            let part = &mut self.parts[0];
+            how.mailbox.limit_replies(self.replies_max_bytes);
+            part.state = submit(&mut part.batch, how, part.position, how.mailbox, false).await;
             let handed_back = if matches!(part.state, State::Submitted) && wait_done(how.mailbox, out).await.is_some() {
                 if part.batch.may_be_handed_back() { how.mailbox.take_handed_back() } else { 0 }
             } else {
@@ -356,8 +355,52 @@ impl PendingBatches {
             }
             return self.clear();
         }
+        if !(how.keeps_order && self.can_be_reordered()) {
+            self.execute_parts(how, 0..self.active).await;
+        } else if self.active <= BATCHES_IN_TURN_MAX && self.parts_in_order().is_sorted() {
+            for index in 0..self.active {
+                self.execute_parts(how, index..index + 1).await;
+                if self.parts[index].is_handed_back() {
+                    break;
+                }
+            }
+        }
+        // That includes the parts that were not submitted.
+        if self.parts[..self.active].iter().any(ShardBatch::is_handed_back) {
+            Box::pin(self.drive_handed_back(how)).await;
+        }
+        let others = self.parts[..self.active].iter().filter_map(|part| part.mailbox.as_deref());
+        let work_ns = others.map(Mailbox::take_work_ns).fold(how.mailbox.take_work_ns(), u64::max);
+        how.mailbox.note_work(Duration::from_nanos(work_ns));
+        // Where cut replies end is not known. The connection ends.
+        if self.held.is_cut() {
+            out.append(&mut self.held);
+        } else if let Some(part) = self.parts[..self.active].iter_mut().find(|part| part.replies.is_cut()) {
+            out.append(&mut part.replies);
+        } else {
+            self.assemble(how.options.protocol, out);
+        }
+        self.clear();
+    }
+
+    /// Whether anybody could tell if the batches were executed concurrently. A split command is alone, and stale reads promise nothing.
+    fn can_be_reordered(&self) -> bool {
+        let is_stale = |part: &ShardBatch| part.policy == ReadPolicy::Stale && part.batch.is_read_only();
+        self.active > 1 && self.routes.is_empty() && !self.parts[..self.active].iter().all(is_stale)
+    }
+
+    /// Executes some parts concurrently.
+    async fn execute_parts(&mut self, how: &How<'_>, range: std::ops::Range<usize>) {
+        let parts = &mut self.parts[range.clone()];
+        for (part, index) in parts.iter_mut().zip(range.clone()) {
+            let own = || how.mailbox.sibling();
+            let mailbox = if index == 0 { how.mailbox } else { part.mailbox.get_or_insert_with(own) };
+            mailbox.limit_replies(self.replies_max_bytes);
+            mailbox.set_tracker(how.mailbox.tracker());
+            part.state = submit(&mut part.batch, how, part.position, mailbox, true).await;
+        }
         // Those on other nodes run concurrently.
-        let finishing = parts.iter_mut().enumerate().map(|(index, part)| async move {
+        let finishing = parts.iter_mut().zip(range).map(|(part, index)| async move {
             let mailbox = if index == 0 { Some(how.mailbox) } else { part.mailbox.as_ref() };
             let mailbox = Arc::clone(mailbox.expect("it was made when the batch was submitted"));
             if let State::Submitted = part.state {
@@ -375,21 +418,6 @@ impl PendingBatches {
             part.finish(how, &mailbox).await;
         });
         futures_util::future::join_all(finishing).await;
-        if self.parts[..self.active].iter().any(ShardBatch::is_handed_back) {
-            Box::pin(self.drive_handed_back(how)).await;
-        }
-        let others = self.parts[..self.active].iter().filter_map(|part| part.mailbox.as_deref());
-        let work_ns = others.map(Mailbox::take_work_ns).fold(how.mailbox.take_work_ns(), u64::max);
-        how.mailbox.note_work(Duration::from_nanos(work_ns));
-        // Where cut replies end is not known. The connection ends.
-        if self.held.is_cut() {
-            out.append(&mut self.held);
-        } else if let Some(part) = self.parts[..self.active].iter_mut().find(|part| part.replies.is_cut()) {
-            out.append(&mut part.replies);
-        } else {
-            self.assemble(how.options.protocol, out);
-        }
-        self.clear();
     }
 
     fn assemble(&mut self, protocol: Protocol, out: &mut ReplyBuffer) {

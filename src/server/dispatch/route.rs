@@ -47,8 +47,13 @@ impl Dispatcher<'_> {
         {
             return outcome;
         }
-        if self.needs_scopes(spec) {
-            return self.execute_in_scopes(request);
+        if spec.is_about_all_keys() {
+            if self.locks_all_slots(request, policy) {
+                return self.to_driver(request);
+            }
+            if self.needs_scopes() {
+                return self.execute_in_scopes(request);
+            }
         }
         let mut slot = None;
         // Clients that are redirected ask every node about all keys, also where one shard has them.
@@ -90,11 +95,6 @@ impl Dispatcher<'_> {
         match command {
             Multi | Exec | Discard | Watch | Unwatch => self.transact(request, command),
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
-            _ if !request.session.has_awaited_commits
-                && self.server.driver.early_replies.precede(command, request.args) =>
-            {
-                Outcome::CommitsFirst
-            }
             // An extra flush would use up CLIENT REPLY SKIP.
             Publish | Spublish
                 if request.batches.last_publisher == LastPublisher::Script && !request.session.skips_next() =>
@@ -105,7 +105,7 @@ impl Dispatcher<'_> {
                 request.batches.last_publisher = LastPublisher::Client;
                 self.serve(request, command)
             }
-            _ => self.serve(request, command),
+            _ => self.await_prerequisite(request).unwrap_or_else(|| self.serve(request, command)),
         }
     }
 
@@ -166,6 +166,12 @@ impl Dispatcher<'_> {
             let heavy = request.batches.heavy();
             if heavy >= request.session.batch_heavy_max || (heavy >= PREFETCHED_READS_MAX && self.prefetches(position))
             {
+                return Outcome::FlushFirst;
+            }
+            self.begin(request);
+        } else if !request.batches.is_empty() && self.server.keeps_order(request.session) {
+            // The driver's reads rely on leases.
+            if policy == ReadPolicy::ReadIndex {
                 return Outcome::FlushFirst;
             }
             self.begin(request);
@@ -351,7 +357,11 @@ impl Dispatcher<'_> {
     /// Adds a write to the batches of several shards.
     fn write_split(&mut self, request: &mut Request<'_>, split: &Split<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
-        if request.batches.exclude_split() || request.batches.exclude_writes() {
+        let goes_alone = self.server.keeps_order(request.session);
+        if (goes_alone && !request.batches.is_empty())
+            || request.batches.exclude_split()
+            || request.batches.exclude_writes()
+        {
             return Outcome::FlushFirst;
         }
         let mut targets = split.parts.iter().map(|&(position, _)| self.router.target(position));
@@ -364,7 +374,7 @@ impl Dispatcher<'_> {
         self.begin(request);
         self.release();
         request.batches.push_split(split, spec, request.session.db);
-        full(request.batches)
+        if goes_alone { Outcome::Submit } else { full(request.batches) }
     }
 
     pub(super) fn reject_write(&self, request: &mut Request<'_>, error: &CommandError) -> Outcome {
@@ -386,7 +396,8 @@ impl Dispatcher<'_> {
         let (mailbox, options) = (request.session.client.mailbox.sibling(), request.session.options());
         let mut batch = CommandBatch::default();
         batch.push_write(spec, request.session.db, args);
-        let single = Single { batch, watches: Vec::new(), mailbox, options };
+        let single =
+            Single { batch, watches: Vec::new(), mailbox, options, is_redirected: server.redirects(request.session) };
         let may_transact = server.may_transact(request.session);
         let pending = Box::pin(async move {
             let replies = single.at_shard(&server, router.target(position), may_transact).await;

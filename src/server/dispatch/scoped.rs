@@ -15,10 +15,10 @@ use crate::types::{SLOT_COUNT, Slot, SlotSet};
 const CUT_OFF: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
 
 impl Dispatcher<'_> {
-    /// Is true if a command is about all keys, and its parts have to name their slots.
+    /// Is true if the parts of a command about all keys have to name their slots.
     #[inline]
-    pub(super) fn needs_scopes(&self, spec: &CommandSpec) -> bool {
-        spec.is_about_all_keys() && self.server.may_migrate_slots() && !self.router.is_empty()
+    pub(super) fn needs_scopes(&self) -> bool {
+        self.server.may_migrate_slots() && !self.router.is_empty()
     }
 
     /// Executes such a command, behind all that came before it.

@@ -75,6 +75,11 @@ impl Dispatcher<'_> {
         // Compiling may take long.
         self.release();
         let program = self.server.program(Kind::of(spec), args[1]);
+        if program.is_err()
+            && let Some(outcome) = self.await_prerequisite(request)
+        {
+            return outcome;
+        }
         if !request.batches.is_empty() && program.as_ref().is_ok_and(|program| Observed::is_needed(program, args)) {
             // INFO shows the connection's earlier writes.
             return Outcome::FlushFirst;
@@ -211,7 +216,16 @@ impl Server {
                 && is_logged
                 && !(program.keeps_to_declared_keys && names_are_plain)
                 && Level::ENGINE_TRANSACTIONS.is_in_force());
-        let is_undoable = may_use_keys && may_leave && !router.is_empty() && self.may_transact(session);
+        // Redis Cluster holds a script with flags to one slot, unless they say otherwise.
+        let may_use_own_shards = || {
+            let is_free = !has(ScriptFlags::DECLARED) || has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS) || keys.is_empty();
+            (is_free || program.source.usage().names_all_keys)
+                && !program.keeps_to_declared_keys
+                && !(matches!(company, Company::Block) && self.has_several_engines())
+                && self.crosses_own_shards(session)
+        };
+        let is_undoable =
+            may_use_keys && may_leave && !router.is_empty() && (self.may_transact(session) || may_use_own_shards());
         let renames = renames.map(|it| it.encode());
         let is_over_memory = !has(ScriptFlags::ALLOW_OOM) && self.lacks_memory_for(router, session, keys);
         if is_over_memory && declares_writes {

@@ -8,7 +8,7 @@
 //! Commands about the session or the process (PING, SELECT, CONFIG, INFO …) are executed here, one after the other, those
 //! before the first read or write of the transaction before the block, all others after it. When keys are watched the
 //! block is first, for it decides whether anything is executed. It is also first if only SELECT, PING and ECHO are before it.
-//! PUBLISH and SPUBLISH always come after the block, and only if it was executed.
+//! PUBLISH and SPUBLISH travel with a block that writes, and are sent where it commits. Otherwise they follow the block.
 //! MEMORY USAGE is one of the reads. Scripts and functions are looked up as if SCRIPT and FUNCTION had run in their turn.
 //! SELECT decides the database of what follows it, as if all were executed in order.
 //!
@@ -27,6 +27,7 @@ use crate::clock;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find_subcommand};
+use crate::level::Level;
 use crate::limits::TRANSACTION_MAX_BYTES;
 use crate::resp::Reply;
 use crate::script::Habit;
@@ -97,6 +98,9 @@ impl Dispatcher<'_> {
         if self.server.pause_concerns_request(spec, args) {
             return if request.batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
+        if let Some(outcome) = self.await_prerequisite(request) {
+            return outcome;
+        }
         let error = self.refusal_in_transaction(request);
         let Some(transaction) = &mut request.session.transaction else { return Outcome::Done };
         let bytes = Queued::cost(args);
@@ -140,7 +144,10 @@ impl Dispatcher<'_> {
             return Some(error);
         }
         if self.crosses_shards(request.session) {
-            return spec.is_swap().then_some(NO_SWAP);
+            return (spec.is_swap() && !Level::LONG_TRANSACTIONS.is_in_force()).then_some(NO_SWAP);
+        }
+        if spec.is_about_all_keys() && !spec.is_swap() && self.server.crosses_own_shards(request.session) {
+            return None;
         }
         match self.router.route(spec, args) {
             Route::One(_) => None,
@@ -216,6 +223,7 @@ impl Dispatcher<'_> {
         };
         let has_scripts =
             crosses_shards && transaction.commands.iter().any(|queued| queued.spec.flags.has(Flags::SCRIPT));
+        plan.has_messages = plan.has_messages && (plan.position == DRIVER || !self.goes_alone(request.session, &plan));
         let mut joins = plan.may_join() && (plan.position == DRIVER || !self.goes_alone(request.session, &plan));
         // Where scripts go is known only when they are prepared.
         let is_excluded = match plan.position {
@@ -284,7 +292,12 @@ impl Dispatcher<'_> {
         let may_be_driven = is_driven || batch.as_ref().is_some_and(CommandBatch::may_be_handed_back);
         let watches = if may_be_driven { request.session.watches.lock().for_driver() } else { Vec::new() };
         let block = batch.map(|batch| Block { shard: (!is_driven).then(shard), batch, watches, policy });
-        Outcome::Exec(Box::new(Exec { commands: transaction.commands, block, decides: plan.watches }))
+        Outcome::Exec(Box::new(Exec {
+            commands: transaction.commands,
+            block,
+            decides: plan.watches,
+            has_messages: plan.has_messages,
+        }))
     }
 
     /// Whether a block needs a batch of its own because of engines.
@@ -305,7 +318,8 @@ impl Dispatcher<'_> {
             return None;
         }
         let mut batch = CommandBatch::default();
-        batch.push_transaction(plan.databases.len());
+        let is_message = |queued: &&Queued| plan.has_messages && queued.spec.is_message();
+        batch.push_transaction(plan.databases.len() + transaction.commands.iter().filter(is_message).count());
         if plan.databases.len() < transaction.commands.len() {
             batch.be_part();
         }
@@ -313,6 +327,7 @@ impl Dispatcher<'_> {
         for queued in &transaction.commands {
             let args = queued.borrowed();
             match queued.spec.handler {
+                _ if is_message(&queued) => batch.push_read(queued.spec.in_block(), session.db, &args),
                 Handler::Server(_) => continue,
                 Handler::Write(_) => batch.push_write(queued.spec, *databases.next().unwrap_or(&session.db), &args),
                 Handler::Read(_) => batch.push_read(queued.spec, *databases.next().unwrap_or(&session.db), &args),

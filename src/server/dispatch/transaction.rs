@@ -97,6 +97,8 @@ pub struct Exec {
     pub(in crate::server) block: Option<Block>,
     /// Keys are watched: whether anything is executed the block decides.
     pub(in crate::server) decides: bool,
+    /// The block includes PUBLISH and SPUBLISH.
+    pub(in crate::server) has_messages: bool,
 }
 
 /// Keys of one shard that a session watches.

@@ -233,16 +233,35 @@ impl Server {
         Ok((images, covered))
     }
 
+    /// The same at one moment for all shards. `None` if they cannot be locked.
+    async fn atomic_images(
+        self: &Arc<Self>,
+        shards: Vec<Arc<Shard>>,
+        feed: Option<Arc<Feed>>,
+    ) -> io::Result<Option<(Vec<ShardImage>, SlotSet)>> {
+        let Some(hold) = self.hold_shards(&shards).await else { return Ok(None) };
+        let images = self.images(shards, feed).await;
+        hold.release().await.then_some(images).transpose()
+    }
+
     /// Images of the complete replicas, with every slot that the table gives to their shards. During a hand-over a slot is
     /// in no replica for a moment.
-    async fn complete_images(&self) -> Result<Vec<ShardImage>, SaveError> {
+    async fn complete_images(self: &Arc<Self>) -> Result<Vec<ShardImage>, SaveError> {
         let deadline = clock::instant() + FORWARD_TIMEOUT;
         loop {
             let router = self.router();
             let shards = self.complete_replicas(&router).await?;
             let is_kept = |target: &Target| shards.iter().any(|shard| shard.id() == target.id());
             let kept: Vec<bool> = router.targets().iter().map(is_kept).collect();
-            let (images, covered) = self.images(shards, None).await.map_err(SaveError::Unreadable)?;
+            let (images, covered) =
+                match self.atomic_images(shards.clone(), None).await.map_err(SaveError::Unreadable)? {
+                    Some(images) => images,
+                    // A stuck lock or a full disk must not keep the data from being saved.
+                    None => {
+                        tracing::warn!("cannot lock the shards: the RDB file may contain part of a transaction");
+                        self.images(shards, None).await.map_err(SaveError::Unreadable)?
+                    }
+                };
             if (0..SLOT_COUNT).map(Slot).all(|slot| covered.contains(slot) || !kept[router.position_of(slot)]) {
                 return Ok(images);
             }
@@ -276,7 +295,10 @@ impl Server {
             if all.len() < wanted.iter().filter(|&&it| it).count() {
                 return Err(incomplete());
             }
-            let (images, covered) = self.images(all, feed.clone()).await?;
+            let (images, covered) = self
+                .atomic_images(all, feed.clone())
+                .await?
+                .ok_or_else(|| io::Error::other("the shards cannot be locked now"))?;
             if (0..SLOT_COUNT).map(Slot).any(|slot| wanted[router.position_of(slot)] && !covered.contains(slot)) {
                 // The feed has begun, so there is no second attempt. The Redis replica asks again.
                 return Err(io::Error::other("some slots are migrating between shards"));

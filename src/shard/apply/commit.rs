@@ -4,6 +4,8 @@
 
 use std::sync::atomic::Ordering;
 
+use smallvec::SmallVec;
+
 use super::guard::{NOT_OWNED, owns_keys};
 use super::outcome::LEFT_OUT;
 use super::{Execution, UNREAD_REPLY_MAX_BYTES};
@@ -12,16 +14,16 @@ use crate::command::Shared;
 use crate::command::events::EventFilter;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
-use crate::limits::{BULK_MAX_BYTES_MAX, SHORT_WRITE_MAX_BYTES};
+use crate::limits::{BULK_MAX_BYTES_MAX, LOOK_AHEAD_COMMANDS_MAX, SHORT_WRITE_MAX_BYTES};
 use crate::pubsub::TrackerId;
 use crate::resp::{Reply, ReplyBuffer};
-use crate::shard::locks::{Answer, Client, Command, Operation, PendingSteps, Step, Work};
+use crate::shard::locks::{Answer, Client, Command, Operation, PendingSteps, Step, TransactionId, Work};
 use crate::shard::log_entry::{Header, Record};
 use crate::shard::queue::Settings;
 use crate::shard::recovery::panics::Part;
 use crate::stats::planted::Bug;
 use crate::storage::hash::IgnoredAccesses;
-use crate::storage::{StorageError, StorageResult};
+use crate::storage::{Address, LookUp, StorageError, StorageResult};
 use crate::types::UnixMs;
 use crate::types::slot::slot_of;
 
@@ -33,6 +35,15 @@ fn too_new(detail: String) -> StorageError {
     StorageError::TooNew { what: "log entry", detail }
 }
 
+/// The likely keys of the first operations.
+fn look_ups(operations: &[Operation]) -> SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> {
+    let keys = operations.iter().take(LOOK_AHEAD_COMMANDS_MAX).filter_map(|operation| match operation {
+        Operation::Command { db, args } => Some(LookUp { at: Address::new(*db, args.get(1)?), member: None }),
+        Operation::Put { .. } | Operation::EndArrivals => None,
+    });
+    keys.collect()
+}
+
 impl Execution<'_, '_> {
     /// Executes a record with steps of transactions.
     #[inline(never)]
@@ -40,11 +51,12 @@ impl Execution<'_, '_> {
         let steps: Vec<Step> = crate::codec::decode_large(encoded).map_err(|error| too_new(error.to_string()))?;
         let mut call = self.calls.pop_front();
         for step in steps {
+            let id = step.id();
             let is_forget = matches!(step, Step::Forget { .. });
             let takes_effect = matches!(step, Step::Commit { .. } | Step::Release { .. });
             let (answer, committed) = self.shard.apply_lock_step(self.store, step, self.header.now);
             if let Some((work, time)) = committed {
-                let mut commit = |this: &mut Self| this.commit(&work, time, call.as_mut());
+                let mut commit = |this: &mut Self| this.commit(id, &work, time, call.as_mut());
                 if work.bytes() > SHORT_WRITE_MAX_BYTES { self.aside(commit) } else { commit(self) }?;
             }
             if is_forget && answer == Answer::Done && self.shard.queue.is_own(&self.header) {
@@ -62,11 +74,18 @@ impl Execution<'_, '_> {
         Ok(())
     }
 
-    fn commit(&mut self, work: &Work, time: UnixMs, call: Option<&mut PendingSteps>) -> StorageResult<()> {
+    fn commit(
+        &mut self,
+        id: TransactionId,
+        work: &Work,
+        time: UnixMs,
+        call: Option<&mut PendingSteps>,
+    ) -> StorageResult<()> {
         let (header, shared) = (self.header, self.shared);
         let client = call.as_ref().map_or_else(Client::default, |call| call.client);
         self.shard.events.invalidations().report(TrackerId::NONE);
         self.send_effects();
+        (self.scope, self.only_whole) = (None, false);
         // A new leader may commit before it has heard of the level.
         let at_its_time = Header { now: time, level: header.level.max(Level::TRANSACTIONS), ..header };
         let as_tried = Shared { events: EventFilter::OFF, bulk_max_bytes: BULK_MAX_BYTES_MAX, ..shared };
@@ -74,7 +93,13 @@ impl Execution<'_, '_> {
         let result = self.operate_all(work, client, call.filter(|_| work.answers).map(|call| &mut call.replies));
         self.set_context(header, shared);
         result?;
-        self.send_effects();
+        if let Some(effects) = &mut self.effects {
+            let shards = self
+                .shard
+                .locks
+                .with_locks(|locks| Vec::from_iter(locks.get(id).into_iter().flat_map(|it| &it.shards).map(|it| it.0)));
+            self.shard.events.feeds().send_part(effects, Some((id, &shards)));
+        }
         self.shard.events.invalidations().report(client.tracker());
         if self.shard.counters.planted.has(Bug::NoWakeAfterUnlock) {
             self.shard.events.blocked().take_changed();
@@ -98,13 +123,17 @@ impl Execution<'_, '_> {
         mut replies: Option<&mut Vec<Vec<u8>>>,
     ) -> StorageResult<()> {
         let _ignored = (!client.touch()).then(IgnoredAccesses::begin);
-        let mut reply_bytes = 0;
-        for operation in &work.operations {
-            let mut buffer = ReplyBuffer::default();
+        let (mut reply_bytes, mut buffer) = (0, ReplyBuffer::default());
+        for (position, operation) in work.operations.iter().enumerate() {
+            if position.is_multiple_of(LOOK_AHEAD_COMMANDS_MAX) {
+                self.store.prefetch(&look_ups(&work.operations[position..]));
+            }
+            buffer.take_back(0, false);
             buffer.limit(if replies.is_some() { client.room_behind(reply_bytes) } else { UNREAD_REPLY_MAX_BYTES });
             self.operate(operation, replies.is_some().then_some(client), &mut buffer.reply(client.protocol()))?;
-            if let Some(replies) = &mut replies {
-                let reply = if buffer.is_cut() { REPLY_OVER_LIMIT.to_vec() } else { buffer.into_vec() };
+            if let Some(replies) = replies.as_mut().filter(|_| *operation != Operation::EndArrivals) {
+                let reply =
+                    if buffer.is_cut() { REPLY_OVER_LIMIT.to_vec() } else { std::mem::take(&mut buffer).into_vec() };
                 reply_bytes += reply.len();
                 replies.push(reply);
             }
@@ -126,7 +155,7 @@ impl Execution<'_, '_> {
             Operation::Command { db, args } => {
                 let command = Command::parse(*db, args).ok_or_else(|| too_new("a prepared command".to_owned()))?;
                 let (spec, args) = (command.spec, &command.args[..]);
-                if !owns_keys(self.store, spec, args, false) {
+                if !spec.is_about_all_keys() && !owns_keys(self.store, spec, args, false) {
                     reply.error(NOT_OWNED);
                 } else if command.is_write() {
                     // The entry's own commands count upwards from its seed.
@@ -136,6 +165,7 @@ impl Execution<'_, '_> {
                     self.read(spec, *db, args, client.touch(), reply)?;
                 }
             }
+            Operation::EndArrivals => self.shard.slots.decline_arrivals(self.store),
             Operation::Put { key, .. } if !self.store.owns(slot_of(key)) => {
                 reply.error(NOT_OWNED);
             }

@@ -20,7 +20,7 @@ use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
 /// The answer to a script's command on keys of another shard.
-pub(in crate::shard) const NOT_OWNED: &str = "ERR Script attempted to access a non local key in a cluster node";
+pub const NOT_OWNED: &str = "ERR Script attempted to access a non local key in a cluster node";
 
 /// The answer to a script's command on a key that it has not declared, in a locked slot.
 const LOCKED_IN_SCRIPT: &str = "TRYAGAIN Script attempted to access an undeclared key that a transaction has locked";

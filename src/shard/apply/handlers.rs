@@ -249,6 +249,11 @@ impl Execution<'_, '_> {
         touch: bool,
         reply: &mut Reply<'_>,
     ) -> StorageResult<CommandOutcome> {
+        if spec.is_message() {
+            self.publish(spec, args);
+            reply.integer(0);
+            return Ok(CommandOutcome::Done);
+        }
         if self.may_take_long((spec, db, args)) {
             return self.aside(|this| this.read(spec, db, args, touch, reply));
         }

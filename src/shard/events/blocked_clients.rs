@@ -27,6 +27,7 @@
 //! change under the write lock. A change that happens while a client is being served is seen when the client goes back to
 //! waiting: then its keys are looked at once more.
 
+pub(in crate::shard) mod claims;
 mod offers;
 pub(in crate::shard) mod probes;
 mod readers;
@@ -44,7 +45,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::key_events::{KeyEvent, KeyIndex, KeySubscriber};
-use crate::clock;
 use crate::command::CommandOutcome;
 use crate::resp::ReplyBuffer;
 use crate::shard::ExecuteOptions;
@@ -88,7 +88,7 @@ struct BlockedClient {
     again: bool,
     /// It is being served although nobody knows yet whether there is something for it.
     is_speculative: bool,
-    /// It has stopped waiting while it was being served.
+    /// It has stopped waiting while it was being served, or takes a last look.
     is_leaving: bool,
     /// Clients with the same name cannot be served at the same time: they read a stream in the same group.
     group: Option<Vec<u8>>,
@@ -105,6 +105,7 @@ struct State {
     /// The same keys: an entry may change one thousands of times.
     seen: BTreeSet<(Db, Vec<u8>)>,
     last_order: u64,
+    claims: claims::Claims,
     /// How many of the clients read streams.
     readers: usize,
     /// Those that can become ready without a write: pending entries become idle enough for XREADGROUP with CLAIM.
@@ -134,6 +135,7 @@ impl State {
 pub struct BlockedClients {
     count: AtomicUsize,
     state: Mutex<State>,
+    has_claims: AtomicBool,
     /// The queue was full when somebody should have been served.
     retry: AtomicBool,
     /// Shared by the clients that wait for a slot to be taken, until they have entered.
@@ -167,8 +169,7 @@ impl BlockedClients {
     /// Enters a client, behind all who wait, or in the place that it had before.
     fn enter(&self, client: BlockedClient, order: Option<u64>) -> u64 {
         let mut state = self.state.lock();
-        let time = clock::now().0.unsigned_abs() << 20;
-        let fresh = time.max(state.last_order + 1);
+        let fresh = claims::arrival_order().max(state.last_order + 1);
         let order = order.filter(|order| !state.clients.contains_key(order)).unwrap_or(fresh);
         state.last_order = state.last_order.max(order);
         for (db, key) in &client.keys {

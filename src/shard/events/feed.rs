@@ -2,6 +2,8 @@
 //!
 //! A feed has every change since its images were taken, or it has ended. The state machine never waits for one.
 
+mod joining;
+
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,7 +13,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::command::effects::{Effects, request, word};
-use crate::types::{Db, SlotSet};
+use crate::shard::locks::TransactionId;
+use crate::types::{Db, ShardId, SlotSet};
+use joining::{Joining, Requests};
 
 /// The most skipped keys that a feed logs and counts.
 const SKIPPED_MAX_KEYS: usize = 1000;
@@ -27,6 +31,9 @@ pub struct Feed {
 struct State {
     bytes: Vec<u8>,
     taken_bytes: u64,
+    joining: Joining,
+    /// The shards that append to it.
+    shards: BTreeSet<ShardId>,
     /// The database that the stream has selected.
     db: Option<Db>,
     /// The reason why nothing is appended any more.
@@ -40,6 +47,25 @@ impl State {
         if self.skipped.len() < SKIPPED_MAX_KEYS && self.skipped.insert(what.to_owned()) {
             tracing::warn!("a Redis replica does not get {what}");
         }
+    }
+
+    /// Several requests become a transaction.
+    fn append(&mut self, requests: &Requests) {
+        if requests.len() > 1 {
+            self.bytes.extend(request(&[b"MULTI"]));
+        }
+        for (db, bytes) in requests {
+            self.select(*db);
+            self.bytes.extend_from_slice(bytes);
+        }
+        if requests.len() > 1 {
+            self.bytes.extend(request(&[b"EXEC"]));
+        }
+    }
+
+    fn release(&mut self) {
+        let requests = self.joining.release();
+        self.append(&requests);
     }
 
     fn select(&mut self, db: Db) {
@@ -57,8 +83,9 @@ impl Feed {
 
     /// Bytes that were ever appended.
     pub fn offset(&self) -> u64 {
-        let state = self.state.lock();
-        state.taken_bytes + state.bytes.len() as u64
+        let mut state = self.state.lock();
+        state.release();
+        state.taken_bytes + (state.bytes.len() + state.joining.bytes) as u64
     }
 
     /// Reports a key that the replica could not load, once.
@@ -84,6 +111,7 @@ impl Feed {
         loop {
             {
                 let mut state = self.state.lock();
+                state.release();
                 if !state.bytes.is_empty() {
                     state.taken_bytes += state.bytes.len() as u64;
                     return Ok(std::mem::take(&mut state.bytes));
@@ -98,7 +126,8 @@ impl Feed {
         let mut state = self.state.lock();
         if state.end.is_none() {
             change(&mut state);
-            if state.bytes.len() > self.max_bytes {
+            if state.bytes.len() + state.joining.bytes > self.max_bytes {
+                state.joining = Joining::default();
                 (state.bytes, state.end) = (Vec::new(), Some("it is over its client-output-buffer-limit"));
             }
             self.changed.notify_one();
@@ -120,7 +149,8 @@ impl Feeds {
         self.any.load(Relaxed)
     }
 
-    pub(in crate::shard) fn add(&self, feed: &Arc<Feed>, owned: &SlotSet) {
+    pub(in crate::shard) fn add(&self, feed: &Arc<Feed>, shard: ShardId, owned: &SlotSet) {
+        feed.state.lock().shards.insert(shard);
         let mut list = self.list.lock();
         list.retain(|(feed, _)| feed.strong_count() > 0);
         list.push((Arc::downgrade(feed), owned.clone()));
@@ -130,25 +160,28 @@ impl Feeds {
     /// Moves effects to all feeds. Several become a transaction.
     #[cold]
     pub(in crate::shard) fn send(&self, effects: &mut Effects) {
+        self.send_part(effects, None);
+    }
+
+    /// The same for what may be this shard's part of a transaction across shards.
+    #[cold]
+    pub(in crate::shard) fn send_part(&self, effects: &mut Effects, transaction: Option<(TransactionId, &[ShardId])>) {
         for what in effects.take_skipped() {
             self.change(|state| state.skip(&what));
         }
         let Some(requests) = effects.take() else {
             return self.end("a change is too large or cannot be expressed as a command");
         };
-        if requests.is_empty() {
+        if requests.is_empty() && transaction.is_none() {
             return;
         }
         self.change(|state| {
-            if requests.len() > 1 {
-                state.bytes.extend(request(&[b"MULTI"]));
-            }
-            for (db, bytes) in &requests {
-                state.select(*db);
-                state.bytes.extend_from_slice(bytes);
-            }
-            if requests.len() > 1 {
-                state.bytes.extend(request(&[b"EXEC"]));
+            let parts = |shards: &[ShardId]| shards.iter().filter(|shard| state.shards.contains(shard)).count();
+            let whole = transaction.map(|(id, shards)| (id, parts(shards))).filter(|&(_, parts)| parts > 1);
+            if whole.is_none() && state.joining.is_empty() {
+                state.append(&requests);
+            } else {
+                state.joining.hold(std::ptr::from_ref(self).addr(), whole, requests.clone());
             }
         });
     }

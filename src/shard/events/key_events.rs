@@ -74,12 +74,7 @@ impl KeyBefore {
 }
 
 /// The keys that a command reads or writes, each once.
-pub(in crate::shard) fn used_keys<'k>(
-    spec: &CommandSpec,
-    db: Db,
-    databases: u16,
-    args: &[&'k [u8]],
-) -> Vec<(Db, &'k [u8])> {
+pub(crate) fn used_keys<'k>(spec: &CommandSpec, db: Db, databases: u16, args: &[&'k [u8]]) -> Vec<(Db, &'k [u8])> {
     let mut keys: Vec<_> =
         keys_of(spec, args).unwrap_or_default().iter().map(|&(index, _)| (db, args[index])).collect();
     if matches!(spec.databases, Databases::Destination(_))
@@ -165,7 +160,7 @@ pub(in crate::shard) fn is_there(store: &Store, now: UnixMs, db: Db, key: &[u8])
 }
 
 /// The keys that a write may change, by its declaration and its arguments.
-pub(in crate::shard) enum ChangedKeys<'a> {
+pub(crate) enum ChangedKeys<'a> {
     /// These keys.
     Keys(SmallVec<[(Db, &'a [u8]); 4]>),
     /// Any key of these databases.
@@ -175,12 +170,7 @@ pub(in crate::shard) enum ChangedKeys<'a> {
 }
 
 /// Finds the keys that a write may change. A command that names no key is taken to change any.
-pub(in crate::shard) fn changed_keys<'a>(
-    spec: &CommandSpec,
-    db: Db,
-    databases: u16,
-    args: &[&'a [u8]],
-) -> ChangedKeys<'a> {
+pub(crate) fn changed_keys<'a>(spec: &CommandSpec, db: Db, databases: u16, args: &[&'a [u8]]) -> ChangedKeys<'a> {
     match spec.databases {
         Databases::Whole(which) => return ChangedKeys::Databases(which(db, args)),
         Databases::All => return ChangedKeys::All,

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Events;
 use super::key_events::{ChangedKeys, changed_keys, is_there};
 use crate::command::events::{EventClass, EventFilter, Notification};
-use crate::command::{Access, CommandSpec, Handler, ReadContext, ServerCommand, WriteContext, keys_of};
+use crate::command::{Access, CommandSpec, ReadContext, WriteContext, keys_of};
 use crate::pubsub::PubSub;
 use crate::storage::store::Store;
 use crate::storage::{Address, Engine, KeyMeta};
@@ -128,10 +128,10 @@ pub(in crate::shard) fn misses_of_read(
 pub(in crate::shard) fn publish(pubsub: &PubSub, filter: EventFilter, name: &str, db: Db, key: &[u8]) {
     if filter.has_keyspace_channels() {
         let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
-        pubsub.publish(&channel, name.as_bytes());
+        pubsub.publish_event(&channel, name.as_bytes());
     }
     if filter.has_keyevent_channels() {
-        pubsub.publish(format!("__keyevent@{}__:{name}", db.0).as_bytes(), key);
+        pubsub.publish_event(format!("__keyevent@{}__:{name}", db.0).as_bytes(), key);
     }
 }
 
@@ -174,10 +174,6 @@ impl Events {
 
     /// Sends the message of a script's PUBLISH or SPUBLISH.
     pub(in crate::shard) fn publish_for_script(&self, spec: &CommandSpec, args: &[&[u8]]) {
-        if matches!(spec.handler, Handler::Server(ServerCommand::Spublish)) {
-            self.channels.publish_sharded(args[1], args[2]);
-        } else {
-            self.channels.publish(args[1], args[2]);
-        }
+        self.channels.publish_to(spec.name == "SPUBLISH", args[1], args[2]);
     }
 }

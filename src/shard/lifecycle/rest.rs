@@ -67,6 +67,7 @@ fn is_idle(shard: &Shard, ticked: LogIndex) -> bool {
         || shard.log.is_stalled().is_some();
     let is_awaited = !shard.queue.is_idle()
         || shard.events.blocked().any()
+        || shard.events.blocked().has_claims()
         || (shard.queue.knows_locks() && shard.locks.locked_slots() > 0);
     if is_troubled || is_awaited {
         return false;

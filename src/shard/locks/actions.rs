@@ -17,6 +17,7 @@ use crate::shard::Shard;
 use crate::shard::apply::outcome::{LEFT_OUT, conclude};
 use crate::shard::events::key_events::is_there;
 use crate::shard::events::notifications::{AbsentKeys, misses_of_read};
+use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::stats::counters::Tally;
 use crate::storage::store::{Fork, Store};
 use crate::storage::{Address, Object, StorageError};
@@ -65,10 +66,12 @@ impl Setting<'_> {
         source: (&Store, Db),
         Command { spec, args, .. }: &Command<'_>,
         reply: &mut Reply<'_>,
-        tally: &mut Tally,
+        (rng, tally): (&mut Rng, &mut Tally),
     ) -> Result<Vec<Event>, Response> {
         self.read(source, |context| {
+            context.rng.set(*rng);
             self.shard.execute_read(spec, context, args, reply, tally).map_err(failed)?;
+            *rng = context.rng.get();
             let misses = self.shared.events.has(EventClass::KeyMiss).then(|| misses_of_read(context, spec, args));
             Ok(Event::all_of(self.shared.events, misses.unwrap_or_default()))
         })
@@ -92,8 +95,9 @@ fn level() -> Level {
 }
 
 /// What the actions of a run have written and fetched.
-#[derive(Default)]
 pub(super) struct Trial {
+    /// Each run of a transaction draws the same members, and so finds the same keys.
+    rng: Rng,
     /// Made at the first write.
     fork: Option<Fork>,
     fetched_bytes: u64,
@@ -102,6 +106,10 @@ pub(super) struct Trial {
 }
 
 impl Trial {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { rng: Rng::new(seed), fork: None, fetched_bytes: 0, reply_bytes: 0 }
+    }
+
     /// Runs the actions that have no outcome yet, one at least, for about `turn` at most. After an error the trial is useless.
     pub(super) fn run(
         &mut self,
@@ -120,7 +128,7 @@ impl Trial {
                 if self.bytes() > setting.max_bytes {
                     return Err(Response::TooLarge);
                 }
-                if begun.elapsed() >= turn {
+                if outcomes.len() < actions.len() && begun.elapsed() >= turn {
                     break;
                 }
             }
@@ -205,8 +213,11 @@ impl Trial {
         if command.spec.is_about_all_keys() {
             return self.read_all_keys(setting, command, reply, tally).map(|()| Vec::new());
         }
+        let mut rng = self.rng;
         let store = self.store_of(setting, &command.keys(setting.shared.databases))?;
-        setting.execute_read((store, command.db), command, reply, tally)
+        let events = setting.execute_read((store, command.db), command, reply, (&mut rng, tally));
+        self.rng = rng;
+        events
     }
 
     /// Returns whether the write has changed its keys, whether it must be prepared, and its events.
@@ -219,15 +230,17 @@ impl Trial {
     ) -> Result<(bool, bool, Vec<Event>), Response> {
         let Setting { shard, shared, time, max_bytes, .. } = *setting;
         let (spec, args, keys) = (command.spec, &command.args[..], command.keys(shared.databases));
-        let (Handler::Write(handler), false) = (spec.handler, command.combines(&keys)) else {
-            return Err(Response::refused(INVALID));
-        };
+        let Handler::Write(handler) = spec.handler else { return Err(Response::refused(INVALID)) };
+        if command.spans_engines(shard, &keys) {
+            return Err(Response::refused(KEYS_ARE_MOVING));
+        }
         // The handler refuses an offset beyond `proto-max-bulk-len` itself. BITFIELD's estimate takes values for offsets.
         let offset_bytes = if matches!(spec.growth, Growth::Offset(_)) { spec.growth.bytes(args) } else { 0 };
         let bulk_max_bytes = shared.bulk_max_bytes.unsigned_abs();
         if offset_bytes > max_bytes && offset_bytes < bulk_max_bytes && spec.name != "BITFIELD" {
             return Err(Response::TooLarge);
         }
+        let mut rng = self.rng;
         let fork = self.fork_of(setting, &keys)?;
         let store = fork.store_mut();
         // The commit removes them too, as before any write.
@@ -240,7 +253,6 @@ impl Trial {
             }
         }
         let has_removed = !notifications.is_empty();
-        let mut rng = Rng::new(shard.counters.next_read_seed());
         let mut context = WriteContext::new(store, command.db, time, level(), &shared, &mut rng);
         context.store.begin_command();
         let absent = AbsentKeys::before(&context, spec, args);
@@ -261,6 +273,7 @@ impl Trial {
             Some(Replacement::Swap(a, b)) => fork.note_swap(a, b),
             None => {}
         }
+        self.rng = rng;
         Ok((has_changed, must_prepare, Event::all_of(shared.events, notifications)))
     }
 

@@ -36,8 +36,8 @@ pub enum Call {
     },
     /// To any replica. Responds with [`Response::Tried`].
     Try(Try),
-    /// To the leader: waits until the keys' slots are unlocked, then reads and watches the keys at one moment. Their
-    /// notifications are published at once. Responds with [`Response::Observed`].
+    /// To the leader: waits until the keys' slots are unlocked, then reads and watches the keys at one moment. Below level 6
+    /// their notifications are published at once. Responds with [`Response::Observed`].
     Observe {
         /// The watch of an earlier call to add the keys to; `None` begins one. It ends by itself after some seconds.
         watch: Option<WatchId>,
@@ -78,8 +78,8 @@ impl From<Step> for Call {
 
 /// Steps for one log entry. They are all proposed or none is, and each is taken whatever the one before it has answered.
 ///
-/// A prepared write has one key in one database, or divides by key, so MOVE and COPY cannot be prepared. All its keys are in the
-/// slots of its `Prepare`. SWAPDB can be prepared too, and a flush on a shard that has all slots.
+/// All keys of a prepared write are in the slots of its `Prepare`. Unless it divides by key, they are in one engine, and below
+/// level 6 there is only one. A transaction that has all slots of all shards can prepare a flush or SWAPDB.
 #[derive(Clone, Debug, Default, PartialEq, Encode, Decode)]
 pub struct Steps {
     /// The steps, in order.
@@ -298,6 +298,8 @@ pub enum Response {
     Behind,
     /// The steps may or may not be applied, now or later.
     Unknown,
+    /// Since level 6: like `Busy`, while a transaction on this shard is renewing its locks.
+    Occupied,
 }
 
 impl Response {

@@ -1,7 +1,8 @@
 //! A command of a transaction, checked and with its keys.
 
-use super::step::{Operation, Step};
+use super::step::{Operation, Step, Work};
 use crate::command::{CommandSpec, Flags, Handler, Shards, find};
+use crate::shard::Shard;
 use crate::shard::events::key_events::used_keys;
 use crate::types::Db;
 
@@ -37,9 +38,22 @@ impl<'a> Command<'a> {
         used_keys(self.spec, self.db, databases, &self.args)
     }
 
-    /// Whether it reads one of its `keys` to write another. These may be in different engines, which no log entry may combine.
-    pub(super) fn combines(&self, keys: &[(Db, &[u8])]) -> bool {
-        self.is_write() && keys.len() > 1 && !matches!(self.spec.shards, Shards::ByKey { .. })
+    /// Whether it reads one of its `keys` to write another in a different engine, which no log entry may do.
+    pub(super) fn spans_engines(&self, shard: &Shard, keys: &[(Db, &[u8])]) -> bool {
+        let combines = self.is_write() && keys.len() > 1 && !matches!(self.spec.shards, Shards::ByKey { .. });
+        combines && shard.spans_engines(self.spec, self.db, &self.args)
+    }
+}
+
+impl Work {
+    /// Whether it has a flush or a swap.
+    pub(in crate::shard) fn replaces_databases(&self) -> bool {
+        self.operations.iter().any(|operation| match operation {
+            Operation::Command { args, .. } => {
+                args.first().and_then(|name| find(name)).is_some_and(CommandSpec::is_about_all_keys)
+            }
+            Operation::Put { .. } | Operation::EndArrivals => false,
+        })
     }
 }
 
@@ -48,7 +62,7 @@ impl Step {
     pub fn prepares_writes(&self) -> bool {
         let writes = |operation: &Operation| match operation {
             Operation::Command { db, args } => Command::parse(*db, args).is_none_or(|command| command.is_write()),
-            Operation::Put { .. } => true,
+            Operation::Put { .. } | Operation::EndArrivals => true,
         };
         matches!(self, Self::Prepare { work, .. } if work.operations.iter().any(writes))
     }

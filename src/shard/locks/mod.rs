@@ -54,6 +54,7 @@ pub use step::{Answer, Basis, Operation, Step, TransactionId, Work};
 
 use super::Shard;
 use crate::clock;
+use crate::limits::{DRIVER_SILENCE_MAX, LOCK_WAIT_MAX};
 use crate::stats::planted::Bug;
 use crate::storage::store::Store;
 use crate::types::{ShardId, Slot, UnixMs};
@@ -76,6 +77,8 @@ struct Known {
     locks: Locks,
     /// When this replica applied the last step that advanced each transaction.
     advanced_at: BTreeMap<TransactionId, Instant>,
+    /// When a driver last renewed locks here.
+    renewed_at: Option<Instant>,
 }
 
 /// A transaction that a replica has not finished.
@@ -115,8 +118,15 @@ impl Locking {
 
     /// Notes that a transaction's driver is still at work.
     pub fn renew(&self, id: TransactionId) {
-        self.known.write().advanced_at.entry(id).and_modify(|at| *at = clock::instant());
         self.trials.renew(id);
+        let Known { advanced_at, renewed_at, .. } = &mut *self.known.write();
+        advanced_at.entry(id).and_modify(|at| *at = *renewed_at.insert(clock::instant()));
+    }
+
+    /// Whether a long transaction is making progress and none is stuck. Those who wait for a lock go on waiting then.
+    pub(super) fn is_occupied(&self) -> bool {
+        let is_renewed = self.known.read().renewed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
+        is_renewed && self.open_transactions(LOCK_WAIT_MAX).iter().all(|it| it.slots.is_empty())
     }
 
     /// Ends the delay of the `Commit` steps that wait for another entry.
@@ -245,7 +255,7 @@ impl Shard {
         let taken: Vec<Slot> = locks.locked_slots().collect();
         self.show_locks(store, &taken, &freed, locks.oldest());
         let advanced_at = locks.transactions().map(|transaction| (transaction.id, now)).collect();
-        *known = Known { locks, advanced_at };
+        *known = Known { locks, advanced_at, renewed_at: None };
     }
 
     /// Tells the store and the line which slots have changed.

@@ -11,6 +11,7 @@ use super::command::{Command, INVALID};
 use super::line::Mode;
 use crate::clock;
 use crate::command::Group;
+use crate::level::Level;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::shard::events::key_events::is_there;
 use crate::shard::{Shard, WatchId};
@@ -140,14 +141,16 @@ impl Setting<'_> {
             return Response::TooLarge;
         }
         let mut outcomes = Vec::with_capacity(actions.len());
-        if let Err(failure) = Trial::default().run(self, actions, Duration::MAX, &mut outcomes) {
+        if let Err(failure) =
+            Trial::new(self.shard.counters.next_read_seed()).run(self, actions, Duration::MAX, &mut outcomes)
+        {
             return failure;
         }
         let keys = keys.iter().map(|&(db, key)| (db, key, is_there(self.store, self.time, db, key)));
         let Some(watch) = self.shard.events.watches().watch(watch, term, Some(OBSERVATION_LASTS), keys) else {
             return Response::Lost;
         };
-        for outcome in &mut outcomes {
+        for outcome in outcomes.iter_mut().filter(|_| !Level::LONG_TRANSACTIONS.is_in_force()) {
             if let Outcome::Replied { events, .. } = outcome {
                 self.shard.publish_events(&std::mem::take(events));
             }

@@ -14,9 +14,10 @@ use crate::clock;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{Flags, find};
 use crate::fail_point::FailPoint;
-use crate::limits::{LOCK_STEPS_MAX_BYTES, PROPOSAL_QUEUE_MAX_BYTES};
+use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, LOCK_STEPS_MAX_BYTES, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::runtime::block_in_place;
 use crate::shard::events::key_events::KeySubscriber;
+use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::time::TICK;
 use crate::shard::{Admission, DISK_FULL, Shard, Write};
 use crate::stats::planted::Bug;
@@ -38,12 +39,14 @@ const BELOW_LEVEL: &str =
 #[derive(Default)]
 struct Demand {
     adds_data: bool,
+    flushes: bool,
     refusal: Option<&'static str>,
 }
 
 impl Demand {
     fn add(&mut self, admission: Admission<'_>, write @ (spec, _, args): Write<'_>) {
         self.adds_data |= spec.judged_as(args).flags.has(Flags::DENYOOM);
+        self.flushes |= spec.is_flush();
         self.refusal = self.refusal.or_else(|| admission.refusal(write));
     }
 }
@@ -78,6 +81,21 @@ fn fail_point(step: &Step) -> Option<FailPoint> {
     }
 }
 
+/// An engine on disk would hold all keys in memory to remove them one by one, as a flush does beside migrating slots. Returns
+/// false if a large flush has to wait for the end of a hand-over.
+async fn make_way_for_flush(shard: &Shard, steps: &mut [Step]) -> bool {
+    let Some(Step::Prepare { work, slots, .. }) = steps.first_mut() else { return true };
+    if !shard.keyspaces.has_row_engines() || !work.replaces_databases() {
+        return true;
+    }
+    let store = shard.wait_for_read().await;
+    if slots.iter().map(|&slot| store.slot_usage(slot).keys).sum::<u64>() <= FLUSH_BY_KEY_MAX_KEYS {
+        return true;
+    }
+    work.operations.insert(0, Operation::EndArrivals);
+    !store.has_given()
+}
+
 /// Wakes the proposer when it is dropped.
 struct Due<'a>(&'a Shard);
 
@@ -104,7 +122,7 @@ async fn propose_after<T>(shard: &Shard, delay: impl Future, mut response: impl 
 
 impl Steps {
     pub(super) async fn propose(self, shard: &Arc<Shard>) -> Response {
-        let Steps { steps, wait_ms, client, events, is_admitted } = self;
+        let Steps { mut steps, wait_ms, client, events, is_admitted } = self;
         if !shard.is_leader() {
             return shard.not_leading();
         }
@@ -112,6 +130,9 @@ impl Steps {
             return Response::refused(BELOW_LEVEL);
         }
         let until = clock::instant() + Duration::from_millis(wait_ms).min(WAIT_MAX);
+        if !make_way_for_flush(shard, &mut steps).await {
+            return Response::Moved(Vec::new());
+        }
         let admission = StepAdmission { shard, steps: &steps, is_admitted };
         let encoded = match admission.admit().await {
             Ok(encoded) => encoded,
@@ -186,7 +207,8 @@ impl StepAdmission<'_> {
         while work_bytes > 0 && shard.waiting_bytes() > PROPOSAL_QUEUE_MAX_BYTES {
             shard.room().await;
         }
-        let has_room = shard.space.admit_steps_to_disk(encoded.len(), demand.adds_data);
+        let has_room = shard.space.admit_steps_to_disk(encoded.len(), demand.adds_data)
+            || (demand.flushes && !demand.adds_data && shard.space.admits_flush(encoded.len()));
         if has_room { Ok(encoded) } else { Err(Response::refused(DISK_FULL)) }
     }
 
@@ -216,13 +238,14 @@ impl StepAdmission<'_> {
                     let command = Command::parse(*db, args)?;
                     let keys = command.keys(databases);
                     demand.add(admission, (command.spec, *db, &command.args));
+                    if command.spans_engines(shard, &keys) {
+                        demand.refusal = Some(KEYS_ARE_MOVING);
+                    }
                     (work.answers || command.is_write())
-                        && (!command.spec.is_about_all_keys()
-                            || command.spec.is_swap()
-                            || (command.spec.is_flush() && slots.is_all()))
-                        && !command.combines(&keys)
+                        && (!command.spec.is_about_all_keys() || command.is_write())
                         && keys.iter().all(|(_, key)| slots.contains(slot_of(key)))
                 }
+                Operation::EndArrivals => true,
                 Operation::Put { db, key, object, .. } => {
                     demand.add(admission, (find(b"SET")?, *db, &[b"SET", key, object]));
                     slots.contains(slot_of(key)) && Object::decode(object).is_ok()
@@ -277,6 +300,9 @@ impl StepAdmission<'_> {
     fn busy(&self) -> Response {
         if !self.shard.is_leader() {
             return self.shard.not_leading();
+        }
+        if self.shard.locks.is_occupied() {
+            return Response::Occupied;
         }
         let answers = vec![Answer::Busy { epoch: self.shard.locks.epoch() }; self.steps.len()];
         Response::Stepped { answers, index: self.shard.applied_index(), replies: Vec::new() }

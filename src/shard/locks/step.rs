@@ -45,7 +45,7 @@ pub struct Basis {
 /// A part of a transaction's work on one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Operation {
-    /// A command with one key, or one that divides by key, narrowed to this shard. It may be a read if [`Work::answers`].
+    /// A command whose keys are on this shard. It may be a read if [`Work::answers`].
     Command {
         /// The database.
         db: Db,
@@ -63,6 +63,9 @@ pub enum Operation {
         /// Its encoded value.
         object: Vec<u8>,
     },
+    /// Since level 6: ends the migrations to this shard, so that a large flush can drop whole databases. The leader adds it,
+    /// and it has no reply.
+    EndArrivals,
 }
 
 impl Operation {
@@ -71,6 +74,7 @@ impl Operation {
         match self {
             Self::Command { args, .. } => args.iter().map(Vec::len).sum(),
             Self::Put { key, object, .. } => key.len() + object.len(),
+            Self::EndArrivals => 0,
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::fail_point::FailPoint;
 use crate::limits::TURN_MAX_NS;
 use crate::shard::Shard;
 use crate::storage::store::Store;
+use crate::types::rng::Rng;
 
 /// How long a trial holds the store at a time.
 const TURN: Duration = Duration::from_nanos(TURN_MAX_NS);
@@ -37,7 +38,8 @@ impl Trials {
     fn begin_call(&self, call: &Try) -> bool {
         let (mut all, used_at) = (self.0.lock(), clock::instant());
         if call.calls_before == 0 && all.get(&call.id).is_none_or(|running| running.run < call.run) {
-            all.insert(call.id, Running { run: call.run, call: 0, used_at, trial: Arc::default() });
+            let trial = Arc::new(Mutex::new(Trial::new(call.id.origin ^ Rng::new(call.id.number).next_u64())));
+            all.insert(call.id, Running { run: call.run, call: 0, used_at, trial });
             return true;
         }
         let Some(running) = all.get_mut(&call.id) else { return false };
@@ -82,7 +84,8 @@ impl Trials {
 }
 
 impl Try {
-    pub(super) async fn run(&self, shard: &Shard) -> Response {
+    /// Runs it on a replica.
+    pub async fn run(&self, shard: &Shard) -> Response {
         if shard.applied_index() < self.after {
             let applied =
                 tokio::time::timeout(Duration::from_millis(self.wait_ms), shard.group().wait_applied(self.after));

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::Phase;
 use super::line::{Mode, Ticket};
+use super::{Phase, Work};
 use crate::clock;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::raft::Role;
@@ -30,14 +30,16 @@ impl Shard {
 
     /// Waits for the end of the transactions that are prepared now, whose clients may have been answered. A read of all keys
     /// passes locks, and would miss their writes. Returns false if they last too long.
-    pub(in crate::shard) async fn outwait_prepared(&self) -> bool {
+    pub(in crate::shard) async fn outwait_prepared(&self, matters: fn(&Work) -> bool) -> bool {
         const POLL: Duration = Duration::from_millis(1);
         let until = clock::instant() + LOCK_WAIT_MAX;
-        let mut ids: Vec<_> = self.locks.with_locks(|locks| locks.transactions().map(|it| it.id).collect());
+        let mut ids: Vec<_> = self
+            .locks
+            .with_locks(|locks| locks.transactions().filter(|it| matters(&it.work)).map(|it| it.id).collect());
         loop {
             self.locks
                 .with_locks(|locks| ids.retain(|id| locks.get(*id).is_some_and(|it| it.phase == Phase::Prepared)));
-            if ids.is_empty() || clock::instant() >= until {
+            if ids.is_empty() || (clock::instant() >= until && !self.locks.is_occupied()) {
                 return ids.is_empty();
             }
             self.locks.hasten_commits();
@@ -51,9 +53,17 @@ impl Shard {
         if ticket.is_granted() {
             return Some(ticket);
         }
-        if clock::instant() >= until {
+        // Whoever takes locks may hold others meanwhile, and asks again instead.
+        let is_patient = || mode == Mode::Shared && self.locks.is_occupied();
+        if clock::instant() >= until && !is_patient() {
             return None;
         }
+        let time_is_over = async {
+            tokio::time::sleep_until(until.into()).await;
+            while is_patient() {
+                tokio::time::sleep(LOCK_WAIT_MAX).await;
+            }
+        };
         self.counters.cross_shard.lock_waits.fetch_add(1, Relaxed);
         let mut leadership = self.leadership();
         let other_leads = async {
@@ -63,7 +73,7 @@ impl Shard {
             biased;
             () = ticket.granted() => true,
             () = other_leads => false,
-            () = tokio::time::sleep_until(until.into()) => false,
+            () = time_is_over => false,
         };
         is_granted.then_some(ticket)
     }

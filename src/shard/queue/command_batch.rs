@@ -113,7 +113,9 @@ impl CommandBatch {
 
     /// Whether one of its scripts may publish a message.
     pub fn may_publish(&self) -> bool {
-        !self.is_read_only() && self.sources.values().any(|source| source.usage().may_publish)
+        let has_message =
+            self.is_part && self.ops.iter().any(|op| matches!(op, Op::Read { spec, .. } if spec.is_message()));
+        has_message || (!self.is_read_only() && self.sources.values().any(|source| source.usage().may_publish))
     }
 
     /// Whether a command may need more memory: such are refused when there is too little.

@@ -209,7 +209,7 @@ impl Shard {
         if self.barrier(ReadPolicy::Follower).await.is_err() {
             return false;
         }
-        let _ = tokio::time::timeout(PREPARED_WAIT_MAX, self.outwait_prepared()).await;
+        let _ = tokio::time::timeout(PREPARED_WAIT_MAX, self.outwait_prepared(|_| true)).await;
         true
     }
 
@@ -249,6 +249,9 @@ impl Shard {
         if self.reads.prefetches_rows() && (self.is_leader() || (reads_anywhere && batch.is_read_only())) {
             Box::pin(self.prefetch_rows(batch)).await;
         }
+        if self.events.blocked().may_be_overtaken_by(batch) {
+            Box::pin(crate::shard::events::blocked_clients::probes::yield_to_claims(self, batch)).await;
+        }
         if let Some(watch) = batch.condition {
             batch.watched_slots = self.watched_slots(watch);
         }
@@ -260,7 +263,7 @@ impl Shard {
             let mut ticket = None;
             if must_wait {
                 let until = *deadline.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
-                if clock::instant() < until {
+                if clock::instant() < until || self.locks.is_occupied() {
                     ticket = Box::pin(self.wait_in_line(batch.needs().to_vec(), Mode::Shared, until)).await;
                 }
                 if ticket.is_none() {
@@ -322,7 +325,7 @@ impl Shard {
             return match self.barrier(policy).await {
                 Ok(told) => {
                     let may_miss = self.locks.has_locks() && policy != ReadPolicy::Stale && batch.is_about_all_keys();
-                    if may_miss && !Box::pin(self.outwait_prepared()).await {
+                    if may_miss && !Box::pin(self.outwait_prepared(|_| true)).await {
                         return Executed::Refused(SLOTS_LOCKED);
                     }
                     self.read_batch(batch, (term, asked_at, told), barrier_at, mailbox, options).await

@@ -21,7 +21,7 @@ use crate::limits::LOCK_WAIT_MAX;
 use crate::shard::Shard;
 use crate::shard::apply::Execution;
 use crate::shard::events::key_events::KeyEvent;
-use crate::shard::locks::Mode;
+use crate::shard::locks::{Mode, Work};
 use crate::shard::log_entry::Encoder;
 use crate::shard::queue::completion;
 use crate::storage::store::Store;
@@ -50,6 +50,12 @@ impl Shard {
             if ticket.is_none() {
                 return Some(Answer::Refused);
             }
+        }
+        // A prepared flush or swap concerns the slots that the shard has now. Their source may have executed it already.
+        if matches!(step, Step::Take { .. })
+            && !(self.read_barrier().await && self.outwait_prepared(Work::replaces_databases).await)
+        {
+            return None;
         }
         let step = crate::codec::encode(&(term, step)).ok()?;
         let (answer, answered) = tokio::sync::oneshot::channel();

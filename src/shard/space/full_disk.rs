@@ -134,6 +134,11 @@ impl Space {
         self.admit_bytes(bytes, || !adds_data && self.takes_deletions())
     }
 
+    /// Whether a flush can be logged. It may use the last of the reserve.
+    pub(in crate::shard) fn admits_flush(&self, bytes: usize) -> bool {
+        self.log.is_stalled().is_none() && self.log.fits_reserve(bytes)
+    }
+
     #[inline]
     fn admit_bytes(&self, bytes: usize, may_use_reserve: impl FnOnce() -> bool) -> bool {
         (!self.refuses_growth() && self.log.admit(bytes)) || (may_use_reserve() && self.log.fits_reserve(bytes))

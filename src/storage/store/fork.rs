@@ -1,6 +1,8 @@
 //! A private copy of some keys of a store, on which commands are tried.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use hashbrown::HashSet;
 
 use super::Store;
 use crate::storage::rows::RowEngine;
@@ -14,7 +16,7 @@ use crate::types::{Db, SlotSet, UnixMs};
 /// Once these are closed or replaced, reading a collection from them fails with an error that is no damage.
 pub struct Fork {
     store: Store,
-    included: BTreeMap<Db, BTreeSet<Vec<u8>>>,
+    included: BTreeMap<Db, HashSet<Vec<u8>>>,
     /// The databases that were flushed or swapped here, each with the real one that has its other keys.
     origins: BTreeMap<Db, Option<Db>>,
     /// Bytes of the included keys' names.

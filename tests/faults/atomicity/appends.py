@@ -5,10 +5,12 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from harness import ReplyError
+
 from . import serial
 from .history import Append, Outcome, Read, Step, Transaction
 from .load import Operation, Workload
-from .session import Command, Failed, Session
+from .session import Command, Failed, Session, classify
 
 KEYS = 6
 # The keys in use move on by one after so many steps, which keeps the lists and so the history short.
@@ -42,7 +44,8 @@ class Appends(Workload):
         self.numbers = itertools.count()
 
     def operations(self) -> Sequence[Operation]:
-        return [self.multi, self.watch, self.declared, self.undeclared, self.read_only, self.push, self.read]
+        singles = [self.push, self.read, self.pipeline]
+        return [self.multi, self.watch, self.declared, self.undeclared, self.read_only, *singles]
 
     def draw(self, session: Session, count: int, writes: float = 0.6, ahead: int = 0) -> list[Step]:
         steps: list[Step] = []
@@ -103,6 +106,26 @@ class Appends(Workload):
         steps = self.draw(session, 1, writes=0)
         self.record("LRANGE", steps, lambda: [session.call(*command(steps[0]))])
 
+    def pipeline(self, session: Session) -> None:
+        """Each command is a transaction of its own, which must follow the one before it."""
+        steps = self.draw(session, session.chance.choice([2, 3, 6]), writes=session.chance.choice([0, 0.6, 1]))
+        begun, previous, failure = time.monotonic(), None, None
+        try:
+            replies = session.exchange([*map(command, steps)])
+        except Failed as lost:
+            self.history.extend([Transaction([it], begun, time.monotonic(), lost.outcome, "pipeline") for it in steps])
+            raise
+        ended = time.monotonic()
+        for step, reply in zip(steps, replies, strict=True):
+            if isinstance(reply, ReplyError):
+                failure = session.fail(classify(str(reply)), reply)
+                self.history.append(Transaction([step], begun, ended, failure.outcome, "pipeline"))
+            else:
+                previous = Transaction([answered(step, reply)], begun, ended, way="pipeline", previous=previous)
+                self.history.append(previous)
+        if failure:
+            raise failure
+
     def check(self, session: Session) -> None:
         keys = sorted({step.key for transaction in self.history for step in transaction.steps})
         lists = session.multi([command(Read(key)) for key in keys])
@@ -110,3 +133,30 @@ class Appends(Workload):
         now = time.monotonic()
         self.history.append(Transaction([Read(*item) for item in final.items()], now, now, way="final read"))
         serial.check(self.history, final)
+
+
+class Skews(Appends):
+    """Transactions on one shard that watch one slot and write another, beside transactions across shards."""
+
+    def operations(self) -> Sequence[Operation]:
+        return [self.watch_neighbor, self.write_across, self.read_back]
+
+    def step(self, tag: str, writes: bool) -> Step:
+        """The tags b and f are in the first quarter of the slots, and a in the last."""
+        number = next(self.numbers)
+        key = f"{{{tag}}}{self.prefix}:{number // STEPS_FOR_A_KEY}"
+        return Append(key, number) if writes else Read(key)
+
+    def watch_neighbor(self, session: Session) -> None:
+        read, write = self.step("b", False), self.step("f", True)
+        self.record(
+            "WATCH", [read, write], lambda: session.watch([read.key], [command(read)]) + session.multi([command(write)])
+        )
+
+    def write_across(self, session: Session) -> None:
+        self.script(session, [self.step("b", True), self.step("a", True)], 2)
+        self.read_back(session)
+
+    def read_back(self, session: Session) -> None:
+        step = self.step("f", False)
+        self.record("LRANGE", [step], lambda: [session.call(*command(step))])

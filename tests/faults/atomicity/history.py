@@ -48,6 +48,8 @@ class Transaction:
     ended: float
     outcome: Outcome = Outcome.DONE
     way: str = "transaction"
+    # The request before it in its pipeline, if both were answered.
+    previous: "Transaction | None" = None
 
     def __str__(self) -> str:
         steps = "; ".join(map(str, self.steps))

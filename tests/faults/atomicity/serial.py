@@ -32,7 +32,10 @@ def check(history: Sequence[Transaction], final: Lists) -> None:
     for key, numbers in writers.items():
         for first, second in zip(numbers, numbers[1:], strict=False):
             depend(first, second, f"appended to {key} before")
+    positions = {id(transaction): number for number, transaction in enumerate(history)}
     for number, transaction in enumerate(history):
+        if transaction.previous:
+            depend(positions[id(transaction.previous)], number, "was sent on its connection before")
         check_whole(transaction, places)
         for key, length in check_steps(transaction, final, places):
             numbers = writers.get(key, [])

@@ -100,6 +100,8 @@ impl Writer<'_> {
         let mut replies = ReplyBuffer::default();
         let options = ExecuteOptions { protocol: Protocol::Resp2, touch: true, policy: ReadPolicy::Lease, count: true };
         let how = How {
+            keeps_order: false,
+            is_redirected: false,
             server: self.server,
             may_transact: false,
             router: &self.router,

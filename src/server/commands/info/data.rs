@@ -165,7 +165,7 @@ pub(super) fn shards(out: &mut Writer, server: &Server) {
 /// Whether this is a node of a cluster, and what it has to do with the others.
 pub(super) fn cluster(out: &mut Writer, server: &Server) {
     out.title("Cluster");
-    out.field("cluster_enabled", u8::from(server.cluster.is_some()));
+    out.field("cluster_enabled", u8::from(out.says_cluster));
     let Some(node) = server.cluster.as_ref() else { return };
     let state = node.state();
     out.field("cluster_epoch", state.as_ref().map_or(0, |state| state.epoch));

@@ -69,6 +69,8 @@ struct Writer {
     is_for_member: bool,
     /// The client is told TLS ports.
     is_tls: bool,
+    /// The client is told that this is a node of a cluster.
+    says_cluster: bool,
 }
 
 impl Writer {
@@ -118,6 +120,7 @@ pub(super) fn info(call: &mut Call<'_>) -> Executed {
     let mut writer = Writer {
         is_for_member: call.server.redirects(call.session),
         is_tls: call.server.is_tls_client(&call.session.client),
+        says_cluster: call.server.says_cluster(call.session),
         ..Writer::default()
     };
     for section in SECTIONS.iter().filter(|section| wanted.includes(section)) {

@@ -9,7 +9,6 @@ use crate::clock;
 use crate::cluster::participants::Patience;
 use crate::fail_point::FailPoint;
 use crate::limits::FORWARD_RETRY;
-use crate::runtime;
 use crate::server::cross_shard::division::ShardReplies;
 use crate::server::cross_shard::early_replies;
 use crate::server::cross_shard::failure::{ENTRY_TOO_LARGE, Failure};
@@ -19,6 +18,7 @@ use crate::shard::locks::{
     Answer, Basis, Call, Client, Decision, Event, Operation, Response, Step, Steps, Work, decide, may_forget,
 };
 use crate::types::{ShardId, Slot, UnixMs};
+use crate::{runtime, shard};
 
 /// The time that the votes get, and then the commits, however late the request is. It covers an election.
 const FINISH_MIN: Duration = Duration::from_secs(3);
@@ -32,6 +32,8 @@ const COMMIT_DELAY_MS: u64 = 5;
 pub(in crate::server::cross_shard) struct Proposal {
     pub(in crate::server::cross_shard) operations: BTreeMap<ShardId, Vec<Operation>>,
     pub(in crate::server::cross_shard) events: BTreeMap<ShardId, Vec<Event>>,
+    /// PUBLISH and SPUBLISH commands.
+    pub(in crate::server::cross_shard) messages: Vec<shard::Step>,
     /// The slots that `Prepare` has to take on shards without locks.
     pub(in crate::server::cross_shard) slots: BTreeMap<ShardId, Vec<Slot>>,
     pub(in crate::server::cross_shard) client: Client,
@@ -40,6 +42,16 @@ pub(in crate::server::cross_shard) struct Proposal {
     /// Whether the clients' replies depend on those of the shards.
     pub(in crate::server::cross_shard) needs_replies: bool,
     pub(in crate::server::cross_shard) is_admitted: bool,
+}
+
+impl Proposal {
+    /// The time that large work gets in addition, to be sent, logged and executed.
+    fn extra_time(&self) -> Duration {
+        const BYTES_PER_SECOND: usize = 1 << 20;
+        const OPERATION_BYTES: usize = 64;
+        let bytes: usize = self.operations.values().flatten().map(|it| OPERATION_BYTES + it.bytes()).sum();
+        Duration::from_secs((bytes / BYTES_PER_SECOND) as u64)
+    }
 }
 
 /// What the shards have said to `Prepare` and `Settle`.
@@ -60,8 +72,13 @@ impl Attempt {
         mut proposal: Proposal,
     ) -> Result<ShardReplies, Failure> {
         if proposal.operations.is_empty() {
-            return self.release(proposal).await.map(|()| ShardReplies::new());
+            self.release(&mut proposal).await?;
+            self.publish(&proposal.messages).await;
+            return Ok(ShardReplies::new());
         }
+        let extra_time = proposal.extra_time();
+        self.deadline += extra_time;
+        let _renewing = (!extra_time.is_zero()).then(|| self.renew_locks());
         for (&shard, held) in &self.held {
             proposal.slots.insert(shard, held.slots.clone());
         }
@@ -75,6 +92,7 @@ impl Attempt {
         let time = self.await_decision(&shards, votes).await?;
         FailPoint::DriverAllPrepared.reach();
         self.note_commit();
+        self.publish(&proposal.messages).await;
         let mut calls = Vec::with_capacity(shards.len());
         for &(shard, _) in &shards {
             let steps = vec![Step::Commit { id: self.id, time }];
@@ -83,6 +101,7 @@ impl Attempt {
         }
         let server = &self.routes.server;
         if !proposal.needs_replies
+            && extra_time.is_zero()
             && let Some(permit) = server.driver.early_replies.permit(server)
         {
             server.counters.cross_shard.early_replies.fetch_add(1, Relaxed);
@@ -105,6 +124,17 @@ impl Attempt {
         if tokio::time::timeout(early_replies::WAIT_MAX, &mut sending).await.is_err() {
             drop(permit);
             sending.await;
+        }
+    }
+
+    /// Messages arrive before the slots are free, so those of the next transaction on them come later.
+    async fn publish(&self, messages: &[shard::Step]) {
+        let server = &self.routes.server;
+        for shard::Step { spec, args, .. } in messages {
+            server.pubsub.publish_to(spec.name == "SPUBLISH", &args[1], &args[2]);
+        }
+        if let Some(node) = server.cluster.as_ref().filter(|_| !messages.is_empty()) {
+            node.flush_messages().await;
         }
     }
 
@@ -139,7 +169,8 @@ impl Attempt {
     }
 
     async fn prepare(&mut self, shards: &[(ShardId, Basis)], proposal: &mut Proposal) -> Votes {
-        let (id, time, is_alone) = (self.id, self.time().unwrap_or_default(), shards.len() == 1);
+        let (id, time, is_alone) =
+            (self.id, self.time().unwrap_or_default(), shards.len() == 1 && proposal.messages.is_empty());
         let may_wait = shards.split_last().is_some_and(|(_, lower)| lower.iter().all(|(_, basis)| basis.is_locked));
         let wait_ms = if may_wait { self.wait_ms(PREPARE_WAIT_MAX) } else { 0 };
         let mut calls = Vec::with_capacity(shards.len());
@@ -168,6 +199,11 @@ impl Attempt {
                     answers.first().copied()
                 }
                 Response::Unknown => None,
+                Response::Occupied => {
+                    self.outwait(&proposal.slots[&shard]);
+                    votes.failure = Some(Failure::Conflict.or_worse(votes.failure.take()));
+                    Some(Answer::No)
+                }
                 Response::TooLarge => {
                     votes.failure = Some(Failure::Refused(ENTRY_TOO_LARGE.to_owned()));
                     Some(Answer::No)
@@ -241,7 +277,7 @@ impl Attempt {
     }
 
     /// Drops all locks, and fails unless each was held until now.
-    async fn release(&mut self, mut proposal: Proposal) -> Result<(), Failure> {
+    async fn release(&mut self, proposal: &mut Proposal) -> Result<(), Failure> {
         let (id, time, mut calls) = (self.id, self.time().unwrap_or_default(), Vec::new());
         for (shard, held) in std::mem::take(&mut self.held) {
             let steps = vec![Step::Release { id, time, slots: held.slots }];

@@ -74,7 +74,8 @@ impl Attempt {
             // Not `Abort`: a late copy of it could remove this id after its `Prepare`.
             calls.push((shard, Call::from(Step::Release { id, time: UnixMs::default(), slots: Vec::new() })));
         }
-        let wait_ms = if round.waits { self.wait_ms(self.routes.server.cross_shard_limits().0) } else { 0 };
+        let wait_ms =
+            if round.waits { self.wait_ms(self.routes.server.counters.cross_shard.overdue_after() / 2) } else { 0 };
         for &shard in &round.lock {
             let steps = vec![Step::Lock { id, slots: wanted[&shard].clone() }];
             calls.push((shard, Call::Steps(Steps { steps, wait_ms, ..Steps::default() })));
@@ -82,6 +83,11 @@ impl Attempt {
         let responses = self.routes.call_all(calls, brief(self.deadline), None).await;
         let (mut busy, mut failure) = (None, None);
         for (shard, response) in responses {
+            if response == Response::Occupied {
+                self.outwait(&wanted[&shard]);
+                busy = busy.or(Some(shard));
+                continue;
+            }
             let Response::Stepped { answers, index, .. } = response else {
                 if response == Response::Unknown {
                     self.abortable.insert(shard);

@@ -50,15 +50,22 @@ impl Scene {
             let text = format!("ERR {} is not allowed in a script or a transaction across shards", spec.name);
             return Ok(encoded(protocol, |reply| reply.error(&text)));
         }
-        if spec.is_swap() && self.server.cluster.is_some() && !self.access.has_only_shard() {
-            return Err(failed("SWAPDB is not allowed in a cluster with several shards"));
+        if spec.is_swap() && self.declared.is_some() {
+            return Ok(encoded(protocol, |reply| reply.error("ERR SWAPDB is not allowed in cluster mode")));
         }
         let without_keys = self.reply_without_keys(command)?;
         // An empty store has no ordered engine.
         if is_error(&without_keys) && !spec.is_key_range() {
             return Ok(without_keys);
         }
+        self.check_deadline()?;
+        // Few runs need the overlay, which doubles the cost of a write.
+        let lacks_overlay =
+            !self.results.writes.is_empty() && !std::mem::replace(&mut self.access.lessons.needs_overlay, true);
         self.access.need_all_slots()?;
+        if lacks_overlay {
+            return Err(Stop::Retry);
+        }
         self.update_overlay().await?;
         match spec.name {
             "KEYS" => self.keys(db, args).await,
@@ -75,8 +82,7 @@ impl Scene {
             "KEYCOUNT" => self.merged(command, Merge::Sum).await,
             "KEYRANGE" => self.merged(command, Merge::range(args)).await,
             name => match Replacement::of(command, self.shared.databases) {
-                // A Redis replica could not follow the flush of one of several shards.
-                Some(Replacement::Flush(numbers)) if !self.access.has_only_shard() => {
+                Some(Replacement::Flush(numbers)) if !Level::LONG_TRANSACTIONS.is_in_force() => {
                     for number in numbers {
                         self.flush(Db(number)).await?;
                     }
@@ -98,7 +104,10 @@ impl Scene {
 
     /// Has every shard try a flush or a swap, and prepares it as it is.
     async fn replace_databases(&mut self, (_, db, args): Command<'_>, what: &Replacement) -> Result<Vec<u8>, Stop> {
+        // Also a redirected client flushes all shards.
+        let declared = self.declared.take();
         let mut replies = self.ask_all(db, args).await?;
+        self.declared = declared;
         if !replies.iter().all(|reply| is_error(reply)) {
             // While keyspaces change, only some shards may refuse a swap.
             replies.iter().try_for_each(|reply| checked(reply).map(drop))?;
@@ -123,6 +132,7 @@ impl Scene {
     /// The replies of all shards to a command without keys, in the same order every time.
     async fn ask_all(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Stop> {
         let mut shards = self.access.shards();
+        shards.retain(|&(shard, _)| self.declared.is_none() || self.access.is_led_here(shard));
         shards.sort_unstable();
         let parts: Vec<Part> = shards.into_iter().map(|(_, slot)| Part::read_at(slot, db, args, &[])).collect();
         self.probe(parts).await
@@ -238,7 +248,7 @@ impl Scene {
         Ok(None)
     }
 
-    /// Removes the keys of a database one by one.
+    /// Below level 6: removes the keys of a database one by one.
     async fn flush(&mut self, db: Db) -> Result<(), Stop> {
         let mut next = Some(0);
         while let Some(from) = next {

@@ -2,14 +2,16 @@
 //!
 //! | commands | file | method |
 //! |---|---|---|
-//! | one key, divisible by key, reads on one shard, XREAD | `plan.rs` | parts that the shards execute |
+//! | one key, divisible by key, all keys on one shard, XREAD | `plan.rs` | parts that the shards execute |
 //! | moves of an element, pops over several keys, XREADGROUP | `recipes.rs` | probes, then parts |
+//! | intersections, differences, stored ranges | `narrowing.rs` | as the next, on the elements that matter |
 //! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
 //! | about all keys | `all_keys.rs` | the shards' stores, corrected by `overlay.rs` |
 //! | scripts and functions | `script.rs` | each of their commands as above |
 
 mod all_keys;
 mod calls;
+mod narrowing;
 mod overlay;
 mod parts;
 mod plan;
@@ -21,18 +23,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-pub(super) use calls::Calls;
-
 use super::access::{Access, Stop};
 use super::failure::too_large;
+use super::member::Member;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, Shared};
 use crate::resp::{Protocol, Reply};
 use crate::server::Server;
+use crate::shard::Step;
 use crate::shard::locks::{Action, Client, Event, Operation};
-use crate::shard::{Request, Step};
 use crate::types::rng::Rng;
 use crate::types::{Db, Slot};
+use calls::Calls;
 use overlay::Overlay;
 use plan::{Direct, Plan};
 
@@ -50,7 +52,7 @@ pub(super) struct Results {
     pub writes: Vec<(Slot, Operation)>,
     /// The keyspace events, in order.
     pub events: Vec<(Slot, Event)>,
-    /// The PUBLISH and SPUBLISH commands of scripts.
+    /// The PUBLISH and SPUBLISH commands.
     pub messages: Vec<Step>,
     /// Redis would refuse one of the writes above `maxmemory`.
     pub needs_memory: bool,
@@ -68,8 +70,10 @@ pub(super) struct Scene {
     /// Gives each script its seed.
     seeds: Rng,
     results: Results,
-    /// The keys that have changed, as WATCH counts it.
-    changed: BTreeSet<Key>,
+    /// The watched keys that have not changed.
+    unchanged: BTreeSet<Key>,
+    /// If the current client is redirected, the slots that it has declared. Beyond them it sees only those that this node leads.
+    declared: Option<Vec<Slot>>,
     /// Whether it has flushed or swapped a database as a whole.
     pub(super) has_replaced_databases: bool,
     /// Replacements and removals that the shards have not tried. Each goes ahead of the next action on its key.
@@ -80,7 +84,7 @@ pub(super) struct Scene {
 }
 
 impl Scene {
-    pub(super) fn new(server: Arc<Server>, access: Access) -> Self {
+    pub(super) fn new(server: Arc<Server>, access: Access, watched: BTreeSet<Key>) -> Self {
         Self {
             shared: server.shared(),
             seeds: Rng::new(server.counters.next_read_seed()),
@@ -88,7 +92,8 @@ impl Scene {
             access,
             client: Client::default(),
             results: Results::default(),
-            changed: BTreeSet::new(),
+            unchanged: watched,
+            declared: None,
             has_replaced_databases: false,
             noted: BTreeMap::new(),
             overlay: Overlay::default(),
@@ -97,13 +102,11 @@ impl Scene {
         }
     }
 
-    /// Decides the numbers of `math.random` in the requests that follow.
-    pub(super) fn set_seed(&mut self, seed: u64) {
-        self.seeds = Rng::new(seed);
-    }
-
     /// Executes a request and answers its reply. Later requests see its writes.
-    pub(super) async fn run(&mut self, request: &Request, client: Client) -> Result<Vec<u8>, Stop> {
+    pub(super) async fn run(&mut self, member: &Member) -> Result<Vec<u8>, Stop> {
+        let (request, client) = (&member.request, member.client);
+        (self.seeds, self.declared) = (Rng::new(member.seed), member.is_redirected.then(|| member.slots.clone()));
+        self.access.begin_request();
         self.set_client(client);
         let mut out = Vec::new();
         if request.is_transaction {
@@ -129,6 +132,7 @@ impl Scene {
                 }
             }
             self.check_reply(&out)?;
+            self.check_deadline()?;
         }
         self.run_direct(waiting, &mut out).await?;
         self.check_reply(&out)?;
@@ -136,9 +140,9 @@ impl Scene {
         Ok(out)
     }
 
-    /// Whether a request of this run has changed a key.
-    pub(super) fn has_changed(&self, db: Db, key: &[u8]) -> bool {
-        self.changed.contains(&(db, key.to_vec()))
+    /// Whether no request of this run has changed a watched key.
+    pub(super) fn is_unchanged(&self, key: &Key) -> bool {
+        self.unchanged.contains(key)
     }
 
     /// Ends the run.
@@ -149,19 +153,24 @@ impl Scene {
     /// Executes a command that is no script. Answers its reply.
     async fn follow(&mut self, plan: Plan, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         match plan {
-            Plan::Direct(direct) => {
-                let mut out = Vec::new();
-                self.run_direct(vec![direct], &mut out).await?;
-                Ok(out)
-            }
-            Plan::MoveElement => self.move_element(command).await,
-            Plan::MoveMember => self.move_member(command).await,
-            Plan::PopFirst => self.pop_first(command).await,
-            Plan::ReadGroup => self.read_group(command).await,
-            Plan::Whole => self.on_whole_values(command).await,
+            Plan::Direct(direct) => self.run_one(direct).await,
+            Plan::Message => self.publish_later(command),
             Plan::Malformed => self.reply_without_keys(command),
-            Plan::AllKeys => self.about_all_keys(command).await,
+            // Boxed, so that a script's ordinary calls move a small future.
+            Plan::MoveElement => Box::pin(self.move_element(command)).await,
+            Plan::MoveMember => Box::pin(self.move_member(command)).await,
+            Plan::PopFirst => Box::pin(self.pop_first(command)).await,
+            Plan::ReadGroup => Box::pin(self.read_group(command)).await,
+            Plan::Whole => Box::pin(self.on_narrowed_values(command)).await,
+            Plan::AllKeys => Box::pin(self.about_all_keys(command)).await,
         }
+    }
+
+    /// Keeps a PUBLISH or SPUBLISH for the commit. The caller replaces the reply with the number of receivers.
+    fn publish_later(&mut self, (spec, db, args): Command<'_>) -> Result<Vec<u8>, Stop> {
+        self.written_bytes += args.iter().map(|arg| arg.len() as u64).sum::<u64>();
+        self.results.messages.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
+        self.check_bytes(self.written_bytes).map(|()| b":0\r\n".to_vec())
     }
 
     fn set_client(&mut self, client: Client) {

@@ -1,9 +1,12 @@
 //! Sends actions to the shards, and records the writes and events that they yield.
 
-use super::{Key, Scene, failed};
+use smallvec::{SmallVec, smallvec};
+
+use super::{Command, Key, Scene, failed};
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::{Action, Event, Operation, Outcome, Value};
+use crate::shard::{ChangedKeys, changed_keys, used_keys};
 use crate::storage::Kind;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot};
@@ -14,9 +17,10 @@ const UNEXPECTED: &str = "a shard gave an unexpected answer, which is a bug in k
 pub(super) struct Part {
     slot: Slot,
     action: Action,
-    /// The keys that it names. A write has one.
-    keys: Vec<Key>,
-    is_write: bool,
+    /// The keys that it names.
+    keys: SmallVec<[Key; 1]>,
+    /// How many of them, from the first, it may change.
+    written: usize,
 }
 
 /// Why an action is sent.
@@ -33,7 +37,23 @@ fn command(db: Db, args: &[&[u8]]) -> Action {
 impl Part {
     /// A command with one key.
     pub(super) fn of_key(db: Db, args: &[&[u8]], key: &[u8], is_write: bool) -> Self {
-        Self { slot: slot_of(key), action: command(db, args), keys: vec![(db, key.to_vec())], is_write }
+        Self {
+            slot: slot_of(key),
+            action: command(db, args),
+            keys: smallvec![(db, key.to_vec())],
+            written: is_write.into(),
+        }
+    }
+
+    /// A write with several keys, all on one shard.
+    pub(super) fn combination((spec, db, args): Command<'_>, databases: u16) -> Self {
+        let changed = match changed_keys(spec, db, databases, args) {
+            ChangedKeys::Keys(keys) => keys,
+            ChangedKeys::Databases(_) | ChangedKeys::All => SmallVec::new(),
+        };
+        let all = changed.iter().copied().chain(used_keys(spec, db, databases, args));
+        let keys: SmallVec<[Key; 1]> = all.map(|(db, key)| (db, key.to_vec())).collect();
+        Self { slot: slot_of(&keys[0].1), action: command(db, args), keys, written: changed.len() }
     }
 
     /// A read of its first argument.
@@ -49,7 +69,7 @@ impl Part {
     /// A read of keys that are all on the shard of `slot`.
     pub(super) fn read_at(slot: Slot, db: Db, args: &[&[u8]], keys: &[&[u8]]) -> Self {
         let keys = keys.iter().map(|key| (db, key.to_vec())).collect();
-        Self { slot, action: command(db, args), keys, is_write: false }
+        Self { slot, action: command(db, args), keys, written: 0 }
     }
 
     /// TYPE of a key.
@@ -98,19 +118,21 @@ fn repeatable(args: Vec<Vec<u8>>, reply: &[u8]) -> Vec<Vec<u8>> {
 impl Scene {
     /// Executes commands as the client's own. Answers their replies.
     pub(super) async fn execute(&mut self, parts: Vec<Part>) -> Result<Vec<Vec<u8>>, Stop> {
-        let mut writes = Vec::with_capacity(parts.len());
+        let needs_keys = self.access.lessons.needs_overlay || !self.unchanged.is_empty();
+        let mut writes = SmallVec::<[_; 1]>::new();
         for part in &parts {
-            writes.push(part.is_write.then(|| (part.keys[0].clone(), part.action.clone())));
+            let keys = &part.keys[..if needs_keys { part.written } else { 0 }];
+            writes.push((part.written > 0).then(|| (part.slot, keys.to_vec(), part.action.clone())));
         }
-        let outcomes = self.send(parts).await?;
+        let outcomes = self.send(parts, true).await?;
         let mut replies = Vec::with_capacity(outcomes.len());
         for (outcome, write) in outcomes.into_iter().zip(writes) {
             let Outcome::Replied { reply, has_changed, must_prepare, events } = outcome else {
                 return Err(failed(UNEXPECTED));
             };
             self.add_events(events);
-            if must_prepare && let Some((key, Action::Command { db, args })) = write {
-                self.add_write(key, Operation::Command { db, args: repeatable(args, &reply) }, has_changed)?;
+            if must_prepare && let Some((slot, keys, Action::Command { db, args })) = write {
+                self.add_write(slot, keys, Operation::Command { db, args: repeatable(args, &reply) }, has_changed)?;
             }
             replies.push(reply);
         }
@@ -119,8 +141,12 @@ impl Scene {
 
     /// Executes reads that have no events. Answers their replies.
     pub(super) async fn probe(&mut self, parts: Vec<Part>) -> Result<Vec<Vec<u8>>, Stop> {
-        let outcomes = self.send(parts).await?;
-        outcomes.into_iter().map(reply_of).collect()
+        self.send(parts, false).await?.into_iter().map(reply_of).collect()
+    }
+
+    /// The same, but the replies may be predictions, which can contradict each other.
+    pub(super) async fn probe_or_predict(&mut self, parts: Vec<Part>) -> Result<Vec<Vec<u8>>, Stop> {
+        self.send(parts, true).await?.into_iter().map(reply_of).collect()
     }
 
     /// In one round trip, gets the values of some keys and the replies of some probes.
@@ -131,10 +157,10 @@ impl Scene {
     ) -> Result<(Vec<Option<Value>>, Vec<Vec<u8>>), Stop> {
         for key in keys {
             let action = Action::Fetch { db: key.0, key: key.1.clone() };
-            probes.push(Part { slot: slot_of(&key.1), action, keys: vec![key.clone()], is_write: false });
+            probes.push(Part { slot: slot_of(&key.1), action, keys: smallvec![key.clone()], written: 0 });
         }
         let (mut values, mut replies) = (Vec::with_capacity(keys.len()), Vec::new());
-        for outcome in self.send(probes).await? {
+        for outcome in self.send(probes, false).await? {
             match outcome {
                 Outcome::Fetched(value) => {
                     self.fetched_bytes += value.as_ref().map_or(0, |value| value.object.len() as u64);
@@ -164,33 +190,35 @@ impl Scene {
             }
         };
         self.noted.insert((db, key.clone()), action);
-        self.add_write((db, key), operation, true)
+        self.add_write(slot_of(&key), vec![(db, key)], operation, true)
     }
 
     pub(super) fn add_events(&mut self, events: Vec<Event>) {
         self.results.events.extend(events.into_iter().map(|event| (slot_of(&event.key), event)));
     }
 
-    fn add_write(&mut self, key: Key, operation: Operation, has_changed: bool) -> Result<(), Stop> {
+    fn add_write(&mut self, slot: Slot, keys: Vec<Key>, operation: Operation, has_changed: bool) -> Result<(), Stop> {
         self.written_bytes += operation.bytes() as u64;
-        self.results.writes.push((slot_of(&key.1), operation));
-        if self.access.has_all_slots() {
-            self.overlay.note_write(key.clone());
-        }
-        if has_changed {
-            self.changed.insert(key);
+        self.results.writes.push((slot, operation));
+        for key in keys {
+            if has_changed {
+                self.unchanged.remove(&key);
+            }
+            if self.access.lessons.needs_overlay {
+                self.overlay.note_write(key);
+            }
         }
         self.check_bytes(self.written_bytes)
     }
 
     /// Sends the parts, each behind the noted writes of its keys. Returns the outcomes of the parts.
-    async fn send(&mut self, parts: Vec<Part>) -> Result<Vec<Outcome>, Stop> {
+    async fn send(&mut self, parts: Vec<Part>, may_predict: bool) -> Result<Vec<Outcome>, Stop> {
         if parts.is_empty() {
             return Ok(Vec::new());
         }
-        self.check_deadline()?;
-        let (mut actions, mut purposes) = (Vec::with_capacity(parts.len()), Vec::with_capacity(parts.len()));
-        for Part { slot, action, keys, is_write } in parts {
+        let (mut actions, mut purposes) = (Vec::with_capacity(parts.len()), SmallVec::<[Purpose; 2]>::new());
+        for Part { slot, action, keys, written } in parts {
+            let is_write = written > 0;
             if is_write && !self.access.may_write() {
                 return Err(Stop::NeedsLocks);
             }
@@ -200,7 +228,10 @@ impl Scene {
                     self.access.note_slot(key_slot);
                 }
                 // Once the trial has written a key, no action tells how it is stored.
-                if (is_write || noted.is_some()) && self.access.has_all_slots() && self.overlay.is_first_write(&key) {
+                if (is_write || noted.is_some())
+                    && self.access.lessons.needs_overlay
+                    && self.overlay.is_first_write(&key)
+                {
                     actions.push((key_slot, Part::type_of(key.0, &key.1).action));
                     purposes.push(Purpose::StoredKind(key));
                 }
@@ -212,7 +243,10 @@ impl Scene {
             actions.push((slot, action));
             purposes.push(Purpose::Part);
         }
-        let all = self.access.act(actions).await?;
+        let all = self.access.act(actions, may_predict).await?;
+        if purposes.iter().all(|purpose| matches!(purpose, Purpose::Part)) {
+            return Ok(all);
+        }
         let mut outcomes = Vec::with_capacity(all.len());
         for (outcome, purpose) in all.into_iter().zip(purposes) {
             match purpose {

@@ -1,8 +1,11 @@
 //! Chooses how a command is executed, and executes those whose parts do not depend on each other.
 
+use smallvec::SmallVec;
+
 use super::parts::Part;
-use super::{Command, Scene, is_error};
+use super::{Command, Scene, encoded, is_error};
 use crate::command::{Combine, Databases, Handler, Shards, keys_of};
+use crate::level::Level;
 use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::server::cross_shard::access::Stop;
 use crate::types::slot::slot_of;
@@ -23,6 +26,8 @@ pub(super) enum Plan {
     /// Its arguments are refused before it looks at a key.
     Malformed,
     AllKeys,
+    /// PUBLISH or SPUBLISH.
+    Message,
 }
 
 /// A command whose parts are known before any of them has run.
@@ -109,14 +114,21 @@ impl Scene {
         if spec.is_about_all_keys() {
             return Plan::AllKeys;
         }
+        if spec.is_message() {
+            return Plan::Message;
+        }
         if spec.lacks_a_value(args.len()) {
             return Plan::Malformed;
         }
-        let positions = key_positions(command);
-        let keys: Vec<&[u8]> = positions.iter().map(|&at| args[at]).collect();
+        let positions = keys_of(spec, args).unwrap_or_default();
+        let keys: SmallVec<[&[u8]; 4]> = positions.iter().map(|&(at, _)| args[at]).collect();
         let Some(&first) = keys.first() else { return Plan::Whole };
         if let Databases::Destination(of) = spec.databases {
-            return if of(db, self.shared.databases, args).is_ok() { Plan::Whole } else { Plan::Malformed };
+            return if of(db, self.shared.databases, args).is_ok() {
+                self.plan_combination(command, &keys)
+            } else {
+                Plan::Malformed
+            };
         }
         if has_patterns(command) {
             return Plan::Whole;
@@ -132,8 +144,9 @@ impl Scene {
         }
         if let Shards::ByKey { width, combine } = spec.shards {
             // One part for each key tells WATCH which of them have changed.
-            let part =
-                |&at: &usize| Part::of_key(db, &[&args[..1], &args[at..at + width]].concat(), args[at], is_write);
+            let part = |&(at, _): &(usize, _)| {
+                Part::of_key(db, &[&args[..1], &args[at..at + width]].concat(), args[at], is_write)
+            };
             let join = match combine {
                 Combine::Ok => Join::First,
                 Combine::Sum => Join::Sum,
@@ -151,8 +164,29 @@ impl Scene {
                 Plan::Direct(Direct { parts: keys.iter().map(part).collect(), join: Join::Values })
             }
             "XREADGROUP" => Plan::ReadGroup,
-            _ => Plan::Whole,
+            _ => self.plan_combination(command, &keys),
         }
+    }
+
+    /// A command that reads some keys to write others copies nothing if one engine of one shard has them all.
+    fn plan_combination(&self, command @ (spec, db, args): Command<'_>, keys: &[&[u8]]) -> Plan {
+        let shard_of = |key| self.access.shard_of(slot_of(key));
+        let is_together =
+            keys.iter().all(|key| shard_of(key) == shard_of(keys[0])) && !self.server.spans_engines(spec, db, args);
+        if is_together && Level::LONG_TRANSACTIONS.is_in_force() {
+            Plan::Direct(Direct::one(Part::combination(command, self.shared.databases)))
+        } else {
+            Plan::Whole
+        }
+    }
+
+    /// Executes one command, and returns its reply.
+    pub(super) async fn run_one(&mut self, Direct { parts, join }: Direct) -> Result<Vec<u8>, Stop> {
+        let mut replies = self.execute(parts).await?;
+        Ok(match (join, replies.len()) {
+            (Join::First, 1) => replies.swap_remove(0),
+            _ => encoded(self.client.protocol(), |reply| join.write(&replies, reply)),
+        })
     }
 
     /// Executes commands in one round trip, and appends their replies.

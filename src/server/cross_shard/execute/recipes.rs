@@ -71,7 +71,8 @@ impl Scene {
     /// Runs a move with `stand_in` for each of its two keys that has that kind. Also returns the reply of `look`.
     async fn try_move(&mut self, command: Command<'_>, look: Part, stand_in: Object) -> Result<(Ran, Vec<u8>), Stop> {
         let (_, db, args) = command;
-        let mut replies = self.probe(vec![Part::type_of(db, args[1]), Part::type_of(db, args[2]), look]).await?;
+        let mut replies =
+            self.probe_or_predict(vec![Part::type_of(db, args[1]), Part::type_of(db, args[2]), look]).await?;
         let mut scratch = self.scratch();
         for (key, reply) in args[1..3].iter().zip(&replies) {
             let Some(kind) = kind_of(reply)? else { continue };

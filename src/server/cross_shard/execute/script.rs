@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use super::plan::key_positions;
 use super::{Command, Scene, encoded};
 use crate::clock;
-use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags, Handler};
+use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags};
 use crate::level::Level;
 use crate::pubsub::TrackerId;
 use crate::resp::{Reply, ReplyBuffer, ReplyReader};
@@ -20,9 +21,10 @@ use crate::runtime::block_in_place;
 use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
 use crate::server::cross_shard::access::Stop;
 use crate::server::cross_shard::failure::KILLED;
-use crate::shard::Step;
+use crate::shard::NOT_OWNED;
 use crate::shard::locks::Client;
 use crate::stats::scripts::LongScript;
+use crate::types::slot::slot_of;
 use crate::types::{Db, Slot};
 
 /// After this time a script is long: FUNCTION STATS shows it, and it can be killed.
@@ -38,7 +40,8 @@ const TELL_TIME: [&str; 4] = ["TTL", "PTTL", "XINFO", "XPENDING"];
 /// No client sees it: the [`Stop`] takes its place.
 const STOPPED: &str = "ERR the run of the transaction was stopped";
 
-static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
+/// For scripts without and with locks. The former may wait for the latter.
+static THREADS: [Semaphore; 2] = [const { Semaphore::const_new(THREADS_MAX) }; 2];
 
 /// One call of a script.
 struct Run<'r> {
@@ -58,8 +61,9 @@ struct Run<'r> {
 impl Scene {
     /// Runs a request that ends with an [`Invocation`]. Answers its reply. After an error of the script its writes stay.
     pub(super) async fn script(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
-        let waiting = tokio::time::timeout_at(self.access.deadline().into(), THREADS.acquire());
-        let Ok(_permit) = waiting.await else { return Err(self.access.overdue()) };
+        let begun = clock::instant();
+        let _permit = THREADS[usize::from(self.access.may_write())].acquire().await;
+        self.access.excuse(begun.elapsed());
         let client = self.client;
         let reply = block_in_place(|| self.run_script(db, args));
         self.set_client(client);
@@ -107,11 +111,16 @@ impl Scene {
         }
     }
 
-    /// Keeps a PUBLISH or SPUBLISH for after the commit.
-    fn publish_later(&mut self, (spec, db, args): Command<'_>) -> Result<(), Stop> {
-        self.written_bytes += args.iter().map(|arg| arg.len() as u64).sum::<u64>();
-        self.results.messages.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
-        self.check_bytes(self.written_bytes)
+    /// Why a member of a Redis Cluster would refuse a command, if the client is redirected.
+    fn refusal_of_member(&self, command: Command<'_>) -> Option<CommandError> {
+        let declared = self.declared.as_ref().filter(|_| !command.0.is_message())?;
+        let mut slots = key_positions(command).into_iter().map(|at| slot_of(command.2[at]));
+        let slot = slots.next()?;
+        if slots.any(|other| other != slot) {
+            return Some(script::OTHER_SLOT);
+        }
+        let is_own = declared.binary_search(&slot).is_ok() || self.access.is_led_here(self.access.shard_of(slot));
+        (!is_own).then_some(CommandError::Static(NOT_OWNED))
     }
 }
 
@@ -119,6 +128,16 @@ impl Run<'_> {
     fn abort(&mut self, stop: Stop) -> Abort {
         self.stop.get_or_insert(stop);
         Abort::Ended(STOPPED)
+    }
+
+    fn check_time(&mut self, now: Instant) -> Result<(), Abort> {
+        if self.long.is_none() && now - self.begun >= LONG {
+            self.long = Some(self.become_long());
+        }
+        if self.long.as_ref().is_some_and(|script| script.is_killed.load(Relaxed)) {
+            return Err(self.abort(Stop::Failed(KILLED.to_owned())));
+        }
+        if now > self.scene.access.deadline() { Err(self.abort(self.scene.access.overdue())) } else { Ok(()) }
     }
 
     fn become_long(&self) -> Arc<LongScript> {
@@ -145,13 +164,11 @@ impl Host for Run<'_> {
         args: &[&[u8]],
         reply: &mut Reply<'_>,
     ) -> Result<CommandOutcome, Abort> {
-        self.poll()?;
+        let begun = clock::instant();
+        self.check_time(begun)?;
         let command = (spec, db, args);
-        if matches!(spec.handler, Handler::Server(_)) {
-            self.scene.publish_later(command).map_err(|stop| self.abort(stop))?;
-            // As in the log, the number of receivers is not known yet.
-            reply.integer(0);
-            return Ok(CommandOutcome::Done);
+        if let Some(error) = self.scene.refusal_of_member(command) {
+            return Ok(CommandOutcome::Failed(error));
         }
         // Without locks, each call is served at a later time.
         if !self.scene.access.may_write() && TELL_TIME.contains(&spec.name) {
@@ -162,7 +179,7 @@ impl Host for Run<'_> {
             let adds_data = spec.judged_as(args).flags.has(Flags::DENYOOM);
             self.scene.results.needs_memory |= adds_data && self.invocation.obeys_keyspace_limits;
         }
-        let (begun, client) = (clock::instant(), self.scene.client);
+        let client = self.scene.client;
         // A reply that is only somewhat too long ends the script at `script-max-memory`, as on one shard.
         let reply_max_bytes = self.invocation.budget.memory_bytes.saturating_mul(2);
         self.scene.set_client(Client::new(reply.protocol(), client.touch(), client.tracker(), reply_max_bytes));
@@ -195,13 +212,7 @@ impl Host for Run<'_> {
     }
 
     fn poll(&mut self) -> Result<(), Abort> {
-        if self.long.is_none() && self.begun.elapsed() >= LONG {
-            self.long = Some(self.become_long());
-        }
-        if self.long.as_ref().is_some_and(|script| script.is_killed.load(Relaxed)) {
-            return Err(self.abort(Stop::Failed(KILLED.to_owned())));
-        }
-        self.scene.check_deadline().map_err(|stop| self.abort(stop))
+        self.check_time(clock::instant())
     }
 }
 

@@ -20,7 +20,7 @@ use crate::types::UnixMs;
 const QUICK_BYTES_MAX: usize = 16 << 10;
 
 /// What is known of a command's keys; `None` for an absent one.
-type Values = BTreeMap<Key, Option<Value>>;
+pub(super) type Values = BTreeMap<Key, Option<Value>>;
 
 /// What a command has done on a scratch store.
 pub(super) struct Ran {
@@ -42,7 +42,7 @@ struct Complete {
     changes: Values,
 }
 
-fn value_of(object: &Object, expires_at: Option<UnixMs>) -> Value {
+pub(super) fn value_of(object: &Object, expires_at: Option<UnixMs>) -> Value {
     let mut bytes = Vec::new();
     object.encode(&mut bytes);
     Value { object: bytes, expires_at }
@@ -87,9 +87,10 @@ impl Scene {
         Ok(self.run_on(&mut self.scratch(), command)?.reply)
     }
 
-    pub(super) async fn on_whole_values(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
+    /// `values` has the sources that need not be fetched.
+    pub(super) async fn on_whole_values(&mut self, command: Command<'_>, mut values: Values) -> Result<Vec<u8>, Stop> {
         let (mut sources, mut destinations) = self.sources_and_destinations(command);
-        let mut values = Values::new();
+        sources.retain(|key| !values.contains_key(key));
         if spares_destination(command) {
             destinations.extend_from_slice(&sources);
             self.load(Vec::new(), std::mem::take(&mut destinations), &mut values).await?;
@@ -101,13 +102,24 @@ impl Scene {
         }
         loop {
             self.load(sources, std::mem::take(&mut destinations), &mut values).await?;
+            // A value that only changes its name need not be decoded.
+            let is_transfer = matches!(command.0.name, "RENAME" | "RENAMENX" | "COPY" | "MOVE");
+            let source = is_transfer.then(|| values.get_mut(&(command.1, command.2[1].to_vec()))?.as_mut()).flatten();
+            let object =
+                source.map(|it| std::mem::replace(&mut it.object, value_of(&Object::String(Vec::new()), None).object));
             match self.run_on_values(command, &values)? {
-                Ok(Complete { ran, changes }) => {
+                Ok(Complete { ran, mut changes }) => {
+                    if let (Some(object), Some(destination)) = (object, changes.values_mut().flatten().next()) {
+                        destination.object = object;
+                    }
                     self.check_deadline()?;
                     for (key, value) in changes {
                         self.replace(key, value)?;
                     }
                     return Ok(self.accept(ran));
+                }
+                Err(_) if is_transfer => {
+                    return Err(failed("a command read an undeclared key, which is a bug in kvorum"));
                 }
                 Err(asked) => sources = asked,
             }

@@ -11,7 +11,7 @@ use std::time::Instant;
 use futures_util::future::join_all;
 
 use super::command::BlockingCommand;
-use super::polling::{poll, probe_owner};
+use super::polling::{poll, probe_owner, turn_of};
 use super::queues::Place;
 use super::{Blocking, End};
 use crate::clock;
@@ -70,11 +70,14 @@ impl Blocking {
         let mut must_run = command.reads_in_group();
         // A type error after the client has waited. It counts only if a key is still ready.
         let mut wrong_type: Option<Attempt> = None;
+        // A key that was seen to have an element. If those before it are empty afterwards, it is the one to pop.
+        let mut candidate = None;
         loop {
+            let seen = candidate.take().filter(|_| command.is_divisible);
             let is_last = self.deadline.is_some_and(|at| at <= clock::instant());
             let surveyed = tokio::select! {
                 biased;
-                surveyed = self.survey(&mut command, &place, is_first) => surveyed,
+                surveyed = self.survey(&mut command, &place, is_first, seen) => surveyed,
                 () = call_off.wait() => return End::CalledOff,
             };
             let Survey { mut keys, ready, has_resolved } = match surveyed {
@@ -92,11 +95,12 @@ impl Blocking {
                 if let Some(end) = self.wait_until_allowed(is_first).await {
                     return end;
                 }
-                // If the first key has an element, the others do not matter.
-                let is_shortened = command.is_divisible && ready.map(|(key, _)| key) == keys.first().copied();
-                if is_shortened {
-                    keys.truncate(1);
+                let only = ready.map(|(key, _)| key).filter(|_| command.is_divisible);
+                if only.is_some_and(|key| key > 0) && only != seen {
+                    candidate = only;
+                    continue;
                 }
+                keys = only.map_or(keys, |key| vec![key]);
                 let attempt = self.attempt(command.with_keys(&keys)).await;
                 must_run = false;
                 if !is_first && !command.reads_in_group() && attempt.bytes.starts_with(b"-WRONGTYPE") {
@@ -106,7 +110,7 @@ impl Blocking {
                 if !matches!(Replies::outcome_of(&attempt.bytes), CommandOutcome::Nothing) {
                     return self.deliver(attempt);
                 }
-                if is_shortened && !is_last {
+                if only.is_some() {
                     continue;
                 }
             }
@@ -120,31 +124,32 @@ impl Blocking {
             tokio::select! {
                 biased;
                 () = call_off.wait() => return End::CalledOff,
-                () = place.woken() => {}
+                key = place.woken() => candidate = key,
                 () = self.time_is_over() => {}
             }
         }
     }
 
-    /// Probes the keys. The error is the text for the client.
+    /// Probes the keys, or those before one that was `seen` to have an element. The error is the text for the client.
     async fn survey(
         &self,
         command: &mut BlockingCommand,
         place: &Place<'_>,
         is_first: bool,
+        seen: Option<usize>,
     ) -> Result<Survey, &'static str> {
-        let (mut survey, mut next, count) = (Survey::default(), 0, command.key_count());
+        let (mut survey, mut next, count) = (Survey::default(), 0, seen.unwrap_or(command.key_count()));
+        let turn = turn_of(&self.server, self.spec, place.order, None);
         while next < count {
             if command.is_divisible && survey.ready.is_some() {
-                survey.keys.extend(next..count);
                 break;
             }
-            let width = if command.is_divisible && next == 0 { 1 } else { PROBES_IN_FLIGHT_MAX };
+            let width = if command.is_divisible && next == 0 && seen.is_none() { 1 } else { PROBES_IN_FLIGHT_MAX };
             let positions = next..count.min(next + width);
             next = positions.end;
             let probing = positions.clone().map(|position| {
                 let (slot, probe) = (command.slot(position), command.probe(position, is_first));
-                async move { probe_owner(&self.server, slot, &probe).await }
+                async move { probe_owner(&self.server, slot, &probe, turn).await }
             });
             let findings = join_all(probing).await;
             for (position, finding) in positions.zip(findings) {
@@ -152,7 +157,7 @@ impl Blocking {
                     Finding::Nothing => {}
                     Finding::NothingAfter(id) => survey.has_resolved |= command.resolve(position, id),
                     Finding::Error => survey.ready = survey.ready.or(Some((position, false))),
-                    Finding::Elements(elements) => {
+                    Finding::Elements(elements) | Finding::Granted(elements, _) => {
                         let ahead = place.ahead(position, elements);
                         if ahead == elements {
                             continue;
@@ -163,6 +168,7 @@ impl Blocking {
                 survey.keys.push(position);
             }
         }
+        survey.ready = survey.ready.or(seen.map(|key| (key, false)));
         Ok(survey)
     }
 
@@ -213,7 +219,8 @@ impl Blocking {
             }
         }
         let requests = vec![shard::Request { steps: vec![step], is_transaction: false }];
-        let mut replies = server.transact(Job { requests, watches: Vec::new(), mailbox, options }).await;
+        let mut replies =
+            server.transact(Job { requests, watches: Vec::new(), mailbox, options, is_redirected: false }).await;
         if replies.bytes.is_cut() {
             replies = Replies::error(errors::REPLIES_OVER_LIMIT, 1, options.protocol);
         }

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::queues::{PATIENCE, Topic};
+use super::queues::Topic;
 use crate::clock;
 use crate::cluster::forwarding::remote_probe;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::errors;
+use crate::command::{CommandSpec, Group};
+use crate::level::Level;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::server::Server;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::locks::SLOTS_LOCKED;
-use crate::shard::{Finding, Moved, PROBE_WAIT_MAX, Probe, Probed, SentTo};
+use crate::shard::{Finding, Moved, PATIENCE, PROBE_WAIT_MAX, Probe, Probed, SentTo, Turn};
 use crate::types::Slot;
 
 /// The longest pause between two attempts to find a leader.
@@ -22,16 +24,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// That time grows by this for each queue of the node, which bounds the rate of all probes.
 const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);
 
+/// The turn of a client that came at `order`. Readers of streams have none.
+pub(super) fn turn_of(server: &Server, spec: &CommandSpec, order: u64, claim: Option<u64>) -> Option<Turn> {
+    let node = server.cluster.as_ref().map_or(0, |node| node.number.0);
+    (spec.group != Group::Stream && Level::ORDER.is_in_force()).then_some(Turn { node, order, claim })
+}
+
 /// Sends a probe to the leader that owns a slot. The error is the text for a client.
-pub(super) async fn probe_owner(server: &Server, slot: Slot, probe: &Probe) -> Result<Finding, &'static str> {
+pub(super) async fn probe_owner(
+    server: &Server,
+    slot: Slot,
+    probe: &Probe,
+    turn: Option<Turn>,
+) -> Result<Finding, &'static str> {
     let (until, mut hints, mut pause) = (clock::instant() + FORWARD_TIMEOUT, Hints::default(), FORWARD_RETRY);
     loop {
         hints.next_round().await;
         let router = server.router();
         let target = &*server.likely_owner(&router, &hints, slot);
         let probed = match (target.local().filter(|shard| shard.is_leader()), server.cluster.as_ref()) {
-            (Some(shard), _) => probe.answer(shard).await,
-            (None, Some(node)) => remote_probe::ask(node, target, probe).await?,
+            (Some(shard), _) => probe.answer(shard, turn).await,
+            (None, Some(node)) => remote_probe::ask(node, target, probe, turn).await?,
             (None, None) => return Err(CANNOT_SERVE_TEXT),
         };
         let failure = match probed {
@@ -61,9 +74,15 @@ pub(super) async fn probe_owner(server: &Server, slot: Slot, probe: &Probe) -> R
 pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
     let (db, args) = (topic.name.0, topic.name.1.clone());
     let probe = Probe { db, args, is_first: false, wait_ms: PROBE_WAIT_MAX.as_millis() as u64 };
-    while server.wait_queues.needs_poller(&topic) {
+    let claim = Some(clock::entropy());
+    while let Some(order) = server.wait_queues.first_waiter(&topic) {
         let asked = clock::instant();
-        let Ok(Finding::Elements(elements)) = probe_owner(&server, topic.slot, &probe).await else {
+        let found = match probe_owner(&server, topic.slot, &probe, turn_of(&server, topic.spec, order, claim)).await {
+            Ok(Finding::Elements(elements)) => Some((elements, Turn::NOBODY)),
+            Ok(Finding::Granted(elements, before)) => Some((elements, before)),
+            _ => None,
+        };
+        let Some((elements, before)) = found else {
             let queues = u32::try_from(server.wait_queues.count()).unwrap_or(u32::MAX);
             let interval = POLL_INTERVAL.max(POLL_INTERVAL_PER_QUEUE * queues);
             tokio::time::sleep(interval.saturating_sub(asked.elapsed())).await;
@@ -71,8 +90,12 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
         };
         if server.pause_concerns(topic.spec) {
             server.wait_unpaused().await;
-        } else if let Some(settled) = server.wait_queues.wake(&topic, elements) {
+        } else if let Some(settled) = server.wait_queues.wake(&topic, elements, before) {
             let _ = tokio::time::timeout(PATIENCE, settled.notified()).await;
         }
+    }
+    if let Some(turn) = turn_of(&server, topic.spec, Turn::NOBODY, claim) {
+        // If this is lost, the claim expires.
+        let _ = probe_owner(&server, topic.slot, &probe, Some(turn)).await;
     }
 }

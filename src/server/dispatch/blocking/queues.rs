@@ -8,17 +8,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::clock;
 use crate::command::CommandSpec;
+use crate::shard::{PATIENCE, Turn, arrival_order};
 use crate::types::{Db, Slot};
-
-/// A client whose attempt takes longer, perhaps because of another shard, does not hold up those behind it.
-pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 
 /// What clients wait for at one key.
 pub(super) struct Topic {
@@ -37,9 +35,12 @@ struct Member {
     busy_since: Option<Instant>,
     /// There was nothing for it once.
     has_slept: bool,
+    /// The position of the topic that has woken it.
+    woken_by: Option<usize>,
 }
 
 impl Member {
+    /// Such a client, perhaps held up by another shard, does not hold up those behind it.
     fn is_overdue(&self, now: Instant) -> bool {
         self.busy_since.is_some_and(|since| now.saturating_duration_since(since) >= PATIENCE)
     }
@@ -71,12 +72,18 @@ impl WaitQueues {
     /// Enters a client behind all others. It counts as busy.
     pub(super) fn enter(&self, topics: Vec<Arc<Topic>>) -> Place<'_> {
         let (mut state, wake) = (self.0.lock(), Arc::new(Notify::new()));
-        state.last_order += 1;
+        state.last_order = arrival_order().max(state.last_order + 1);
         let order = state.last_order;
         for topic in &topics {
             state.queues.entry(Arc::clone(&topic.name)).or_default().members.insert(order);
         }
-        let member = Member { topics, wake: Arc::clone(&wake), busy_since: Some(clock::instant()), has_slept: false };
+        let member = Member {
+            topics,
+            wake: Arc::clone(&wake),
+            busy_since: Some(clock::instant()),
+            has_slept: false,
+            woken_by: None,
+        };
         state.members.insert(order, member);
         Place { queues: self, order, wake }
     }
@@ -86,23 +93,28 @@ impl WaitQueues {
         self.0.lock().queues.len()
     }
 
-    /// Whether the poller of a topic has to go on. If not, it counts as ended.
-    pub(super) fn needs_poller(&self, topic: &Topic) -> bool {
+    /// The place of the first client that waits for a topic. Without one, the poller counts as ended.
+    pub(super) fn first_waiter(&self, topic: &Topic) -> Option<u64> {
         let mut state = self.0.lock();
-        let Some(queue) = state.queues.get_mut(&topic.name) else { return false };
-        let is_needed = !queue.waiters.is_empty();
-        queue.has_poller = is_needed;
+        let (State { members, queues, .. }, now) = (&mut *state, clock::instant());
+        let queue = queues.get_mut(&topic.name)?;
+        let first = queue.waiters.iter().copied().find(|order| !members[order].is_overdue(now));
+        // Overdue clients keep their poller, but stand behind everybody.
+        let first = first.or(queue.waiters.first().map(|_| Turn::NOBODY - 1));
+        queue.has_poller = first.is_some();
         if queue.members.is_empty() {
             state.queues.remove(&topic.name);
         }
-        is_needed
+        first
     }
 
-    /// Wakes those whose turn it is at a key with so many elements. Returns what the poller then waits for, if there is anybody.
-    pub(super) fn wake(&self, topic: &Topic, elements: usize) -> Option<Arc<Notify>> {
+    /// Wakes those whose turn it is at a key with so many elements. Returns what the poller then waits for, if anybody has
+    /// waited since `before`.
+    pub(super) fn wake(&self, topic: &Topic, elements: usize, before: u64) -> Option<Arc<Notify>> {
         let (mut state, now) = (self.0.lock(), clock::instant());
         let State { members, queues, .. } = &mut *state;
-        let queue = queues.get(&topic.name).filter(|queue| !queue.waiters.is_empty())?;
+        let queue =
+            queues.get(&topic.name).filter(|queue| queue.waiters.first().is_some_and(|&first| first <= before))?;
         let settled = Arc::clone(&queue.settled);
         let (mut rank, mut deferred) = (0, Vec::new());
         for order in &queue.members {
@@ -114,6 +126,7 @@ impl WaitQueues {
             }
             if member.busy_since.is_none() {
                 member.busy_since = Some(now);
+                member.woken_by = member.topics.iter().position(|it| it.name == topic.name);
                 member.wake.notify_one();
                 if !member.has_slept {
                     deferred.extend(member.topics.iter().map(|topic| (Arc::clone(&topic.name), *order)));
@@ -136,7 +149,7 @@ impl WaitQueues {
 /// A client's place in the queues of its keys. Dropped, it passes its turn on.
 pub(super) struct Place<'a> {
     queues: &'a WaitQueues,
-    order: u64,
+    pub(super) order: u64,
     wake: Arc<Notify>,
 }
 
@@ -171,9 +184,10 @@ impl Place<'_> {
         unpolled
     }
 
-    /// Waits for its turn.
-    pub(super) async fn woken(&self) {
+    /// Waits for its turn. Returns the position of the key that has something.
+    pub(super) async fn woken(&self) -> Option<usize> {
         self.wake.notified().await;
+        self.queues.0.lock().members.get_mut(&self.order)?.woken_by.take()
     }
 }
 

@@ -48,7 +48,7 @@ impl PendingBatches {
     }
 
     /// The part of each request, in the order of the pipeline. A command that was split has a request in several.
-    fn parts_in_order(&self) -> Vec<usize> {
+    pub(super) fn parts_in_order(&self) -> Vec<usize> {
         let (mut all, mut routes) = (Vec::with_capacity(self.order.len()), &self.routes[..]);
         for item in &self.order {
             match *item {
@@ -71,6 +71,9 @@ impl PendingBatches {
         let policy =
             self.parts[..self.active].iter().map(|part| part.policy).fold(ReadPolicy::Lease, ReadPolicy::stricter);
         let (mailbox, options) = (how.mailbox.sibling(), ExecuteOptions { policy, ..how.options });
-        how.server.transact(Job { requests, watches: Vec::new(), mailbox, options }).await
+        mailbox.limit_replies(self.replies_max_bytes);
+        how.server
+            .transact(Job { requests, watches: Vec::new(), mailbox, options, is_redirected: how.is_redirected })
+            .await
     }
 }

@@ -135,7 +135,11 @@ pub(super) async fn submit(
 ) -> State {
     let Some(shard) = how.router.targets().get(position).and_then(Target::serving) else { return State::Elsewhere };
     // Reads alone would make an empty log entry.
-    if batch.is_read_only() || shard.executes_alone(batch) || shard.turns_away(batch) {
+    if batch.is_read_only()
+        || shard.executes_alone(batch)
+        || shard.turns_away(batch)
+        || shard.events.blocked().may_be_overtaken_by(batch)
+    {
         return State::Elsewhere;
     }
     if shard.reads.prefetches_rows() {

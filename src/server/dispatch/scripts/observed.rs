@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::command::ServerCommand;
 use crate::level::Level;
-use crate::pubsub::{PubSub, Selection, Subscription};
+use crate::pubsub::{PubSub, Subscription};
 use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::script::{Channels, Program, Subscriptions};
 use crate::server::connection::session::Session;
@@ -13,6 +13,7 @@ use crate::server::{Server, commands};
 /// The most channels of one kind, and bytes of their names, that a call carries.
 const CHANNELS_MAX: usize = 1024;
 const CHANNELS_MAX_BYTES: usize = 64 * 1024;
+const FEW_CHANNELS: usize = 16;
 
 /// The parts of an invocation from which a script's INFO and PUBSUB are answered.
 #[derive(Default)]
@@ -33,10 +34,26 @@ impl Observed {
         }
         let (usage, values) = (program.source.usage(), &request[3..]);
         let sections = usage.info_sections(values);
-        let subscriptions = usage.may_call_pubsub(values).then(|| Subscriptions {
-            patterns: server.pubsub.count(Subscription::Pattern),
-            channels: [Subscription::Channel, Subscription::ShardChannel]
-                .map(|kind| channels(&server.pubsub, kind, values)),
+        let counts = usage.may_count_receivers(values) && Level::ALL_CLIENTS.is_in_force();
+        let subscriptions = (counts || usage.may_call_pubsub(values)).then(|| {
+            // Where only the name of the command is an argument, so is the channel.
+            let all_max = if usage.may_count_receivers(&[]) || usage.may_call_pubsub(values) {
+                CHANNELS_MAX
+            } else {
+                FEW_CHANNELS
+            };
+            let is_local = server.redirects(session);
+            let of = |kind, all_max| channels(&server.pubsub, (kind, is_local), all_max, values);
+            let patterns = of(Subscription::Pattern, CHANNELS_MAX);
+            Subscriptions {
+                patterns: if patterns.is_complete {
+                    patterns.subscribers.len()
+                } else {
+                    server.pubsub.count(Subscription::Pattern)
+                },
+                channels: [of(Subscription::Channel, all_max), of(Subscription::ShardChannel, all_max)],
+                of_patterns: counts.then_some(patterns),
+            }
         });
         Self {
             info: if sections.is_empty() { None } else { info(server, session, &sections) },
@@ -54,12 +71,11 @@ fn info(server: &Arc<Server>, session: &mut Session, sections: &[&[u8]]) -> Opti
 }
 
 /// All channels if they are few, and otherwise those among the script's keys and arguments.
-fn channels(pubsub: &PubSub, kind: Subscription, values: &[&[u8]]) -> Channels {
-    if pubsub.count(kind) <= CHANNELS_MAX {
-        let subscribers = pubsub.subscribers(kind, &Selection::Matching(b"*".to_vec()));
-        if subscribers.keys().map(Vec::len).sum::<usize>() <= CHANNELS_MAX_BYTES {
-            return Channels { is_complete: true, subscribers };
-        }
+fn channels(pubsub: &PubSub, (kind, is_local): (Subscription, bool), all_max: usize, values: &[&[u8]]) -> Channels {
+    if let Some(subscribers) = pubsub.all_known_subscribers(kind, is_local, all_max)
+        && subscribers.keys().map(Vec::len).sum::<usize>() <= CHANNELS_MAX_BYTES
+    {
+        return Channels { is_complete: true, subscribers };
     }
     let mut bytes = 0;
     let fits = |name: &&&[u8]| {
@@ -67,8 +83,7 @@ fn channels(pubsub: &PubSub, kind: Subscription, values: &[&[u8]]) -> Channels {
         bytes += if fits { name.len() } else { 0 };
         fits
     };
-    let names: Vec<_> = values.iter().filter(fits).take(CHANNELS_MAX).map(|name| name.to_vec()).collect();
-    let found = pubsub.subscribers(kind, &Selection::Named(names.clone()));
-    let subscribers = names.into_iter().map(|name| (found.get(&name).copied().unwrap_or(0), name));
-    Channels { is_complete: false, subscribers: subscribers.map(|(count, name)| (name, count)).collect() }
+    let names = values.iter().filter(fits).take(CHANNELS_MAX);
+    let subscribers = names.map(|name| (name.to_vec(), pubsub.known_subscribers(kind, is_local, name))).collect();
+    Channels { is_complete: false, subscribers }
 }

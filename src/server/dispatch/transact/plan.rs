@@ -3,7 +3,7 @@
 use super::{NO_SWAP, abort_because};
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS};
 use crate::command::error::OUT_OF_MEMORY;
-use crate::command::{CommandError, Flags, Handler, ServerCommand, keys_of};
+use crate::command::{CommandError, Flags, Group, Handler, ServerCommand, keys_of};
 use crate::level::Level;
 use crate::server::connection::session::Session;
 use crate::server::dispatch::across::positions_of;
@@ -26,6 +26,8 @@ pub(super) struct Plan {
     /// Whether there are other commands than those.
     pub(super) mixed: bool,
     pub(super) writes: bool,
+    /// Whether the block includes PUBLISH and SPUBLISH.
+    pub(super) has_messages: bool,
     /// What is watched at the block's one shard, and where: the table may have the slot elsewhere, because it is older or newer
     /// than the watch.
     pub(super) watch: Option<(ShardId, WatchId)>,
@@ -68,7 +70,10 @@ impl Dispatcher<'_> {
         } else if self.needs_driver_for_engines(session, transaction, &databases) {
             DRIVER
         } else {
-            self.place_in_one_slot(transaction, &list)?
+            let position = self.place_in_one_slot(transaction, &list)?;
+            let is_wide = self.server.crosses_own_shards(session)
+                && reads_and_writes(transaction).any(|it| it.spec.is_about_all_keys());
+            if is_wide { DRIVER } else { position }
         };
         if self.router.is_empty() && !databases.is_empty() {
             return Err(CommandError::Static(NO_SHARDS));
@@ -76,7 +81,11 @@ impl Dispatcher<'_> {
         let watch = list.shards.last().filter(|_| position != DRIVER).map(|of| (of.shard, of.watch));
         // Watches at two shards that may be one shard's transaction have a migration between them.
         let lost = list.lost || (position != DRIVER && list.shards.len() > 1);
-        Ok(Plan { position, databases, mixed, writes, watch, watches: !list.is_empty(), lost })
+        // A message must not pass a command of its transaction that changes who gets it.
+        let may_be_passed = |queued: &Queued| queued.spec.is_message() || queued.spec.group != Group::Pubsub;
+        let has_messages =
+            mixed && writes && Level::ORDER.is_in_force() && transaction.commands.iter().all(may_be_passed);
+        Ok(Plan { has_messages, position, databases, mixed, writes, watch, watches: !list.is_empty(), lost })
     }
 
     /// Whether a block on the only shard is more than a dry run across engines can execute.
@@ -117,7 +126,8 @@ impl Dispatcher<'_> {
 
     /// The position of the one shard that has all keys and watches of a transaction, or else [`DRIVER`].
     fn place_anywhere(&self, transaction: &Transaction, list: &WatchList) -> Result<usize, CommandError> {
-        if reads_and_writes(transaction).any(|queued| queued.spec.is_swap()) {
+        if reads_and_writes(transaction).any(|queued| queued.spec.is_swap()) && !Level::LONG_TRANSACTIONS.is_in_force()
+        {
             return Err(abort_because(&NO_SWAP));
         }
         let mut only = match &list.shards[..] {

@@ -181,7 +181,7 @@ impl Proposer {
 impl State {
     /// Marks the first idle clients of each key as being served. Returns them, and whether any of them is a guess.
     fn choose(&mut self, shard: &Shard, mut supplies: VecDeque<((Db, Vec<u8>), Supply)>) -> (Vec<u64>, bool) {
-        let State { clients, keys, busy, .. } = self;
+        let State { clients, keys, busy, claims, .. } = self;
         let (mut chosen, mut bytes, mut is_guess) = (Vec::new(), 0, false);
         while let Some(((db, key), supply)) = supplies.pop_front() {
             let mut by_group: BTreeMap<Option<Vec<u8>>, usize> = BTreeMap::new();
@@ -189,6 +189,9 @@ impl State {
                 let Some(client) = clients.get_mut(order) else { continue };
                 if client.stage != Stage::Idle || client.has_own_task(shard) {
                     continue;
+                }
+                if *order > claims.first((db, &key, client.kind), None) {
+                    break;
                 }
                 let count = by_group.entry(client.group.clone()).or_default();
                 if *count == supply.clients && client.group.is_some() {

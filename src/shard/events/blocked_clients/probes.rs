@@ -1,6 +1,6 @@
 //! Probes: whether a key has something for a blocking command whose keys are in several slots.
 //!
-//! Such a client waits on its own node. A probe takes nothing, reserves nothing and is not logged. It may wait until there is
+//! Such a client waits on its own node. A probe takes nothing and is not logged. It may wait until there is
 //! something, and it answers the state of the key, not a change. So a probe that was lost can simply be repeated, at any leader.
 
 use std::collections::BTreeMap;
@@ -11,18 +11,19 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::may_claim;
+use super::claims::{PATIENCE, Turn, arrival_order, claim};
 use super::serving::available;
+use super::{BlockedClients, may_claim};
 use crate::clock;
 use crate::codec::{Decode, Encode};
 use crate::command::streams::{has_work, stream_wait};
-use crate::command::{Waiting, find};
+use crate::command::{CommandSpec, Group, Waiting, find, keys_of};
 use crate::limits::LOCK_WAIT_MAX;
 use crate::raft::Role;
 use crate::resp::Protocol;
 use crate::shard::events::key_events::{KeyEvent, KeyIndex, KeySubscriber};
 use crate::shard::locks::Mode;
-use crate::shard::queue::command_batch::Step;
+use crate::shard::queue::command_batch::{CommandBatch, Op, Step};
 use crate::shard::{SentTo, Shard};
 use crate::storage::Kind;
 use crate::storage::store::Store;
@@ -58,6 +59,8 @@ pub enum Finding {
     Elements(usize),
     /// The command would fail.
     Error,
+    /// The answer to a claim: so many elements, for the node's clients that came before this place.
+    Granted(usize, u64),
 }
 
 /// The answer to a [`Probe`].
@@ -89,7 +92,7 @@ impl Probes {
         Subscription { probes: self, db, key, number }
     }
 
-    fn wake(&self, db: Db, key: &[u8]) {
+    pub(super) fn wake(&self, db: Db, key: &[u8]) {
         if let Some(probes) = self.keys.lock().get(db, key) {
             probes.values().for_each(|changed| changed.notify_one());
         }
@@ -147,9 +150,47 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
     Some((step, key, waiting.kind))
 }
 
+/// The blocking command with which a write competes, if it takes elements without blocking.
+fn rival_of(spec: &CommandSpec) -> Option<(&'static [u8], Kind)> {
+    let takes = || spec.waits.is_none() && (spec.name.contains("POP") || spec.name == "LMOVE");
+    match spec.group {
+        Group::List if takes() => Some((b"BLPOP", Kind::List)),
+        Group::SortedSet if takes() => Some((b"BZPOPMIN", Kind::Zset)),
+        _ => None,
+    }
+}
+
+impl BlockedClients {
+    /// Whether a batch may take an element that is claimed.
+    #[inline]
+    pub fn may_be_overtaken_by(&self, batch: &CommandBatch) -> bool {
+        self.has_claims() && batch.ops.iter().any(|op| matches!(op, Op::Write { spec } if rival_of(spec).is_some()))
+    }
+}
+
+/// Waits until those who have claimed the keys of a batch's pops have had their turn.
+pub(in crate::shard) async fn yield_to_claims(shard: &Arc<Shard>, batch: &CommandBatch) {
+    let turn = Turn { node: u64::MAX, order: arrival_order(), claim: None };
+    let mut claimed = BTreeMap::new();
+    for step in batch.requests().into_iter().flat_map(|request| request.steps) {
+        let Some((name, kind)) = rival_of(step.spec) else { continue };
+        for (at, _) in keys_of(step.spec, &step.borrowed()).unwrap_or_default() {
+            if shard.events.blocked.state.lock().claims.first((step.db, &step.args[at], kind), None) < turn.order {
+                claimed.insert((step.db, step.args[at].clone()), name);
+            }
+        }
+    }
+    for ((db, key), name) in claimed {
+        Probe { db, args: vec![name.to_vec(), key, b"0".to_vec()], is_first: false, wait_ms: 0 }
+            .answer(shard, Some(turn))
+            .await;
+    }
+}
+
 impl Probe {
-    /// Answers the probe at a replica of its shard. The future may be dropped at any time.
-    pub async fn answer(&self, shard: &Shard) -> Probed {
+    /// Answers the probe at a replica of its shard. With a `turn`, it finds elements only after those who came earlier. The
+    /// future may be dropped at any time.
+    pub async fn answer(&self, shard: &Arc<Shard>, turn: Option<Turn>) -> Probed {
         let Some((step, key, kind)) = parse(self) else { return Probed::Found(Finding::Error) };
         if self.is_first && kind != Kind::Stream && shard.wrong_arguments(&step, Protocol::Resp2).is_some() {
             return Probed::Found(Finding::Error);
@@ -157,8 +198,16 @@ impl Probe {
         let until = clock::instant() + Duration::from_millis(self.wait_ms).min(PROBE_WAIT_MAX);
         let (slot, changed, mut leadership) = (slot_of(&key), Arc::new(Notify::new()), shard.leadership());
         // It begins before the store is read, so no change is missed.
-        let _subscription = (self.wait_ms > 0).then(|| shard.events.probes.subscribe(step.db, &key, &changed));
-        let mut ticket = None;
+        let _subscription =
+            (self.wait_ms > 0 || turn.is_some()).then(|| shard.events.probes.subscribe(step.db, &key, &changed));
+        let (at, mut ticket, mut behind_since) = ((step.db, key.as_slice(), kind), None, None);
+        let claimant = turn.filter(|turn| turn.claim.is_some() && shard.is_leader());
+        if let Some(turn) = claimant {
+            claim(shard, at, turn, until);
+            if turn.order == Turn::NOBODY {
+                return Probed::Found(Finding::Nothing);
+            }
+        }
         loop {
             if !shard.is_leader() || !shard.read_barrier().await {
                 return Probed::NotLeader(shard.leader().filter(|_| !shard.is_leader()));
@@ -184,11 +233,19 @@ impl Probe {
                 continue;
             };
             let now = clock::instant();
-            if finding != Finding::Nothing || now >= until {
-                return Probed::Found(finding);
-            }
-            let needs_no_change = may_claim(&step) || shard.counters.import.is_held();
-            let next = if needs_no_change { until.min(now + RECHECK) } else { until };
+            let rival = turn.map_or(Turn::NOBODY, |turn| shard.events.blocked.first_rival(at, turn.node));
+            let is_behind = matches!(finding, Finding::Elements(_)) && turn.is_some_and(|turn| rival < turn.order);
+            behind_since = is_behind.then(|| behind_since.unwrap_or(now));
+            let next = match (finding, claimant) {
+                _ if behind_since.is_some_and(|since| now < since + PATIENCE) => now + RECHECK,
+                (Finding::Elements(count), Some(turn)) => {
+                    claim(shard, at, turn, now);
+                    return Probed::Found(Finding::Granted(count, if is_behind { Turn::NOBODY } else { rival }));
+                }
+                (finding, _) if finding != Finding::Nothing || now >= until => return Probed::Found(finding),
+                _ if may_claim(&step) || shard.counters.import.is_held() => until.min(now + RECHECK),
+                _ => until,
+            };
             let other_leads = async {
                 let _ = leadership.wait_for(|now| now.role != Role::Leader).await;
             };

@@ -14,6 +14,7 @@ use crate::command::{CommandOutcome, Flags, Waiting};
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX};
 use crate::raft::{Leadership, Role};
 use crate::resp::{Protocol, ReplyBuffer};
+use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::locks::{Mode, SLOTS_LOCKED, Ticket};
 use crate::shard::queue::command_batch::{CommandBatch, Step};
 use crate::shard::queue::mailbox::Mailbox;
@@ -96,6 +97,15 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
+    /// An outdated claim must not let a client time out beside an element.
+    fn take_last_look(&self) {
+        let blocked = &self.shard.events.blocked;
+        if blocked.has_claims() {
+            blocked.state.lock().clients.entry(self.order).and_modify(|client| client.is_leaving = true);
+            self.shard.serve_keys(&self.keys, Some(self.order));
+        }
+    }
+
     /// Lets the command of a client that has met a lock run again; returns whether there was room for it.
     fn serve_in_turn(&self) -> bool {
         let mut state = self.shard.events.blocked.state.lock();
@@ -109,6 +119,9 @@ impl Drop for Place<'_> {
         if self.shard.events.blocked.leave(self.order).is_some_and(|left| left.stage == Stage::Served && !left.is_read)
         {
             self.shard.serve_keys(&self.keys, None);
+        }
+        if self.shard.events.probes.any() {
+            self.keys.iter().for_each(|(db, key)| self.shard.events.probes.wake(*db, key));
         }
     }
 }
@@ -355,6 +368,7 @@ impl<'a> BlockingRequest<'a> {
                     Executed::NotLeader(_) | Executed::Moved(_) => None,
                 },
                 () = due => {
+                    place.take_last_look();
                     end = Some(Unserved::TimedOut);
                     continue;
                 }

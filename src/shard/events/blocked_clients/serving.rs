@@ -24,6 +24,9 @@ impl Shard {
 
     /// Retries the clients that found the queue full, and those that may now claim an idle entry.
     pub(in crate::shard) fn serve_again(self: &Arc<Self>) {
+        if self.events.blocked.has_claims() {
+            self.serve_keys(&self.events.blocked.expire_claims(), None);
+        }
         if self.events.blocked.any() && self.events.blocked.retry.swap(false, Ordering::Relaxed) {
             self.serve_keys(&self.events.blocked.keys_of(&|_| true), None);
         } else if self.events.blocked.any() {
@@ -46,7 +49,7 @@ impl Shard {
         let store = self.replica();
         let now = self.time.of_read(clock::now());
         let mut state = self.events.blocked.state.lock();
-        let State { clients, keys: waiting, busy, readers, .. } = &mut *state;
+        let State { clients, keys: waiting, busy, readers, claims, .. } = &mut *state;
         // Whether there is something for a reader of streams. That is a look at all its keys, and it may wait for each of these.
         let mut news: BTreeMap<u64, bool> = BTreeMap::new();
         for (db, key) in keys {
@@ -64,6 +67,7 @@ impl Shard {
             let mut groups: BTreeSet<Vec<u8>> = served.filter_map(|client| client.group.clone()).collect();
             // Clients that already wait come before a new one. Readers of streams take nothing from each other.
             let takes = left > 0 && kind.is_some_and(|kind| kind != Kind::Stream);
+            let claimed = kind.map_or(u64::MAX, |kind| claims.first((*db, key, kind), None));
             let first = only.filter(|_| !takes).unwrap_or(0);
             for order in orders.range(first..=only.unwrap_or(u64::MAX)) {
                 if left == 0 && busy_left == 0 {
@@ -73,6 +77,9 @@ impl Shard {
                 busy_left -= usize::from(client.stage != Stage::Idle);
                 if client.stage == Stage::Served {
                     client.again = true;
+                    continue;
+                }
+                if *order > claimed && kind == Some(client.kind) && !client.is_leaving {
                     continue;
                 }
                 // The next of a group is looked at when the one before it is done.

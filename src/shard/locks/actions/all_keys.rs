@@ -11,6 +11,7 @@ use crate::shard::locks::call::Response;
 use crate::shard::locks::command::Command;
 use crate::stats::counters::Tally;
 use crate::storage::store::Fork;
+use crate::types::rng::Rng;
 
 impl Trial {
     pub(super) fn read_all_keys(
@@ -24,7 +25,7 @@ impl Trial {
         let origin = self.fork.as_ref().map_or(Some(db), |fork| fork.origin(db));
         let stored = origin.map_or((empty.store(), db), |origin| (setting.store, origin));
         let Some(fork) = self.fork.as_ref().filter(|_| command.spec.is_key_range()) else {
-            return setting.execute_read(stored, command, reply, tally).map(drop);
+            return setting.execute_read(stored, command, reply, (&mut self.rng, tally)).map(drop);
         };
         let visit = |source, visit: &mut dyn FnMut(&[u8]) -> bool| {
             let request = (command.spec.name, &command.args[..]);
@@ -51,6 +52,6 @@ impl Trial {
             return conclude(visited, false, reply, 0).map(drop).map_err(failed);
         }
         let fork = self.fork_of(setting, &Vec::from_iter(missing.iter().map(|key| (db, key.as_slice()))))?;
-        setting.execute_read((fork.store(), db), command, reply, tally).map(drop)
+        setting.execute_read((fork.store(), db), command, reply, (&mut Rng::new(0), tally)).map(drop)
     }
 }

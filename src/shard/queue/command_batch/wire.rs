@@ -94,7 +94,7 @@ impl CommandBatch {
                 let (Some(Record::Command { .. }), Some(name)) = (record, args.first()) else {
                     return Err(reader.error("fewer commands than announced"));
                 };
-                let spec = find(name).ok_or_else(|| reader.error("an unknown command"))?.for_shard(&args);
+                let spec = find(name).ok_or_else(|| reader.error("an unknown command"))?.for_shard(&args).in_block();
                 if !spec.arity.accepts(args.len()) {
                     return Err(reader.error("a command with a wrong number of arguments"));
                 }

@@ -1,0 +1,47 @@
+//! Carries questions about clients and cached scripts to the other nodes. Only sent from level 6 on.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::bus::Class;
+use crate::cluster::node::subscriber::{ClientQuestion, Subscriber};
+use crate::cluster::node::{ClusterNode, services};
+use crate::codec;
+use crate::types::NodeId;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Answers the other nodes.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {
+    let handler = node.frame_handler(move |node, incoming| {
+        let server = server.upgrade();
+        let answering = async move {
+            let question = codec::decode_large(&incoming.payload).map_err(|error| error.to_string())?;
+            let answer = server.ok_or("the node is shutting down")?.answer(incoming.node, question).await;
+            codec::encode(&answer).map(Into::into).map_err(|error| error.to_string())
+        };
+        async move { node.on_workers(answering).await }
+    });
+    node.bus.serve(services::CLIENTS, handler);
+}
+
+/// The other nodes, without those that are down.
+pub fn live_peers(node: &ClusterNode) -> Vec<NodeId> {
+    let state = node.state().unwrap_or_default();
+    state.nodes.keys().copied().filter(|&peer| peer != node.number && !node.is_down(peer)).collect()
+}
+
+/// `None` if the node does not answer.
+pub async fn ask(node: &ClusterNode, peer: NodeId, question: &ClientQuestion) -> Option<Vec<Vec<u8>>> {
+    let answer =
+        node.bus.call(&peer.into(), Class::Publish, services::CLIENTS, 0, codec::encode(question).ok()?, TIMEOUT).await;
+    codec::decode_large(&answer.ok()?).ok()
+}
+
+/// The answers of all other nodes that answer.
+pub async fn ask_all(node: &ClusterNode, question: &ClientQuestion) -> Vec<Vec<u8>> {
+    let asking = Vec::from_iter(live_peers(node).into_iter().map(|peer| ask(node, peer, question)));
+    join_all(asking).await.into_iter().flatten().flatten().collect()
+}

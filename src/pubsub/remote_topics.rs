@@ -1,0 +1,89 @@
+//! The channels and patterns that have subscribers on other nodes, so that PUBLISH can count them without asking.
+//!
+//! Each node sends its changes among its messages, and everything again if some were lost. While it has subscribers it sends
+//! something every second, so the counts of a silent node lapse.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use tokio::time::Instant;
+
+use super::inbox::Subscription;
+use crate::types::NodeId;
+use crate::types::glob::Pattern;
+
+const LIFETIME: Duration = Duration::from_secs(4);
+
+/// What one process has told.
+pub(super) struct OfNode {
+    process: u64,
+    heard_at: Instant,
+    /// It has sent all its counts since.
+    pub(super) is_complete: bool,
+    /// By kind of subscription. Shard channels are not sent.
+    counts: [HashMap<Vec<u8>, usize>; 3],
+    patterns: BTreeMap<Vec<u8>, Pattern>,
+}
+
+impl OfNode {
+    fn new(process: u64, is_complete: bool) -> Self {
+        Self { process, heard_at: Instant::now(), is_complete, counts: Default::default(), patterns: BTreeMap::new() }
+    }
+
+    /// All counts follow.
+    pub(super) fn reset(&mut self) {
+        *self = Self::new(self.process, true);
+    }
+
+    pub(super) fn set(&mut self, kind: Subscription, name: &[u8], count: usize) {
+        let counts = &mut self.counts[kind as usize];
+        if count == 0 {
+            counts.remove(name);
+            counts.shrink_to(4 * counts.len());
+        } else {
+            counts.insert(name.to_vec(), count);
+        }
+        match (kind, count) {
+            (Subscription::Pattern, 0) => drop(self.patterns.remove(name)),
+            (Subscription::Pattern, _) => drop(self.patterns.insert(name.to_vec(), Pattern::new(name, false))),
+            _ => {}
+        }
+    }
+
+    fn is_current(&self) -> bool {
+        self.heard_at.elapsed() < LIFETIME
+    }
+}
+
+/// The counts of all other nodes.
+#[derive(Default)]
+pub(super) struct RemoteTopics(pub(super) BTreeMap<NodeId, OfNode>);
+
+impl RemoteTopics {
+    /// Notes a sign of life from a node's process.
+    pub(super) fn hear(&mut self, (node, process): (NodeId, u64)) -> &mut OfNode {
+        let known = self.0.entry(node).or_insert_with(|| OfNode::new(process, false));
+        if known.process != process || !known.is_current() {
+            *known = OfNode::new(process, false);
+        }
+        known.heard_at = Instant::now();
+        known
+    }
+
+    /// Each node's counts of one kind.
+    pub(super) fn counts(&self, kind: Subscription) -> impl Iterator<Item = &HashMap<Vec<u8>, usize>> {
+        self.0.values().filter(|node| node.is_current()).map(move |node| &node.counts[kind as usize])
+    }
+
+    /// How many subscriptions get a message.
+    pub(super) fn receivers(&self, channel: &[u8]) -> usize {
+        let of_node = |node: &OfNode| {
+            let [channels, patterns, _] = &node.counts;
+            let matching = node.patterns.iter().filter(|(_, pattern)| pattern.matches(channel));
+            let count = matching.map(|(name, _)| &patterns[name]).chain(channels.get(channel)).sum();
+            if count > 0 && node.is_current() { count } else { 0 }
+        };
+        self.0.values().map(of_node).sum()
+    }
+}

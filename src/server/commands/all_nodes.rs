@@ -1,0 +1,170 @@
+//! On the plain port, CLIENT LIST, KILL and UNBLOCK, MONITOR and the script cache cover all nodes.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::call::{Call, Executed, late_error, late_ok};
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::subscriber::ClientQuestion;
+use crate::cluster::relay::clients::{ask, ask_all, live_peers};
+use crate::command::{CommandError, ServerCommand};
+use crate::level::Level;
+use crate::resp::{Reply, ReplyBuffer, ReplyReader};
+use crate::server::Server;
+use crate::server::connection::client_kind::ClientKind;
+use crate::server::connection::clients::Client;
+use crate::server::connection::session::Session;
+use crate::settings::Setting;
+use crate::types::{NodeId, ReadPolicy};
+use crate::{clock, runtime};
+
+pub(super) const NO_SUCH_CLIENT: &str = "ERR No such client";
+/// How long a question for MONITOR's lines waits for the first.
+const LINES_WAIT: Duration = Duration::from_millis(100);
+/// How often the nodes to be monitored are listed again.
+const MONITOR_ROUND: Duration = Duration::from_secs(1);
+/// Lines are collected for so long after a node's last question.
+const MONITOR_LEASE_MS: i64 = 5000;
+
+/// Stands for a client of another node. It is not listed, and nothing that it asks for or hears goes any further.
+fn remote_client() -> Arc<Client> {
+    let nowhere = std::net::SocketAddr::from(([0; 4], 0));
+    let client = Client::new(0, nowhere, nowhere, -1, clock::now().0, true);
+    client.inbox.is_local.store(true, Relaxed);
+    client
+}
+
+/// Executes a subcommand of CLIENT here and on the other nodes, and merges the replies.
+pub(super) fn everywhere(call: &mut Call<'_>, execute: fn(&mut Call<'_>) -> Executed) -> Executed {
+    let Some(node) = call.server.whole_cluster(call.session) else { return execute(call) };
+    let mut own = ReplyBuffer::default();
+    match execute(&mut Call { server: call.server, session: call.session, args: call.args, out: &mut own }) {
+        Ok(_) | Err(CommandError::Static(NO_SUCH_CLIENT)) => {}
+        Err(error) => return Err(error),
+    }
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let question = ClientQuestion::Command(call.args.iter().map(|arg| arg.to_vec()).collect());
+    Ok(Some(Box::pin(async move {
+        let mut replies = vec![own.into_vec()];
+        replies.extend(ask_all(&node, &question).await);
+        replies.retain(|reply| !reply.is_empty());
+        let mut bytes = Vec::new();
+        let mut merged = Reply::new(&mut bytes, protocol);
+        match replies.first().map(|reply| reply[0]) {
+            None => return late_error(&server, protocol, NO_SUCH_CLIENT),
+            Some(b'+') => return late_ok(),
+            Some(b':') => merged.integer(replies.iter().map(|reply| ReplyReader::new(reply).integer()).sum()),
+            Some(_) => {
+                let texts = replies.iter().map(|reply| ReplyReader::new(reply).bulk());
+                merged
+                    .verbatim("txt", &Vec::from_iter(texts.map(|it| it.strip_prefix(b"txt:").unwrap_or(it))).concat());
+            }
+        }
+        bytes.into()
+    })))
+}
+
+impl Server {
+    /// This node, if a client takes the whole cluster for one server.
+    pub(in crate::server) fn whole_cluster(&self, session: &Session) -> Option<Arc<ClusterNode>> {
+        self.cluster.as_ref().filter(|_| !self.redirects(session) && Level::ALL_CLIENTS.is_in_force()).cloned()
+    }
+
+    /// Whether a client is told that this is a node of a cluster.
+    pub(super) fn says_cluster(&self, session: &Session) -> bool {
+        self.cluster.is_some() && (self.redirects(session) || self.settings.word(Setting::ClusterIdentity) == "cluster")
+    }
+
+    /// Decides whether a client hears what happens on other nodes. One that reads from replicas has to.
+    pub(super) fn note_listener(&self, session: &Session) {
+        let is_local = self.redirects(session) && !session.read_policy.is_some_and(ReadPolicy::any_replica);
+        session.client.inbox.is_local.store(is_local, Relaxed);
+    }
+
+    pub(in crate::server) async fn answer_node(
+        self: Arc<Self>,
+        node: NodeId,
+        question: ClientQuestion,
+    ) -> Vec<Vec<u8>> {
+        match question {
+            ClientQuestion::Command(args) => {
+                let (mut session, mut reply) = (Session::new(remote_client(), true), ReplyBuffer::default());
+                session.kind = ClientKind::new(true);
+                let args = Vec::from_iter(args.iter().map(Vec::as_slice));
+                let executed = super::execute(&self, &mut session, ServerCommand::Client, &args, &mut reply);
+                executed.map(|_| vec![reply.into_vec()]).unwrap_or_default()
+            }
+            ClientQuestion::Scripts(names) => {
+                names.iter().filter_map(|name| self.script_named(name)).map(|it| it.source.text.to_vec()).collect()
+            }
+            ClientQuestion::BeginMonitor => {
+                self.monitor_for(node).feed.lock().clear();
+                Vec::new()
+            }
+            ClientQuestion::MonitorLines => {
+                let client = self.monitor_for(node);
+                let _ = tokio::time::timeout(LINES_WAIT, poll_fn(|cx| client.mailbox.poll_poked(cx))).await;
+                vec![std::mem::take(&mut *client.feed.lock())]
+            }
+        }
+    }
+
+    /// Caches the scripts that other nodes have under these names.
+    pub(in crate::server) async fn fetch_scripts(self: Arc<Self>, node: Arc<ClusterNode>, mut names: Vec<Vec<u8>>) {
+        names.sort_unstable();
+        names.dedup();
+        for text in ask_all(&node, &ClientQuestion::Scripts(names)).await {
+            // If it does not compile here, it stays unknown.
+            let _ = self.script_with_text(&text, false);
+        }
+    }
+
+    /// Has the other nodes collect lines from now on.
+    pub(in crate::server) async fn announce_monitor(self: Arc<Self>, node: Arc<ClusterNode>) {
+        if !self.monitors.any_of_all_nodes() {
+            ask_all(&node, &ClientQuestion::BeginMonitor).await;
+        }
+    }
+
+    /// Shows the commands of the other nodes to all monitors here, while there are any.
+    pub(super) async fn follow_nodes(self: Arc<Self>, node: Arc<ClusterNode>) {
+        let (monitors, node) = (&self.monitors, &node);
+        while monitors.any_of_all_nodes() && !monitors.is_following.swap(true, Relaxed) {
+            let until = tokio::time::Instant::now() + MONITOR_ROUND;
+            let follow = |peer| async move {
+                while tokio::time::Instant::now() < until
+                    && let Some(lines) = ask(node, peer, &ClientQuestion::MonitorLines).await
+                {
+                    lines.iter().filter(|it| !it.is_empty()).for_each(|lines| monitors.show_of_node(lines));
+                }
+            };
+            join_all(Vec::from_iter(live_peers(node).into_iter().map(follow))).await;
+            tokio::time::sleep_until(until).await;
+            monitors.is_following.store(false, Relaxed);
+        }
+    }
+
+    /// The monitor that collects lines for another node.
+    fn monitor_for(self: &Arc<Self>, node: NodeId) -> Arc<Client> {
+        let mut of_nodes = self.monitors.of_nodes.lock();
+        let client = of_nodes.entry(node).or_insert_with(|| {
+            let (server, client) = (Arc::clone(self), remote_client());
+            self.monitors.add(&client);
+            let watched = Arc::clone(&client);
+            runtime::spawn(async move {
+                while !watched.is_killed() && clock::now().0 - watched.active_ms.load(Relaxed) < MONITOR_LEASE_MS {
+                    tokio::time::sleep(MONITOR_ROUND).await;
+                }
+                server.monitors.of_nodes.lock().remove(&node);
+                server.monitors.remove(&watched);
+            });
+            client
+        });
+        client.active_ms.store(clock::now().0, Relaxed);
+        Arc::clone(client)
+    }
+}

@@ -1,0 +1,60 @@
+//! Locks whole shards, so that images of them contain no part of a transaction without the rest.
+
+use std::sync::Arc;
+
+use super::{Attempt, Proposal, Renewing};
+use crate::clock;
+use crate::limits::LOCK_WAIT_MAX;
+use crate::server::Server;
+use crate::server::cross_shard::routes::{Rounds, Routes};
+use crate::shard::Shard;
+use crate::types::{Slot, SlotSet};
+
+/// The locks on all slots of some shards, or none if they need none.
+pub(in crate::server) struct Hold(Option<(Attempt, Renewing)>);
+
+impl Hold {
+    /// Returns whether the locks were held until now.
+    pub(in crate::server) async fn release(self) -> bool {
+        let Some((mut attempt, _renewing)) = self.0 else { return true };
+        let was_held = attempt.commit(Proposal::default()).await.is_ok();
+        attempt.abort().await;
+        was_held
+    }
+}
+
+impl Server {
+    /// Locks the shards of some replicas, and waits until these have applied the locks. `None` if that fails.
+    pub(in crate::server) async fn hold_shards(self: &Arc<Self>, replicas: &[Arc<Shard>]) -> Option<Hold> {
+        if replicas.len() < 2 || !self.has_transactions() {
+            return Some(Hold(None));
+        }
+        let (routes, ids) = (Routes::new(self), Vec::from_iter(replicas.iter().map(|replica| replica.id())));
+        let slots: Vec<Slot> = SlotSet::all().iter().filter(|&slot| ids.contains(&routes.shard_of(slot))).collect();
+        let (mut rounds, mut deadline) = (Rounds::default(), clock::instant() + LOCK_WAIT_MAX);
+        while clock::instant() < deadline {
+            let Ok(routes) = rounds.next(self, &slots, deadline).await else { continue };
+            let (wanted, mut attempt) = (routes.divide(slots.iter().copied()), Attempt::new(routes, deadline));
+            let locked = attempt.lock(&wanted).await;
+            if locked.is_ok() && attempt.is_applied_by(replicas).await {
+                let renewing = attempt.renew_locks();
+                return Some(Hold(Some((attempt, renewing))));
+            }
+            deadline = attempt.deadline;
+            attempt.abort().await;
+            match locked {
+                Err(failure) if failure.is_transient() => rounds.learn(&failure),
+                _ => break,
+            }
+        }
+        None
+    }
+}
+
+impl Attempt {
+    async fn is_applied_by(&self, replicas: &[Arc<Shard>]) -> bool {
+        let catching_up = futures_util::future::join_all(Vec::from_iter(replicas.iter().map(|it| it.catch_up())));
+        let timeout = self.routes.server.counters.cross_shard.overdue_after();
+        tokio::time::timeout(timeout, catching_up).await.is_ok_and(|all| !all.contains(&false))
+    }
+}

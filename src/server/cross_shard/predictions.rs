@@ -1,0 +1,211 @@
+//! Lets a script go on without waiting for the replies of other nodes.
+//!
+//! A call gets a predicted reply: the one that it had in the last run, or else that of a similar call. The calls are sent later,
+//! in one batch for each shard. **A run counts only if every prediction equals the true outcome.** Otherwise it is repeated with
+//! what it has learned. A loop over many keys thus needs a few runs, and a few round trips in each.
+//!
+//! If each call depends on the reply before it, a run gains only one call. Such scripts go back to waiting for each reply.
+
+use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
+
+use hashbrown::HashMap;
+
+use crate::shard::locks::{Action, Outcome};
+use crate::types::ShardId;
+
+/// So many calls wait for their replies before any is guessed: a short script costs less than its reruns would.
+const AWAITED_MIN: usize = 16;
+/// The calls in a run's first batch of guesses. Each batch is [`GROWTH`] times as large as the last.
+const FIRST_BATCH: usize = 64;
+const GROWTH: usize = 8;
+const BATCH_MAX_CALLS: usize = 1 << 16;
+const BATCH_MAX_BYTES: usize = 8 << 20;
+/// A wrong guess can make a loop endless. So a void run may repeat only so many calls for each that has ever been right.
+const REPEATS_PER_RIGHT_CALL: usize = 32;
+/// Predicting ends after so many void runs that have not doubled the number of right calls.
+const STALLED_RUNS_MAX: u32 = 8;
+const SIMILAR_MAX_CALLS: usize = 256;
+/// A larger reply is worth a round trip.
+const REPLY_MAX_BYTES: usize = 32 << 10;
+const KNOWN_MAX_BYTES: usize = 256 << 20;
+
+/// Names a call across runs. A collision only makes a prediction wrong.
+#[derive(Clone, Copy)]
+pub(super) struct Tag {
+    /// The hash of its arguments, and the number of equal calls before it.
+    exact: (u64, u32),
+    /// The hashes of its command with and without the argument behind the key.
+    similar: [u64; 2],
+    /// Its position in the run.
+    number: usize,
+}
+
+/// The state of one run.
+#[derive(Default)]
+struct Run {
+    counts: HashMap<u64, u32>,
+    calls: usize,
+    repeats: usize,
+    /// The calls that are not sent yet, and the outcomes that the script was given for them.
+    unsent: BTreeMap<ShardId, Vec<Action>>,
+    unchecked: BTreeMap<ShardId, Vec<(Tag, Option<Outcome>)>>,
+    batch: Batch,
+    guesses_max: usize,
+    first_wrong: Option<usize>,
+}
+
+#[derive(Default)]
+struct Batch {
+    calls: usize,
+    bytes: usize,
+    guesses: usize,
+}
+
+/// What the runs of a transaction have learned about the replies of other nodes.
+#[derive(Default)]
+pub(super) struct Predictions {
+    run: Run,
+    /// `None` for an outcome that is not kept.
+    known: HashMap<(u64, u32), Option<Outcome>>,
+    known_bytes: usize,
+    similar: HashMap<u64, Outcome>,
+    /// The number of right calls at the beginning of a run, when it last doubled.
+    right_calls: usize,
+    stalled_runs: u32,
+}
+
+fn hash_of(value: impl Hash) -> u64 {
+    let mut hasher = std::hash::DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn bytes_of(outcome: &Outcome) -> usize {
+    size_of::<Outcome>() + if let Outcome::Replied { reply, .. } = outcome { reply.len() } else { 0 }
+}
+
+impl Predictions {
+    pub(super) fn begin_run(&mut self) {
+        match std::mem::replace(&mut self.run, Run { guesses_max: FIRST_BATCH, ..Run::default() }).first_wrong {
+            Some(right) if right > 2 * self.right_calls && self.is_on() => {
+                (self.right_calls, self.stalled_runs) = (right, 0)
+            }
+            Some(_) => self.stalled_runs += 1,
+            None => {}
+        }
+        if self.known_bytes > KNOWN_MAX_BYTES {
+            self.stalled_runs = STALLED_RUNS_MAX;
+        }
+    }
+
+    /// It does not change during a run that may still count.
+    pub(super) fn is_on(&self) -> bool {
+        self.stalled_runs < STALLED_RUNS_MAX
+    }
+
+    /// Makes the run void, and ends predicting.
+    pub(super) fn give_up(&mut self) {
+        (self.run, self.stalled_runs) = (Run { first_wrong: Some(0), ..Run::default() }, STALLED_RUNS_MAX);
+    }
+
+    /// Whether the run is void. It may go on, to learn more.
+    pub(super) fn is_wrong(&self) -> bool {
+        self.run.first_wrong.is_some()
+    }
+
+    /// Whether the run is void and should end.
+    pub(super) fn is_futile(&self) -> bool {
+        let repeats_max = |right: usize| REPEATS_PER_RIGHT_CALL * (right.max(self.right_calls) + AWAITED_MIN);
+        self.run.first_wrong.is_some_and(|right| self.run.repeats > repeats_max(right))
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.run.unsent.is_empty()
+    }
+
+    pub(super) fn has_unsent_for(&self, shard: ShardId) -> bool {
+        self.run.unsent.contains_key(&shard)
+    }
+
+    /// Names the next call of the run.
+    pub(super) fn tag(&mut self, action: &Action) -> Tag {
+        let (hash, similar) = match action {
+            Action::Command { db, args } => {
+                (hash_of((db.0, args)), [hash_of((&args[0], args.get(2))), hash_of(&args[0])])
+            }
+            Action::Fetch { .. } | Action::Put { .. } => (0, [0; 2]),
+        };
+        let count = self.run.counts.entry(hash).or_default();
+        let tag = Tag { exact: (hash, *count), similar, number: self.run.calls };
+        self.run.repeats += usize::from(*count > 0);
+        self.run.calls += 1;
+        *count += 1;
+        tag
+    }
+
+    /// `None` if the call has to wait for its outcome.
+    pub(super) fn predict(&mut self, tag: Tag) -> Option<Outcome> {
+        let Run { batch, guesses_max, .. } = &mut self.run;
+        if batch.calls >= BATCH_MAX_CALLS || batch.bytes >= BATCH_MAX_BYTES {
+            return None;
+        }
+        if let Some(outcome) = self.known.get(&tag.exact) {
+            return outcome.clone();
+        }
+        batch.guesses += 1;
+        if batch.guesses > *guesses_max {
+            *guesses_max *= GROWTH;
+            return None;
+        }
+        tag.similar.iter().find_map(|hash| self.similar.get(hash)).filter(|_| self.known.len() >= AWAITED_MIN).cloned()
+    }
+
+    /// Adds a call to the next batch, with the outcome that the script gets for it now.
+    pub(super) fn defer(&mut self, shard: ShardId, action: Action, tag: Tag, predicted: Option<Outcome>) {
+        let Run { unsent, unchecked, batch, .. } = &mut self.run;
+        batch.calls += 1;
+        if let (Action::Command { args, .. }, Some(outcome)) = (&action, &predicted) {
+            batch.bytes += args.iter().map(Vec::len).sum::<usize>() + bytes_of(outcome);
+        }
+        unsent.entry(shard).or_default().push(action);
+        unchecked.entry(shard).or_default().push((tag, predicted));
+    }
+
+    /// Takes the batch. Its outcomes must be [checked](Self::check).
+    pub(super) fn take_unsent(&mut self) -> BTreeMap<ShardId, Vec<Action>> {
+        self.run.batch = Batch::default();
+        std::mem::take(&mut self.run.unsent)
+    }
+
+    /// Compares the outcomes of a batch with the predictions, and leaves those that were not predicted.
+    pub(super) fn check(&mut self, outcomes: &mut BTreeMap<ShardId, Vec<Outcome>>) {
+        for (shard, calls) in std::mem::take(&mut self.run.unchecked) {
+            let left = outcomes.entry(shard).or_default();
+            assert_eq!(left.len(), calls.len(), "a shard answers each action");
+            for (outcome, (tag, predicted)) in std::mem::take(left).into_iter().zip(calls) {
+                self.learn(tag, &outcome);
+                match predicted {
+                    None => left.push(outcome),
+                    Some(predicted) if predicted == outcome => {}
+                    Some(_) => self.run.first_wrong = Some(self.run.first_wrong.unwrap_or(usize::MAX).min(tag.number)),
+                }
+            }
+        }
+    }
+
+    fn learn(&mut self, tag: Tag, outcome: &Outcome) {
+        let kept = Some(outcome).filter(|it| matches!(it, Outcome::Replied { .. }) && bytes_of(it) <= REPLY_MAX_BYTES);
+        if self.known_bytes > KNOWN_MAX_BYTES || self.known.get(&tag.exact).is_some_and(|it| it.as_ref() == kept) {
+            return;
+        }
+        self.known_bytes += kept.map_or(0, bytes_of);
+        self.known_bytes -= self.known.insert(tag.exact, kept.cloned()).flatten().as_ref().map_or(0, bytes_of);
+        let Some(outcome) = kept else { return };
+        let [narrow, wide] = tag.similar;
+        if self.similar.len() < SIMILAR_MAX_CALLS || self.similar.contains_key(&narrow) {
+            self.similar.insert(narrow, outcome.clone());
+        }
+        self.similar.insert(wide, outcome.clone());
+    }
+}

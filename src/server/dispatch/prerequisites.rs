@@ -1,0 +1,39 @@
+//! What some commands wait for before they run.
+
+use std::sync::Arc;
+
+use super::dispatcher::{Dispatcher, Outcome, Prerequisite};
+use super::request::Request;
+use crate::command::{Handler, ServerCommand};
+
+impl Dispatcher<'_> {
+    /// `None` if a request may run, or be queued, now.
+    pub(super) fn await_prerequisite(&self, request: &Request<'_>) -> Option<Outcome> {
+        if request.session.has_prerequisite || self.server.cluster.is_none() {
+            return None;
+        }
+        let prerequisite = self.prerequisite(request)?;
+        Some(if request.batches.is_empty() { Outcome::After(prerequisite) } else { Outcome::FlushFirst })
+    }
+
+    fn prerequisite(&self, request: &Request<'_>) -> Option<Prerequisite> {
+        let Request { spec, args, .. } = *request;
+        let names = match spec.handler {
+            Handler::Server(command) if self.server.driver.early_replies.precede(command, args) => {
+                let server = Arc::clone(self.server);
+                return Some(Box::pin(async move { server.driver.early_replies.outwait().await }));
+            }
+            Handler::Server(ServerCommand::Monitor) => {
+                let node = self.server.whole_cluster(request.session)?;
+                return Some(Box::pin(Arc::clone(self.server).announce_monitor(node)));
+            }
+            Handler::Server(ServerCommand::Script) if args[1].eq_ignore_ascii_case(b"EXISTS") => &args[2..],
+            _ if spec.name.starts_with("EVALSHA") => &args[1..2],
+            _ => return None,
+        };
+        let missing =
+            Vec::from_iter(names.iter().filter(|name| self.server.script_named(name).is_none()).map(|it| it.to_vec()));
+        let node = self.server.whole_cluster(request.session).filter(|_| !missing.is_empty())?;
+        Some(Box::pin(Arc::clone(self.server).fetch_scripts(node, missing)))
+    }
+}

@@ -1,0 +1,103 @@
+//! The places of clients that wait for keys in several slots, among all who wait for one key.
+//!
+//! Such a client waits on its own node. For each key, that node holds a *claim* with the arrival time of its first client.
+//! Nobody who came later gets an element until the node has moved or withdrawn its claim. Claims only decide the order, so
+//! one that is outdated or lost costs a short delay or a turn, and never an element.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use super::BlockedClients;
+use crate::clock;
+use crate::codec::{Decode, Encode};
+use crate::shard::Shard;
+use crate::storage::Kind;
+use crate::types::Db;
+
+/// How long anybody waits for an earlier client while there is an element.
+pub const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The place of a client that arrives now. It compares across nodes as well as their clocks agree.
+pub fn arrival_order() -> u64 {
+    let micros = clock::now_micros().unsigned_abs();
+    ((micros / 1000) << 20) | ((micros % 1000) << 10)
+}
+
+/// For whom a probe asks. It crosses the bus.
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub struct Turn {
+    /// The client's node, which orders its clients itself.
+    pub node: u64,
+    /// The client's [place](arrival_order), or [`Self::NOBODY`].
+    pub order: u64,
+    /// The claim to make or to move.
+    pub claim: Option<u64>,
+}
+
+impl Turn {
+    /// As the place of a claim, it withdraws that.
+    pub const NOBODY: u64 = u64::MAX;
+}
+
+struct Claim {
+    turn: Turn,
+    kind: Kind,
+    until: Instant,
+}
+
+/// The claims on each key.
+#[derive(Default)]
+pub(super) struct Claims(BTreeMap<(Db, Vec<u8>), Vec<Claim>>);
+
+impl Claims {
+    /// The earliest place that is claimed, not counting one node.
+    pub(super) fn first(&self, (db, key, kind): (Db, &[u8], Kind), except: Option<u64>) -> u64 {
+        let claims = if self.0.is_empty() { None } else { self.0.get(&(db, key.to_vec())) };
+        let rivals = claims.into_iter().flatten().filter(|it| it.kind == kind && Some(it.turn.node) != except);
+        rivals.map(|claim| claim.turn.order).min().unwrap_or(Turn::NOBODY)
+    }
+}
+
+impl BlockedClients {
+    #[inline]
+    pub(in crate::shard) fn has_claims(&self) -> bool {
+        self.has_claims.load(Relaxed)
+    }
+
+    /// The earliest place of those who wait for a key, not counting one node's claims.
+    pub(super) fn first_rival(&self, at @ (db, key, kind): (Db, &[u8], Kind), node: u64) -> u64 {
+        let state = self.state.lock();
+        let first = state.keys.get(db, key).into_iter().flatten().find(|order| state.clients[order].kind == kind);
+        state.claims.first(at, Some(node)).min(first.copied().unwrap_or(Turn::NOBODY))
+    }
+
+    /// Removes the claims of silent nodes. Returns their keys.
+    pub(super) fn expire_claims(&self) -> Vec<(Db, Vec<u8>)> {
+        let (mut state, now, mut keys) = (self.state.lock(), clock::instant(), Vec::new());
+        state.claims.0.retain(|key, claims| {
+            keys.extend(claims.extract_if(.., |claim| claim.until <= now).map(|_| key.clone()));
+            !claims.is_empty()
+        });
+        self.has_claims.store(!state.claims.0.is_empty(), Relaxed);
+        keys
+    }
+}
+
+/// Makes, moves or withdraws a claim. Its node must renew it soon after `until`.
+pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind): (Db, &[u8], Kind), turn: Turn, until: Instant) {
+    let (blocked, at) = (&shard.events.blocked, (db, key.to_vec()));
+    let mut state = blocked.state.lock();
+    let claims = state.claims.0.entry(at.clone()).or_default();
+    let before = claims.extract_if(.., |it| it.turn.claim == turn.claim).next();
+    if turn.order != Turn::NOBODY {
+        claims.push(Claim { turn, kind, until: until + PATIENCE });
+    }
+    blocked.has_claims.store(true, Relaxed);
+    drop(state);
+    if before.is_some_and(|before| before.turn.order != turn.order) {
+        shard.events.probes.wake(db, key);
+        shard.serve_keys(&[at], None);
+    }
+}

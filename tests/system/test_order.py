@@ -1,0 +1,123 @@
+"""Commands, messages and blocked clients keep their order across shards and nodes."""
+
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+from harness import ReplyError, info, wait_until
+
+KEYS = [f"key{number}" for number in range(8)]
+
+
+def transactions(client):
+    stats = info(client, "stats")
+    return int(stats["cross_shard_direct"]) + int(stats["cross_shard_locked"])
+
+
+@pytest.mark.parametrize("keys", [["a", "b"], KEYS], ids=["short", "long"])
+def test_a_pipeline_takes_effect_in_the_order_sent(sharded, keys):
+    def write():
+        with sharded[0].client() as client:
+            for version in range(1, 100):
+                assert client.pipeline([("INCR", key) for key in keys]) == [version] * len(keys)
+
+    with ThreadPoolExecutor() as pool, sharded[1].client() as reader:
+        writing = pool.submit(write)
+        while not writing.done():
+            seen = [int(it or 0) for it in reader.pipeline([("GET", key) for key in reversed(keys)])]
+            assert seen == sorted(seen)
+        writing.result()
+
+
+def test_of_two_clients_that_write_and_then_read_one_sees_the_other(sharded):
+    with sharded[0].client() as one, sharded[1].client() as other:
+        for number in range(40):
+            for client, mine, theirs in [(one, "a", "b"), (other, "b", "a")]:
+                client.send(f"SET {mine}{number} 1\r\nGET {theirs}{number}\r\n".encode())
+            assert b"1" in [client.read() for client in (one, one, other, other)]
+
+
+def test_a_connection_or_a_setting_can_give_the_order_up(server):
+    with server({"shards": 4}).client() as client:
+        for command, is_ordered in [
+            ("PING", True),
+            ("CLIENT ORDERED OFF", False),
+            ("RESET", True),
+            ("CONFIG SET ordered-pipelines no", False),
+            ("CLIENT ORDERED on", True),
+        ]:
+            client.call(*command.split())
+            before = transactions(client)
+            assert set(client.pipeline([("SET", key, 1) for key in KEYS * 2])) == {"OK"}
+            assert (transactions(client) > before) == is_ordered, command
+        with pytest.raises(ReplyError, match="syntax"):
+            client.call("CLIENT", "ORDERED", "maybe")
+
+
+def test_messages_come_in_the_order_of_their_commits(sharded):
+    def publish(number, others):
+        with sharded[number].client() as client:
+            for turn in range(15):
+                name = f"{number}.{turn}"
+                block = [("MULTI",), ("RPUSH", "log", name), *others, ("PUBLISH", "news", name), ("EXEC",)]
+                assert client.pipeline(block)[-1][-1] == 1
+
+    with sharded[0].client() as subscriber, ThreadPoolExecutor() as pool:
+        subscriber.call("SUBSCRIBE", "news")
+        for others in ([], [("DEL", *KEYS)], [("SUNIONSTORE", *KEYS)]):
+            list(pool.map(publish, range(4), [others] * 4))
+            assert [subscriber.read()[2] for _ in range(60)] == sharded[0].call("LPOP", "log", 100)
+
+
+def test_ready_connections_are_served_in_order_of_arrival(server):
+    node = server({"io-threads": 1})
+    with node.client() as publisher, node.client() as subscriber:
+        for number in range(10):
+            assert publisher.call("PING") and subscriber.call("PING")
+            time.sleep(0.1)
+            node.freeze()
+            subscriber.send(f"SUBSCRIBE {number}\r\n".encode())
+            publisher.send(f"PUBLISH {number} m\r\n".encode())
+            node.process.send_signal(signal.SIGCONT)
+            assert publisher.read() == 1
+            assert [subscriber.read()[0], subscriber.read()[0]] == [b"subscribe", b"message"]
+
+
+def block(node, stack, command):
+    client = stack.enter_context(node.client())
+    number = client.call("CLIENT", "ID")
+    client.send(client.encode(command.split()))
+    wait_until("the client is blocked", lambda: b"flags=b" in node.call("CLIENT", "LIST", "ID", number))
+    # Nothing shows that its place has reached the leaders.
+    time.sleep(0.3)
+    return client
+
+
+@pytest.mark.quiet
+def test_the_longest_waiter_is_served_first(sharded):
+    commands = ["BLPOP b a 0", "BLPOP a 0", "BLPOP a c 0", "BLMOVE a d LEFT LEFT 0", "BLPOP c b a 0", "BLPOP a 0"]
+    with ExitStack() as stack, sharded[2].client() as producer:
+        clients = [block(sharded[at % 4], stack, command) for at, command in enumerate(commands)]
+        producer.call("RPUSH", "a", 0)
+        assert producer.call("LPOP", "a") is None
+        producer.call("RPUSH", "a", *range(1, 7))
+        replies = [client.read() for client in clients]
+        assert [int(it[1] if isinstance(it, list) else it) for it in replies] == list(range(6))
+        assert producer.call("BLPOP", "a", 0.001) == [b"a", b"6"]
+
+
+def test_a_client_that_has_left_holds_nobody_up(sharded):
+    with sharded[0].client() as gone, sharded[1].client() as other:
+        for pop in [("BLPOP", "a", 0.001), ("BLPOP", "c", "a", 0.001), ("BLPOP", "a", 0)]:
+            assert gone.call("BLPOP", "a", "b", 0.1) is None
+            assert other.pipeline([("RPUSH", "a", 1), pop])[1] == [b"a", b"1"]
+
+
+def test_a_pop_from_a_later_queue_is_no_transaction(sharded):
+    with sharded[0].client() as client:
+        for key in "cb":
+            client.call("RPUSH", key, 1)
+        assert [client.call("BRPOP", "a", "b", "c", 1)[0] for _ in range(2)] == [b"b", b"c"]
+        assert transactions(client) == 0

@@ -1,0 +1,81 @@
+"""A small result copies no large key. A low `cross-shard-max-bytes` makes any such copy fail."""
+
+import pytest
+
+MEMBERS = [f"member{number:030}" for number in range(5000)]
+COMMANDS = f"""SINTER few set
+SINTER set set2 few
+SINTER set absent
+SINTER few zset
+SINTER few list
+SINTERCARD 2 set few LIMIT 1
+SINTERSTORE out set few set
+SDIFF few set set2
+SDIFFSTORE out few set
+ZINTER 3 zset few set WEIGHTS 0.1 0.7 1e-3 WITHSCORES
+ZINTERCARD 2 zset few
+ZINTERSTORE out 2 zset few AGGREGATE MAX
+ZINTERSTORE out 2 zset few NONSENSE
+ZDIFF 2 few zset WITHSCORES
+ZDIFFSTORE out 2 few zset
+ZRANGESTORE out zset 10 19 REV
+ZRANGESTORE out zset (1 2 BYSCORE LIMIT 1 3
+ZRANGESTORE out zset 9 1
+GEOSEARCHSTORE out geo FROMMEMBER {MEMBERS[50]} BYRADIUS 5 km DESC COUNT 2
+GEOSEARCHSTORE out geo FROMLONLAT -50 -50 BYBOX 5 5 km STOREDIST
+GEORADIUS geo 1 0 3 km STORE out
+GEORADIUSBYMEMBER geo {MEMBERS[7]} 3 km STORE out COUNT 1
+SORT list ALPHA DESC LIMIT 2 3 STORE out
+SORT zset BY nosort DESC LIMIT 2 3 GET # GET name:*
+SORT set ALPHA LIMIT 9000 3 STORE out""".splitlines()
+READS = {"set": ["SORT", "ALPHA"], "zset": ["ZRANGE", 0, -1, "WITHSCORES"], "list": ["LRANGE", 0, -1], "none": ["EXISTS"]}
+
+
+def fill(client):
+    client.call("SADD", "set", *MEMBERS)
+    client.call("SADD", "set2", *MEMBERS[2:])
+    client.call("RPUSH", "list", *MEMBERS)
+    client.call("ZADD", "zset", *(word for at, member in enumerate(MEMBERS) for word in (at / 7, member)))
+    client.call("GEOADD", "geo", *(word for at, member in enumerate(MEMBERS) for word in (at / 100, 0, member)))
+
+
+def result(client, command, tag):
+    few, out = f"{{{tag}}}few", f"{{{tag}}}out"
+    client.call("SADD", few, *MEMBERS[1:4], "other")
+    (reply,) = client.pipeline([[{"few": few, "out": out}.get(word, word) for word in command.split()]])
+    name, *options = READS[client.call("TYPE", out)]
+    is_unordered = command.startswith(("SINTER", "SDIFF")) and isinstance(reply, list)
+    return str(sorted(reply) if is_unordered else reply), client.call(name, out, *options)
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_a_small_result_copies_no_large_key(server, engine, protocol):
+    node = server({"shards": 4, "cross-shard-max-bytes": "64kb"}, engine)
+    with node.client() as client, server(kind="redis8").client() as redis:
+        for each in (client, redis):
+            each.call("HELLO", protocol)
+            fill(each)
+        for command in COMMANDS:
+            for tag in "abcd":
+                assert result(client, command, tag) == result(redis, command, tag), command
+
+
+def test_keys_of_one_shard_are_not_copied(server, engine):
+    node = server({"shards": 4, "cross-shard-max-bytes": "1mb"}, engine)
+    with node.client() as client:
+        client.call("RPUSH", "{a}new", *[b"x" * 1000] * 3000)
+        client.call("SAVE")
+        block = [("RENAME", "{a}new", "{a}live"), ("RPUSH", "{a}live", "y"), ("MOVE", "{a}live", 1), ("DEL", *"abcd")]
+        assert client.pipeline([("MULTI",), *block, ("EXEC",)])[-1] == ["OK", 3001, 1, 0]
+    node.kill()
+    with node.start().client() as client:
+        assert client.pipeline([("DBSIZE",), ("SELECT", 1), ("LLEN", "{a}live")]) == [0, "OK", 3001]
+
+
+def test_a_large_key_is_renamed_across_shards(sharded):
+    with sharded[0].client(120) as client:
+        for low in range(0, 4000, 500):
+            client.call("SADD", "a", *(f"{number:010000}" for number in range(low, low + 500)))
+        client.call("EXPIREAT", "a", 4_000_000_000)
+        assert client.call("RENAME", "a", "b") == "OK"
+        assert client.pipeline([("SCARD", "b"), ("EXPIRETIME", "b"), ("EXISTS", "a")]) == [4000, 4_000_000_000, 0]
