@@ -248,6 +248,10 @@ bench-transactions: setup build ## transactions across shards against their targ
 	cargo build --release --locked --example load
 	benches/transactions/run.py $(ARGS) | tee benches/transactions/RESULTS.md
 
+.PHONY: bench-shards
+bench-shards: setup build ## ordered pipelines and long scripts on eight shards; writes benches/transactions/SHARDS.md
+	benches/transactions/shards.py $(ARGS) | tee benches/transactions/SHARDS.md
+
 .PHONY: bench-members
 bench-members: setup build ## what growing, shrinking and repair cost; writes benches/membership/RESULTS.md
 	benches/membership/run.py $(ARGS)

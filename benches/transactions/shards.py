@@ -1,0 +1,75 @@
+#!/usr/bin/env python3
+"""Prints what eight shards cost a program that is written for one server: the order of pipelines, and a script's calls."""
+
+import argparse
+import sys
+import time
+from pathlib import Path
+from statistics import median
+
+HERE = Path(__file__).resolve().parent
+sys.path[:1] = [str(HERE.parent), str(HERE.parents[1] / "scripts")]
+from harness import Server, cache_dir, leader_ports, machine, wait_until
+
+from compare import workload
+from compare.contenders import Bench, Contender
+
+KEYS = 100_000
+REQUESTS = {"SET": 200_000, "GET": 400_000}
+CALLS = 200_000
+SCRIPT = f"for n = 1, {CALLS // 2} do redis.call('HSET', 'job:' .. n, 'n', n) redis.call('HGET', 'job:' .. n, 'n') end"
+
+
+def pipelines(cluster: Contender, leaders: str, rounds: int) -> None:
+    for command, requests in REQUESTS.items():
+        runs = []
+        for value in ["yes", "no"] * rounds:
+            cluster.servers[0].call("CONFIG", "SET", "ordered-pipelines", value)
+            runs.append(workload.timed(cluster, command, 16, requests, KEYS))
+        both = runs[::2], runs[1::2]
+        ratio = median(one.rate / other.rate for one, other in zip(*both, strict=True))
+        cells = [
+            "; ".join(f"{median(getattr(run, name) for run in each):,.{digits}f}" for each in both)
+            for name, digits in [("rate", 0), ("cpu_us", 1), ("p99_ms", 1)]
+        ]
+        print(f"| {command} | {leaders} | {ratio:.2f} | {' | '.join(cells)} |", flush=True)
+
+
+def cpu_us_per_call(nodes: list[Server]) -> float:
+    before = sum(node.cpu_seconds() for node in nodes)
+    nodes[0].call("EVAL", SCRIPT, 0)
+    # Followers execute it after the reply.
+    time.sleep(1)
+    return float(sum(node.cpu_seconds() for node in nodes) - before) / CALLS * 1e6
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=3)
+    rounds = parser.parse_args().rounds
+    print("# Pipelines and long scripts on eight shards\n")
+    print("Made by `make bench-shards`. {date}, {cores} cores of {cpu}.".format(**machine()))
+    print(f"Three nodes; medians of {rounds} alternating rounds. CPU is that of all nodes.\n")
+    print("Fifty clients at one node send pipelines of 16 commands on random keys. Pairs are ordered; unordered.\n")
+    print("| command | leaders | ratio | requests/s | CPU µs | p99 ms |\n|---|---|--:|--:|--:|--:|")
+    bench = Bench(KEYS, rounds, 2, [16], directory=str(cache_dir()))
+    with bench.stack:
+        one, eight = (bench.cluster(shards).nodes for shards in (1, 8))
+        eight[0].call("CONFIG", "SET", "cluster-balance", "off")
+        cluster = Contender("kvorum", eight)
+        pipelines(cluster, "on all nodes", rounds)
+        eight[0].call("CONFIG", "SET", "cluster-balance", "auto", "cluster-balance-half-life", 2000)
+
+        def leaders_have_followed() -> bool:
+            workload.timed(cluster, "GET", 1, 5000, KEYS)
+            return all(port == eight[0].port for _, _, port in leader_ports(eight[0]))
+
+        wait_until("the leaders are where the clients are", leaders_have_followed, 120)
+        pipelines(cluster, "on the clients' node", rounds)
+        costs = [(cpu_us_per_call(one), cpu_us_per_call(eight)) for _ in range(rounds)]
+    alone, sharded = map(median, zip(*costs, strict=True))
+    print(f"\nIn a script of {CALLS:,} HSET and HGET calls, each takes {alone:.1f} µs of CPU on one shard and {sharded:.1f} µs on eight.")
+
+
+if __name__ == "__main__":
+    main()
