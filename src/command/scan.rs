@@ -1,22 +1,16 @@
 //! What SCAN, HSCAN, SSCAN and ZSCAN have in common: cursors, options, and the steps of the last three.
 
-use twox_hash::XxHash3_64;
-
 use super::cursor::Cursor;
 use super::error::{CommandError, CommandResult, SYNTAX};
-use super::items::{Companion, Items, VisitItem};
+use super::items::{Companion, Items};
 use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer};
-use crate::storage::{Kind, ScanCursor, StorageResult};
+use crate::storage::{Kind, ScanCursor};
 use crate::types::glob;
 use crate::types::number::{format_f64_17_digits, format_f64_at, parse_u64};
 
 /// Elements of a step when the client does not say.
 const COUNT_DEFAULT: usize = 10;
-/// The most items with which a walk by hashes begins. It goes on with up to twice as many.
-const BY_HASH_MAX_ITEMS: u64 = 1024;
-/// A cursor of that walk is this plus the 32-bit hash at which it resumes. The engines' cursors are smaller.
-const BY_HASH: u64 = 1 << 40;
 
 /// Reads the cursor a client sends back. Before level 5, nothing at all is zero, and a negative number counts down from 2^64.
 pub(super) fn parse_cursor(arg: &[u8], level: Level) -> Result<ScanCursor, CommandError> {
@@ -122,43 +116,6 @@ fn listpack_integer(score: f64) -> Option<i64> {
     (score.abs() <= MAX && score.trunc() == score).then_some(score as i64)
 }
 
-/// One step through a collection. In the hash engine a removal moves a visited item in front of the cursor, so that it is
-/// returned twice. The order of the names' hashes avoids that, but each step then passes over all items.
-fn step(
-    items: &dyn Items,
-    cursor: ScanCursor,
-    count: usize,
-    level: Level,
-    visit: &mut VisitItem<'_>,
-) -> StorageResult<ScanCursor> {
-    const START: ScanCursor = ScanCursor::START;
-    let resumes = cursor.0 >> 32 == BY_HASH >> 32;
-    // The disk engines, which draw slowly, have a stable order of their own.
-    if level < Level::SCAN_CURSORS || !(resumes || (cursor == START && !items.draws_slowly())) {
-        return items.step(cursor, count, visit);
-    }
-    let len = items.count()?;
-    let is_by_hash = if resumes {
-        len <= 2 * BY_HASH_MAX_ITEMS
-    } else {
-        // A compact collection is returned whole.
-        len <= BY_HASH_MAX_ITEMS && items.step(START, 1, &mut |_, _| false)? != START
-    };
-    if !is_by_hash {
-        return items.step(START, count, visit);
-    }
-    let mut places = Vec::with_capacity(len as usize);
-    items.step(START, usize::MAX, &mut |name, _| {
-        places.push(BY_HASH | XxHash3_64::oneshot(name) >> 32);
-        true
-    })?;
-    let mut ahead: Vec<u64> = places.iter().copied().filter(|&place| place >= cursor.0).collect();
-    let last = if count < ahead.len() { *ahead.select_nth_unstable(count - 1).1 } else { u64::MAX };
-    let mut is_due = places.iter().map(|place| (cursor.0..=last).contains(place));
-    items.step(START, usize::MAX, &mut |name, companion| is_due.next() != Some(true) || visit(name, companion))?;
-    Ok(ahead.into_iter().filter(|&place| place > last).min().map_or(START, ScanCursor))
-}
-
 /// Replies with the items of one step of HSCAN and its like. The options are read when there is a collection.
 pub(super) fn reply_step(
     items: Option<&dyn Items>,
@@ -178,7 +135,7 @@ pub(super) fn reply_step(
     let mut elements = ReplyBuffer::beside(reply);
     let mut out = elements.reply(reply.protocol());
     let mut count = 0;
-    let ScanCursor(next) = step(items, cursor, options.count, level, &mut |name, companion| {
+    let ScanCursor(next) = items.step(cursor, options.count, &mut |name, companion| {
         if options.matches(name) {
             out.bulk(name);
             count += 1;

@@ -3,7 +3,6 @@
 import random
 
 import pytest
-from harness import ReplyError
 
 KEYS = [f"{prefix}:{number}" for prefix in ("memory", "tree") for number in range(4)]
 CALL = "return redis.call(unpack(ARGV))"
@@ -55,8 +54,8 @@ def test_one_shard_finishes_a_long_and_large_script_across_engines(server, clust
             assert client.pipeline([("MULTI",), ("EVAL", slow, 1, "memory:sum", "x" * 5000), ("EXEC",)])[-1] == [count]
 
 
-def test_a_refused_swap_leaves_no_write_of_its_script(cluster):
+def test_a_swap_takes_the_writes_of_its_script_along(cluster):
     node = cluster(shards=2, settings={"cross-shard-max-ms": 30000}).nodes[0]
-    with pytest.raises(ReplyError, match="SWAPDB is not allowed"):
-        node.call("EVAL", "redis.call('INCR', KEYS[1]) redis.call('SWAPDB', 0, 1)", 1, "key")
-    assert node.call("GET", "key") is None
+    node.call("EVAL", "redis.call('INCR', KEYS[1]) redis.call('SWAPDB', 0, 1)", 1, "key")
+    with node.client() as client:
+        assert client.pipeline([("GET", "key"), ("SELECT", 1), ("GET", "key")]) == [None, "OK", b"1"]

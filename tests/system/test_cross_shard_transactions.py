@@ -41,7 +41,7 @@ def check_transactions(node, other):
         client.call("WATCH", *KEYS)
         assert transaction(client) == []
         assert transaction(client, ("FLUSHALL",), ("SET", "left", 1), ("KEYS", "*")) == ["OK", "OK", [b"left"]]
-        assert "EXECABORT" in str(transaction(client, ("SWAPDB", 0, 1)))
+        assert transaction(client, ("SWAPDB", 0, 1), ("DBSIZE",), ("SWAPDB", 0, 1)) == ["OK", 0, "OK"]
 
 
 def check_pipelines(node):

@@ -41,8 +41,8 @@ def node_without(cluster, request):
 
 
 @pytest.mark.quiet
-@pytest.mark.parametrize("jobs", [2000, pytest.param(20_000, marks=pytest.mark.slow)])
-def test_bullmq_takes_due_jobs_on_six_nodes(node_without, jobs):
+def test_bullmq_takes_due_jobs_on_six_nodes(node_without):
+    jobs = 20_000
     modules = PROGRAMS.install_node(cache_dir() / "programs" / "node", PROGRAMS.NODE_PROGRAMS)
     # Each due job adds an event.
     node = node_without("bull:jobs:events")

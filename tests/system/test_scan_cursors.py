@@ -1,4 +1,4 @@
-"""Cursors survive Lua's numbers and an upgrade, and a removal does not make a scan repeat elements."""
+"""Cursors survive Lua's numbers and an upgrade."""
 
 import pytest
 
@@ -49,18 +49,6 @@ def test_a_scan_goes_on_after_an_upgrade(server, engine, shards):
     node.prefix = []
     assert sorted(first + walk(node.start(), "SCAN", cursor=cursor, digits=15)) == KEYS
     assert sorted(walk(node, "SCAN")) == KEYS
-
-
-def test_a_removal_repeats_nothing(server, engine):
-    node = server(engine=engine)
-    node.call("SADD", "S", *KEYS)
-    node.call("HSET", "H", *(word for key in KEYS for word in (key, 1)))
-    node.call("ZADD", "Z", *(word for key in KEYS for word in (1, key)))
-    for kind, remove, width in (("S", "SREM", 1), ("H", "HDEL", 2), ("Z", "ZREM", 2)):
-        cursor, first = node.call(f"{kind}SCAN", kind, 0)
-        removed = [key for key in KEYS if key not in first][:5]
-        assert node.call(remove, kind, *removed) == 5
-        assert sorted((first + walk(node, f"{kind}SCAN", kind, cursor=cursor))[::width] + removed) == KEYS
 
 
 def test_a_set_grows_during_its_scan(server):

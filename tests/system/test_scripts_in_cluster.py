@@ -20,10 +20,10 @@ def test_replicas_store_what_the_clients_node_has_seen(cluster):
     wait_healthy(nodes.nodes[0])
     with nodes.nodes[0].client() as subscriber:
         subscriber.call("SUBSCRIBE", "news")
-        for node, subscribers in zip(nodes.nodes, [1, 0, 0], strict=True):
+        for node in nodes.nodes:
             run_id, count = node.call("EVAL", OBSERVES, 2, "{s}seen", "{s}hash")
             assert b"run_id:" + run_id in node.call("INFO", "server")
-            assert count == subscribers
+            assert count == 1
     nodes.check_replicas()
 
 

@@ -90,7 +90,9 @@ impl Shard {
             }
             drop(ticket.take());
             if clock::instant() < until {
-                ticket = self.wait_in_line(slots.clone(), Mode::Shared, until).await;
+                // The driver expects an answer by then, and goes on to wait for locks.
+                let waiting = self.wait_in_line(slots.clone(), Mode::Shared, until);
+                ticket = tokio::time::timeout_at(until.into(), waiting).await.ok().flatten();
             }
             if ticket.is_none() {
                 return if self.is_leader() { Response::refused(SLOTS_LOCKED) } else { self.not_leading() };

@@ -92,7 +92,10 @@ impl Attempt {
         let time = self.await_decision(&shards, votes).await?;
         FailPoint::DriverAllPrepared.reach();
         self.note_commit();
-        self.publish(&proposal.messages).await;
+        // Invalidations come from the execution, and a receiver must get them first.
+        if !self.routes.server.pubsub.tracking.is_wanted() {
+            self.publish(&std::mem::take(&mut proposal.messages)).await;
+        }
         let mut calls = Vec::with_capacity(shards.len());
         for &(shard, _) in &shards {
             let steps = vec![Step::Commit { id: self.id, time }];
@@ -101,6 +104,7 @@ impl Attempt {
         }
         let server = &self.routes.server;
         if !proposal.needs_replies
+            && proposal.messages.is_empty()
             && extra_time.is_zero()
             && let Some(permit) = server.driver.early_replies.permit(server)
         {
@@ -108,7 +112,9 @@ impl Attempt {
             self.deferred = Some((calls, permit));
             return Ok(ShardReplies::new());
         }
-        Ok(self.send_commits(calls).await)
+        let replies = self.send_commits(calls).await;
+        self.publish(&proposal.messages).await;
+        Ok(replies)
     }
 
     /// Has the shards execute a transaction that was answered early. Unless it `is_awaited`, that shares their next entries.

@@ -81,10 +81,13 @@ impl Dispatcher<'_> {
         let watch = list.shards.last().filter(|_| position != DRIVER).map(|of| (of.shard, of.watch));
         // Watches at two shards that may be one shard's transaction have a migration between them.
         let lost = list.lost || (position != DRIVER && list.shards.len() > 1);
-        // A message must not pass a command of its transaction that changes who gets it.
+        // A message must not pass a command of its transaction that changes who gets it, nor the invalidations.
         let may_be_passed = |queued: &Queued| queued.spec.is_message() || queued.spec.group != Group::Pubsub;
-        let has_messages =
-            mixed && writes && Level::ORDER.is_in_force() && transaction.commands.iter().all(may_be_passed);
+        let has_messages = mixed
+            && writes
+            && !self.server.pubsub.tracking.is_wanted()
+            && Level::ORDER.is_in_force()
+            && transaction.commands.iter().all(may_be_passed);
         Ok(Plan { has_messages, position, databases, mixed, writes, watch, watches: !list.is_empty(), lost })
     }
 
