@@ -43,7 +43,7 @@ pub const TAKE_WAIT_MAX: Duration = Duration::from_millis(50);
 /// How long a command waits for slots that transactions have locked, before its client is told to retry.
 pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Default of `cross-shard-max-ms`.
-pub const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 600_000;
+pub const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 3_600_000;
 /// The longest that locks are kept for a driver which neither advances nor renews them.
 pub const DRIVER_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Bytes of a transaction's steps for one shard. They share a log entry with other commands.

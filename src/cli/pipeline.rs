@@ -139,6 +139,10 @@ mod tests {
         let address = listener.local_addr().expect("bound").to_string();
         let node = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().expect("accepts");
+            let mut unordered = [0; 38];
+            stream.read_exact(&mut unordered).expect("reads");
+            assert_eq!(&unordered, b"*3\r\n$6\r\nCLIENT\r\n$7\r\nORDERED\r\n$3\r\nOFF\r\n");
+            stream.write_all(b"-ERR unknown subcommand\r\n").expect("writes");
             let mut request = [0; 21];
             stream.read_exact(&mut request).expect("reads");
             assert_eq!(&request, b"*2\r\n$3\r\nGET\r\n$2\r\n\xff\0\r\n");

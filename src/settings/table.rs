@@ -167,7 +167,7 @@ with_ignored_settings! {
         ClusterIdentity: "cluster-identity", Kind::Enum(&["cluster", "standalone"]), "cluster", CLUSTER_WIDE;
         /// Time that a transaction across shards may run while it holds its locks, in milliseconds. Beyond it, the
         /// transaction fails with nothing written.
-        CrossShardMaxMs: "cross-shard-max-ms", Kind::Int { min: 10, max: 600_000 }, "600000", CLUSTER_WIDE;
+        CrossShardMaxMs: "cross-shard-max-ms", Kind::Int { min: 10, max: 3_600_000 }, "3600000", CLUSTER_WIDE;
         /// Limit on the data that one transaction across shards copies or writes. Beyond it, the transaction fails with
         /// nothing written.
         CrossShardMaxBytes: "cross-shard-max-bytes", Kind::Bytes { min: 1024, max: 512 * 1024 * 1024 }, "512mb",

@@ -18,6 +18,8 @@ SCRIPTS = {
     "a chain": "local at, n = 1, 0 while at and n < 100 do at, n = redis.call('HGET', 'job:' .. at, 'next'), n + 1 end return at",
     "ends by its own writes": """local n = 0 while redis.call('ZCARD', 'due') > ARGV[1] - 40 do
         n = n + redis.call('ZREM', 'due', redis.call('ZRANGE', 'due', 0, 0)[1]) end return n""",
+    "each write follows a read": """local top for n = 1, ARGV[1] do for _, key in ipairs{'a', 'b', 'c', 'd'} do
+        top = redis.call('ZRANGE', key, -1, -1, 'WITHSCORES')[2] or 0 redis.call('ZADD', key, top + n, n) end end return top""",
     "moves": "local n = 0 while redis.call('RPOPLPUSH', 'queue', 'taken') do n = n + 1 end return n",
     "draws": "for n = 1, ARGV[1] do redis.call('INCR', 'drawn:' .. redis.call('SPOP', 'set')) end return redis.call('DBSIZE')",
     "both protocols": "local n = 0 for i = 1, 60 do redis.setresp(2 + i % 2) n = n + #redis.call('HGETALL', 'job:' .. i) end return n",
@@ -45,7 +47,7 @@ def test_scripts_on_the_shards_of_other_nodes_answer_as_redis_does(cluster, serv
             ours, theirs = (it.pipeline([("EVAL", script, 0, COUNT)])[0] for it in (client, redis))
             assert str(ours) == str(theirs), name
             assert isinstance(ours, ReplyError) == (name == "fails late")
-            if name in ("fill", "independent reads", "empties a queue"):
+            if name in ("fill", "independent reads", "each write follows a read", "empties a queue"):
                 assert 0 < stat(client, "remote_calls") - before < COUNT / 3, name
 
 
@@ -87,3 +89,15 @@ def test_each_run_draws_the_same_member(server, draw):
         script = f"return redis.call('INCR', 'job:' .. redis.call('{draw}', KEYS[1]))"
         assert sum(client.call("EVAL", script, 1, "set") == 1 for _ in range(20)) > 10
         assert stat(client, "reruns") <= 20
+
+
+def test_the_highest_time_limit_of_level_5_applies_there(cluster):
+    node = cluster(nodes=1, shards=4, replicas=1, settings={"max-feature-level": 5, "enable-debug-command": "yes"}).nodes[0]
+    node.call("DEBUG", "SET-DISABLE-DENY-SCRIPTS", 1)
+    slow = ("EVAL", "redis.call('DEBUG', 'SLEEP', 1.1) return redis.call('MSET', 'a', 1, 'b', 1)", 2, "a", "b")
+    with pytest.raises(ReplyError, match="level 6"):
+        node.call("CONFIG", "SET", "cross-shard-max-ms", 600_001)
+    with pytest.raises(ReplyError, match=r"cross-shard-max-ms \(1000\)"):
+        node.call(*slow)
+    node.call("CONFIG", "SET", "cross-shard-max-ms", 600_000)
+    assert node.call(*slow) == "OK"

@@ -79,3 +79,25 @@ def test_a_large_key_is_renamed_across_shards(sharded):
         client.call("EXPIREAT", "a", 4_000_000_000)
         assert client.call("RENAME", "a", "b") == "OK"
         assert client.pipeline([("SCARD", "b"), ("EXPIRETIME", "b"), ("EXISTS", "a")]) == [4000, 4_000_000_000, 0]
+
+
+RENAMES = {
+    "alone": ([("RENAME", "a", "b")], ["OK"]),
+    "pipeline": ([("MSETNX", "c", 1, "d", 1), ("RENAME", "a", "b"), ("EXISTS", "a", "b", "c")], [1, "OK", 2]),
+    "script": ([("EVAL", "redis.call('RENAMENX', 'a', 'd') redis.call('RENAME', 'd', 'b') return redis.call('INCR', 'c')", 0)], [1]),
+}
+
+
+@pytest.mark.parametrize(("engine_name", "form"), list(zip(["hash", "lsm", "btree"], RENAMES, strict=True)))
+def test_a_cluster_renames_a_key_that_is_too_large_to_copy(cluster, engine_name, form):
+    made = cluster(nodes=4, shards=4, settings={"cross-shard-max-bytes": "1mb"}, engine=engine_name)
+    commands, replies = RENAMES[form]
+    with made.nodes[0].client(120) as client:
+        client.call("MSET", "b", "old", "{b}neighbour", "kept")
+        for _ in range(12):
+            client.call("RPUSH", "a", *[b"x" * 1000] * 1000)
+        client.call("EXPIREAT", "a", 4_000_000_000)
+        assert client.pipeline(commands) == replies
+    with made.nodes[3].client() as client:
+        reads = [("LLEN", "b"), ("EXPIRETIME", "b"), ("EXISTS", "a"), ("GET", "{b}neighbour")]
+        assert client.pipeline(reads) == [12_000, 4_000_000_000, 0, b"kept"]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::errors::STILL_MIGRATING;
 use crate::cluster::node::merge::{Merge, Part, error_of_write, merge};
-use crate::cluster::node::router::{Args, CROSS_SLOT};
+use crate::cluster::node::router::{CROSS_SLOT, split_by_key};
 use crate::command::{CommandOutcome, Flags, Shards, keys_of};
 use crate::limits::FORWARD_RETRY;
 use crate::resp::{Protocol, ReplyBuffer};
@@ -202,13 +202,12 @@ impl Rerouting {
             }
             let Request { steps, is_transaction } = &routed.request;
             if let (Some((width, _)), [step]) = (routed.division, &steps[..]) {
-                let mut keys = BTreeMap::<ShardId, Vec<usize>>::new();
-                for key in routed.open_keys() {
-                    keys.entry(owner(slot_of(&step.args[1 + key * width]))).or_default().push(key);
-                }
-                for (shard, keys) in keys {
-                    let of_keys = keys.iter().flat_map(|key| &step.args[1 + key * width..][..width]);
-                    let args: Args<'_> = step.args[..1].iter().chain(of_keys).map(Vec::as_slice).collect();
+                let args = step.borrowed();
+                let open = routed.open_keys().map(|key| &args[1 + key * width..][..width]);
+                let (parts, routes) = split_by_key(args[0], open, &owner);
+                let mut keys = vec![Vec::new(); parts.len()];
+                routed.open_keys().zip(routes).for_each(|(key, part)| keys[usize::from(part)].push(key));
+                for ((shard, args), keys) in parts.into_iter().zip(keys) {
                     let share = shares.entry(shard).or_default();
                     share.batch.push(step.spec, step.db, &args);
                     share.origins.push((index, keys));

@@ -15,7 +15,6 @@ use smallvec::SmallVec;
 
 use super::merge::Merge;
 pub use crate::command::error::CROSS_SLOT;
-use crate::command::key_positions::KeyPositions;
 use crate::command::{CommandSpec, Shards, keys_of, slot_of_only_key};
 use crate::raft::Role;
 use crate::shard::Shard;
@@ -196,7 +195,7 @@ pub enum Route<'a> {
 /// A command that is divided over shards.
 pub struct Split<'a> {
     /// Position of each part's shard, and its arguments.
-    pub parts: SmallVec<[(usize, Args<'a>); 4]>,
+    pub parts: Parts<'a, usize>,
     /// By key, the position of its shard.
     pub routes: SmallVec<[u16; 16]>,
     /// How the replies are put together.
@@ -205,6 +204,29 @@ pub struct Split<'a> {
 
 /// Arguments of a request.
 pub type Args<'a> = SmallVec<[&'a [u8]; 8]>;
+
+/// The parts of a command, each with the owner of its keys.
+pub type Parts<'a, Owner> = SmallVec<[(Owner, Args<'a>); 4]>;
+
+/// Divides a command among the owners of its keys. Each item is a key with its arguments. Also returns each key's part.
+pub fn split_by_key<'a: 'k, 'k, Owner: PartialEq>(
+    name: &'a [u8],
+    keys: impl Iterator<Item = &'k [&'a [u8]]>,
+    owner_of: impl Fn(Slot) -> Owner,
+) -> (Parts<'a, Owner>, SmallVec<[u16; 16]>) {
+    let mut parts = Parts::new();
+    let add = |of_key: &[&'a [u8]]| {
+        let owner = owner_of(slot_of(of_key[0]));
+        let part = parts.iter().position(|(other, _)| *other == owner).unwrap_or_else(|| {
+            parts.push((owner, Args::from_slice(&[name])));
+            parts.len() - 1
+        });
+        parts[part].1.extend_from_slice(of_key);
+        part as u16
+    };
+    let routes = keys.map(add).collect();
+    (parts, routes)
+}
 
 /// Divides the slots among shards: to each a range, all as equal as can be.
 pub fn equal_ranges(shards: usize) -> Box<[u16]> {
@@ -349,7 +371,7 @@ impl Router {
             return Route::One(self.position_of(*only.insert(slot)));
         }
         match spec.shards {
-            Shards::ByKey { width, combine } => self.split(&keys, args, width, Merge::of(combine, args)),
+            Shards::ByKey { width, combine } => self.split(args, width, Merge::of(combine, args)),
             _ => Route::CrossSlot,
         }
     }
@@ -372,20 +394,10 @@ impl Router {
     }
 
     /// Divides a command whose arguments are keys, each with `width - 1` arguments that belong to it.
-    fn split<'a>(&self, keys: &KeyPositions, args: &[&'a [u8]], width: usize, how: Merge) -> Route<'a> {
-        let mut split = Split { parts: SmallVec::new(), routes: SmallVec::with_capacity(keys.len()), how };
-        for &(index, _) in keys {
-            let position = self.position_of(slot_of(args[index]));
-            split.routes.push(position as u16);
-            let part = match split.parts.iter().position(|&(other, _)| other == position) {
-                Some(part) => part,
-                None => {
-                    split.parts.push((position, Args::from_slice(&args[..1])));
-                    split.parts.len() - 1
-                }
-            };
-            split.parts[part].1.extend_from_slice(&args[index..index + width]);
-        }
+    fn split<'a>(&self, args: &[&'a [u8]], width: usize, how: Merge) -> Route<'a> {
+        let (parts, mut routes) = split_by_key(args[0], args[1..].chunks(width), |slot| self.position_of(slot));
+        routes.iter_mut().for_each(|route| *route = parts[usize::from(*route)].0 as u16);
+        let split = Split { parts, routes, how };
         match split.parts.len() {
             1 => Route::One(split.parts[0].0),
             _ => Route::Split(Box::new(split)),

@@ -36,6 +36,12 @@ const WITH_TRANSACTIONS: [Setting; 4] =
 /// The settings that need [`Level::DEMAND`].
 const WITH_DEMAND: [Setting; 3] = [Setting::ClusterShardMaxBytes, Setting::OrderedPipelines, Setting::ClusterIdentity];
 
+/// Whether a node of level 5 would refuse a value.
+fn is_beyond_level_5((setting, value): &(Setting, String)) -> bool {
+    const CROSS_SHARD_MAX_MS: u64 = 600_000;
+    *setting == Setting::CrossShardMaxMs && value.parse().is_ok_and(|ms: u64| ms > CROSS_SHARD_MAX_MS)
+}
+
 impl ClusterNode {
     /// Checks that all nodes can share a setting.
     ///
@@ -76,8 +82,13 @@ impl ClusterNode {
         values: &[(Setting, String)],
     ) -> Result<(), SharedError> {
         let changes = values.iter().map(|(it, value)| (setting_name(it.spec().name), Some(value.clone().into_bytes())));
-        let committed =
-            self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await;
+        let committed = if values.iter().any(is_beyond_level_5) && !Level::LONG_TRANSACTIONS.is_in_force() {
+            Err(SharedError::SettingNeedsLevel(Level::LONG_TRANSACTIONS))
+        } else {
+            self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT)
+                .await
+                .map_err(SharedError::from)
+        };
         {
             let (mut obeyed, configured) = (self.shared.applied.lock(), self.shared.configured.lock());
             for name in values.iter().map(|(setting, _)| setting.spec().name) {
@@ -89,7 +100,7 @@ impl ClusterNode {
                 }
             }
         }
-        committed.map_err(SharedError::from).and(self.obey_settings(server))
+        committed.and(self.obey_settings(server))
     }
 
     /// Removes the cluster's value of a setting. Each node returns to the one that it was started with.

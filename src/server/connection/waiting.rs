@@ -11,7 +11,7 @@ use tokio::io::AsyncReadExt;
 use super::buffers::fresh_buffer;
 use super::serve::Connection;
 use super::socket::End;
-use crate::limits::{INPUT_ROOM_FACTOR, READ_CHUNK_BYTES, UNAUTHENTICATED_QUERY_MAX_BYTES};
+use crate::limits::{BATCH_TARGET_BYTES, INPUT_ROOM_FACTOR, READ_CHUNK_BYTES, UNAUTHENTICATED_QUERY_MAX_BYTES};
 use crate::runtime;
 use crate::server::dispatch::dispatcher::drops_replies;
 use crate::server::replies::Pending;
@@ -156,6 +156,10 @@ impl Connection {
             self.input = fresh_buffer();
         }
         self.drop_consumed();
+        // A transaction costs several round trips, so a long pipeline should fill it.
+        if self.batches.take_were_many_driven() {
+            self.input.reserve(BATCH_TARGET_BYTES);
+        }
         // A large argument is given room as it arrives, not for what was announced. Room that is not
         // filled costs no memory, every move to a larger place leaves the smaller one to be reclaimed.
         if self.input.capacity() - self.input.len() < READ_CHUNK_BYTES {

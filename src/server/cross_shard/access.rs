@@ -1,5 +1,7 @@
 //! How a run reaches the keys of all shards: by a trial under locks, or by reads that are validated afterwards.
 
+mod deferring;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,7 +10,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 
 use super::attempt::Attempt;
-use super::failure::{Failure, too_slow};
+use super::failure::{Apart, Failure, too_slow};
+use super::mirrors::Mirrors;
 use super::predictions::Predictions;
 use super::routes::{Routes, brief};
 use crate::clock;
@@ -36,6 +39,8 @@ pub(super) enum Stop {
     NeedsLocks,
     /// It is void, and has to begin again.
     Retry,
+    /// It would copy a large key to rename it.
+    Apart(Apart),
     /// This request gets this error, and nothing of it is written.
     Failed(String),
 }
@@ -82,6 +87,7 @@ pub(super) struct Access {
     observed_at: UnixMs,
     usage: Usage,
     pub(super) lessons: Lessons,
+    mirrors: Mirrors,
     /// The client of the calls that are not sent yet.
     deferring_client: Client,
     /// The calls of the current request.
@@ -106,6 +112,7 @@ impl Access {
             observed_at: UnixMs::default(),
             usage: Usage::default(),
             lessons: Lessons::default(),
+            mirrors: Mirrors::default(),
             deferring_client: Client::default(),
             calls: 0,
             failure: None,
@@ -169,80 +176,6 @@ impl Access {
         let mut outcomes = BTreeMap::from_iter(outcomes.into_iter().map(|(shard, all)| (shard, all.into_iter())));
         let in_order: Option<Vec<Outcome>> = order.iter().map(|shard| outcomes.get_mut(shard)?.next()).collect();
         in_order.ok_or(Stop::Retry)
-    }
-
-    /// Whether a shard's part of the trial runs on another node, and its calls are sent in batches.
-    fn is_deferred(&self, shard: ShardId) -> bool {
-        let trial = self.trial.as_ref().filter(|trial| trial.has_many_calls && self.lessons.predictions.is_on());
-        trial.is_some_and(|trial| match trial.replicas.get(&shard) {
-            Some((replica, _)) => matches!(replica, Replica::At(_)),
-            None => self.lessons.predictions.has_unsent_for(shard) || self.routes.participants().local(shard).is_none(),
-        })
-    }
-
-    async fn act_or_predict(
-        &mut self,
-        actions: Vec<(ShardId, Action)>,
-        may_predict: bool,
-    ) -> Result<BTreeMap<ShardId, Vec<Outcome>>, Stop> {
-        if self.client != self.deferring_client {
-            self.check_predictions().await?;
-            self.deferring_client = self.client;
-        }
-        let (mut shares, mut remote, mut choices) =
-            (BTreeMap::<ShardId, Vec<Action>>::new(), Vec::new(), BTreeMap::new());
-        for (shard, action) in actions {
-            if *choices.entry(shard).or_insert_with(|| self.is_deferred(shard)) {
-                remote.push((shard, self.lessons.predictions.tag(&action), action));
-            } else {
-                shares.entry(shard).or_default().push(action);
-            }
-        }
-        let predictions = &mut self.lessons.predictions;
-        let predicted: Option<Vec<Outcome>> =
-            remote.iter().map(|it| may_predict.then(|| predictions.predict(it.1))?).collect();
-        let Some(predicted) = predicted else {
-            let has_predicted = predictions.has_unsent();
-            remote.into_iter().for_each(|(shard, tag, action)| predictions.defer(shard, action, tag, None));
-            return self.send_deferred(shares, has_predicted).await;
-        };
-        let mut outcomes = self.act_on_shards(shares).await?;
-        for ((shard, tag, action), outcome) in remote.into_iter().zip(predicted) {
-            outcomes.entry(shard).or_default().push(outcome.clone());
-            self.lessons.predictions.defer(shard, action, tag, Some(outcome));
-        }
-        Ok(outcomes)
-    }
-
-    /// Sends the calls whose outcomes were predicted. The predictions then know whether the run is void.
-    pub(super) async fn check_predictions(&mut self) -> Result<(), Stop> {
-        if !self.lessons.predictions.has_unsent() || self.failure.is_some() {
-            return Ok(());
-        }
-        let client = std::mem::replace(&mut self.client, self.deferring_client);
-        let sent = self.send_deferred(BTreeMap::new(), true).await;
-        self.client = client;
-        sent.map(drop)
-    }
-
-    async fn send_deferred(
-        &mut self,
-        mut shares: BTreeMap<ShardId, Vec<Action>>,
-        has_predicted: bool,
-    ) -> Result<BTreeMap<ShardId, Vec<Outcome>>, Stop> {
-        shares.append(&mut self.lessons.predictions.take_unsent());
-        match self.act_on_shards(shares).await {
-            Ok(mut outcomes) => {
-                self.lessons.predictions.check(&mut outcomes);
-                Ok(outcomes)
-            }
-            // The cause may be a wrong guess, or the size of the batch.
-            Err(Stop::Failed(_)) if has_predicted => {
-                self.lessons.predictions.give_up();
-                Err(Stop::Retry)
-            }
-            Err(stop) => Err(stop),
-        }
     }
 
     /// The same for actions that are divided already, and whose slots are not noted.

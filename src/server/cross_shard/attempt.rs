@@ -3,17 +3,16 @@
 mod committing;
 mod holding;
 mod locking;
-mod renewing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 pub(super) use committing::Proposal;
-pub(super) use renewing::{Renewals, Renewing};
 
 use super::early_replies::Permit;
 use super::failure::Failure;
+use super::renewing::Renewing;
 use super::routes::{Routes, until};
 use crate::clock;
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX};

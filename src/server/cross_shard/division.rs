@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::node::merge::{Merge, Part, merge};
+use crate::cluster::node::router::split_by_key;
 use crate::command::{CommandSpec, Databases, Flags, Shards, keys_of};
 use crate::level::Level;
 use crate::resp::{Protocol, Reply};
@@ -68,16 +69,10 @@ impl Division {
         let (args, name) = (step.borrowed(), step.spec.name.as_bytes());
         let (mut parts, mut routes) = (Vec::<(ShardId, Vec<Vec<u8>>)>::new(), Vec::new());
         let how = if let Shards::ByKey { width, combine } = step.spec.shards {
-            let mut positions = BTreeMap::new();
-            for of_key in step.args[1..].chunks(width) {
-                let shard = shard_of(slot_of(&of_key[0]));
-                let position = *positions.entry(shard).or_insert_with(|| {
-                    parts.push((shard, vec![name.to_vec()]));
-                    parts.len() - 1
-                });
-                parts[position].1.extend_from_slice(of_key);
-                routes.push(position as u16);
-            }
+            let (split, of_keys) = split_by_key(name, args[1..].chunks(width), shard_of);
+            parts
+                .extend(split.into_iter().map(|(shard, args)| (shard, args.into_iter().map(<[u8]>::to_vec).collect())));
+            routes = of_keys.into_vec();
             Some(Merge::of(combine, &args))
         } else if step.spec.is_message() {
             self.messages.push(Step { args: step.args.clone(), ..*step });

@@ -42,6 +42,14 @@ pub(super) fn is_shared_limit(text: &str) -> bool {
     names_limit(text) || text.contains("client-output-buffer-limit")
 }
 
+/// A large key and its new name are on different shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Apart {
+    pub(super) source: Slot,
+    pub(super) destination: Slot,
+    pub(super) bytes: u64,
+}
+
 /// The end of an attempt. After all but [`Unknown`](Self::Unknown), nothing is or will be written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
@@ -59,6 +67,8 @@ pub(super) enum Failure {
     Refused(String),
     /// The member at this position gets this error.
     Stopped(usize, String),
+    /// The member at this position has to wait for a [migration](super::colocation).
+    Apart(usize, Apart),
     /// It may be committed, now or later.
     Unknown,
 }
@@ -78,7 +88,7 @@ impl Failure {
 
     /// Whether another attempt may succeed.
     pub(super) fn is_transient(&self) -> bool {
-        !matches!(self, Self::Refused(_) | Self::Stopped(..) | Self::Unknown)
+        !matches!(self, Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) | Self::Unknown)
     }
 
     /// Of the failures of two shards, the one that tells more about the next attempt.
@@ -88,7 +98,7 @@ impl Failure {
             Self::Conflict | Self::Strayed(_) => 1,
             Self::Moved(_) => 2,
             Self::NoLeader(_) => 3,
-            Self::Refused(_) | Self::Stopped(..) => 4,
+            Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) => 4,
             Self::Unknown => 5,
         };
         other.filter(|other| rank(other) >= rank(&self)).unwrap_or(self)
@@ -99,7 +109,7 @@ impl Failure {
         match self {
             Self::Conflict | Self::Strayed(_) => SLOTS_LOCKED,
             Self::Void => UNSTEADY,
-            Self::Moved(_) => STILL_MIGRATING,
+            Self::Moved(_) | Self::Apart(..) => STILL_MIGRATING,
             Self::NoLeader(_) => NO_LEADER,
             Self::Refused(text) | Self::Stopped(_, text) => text,
             Self::Unknown => UNDECIDED,

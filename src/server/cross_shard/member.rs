@@ -12,6 +12,7 @@ use super::groups::Size;
 use super::{Job, Watched};
 use crate::clock;
 use crate::command::{Flags, keys_of};
+use crate::level::Level;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, Reply, ReplyReader};
@@ -26,6 +27,8 @@ use crate::types::{Slot, SlotSet};
 
 /// The replies of several clients together may have so many bytes, or as many as those of one.
 const GROUP_REPLIES_MAX_BYTES: usize = 1024 * 1024 * 1024;
+/// The renames of one request can contradict each other about where a slot should be.
+const MIGRATIONS_MAX: u8 = 16;
 /// The share of requests from which `hash-tag-prefixes` are suggested.
 const SAMPLED_ONE_IN: u64 = 8;
 
@@ -64,6 +67,8 @@ pub(super) struct Member {
     pub(super) deadline: Instant,
     /// For `math.random`: a script draws the same numbers in each run, and so finds the same keys.
     pub(super) seed: u64,
+    /// How many more slots may [migrate](super::colocation) for it.
+    pub(super) migrations_left: u8,
     /// Holds back the next [gathering](super::gathering) of pipelines.
     pub(super) until_answered: Option<OwnedMutexGuard<()>>,
     mailbox: Arc<Mailbox>,
@@ -119,6 +124,11 @@ impl Member {
                 is_redirected,
                 deadline,
                 seed,
+                migrations_left: if server.cluster.is_some() && Level::LONG_TRANSACTIONS.is_in_force() {
+                    MIGRATIONS_MAX
+                } else {
+                    0
+                },
                 until_answered: None,
                 mailbox: Arc::clone(&mailbox),
                 is_counted: options.count,

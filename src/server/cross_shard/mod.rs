@@ -15,10 +15,11 @@
 //! | `validated.rs`, `ways.rs` | the ways, and their retries |
 //! | `attempt.rs`, `attempt/` | the steps of one transaction id |
 //! | `trial.rs`, `access.rs`, `execute/` | commands and scripts that run before anything is written |
-//! | `predictions.rs` | scripts go on without waiting for other nodes |
+//! | `predictions.rs`, `mirrors.rs` | scripts go on without waiting for other nodes |
 //! | `early_replies.rs` | replies that do not wait for `Commit` |
 //! | `routes.rs`, `failure.rs` | where calls go, and why an attempt ends |
-//! | `settling.rs` | leaders finish what drivers have left |
+//! | `colocation.rs` | a large key is renamed within one shard |
+//! | `renewing.rs`, `settling.rs` | drivers keep their locks alive; leaders finish what drivers have left |
 //!
 //! # Invariants
 //! - A request is retried only if it is certain that nothing of it was written.
@@ -27,6 +28,7 @@
 
 mod access;
 mod attempt;
+mod colocation;
 mod division;
 mod early_replies;
 mod execute;
@@ -35,7 +37,9 @@ mod gathering;
 mod groups;
 mod job;
 mod member;
+mod mirrors;
 mod predictions;
+mod renewing;
 mod routes;
 mod running;
 mod settling;
@@ -57,10 +61,10 @@ use crate::clock;
 use crate::shard::locks::TransactionId;
 use crate::shard::{ExecuteOptions, Mailbox, Request, WatchId};
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
-use attempt::Renewals;
 use early_replies::EarlyReplies;
 use groups::Groups;
 use member::Member;
+use renewing::Renewals;
 
 /// How long a conflict on a slot is remembered at most.
 const CONTENTION_LASTS: Duration = Duration::from_millis(250);

@@ -4,7 +4,8 @@
 //! in one batch for each shard. **A run counts only if every prediction equals the true outcome.** Otherwise it is repeated with
 //! what it has learned. A loop over many keys thus needs a few runs, and a few round trips in each.
 //!
-//! If each call depends on the reply before it, a run gains only one call. Such scripts go back to waiting for each reply.
+//! If each call depends on the reply before it, a run gains only one call. A key with many wrong predictions therefore gets a
+//! [mirror](super::mirrors). Where that does not help, as in a chain of keys, the script goes back to waiting for each reply.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -25,6 +26,8 @@ const BATCH_MAX_BYTES: usize = 8 << 20;
 const REPEATS_PER_RIGHT_CALL: usize = 32;
 /// Predicting ends after so many void runs that have not doubled the number of right calls.
 const STALLED_RUNS_MAX: u32 = 8;
+/// A key is mirrored after so many wrong predictions.
+const MIRRORED_WRONG_CALLS_MIN: u64 = 8;
 const SIMILAR_MAX_CALLS: usize = 256;
 /// A larger reply is worth a round trip.
 const REPLY_MAX_BYTES: usize = 32 << 10;
@@ -37,6 +40,9 @@ pub(super) struct Tag {
     exact: (u64, u32),
     /// The hashes of its command with and without the argument behind the key.
     similar: [u64; 2],
+    /// The hash of its key.
+    key: u64,
+    is_mirrored: bool,
     /// Its position in the run.
     number: usize,
 }
@@ -70,6 +76,8 @@ pub(super) struct Predictions {
     known: HashMap<(u64, u32), Option<Outcome>>,
     known_bytes: usize,
     similar: HashMap<u64, Outcome>,
+    /// By the hash of the key. `None` once its mirror has been wrong, as with random members.
+    wrong_calls: HashMap<u64, Option<u64>>,
     /// The number of right calls at the beginning of a run, when it last doubled.
     right_calls: usize,
     stalled_runs: u32,
@@ -82,7 +90,15 @@ fn hash_of(value: impl Hash) -> u64 {
 }
 
 fn bytes_of(outcome: &Outcome) -> usize {
-    size_of::<Outcome>() + if let Outcome::Replied { reply, .. } = outcome { reply.len() } else { 0 }
+    size_of::<Outcome>() + reply_of(outcome).len()
+}
+
+fn key_of(action: &Action) -> u64 {
+    if let Action::Command { db, args } = action { hash_of((db.0, args.get(1))) } else { 0 }
+}
+
+fn reply_of(outcome: &Outcome) -> &[u8] {
+    if let Outcome::Replied { reply, .. } = outcome { reply } else { &[] }
 }
 
 impl Predictions {
@@ -128,6 +144,11 @@ impl Predictions {
         self.run.unsent.contains_key(&shard)
     }
 
+    /// The number of wrong predictions for an action's key, if they call for a mirror.
+    pub(super) fn wants_mirror(&self, action: &Action) -> Option<u64> {
+        self.wrong_calls.get(&key_of(action))?.filter(|&calls| calls >= MIRRORED_WRONG_CALLS_MIN)
+    }
+
     /// Names the next call of the run.
     pub(super) fn tag(&mut self, action: &Action) -> Tag {
         let (hash, similar) = match action {
@@ -137,7 +158,8 @@ impl Predictions {
             Action::Fetch { .. } | Action::Put { .. } => (0, [0; 2]),
         };
         let count = self.run.counts.entry(hash).or_default();
-        let tag = Tag { exact: (hash, *count), similar, number: self.run.calls };
+        let tag =
+            Tag { exact: (hash, *count), similar, key: key_of(action), is_mirrored: false, number: self.run.calls };
         self.run.repeats += usize::from(*count > 0);
         self.run.calls += 1;
         *count += 1;
@@ -145,12 +167,19 @@ impl Predictions {
     }
 
     /// `None` if the call has to wait for its outcome.
-    pub(super) fn predict(&mut self, tag: Tag) -> Option<Outcome> {
+    pub(super) fn predict(&mut self, tag: &mut Tag, mirrored: Option<Outcome>) -> Option<Outcome> {
         let Run { batch, guesses_max, .. } = &mut self.run;
         if batch.calls >= BATCH_MAX_CALLS || batch.bytes >= BATCH_MAX_BYTES {
             return None;
         }
-        if let Some(outcome) = self.known.get(&tag.exact) {
+        let known = self.known.get(&tag.exact);
+        if let Some(mirrored) = mirrored {
+            tag.is_mirrored = true;
+            // Only the shard can tell whether a write without an event has to be prepared.
+            let confirmed = known.and_then(Option::as_ref).filter(|known| reply_of(known) == reply_of(&mirrored));
+            return Some(confirmed.cloned().unwrap_or(mirrored));
+        }
+        if let Some(outcome) = known {
             return outcome.clone();
         }
         batch.guesses += 1;
@@ -188,7 +217,12 @@ impl Predictions {
                 match predicted {
                     None => left.push(outcome),
                     Some(predicted) if predicted == outcome => {}
-                    Some(_) => self.run.first_wrong = Some(self.run.first_wrong.unwrap_or(usize::MAX).min(tag.number)),
+                    Some(predicted) => {
+                        self.run.first_wrong = Some(self.run.first_wrong.unwrap_or(usize::MAX).min(tag.number));
+                        let has_diverged = tag.is_mirrored && reply_of(&predicted) != reply_of(&outcome);
+                        let calls = self.wrong_calls.entry(tag.key).or_insert(Some(0));
+                        *calls = calls.filter(|_| !has_diverged).map(|calls| calls + 1);
+                    }
                 }
             }
         }

@@ -13,9 +13,9 @@ use crate::cluster::node::router::Router;
 use crate::cluster::participants::{Participants, Patience};
 use crate::fail_point::FailPoint;
 use crate::level::Level;
-use crate::limits::TRANSACTION_MAX_BYTES;
+use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX, TRANSACTION_MAX_BYTES};
 use crate::server::Server;
-use crate::shard::locks::{Call, Response};
+use crate::shard::locks::{Call, Response, TransactionId};
 use crate::types::{ShardId, Slot, UnixMs};
 
 /// How long an attempt that may hold locks searches for a leader. That is enough for a hand-over, but not for an election.
@@ -25,7 +25,8 @@ const LONG_SEARCH: Duration = Duration::from_millis(500);
 /// How much later than a request's deadline an answer may come.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
 /// The highest values of `cross-shard-max-ms` and `cross-shard-max-bytes`.
-const ONLY_SHARD_LIMITS: (Duration, u64) = (Duration::from_secs(600), TRANSACTION_MAX_BYTES as u64);
+const ONLY_SHARD_LIMITS: (Duration, u64) =
+    (Duration::from_millis(CROSS_SHARD_MAX_MS_DEFAULT), TRANSACTION_MAX_BYTES as u64);
 
 /// For calls of a request with this deadline whose failure only ends the attempt.
 pub(super) fn brief(deadline: Instant) -> Patience {
@@ -108,6 +109,19 @@ impl Routes {
             });
         }
         join_all(calling).await
+    }
+
+    /// Renews transactions on all shards, because a trial also reaches those on which it has no locks yet.
+    pub(super) async fn renew(self, ids: Vec<TransactionId>) {
+        let mut calls = Vec::new();
+        for target in self.router.targets() {
+            for &id in &ids {
+                // The trial may run on this node's follower.
+                target.local().inspect(|replica| replica.locks.renew(id));
+                calls.push((target.id(), Call::Renew { id }));
+            }
+        }
+        self.call_all(calls, until(clock::instant() + DRIVER_SILENCE_MAX / 4), None).await;
     }
 
     /// The shards of some slots of which no leader is known.

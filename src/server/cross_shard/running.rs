@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use super::failure::{ENDING, Failure, is_shared_limit};
+use super::colocation::colocate;
+use super::failure::{Apart, ENDING, Failure, is_shared_limit};
 use super::groups::{Group, Size};
 use super::member::{Member, counts_by_client, deadline_of, size_of_all, slots_of};
 use super::routes::Routes;
@@ -75,6 +76,14 @@ async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
     }
     let slots = slots_of(&able);
     enter(&server, able, slots);
+}
+
+/// Likewise waits for a migration that the first of one client's members needs.
+async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member>, apart: Apart) {
+    let has_migrated = colocate(&server, apart).await;
+    members[0].migrations_left = if has_migrated { members[0].migrations_left - 1 } else { 0 };
+    renew_deadlines(&mut members);
+    submit(&server, members.into());
 }
 
 /// The slots of a group in flight. However its task ends, they pass to the next groups.
@@ -172,6 +181,12 @@ async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>) {
                 counts_max.push(1)
             }
             Err(Failure::Stopped(position, text)) => batch.remove(position).refuse(server, &text),
+            Err(Failure::Apart(0, apart)) => {
+                put_back(&mut pending, std::mem::take(&mut batch));
+                let count = counts_by_client(pending.make_contiguous())[0];
+                runtime::spawn(enter_after_migration(Arc::clone(server), pending.drain(..count).collect(), apart));
+            }
+            Err(Failure::Apart(position, _)) => counts_max.push(position),
             Err(Failure::Refused(text)) if text == PAUSED => {
                 is_late = false;
                 outwait_pause(server).await;

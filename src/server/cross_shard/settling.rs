@@ -60,7 +60,10 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
     // A driver counts as gone at the second look in a row, so that it has time to connect again.
     let mut lost = BTreeSet::new();
     while !server.driver.is_ending.load(Relaxed) {
-        server.driver.renewals.send(Routes::new(&server));
+        let working = server.driver.renewals.take_due();
+        if !working.is_empty() {
+            runtime::spawn(Routes::new(&server).renew(working));
+        }
         running.retain(|_, task| !task.is_finished());
         let (overdue_after, were_lost) = (server.counters.cross_shard.overdue_after(), std::mem::take(&mut lost));
         for shard in server.replicas() {

@@ -68,6 +68,7 @@ pub(super) async fn run(
         }
         Some(Stop::NeedsLocks) if used.is_all || unlocked.is_empty() => Err(Failure::Strayed(None)),
         _ if is_void || !unlocked.is_empty() => Err(Failure::Strayed(Some(unlocked))),
+        Some(Stop::Apart(apart)) => Err(Failure::Apart(answers.len(), apart)),
         Some(_) => Err(Failure::Void),
         None => Ok(Ran { answers, results }),
     };

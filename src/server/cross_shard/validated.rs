@@ -99,7 +99,9 @@ async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>,
         Ok(replies) => replies,
         Err(Stop::Failed(text)) if batch.len() == 1 => return Err(Failure::Stopped(0, text)),
         Err(Stop::Failed(text)) => return Err(Failure::Refused(text)),
-        Err(Stop::Retry | Stop::NeedsLocks) => return Err(access.take_failure().unwrap_or(Failure::Void)),
+        Err(Stop::Retry | Stop::NeedsLocks | Stop::Apart(_)) => {
+            return Err(access.take_failure().unwrap_or(Failure::Void));
+        }
     };
     access.validate().await?;
     events.iter().for_each(|event| event.publish(&routes.server.pubsub, routes.server.shared().events));

@@ -147,7 +147,10 @@ impl Dispatcher<'_> {
         self.release();
         request.batches.push(Routed { position: DRIVER, slot: None }, spec, request.session.db, args);
         request.batches.demand(DRIVER, policy);
-        if !matches!(spec.growth, Growth::Arguments) && self.may_use_up_memory(request.batches, spec, args) {
+        // A command about all keys holds up all other clients, so they get a turn behind it.
+        if spec.is_about_all_keys()
+            || (!matches!(spec.growth, Growth::Arguments) && self.may_use_up_memory(request.batches, spec, args))
+        {
             return Outcome::Submit;
         }
         full(request.batches)

@@ -104,6 +104,7 @@ pub struct PendingBatches {
     scripts_at: Option<usize>,
     /// No more writes may be added.
     holds_writes: bool,
+    were_many_driven: bool,
     /// Who has sent the connection's last messages.
     pub last_publisher: LastPublisher,
 }
@@ -131,6 +132,12 @@ impl PendingBatches {
     #[inline]
     pub fn begin_with_transaction(&self) -> bool {
         self.parts.first().is_some_and(|part| part.batch.begins_with_transaction())
+    }
+
+    /// Whether the driver has executed a long pipeline since the last call.
+    #[inline]
+    pub fn take_were_many_driven(&mut self) -> bool {
+        std::mem::take(&mut self.were_many_driven)
     }
 
     /// Number of pending commands.

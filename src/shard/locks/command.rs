@@ -10,15 +10,15 @@ use crate::types::Db;
 pub(super) const INVALID: &str = "ERR a shard cannot execute this part of a transaction; this is a bug in kvorum";
 
 /// A read or a write that is no script.
-pub(in crate::shard) struct Command<'a> {
-    pub(in crate::shard) spec: &'static CommandSpec,
-    pub(in crate::shard) db: Db,
-    pub(in crate::shard) args: Vec<&'a [u8]>,
+pub(crate) struct Command<'a> {
+    pub(crate) spec: &'static CommandSpec,
+    pub(crate) db: Db,
+    pub(crate) args: Vec<&'a [u8]>,
 }
 
 impl<'a> Command<'a> {
     /// `None` for anything else, and for a wrong number of arguments.
-    pub(in crate::shard) fn parse(db: Db, args: &'a [Vec<u8>]) -> Option<Self> {
+    pub(crate) fn parse(db: Db, args: &'a [Vec<u8>]) -> Option<Self> {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let spec = find(args.first()?)?.for_shard(&args);
         let is_allowed = !matches!(spec.handler, Handler::Server(_));

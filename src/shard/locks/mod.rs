@@ -45,7 +45,7 @@ use tokio::sync::Notify;
 pub use call::{
     Action, Call, Client, Event, Outcome, REPLIES_TOO_LONG, Response, SLOTS_LOCKED, Steps, Try, Value, WatchedKeys,
 };
-pub(super) use command::Command;
+pub(crate) use command::Command;
 pub use decision::{Decision, decide, may_forget, settle};
 pub(super) use line::{Mode, Ticket};
 pub(super) use pending::PendingSteps;

@@ -11,13 +11,17 @@ use crate::command::{Access, Databases, keys_of};
 use crate::resp::ReplyBuffer;
 use crate::runtime::block_in_place;
 use crate::server::cross_shard::access::Stop;
+use crate::server::cross_shard::failure::Apart;
 use crate::shard::Scratch;
 use crate::shard::locks::{Event, Value};
 use crate::storage::{Address, Object};
 use crate::types::UnixMs;
+use crate::types::slot::slot_of;
 
 /// With more bytes of values and keys, a command hands the thread's other tasks over.
 const QUICK_BYTES_MAX: usize = 16 << 10;
+/// A larger key would hold up its shards for longer than a hand-over holds up one slot.
+const RENAMED_COPY_MAX_BYTES: u64 = 8 << 20;
 
 /// What is known of a command's keys; `None` for an absent one.
 pub(super) type Values = BTreeMap<Key, Option<Value>>;
@@ -100,6 +104,7 @@ impl Scene {
                 return Ok(self.accept(ran));
             }
         }
+        self.stop_large_rename(command).await?;
         loop {
             self.load(sources, std::mem::take(&mut destinations), &mut values).await?;
             // A value that only changes its name need not be decoded.
@@ -124,6 +129,23 @@ impl Scene {
                 Err(asked) => sources = asked,
             }
         }
+    }
+
+    /// Ends the run if a migration can spare it the copy of a large key.
+    async fn stop_large_rename(&mut self, (spec, db, args): Command<'_>) -> Result<(), Stop> {
+        if !self.may_migrate || !matches!(spec.name, "RENAME" | "RENAMENX") || self.server.spans_engines(spec, db, args)
+        {
+            return Ok(());
+        }
+        if !self.access.may_write() {
+            return Err(Stop::NeedsLocks);
+        }
+        let usage = Part::of_key(db, &[b"MEMORY", b"USAGE", args[1], b"SAMPLES", b"256"], args[1], false);
+        let replies = self.probe(vec![usage]).await?;
+        let mut reply = checked(&replies[0])?;
+        let bytes = if reply.is_nil() { 0 } else { reply.integer().unsigned_abs() };
+        let apart = Apart { source: slot_of(args[1]), destination: slot_of(args[2]), bytes };
+        if bytes > RENAMED_COPY_MAX_BYTES { Err(Stop::Apart(apart)) } else { Ok(()) }
     }
 
     /// Records a command's events. Answers its reply.

@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 
 use super::{How, Item, PendingBatches};
+use crate::limits::READ_CHUNK_BYTES;
 use crate::resp::ReplyBuffer;
 use crate::server::cross_shard::Job;
 use crate::shard::{ExecuteOptions, Replies, Request};
@@ -10,7 +11,7 @@ use crate::types::ReadPolicy;
 
 impl PendingBatches {
     /// Executes the last `count` requests of the only part, and appends their replies to `out`.
-    pub(super) async fn drive_last(&self, how: &How<'_>, count: usize, out: &mut ReplyBuffer) {
+    pub(super) async fn drive_last(&mut self, how: &How<'_>, count: usize, out: &mut ReplyBuffer) {
         let mut requests = self.parts[0].batch.requests();
         requests.drain(..requests.len().saturating_sub(count));
         // After replies that were cut the connection ends, but the requests that it has sent are executed.
@@ -67,7 +68,8 @@ impl PendingBatches {
         all
     }
 
-    async fn drive(&self, how: &How<'_>, requests: Vec<Request>) -> Replies {
+    async fn drive(&mut self, how: &How<'_>, requests: Vec<Request>) -> Replies {
+        self.were_many_driven |= requests.len() > 1 && self.bytes >= READ_CHUNK_BYTES / 4;
         let policy =
             self.parts[..self.active].iter().map(|part| part.policy).fold(ReadPolicy::Lease, ReadPolicy::stricter);
         let (mailbox, options) = (how.mailbox.sibling(), ExecuteOptions { policy, ..how.options });
