@@ -22,8 +22,8 @@ pub trait ScriptObserver: Send + Sync {
 
 /// A script that has run for some milliseconds.
 pub struct LongScript {
-    /// Where it runs.
-    pub shard: ShardId,
+    /// Where it runs; `None` across shards, where it holds up only the slots that it has locked.
+    pub shard: Option<ShardId>,
     /// About when it began.
     pub begun: Instant,
     /// The beginning of its request.

@@ -22,6 +22,11 @@ SCRIPTS = {
         top = redis.call('ZRANGE', key, -1, -1, 'WITHSCORES')[2] or 0 redis.call('ZADD', key, top + n, n) end end return top""",
     "moves": "local n = 0 while redis.call('RPOPLPUSH', 'queue', 'taken') do n = n + 1 end return n",
     "draws": "for n = 1, ARGV[1] do redis.call('INCR', 'drawn:' .. redis.call('SPOP', 'set')) end return redis.call('DBSIZE')",
+    "ends at a marker": """local all = {} for at, key in ipairs{'{a}list', '{b}list', '{c}list', '{d}list'} do
+        for n = 1, 40 do redis.call('RPUSH', key, n == 40 and key or n) end
+        local n = 0 repeat n = n + 1 until redis.call('LINDEX', key, n) == key all[at] = n end return all""",
+    "spins on a wrong reply": """for n = 1, 30 do
+        local next = redis.call('HGET', 'job:' .. n, 'next') while next + 0 ~= n + 1 do end end return 1""",
     "both protocols": "local n = 0 for i = 1, 60 do redis.setresp(2 + i % 2) n = n + #redis.call('HGETALL', 'job:' .. i) end return n",
     "fails late": "for n = 1, 200 do redis.call('INCR', n == 150 and 'job:1' or 'counter:' .. n) end",
     "empties a queue": """local n = 0 while true do
@@ -94,10 +99,28 @@ def test_each_run_draws_the_same_member(server, draw):
 def test_the_highest_time_limit_of_level_5_applies_there(cluster):
     node = cluster(nodes=1, shards=4, replicas=1, settings={"max-feature-level": 5, "enable-debug-command": "yes"}).nodes[0]
     node.call("DEBUG", "SET-DISABLE-DENY-SCRIPTS", 1)
-    slow = ("EVAL", "redis.call('DEBUG', 'SLEEP', 1.1) return redis.call('MSET', 'a', 1, 'b', 1)", 2, "a", "b")
+    slow = ("EVAL", "for _ = 1, 11 do redis.call('DEBUG', 'SLEEP', 0.1) end return redis.call('MSET', 'a', 1, 'b', 1)", 2, "a", "b")
     with pytest.raises(ReplyError, match="level 6"):
         node.call("CONFIG", "SET", "cross-shard-max-ms", 600_001)
     with pytest.raises(ReplyError, match=r"cross-shard-max-ms \(1000\)"):
         node.call(*slow)
     node.call("CONFIG", "SET", "cross-shard-max-ms", 600_000)
     assert node.call(*slow) == "OK"
+
+
+@pytest.mark.parametrize("entrance", [0, 1], ids=["same node", "other node"])
+def test_a_long_script_holds_up_only_the_clients_of_its_slots(cluster, entrance):
+    made = cluster(nodes=2, shards=4, replicas=1, settings={"enable-debug-command": "yes"})
+    made.nodes[0].call("DEBUG", "SET-DISABLE-DENY-SCRIPTS", 1)
+    with ExitStack() as stack:
+        slow = stack.enter_context(made.nodes[0].client())
+        clients = [stack.enter_context(made.nodes[entrance].client()) for _ in range(6)]
+        slow.send(slow.encode(["EVAL", "while redis.call('DEL', 'a') do redis.call('DEBUG', 'SLEEP', 0.1) end", 2, "a", "b"]))
+        wait_until("the locks", lambda: made.total("stats", "cross_shard_locked_slots") == 2)
+        for number, client in enumerate(clients):
+            keys = ["a" if (number, at) == (3, 0) else f"key{number}.{at}" for at in range(16)]
+            client.send(b"".join(client.encode(["INCR", key]) for key in keys))
+        held_up = clients.pop(3)
+        assert {client.read() for client in clients for _ in range(16)} == {1}
+        wait_until("the script is killed", lambda: made.nodes[0].call("SCRIPT", "KILL"))
+        assert {held_up.read() for _ in range(16)} == {1}

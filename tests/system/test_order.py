@@ -75,7 +75,7 @@ def test_ready_connections_are_served_in_order_of_arrival(server):
     node = server({"io-threads": 1})
     with node.client() as publisher, node.client() as subscriber:
         for number in range(10):
-            assert publisher.call("PING") and subscriber.call("PING")
+            assert subscriber.call("PING")
             time.sleep(0.1)
             node.freeze()
             subscriber.send(f"SUBSCRIBE {number}\r\n".encode())

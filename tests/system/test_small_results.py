@@ -101,3 +101,13 @@ def test_a_cluster_renames_a_key_that_is_too_large_to_copy(cluster, engine_name,
     with made.nodes[3].client() as client:
         reads = [("LLEN", "b"), ("EXPIRETIME", "b"), ("EXISTS", "a"), ("GET", "{b}neighbour")]
         assert client.pipeline(reads) == [12_000, 4_000_000_000, 0, b"kept"]
+
+
+def test_large_renames_are_copies_where_a_migration_would_not_help(cluster):
+    node = cluster(nodes=2, shards=4, replicas=1).nodes[0]
+    with node.client(120) as client:
+        for key in "ac":
+            client.call("SET", key, b"x" * (9 << 20))
+        assert client.pipeline([("WATCH", "a", "b"), ("MULTI",), ("RENAME", "a", "b"), ("EXEC",)])[-1] == ["OK"]
+        assert client.pipeline([("MULTI",), ("RENAME", "b", "{a}1"), ("RENAME", "c", "{a}2"), ("EXEC",)])[-1] == ["OK", "OK"]
+    assert node.log_path.read_text().count("migrating a slot to rename") == 1

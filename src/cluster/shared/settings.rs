@@ -35,20 +35,20 @@ const WITH_TRANSACTIONS: [Setting; 4] =
     [Setting::CrossShardTransactions, Setting::MultiKeyCommands, Setting::CrossShardMaxMs, Setting::CrossShardMaxBytes];
 /// The settings that need [`Level::DEMAND`].
 const WITH_DEMAND: [Setting; 3] = [Setting::ClusterShardMaxBytes, Setting::OrderedPipelines, Setting::ClusterIdentity];
-
-/// Whether a node of level 5 would refuse a value.
-fn is_beyond_level_5((setting, value): &(Setting, String)) -> bool {
-    const CROSS_SHARD_MAX_MS: u64 = 600_000;
-    *setting == Setting::CrossShardMaxMs && value.parse().is_ok_and(|ms: u64| ms > CROSS_SHARD_MAX_MS)
-}
+/// The highest `cross-shard-max-ms` that nodes of level 5 accept.
+const LEVEL_5_CROSS_SHARD_MAX_MS: u64 = 600_000;
 
 impl ClusterNode {
-    /// Checks that all nodes can share a setting.
+    /// Checks that all nodes can share a setting with the value that it has here.
     ///
     /// # Errors
     /// When the feature level is too low.
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
-        if self.state().is_none_or(|state| state.level < Level::DEMAND) && WITH_DEMAND.contains(&setting) {
+        let is_too_long =
+            setting == Setting::CrossShardMaxMs && self.factory.settings.unsigned(setting) > LEVEL_5_CROSS_SHARD_MAX_MS;
+        if self.state().is_none_or(|state| state.level < Level::DEMAND)
+            && (WITH_DEMAND.contains(&setting) || is_too_long)
+        {
             return Err(SharedError::SettingNeedsLevel(Level::DEMAND));
         }
         if self.state().is_none_or(|state| state.level < Level::TRANSACTIONS) && WITH_TRANSACTIONS.contains(&setting) {
@@ -82,13 +82,8 @@ impl ClusterNode {
         values: &[(Setting, String)],
     ) -> Result<(), SharedError> {
         let changes = values.iter().map(|(it, value)| (setting_name(it.spec().name), Some(value.clone().into_bytes())));
-        let committed = if values.iter().any(is_beyond_level_5) && !Level::LONG_TRANSACTIONS.is_in_force() {
-            Err(SharedError::SettingNeedsLevel(Level::LONG_TRANSACTIONS))
-        } else {
-            self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT)
-                .await
-                .map_err(SharedError::from)
-        };
+        let committed =
+            self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await;
         {
             let (mut obeyed, configured) = (self.shared.applied.lock(), self.shared.configured.lock());
             for name in values.iter().map(|(setting, _)| setting.spec().name) {
@@ -100,7 +95,7 @@ impl ClusterNode {
                 }
             }
         }
-        committed.and(self.obey_settings(server))
+        committed.map_err(SharedError::from).and(self.obey_settings(server))
     }
 
     /// Removes the cluster's value of a setting. Each node returns to the one that it was started with.

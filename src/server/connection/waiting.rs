@@ -111,15 +111,16 @@ impl Connection {
     pub(super) async fn wait(&mut self) -> Result<(), End> {
         loop {
             self.note_buffers();
+            let mut arrival = std::mem::take(&mut self.arrival);
             let wants_write = self.socket.output.unsent() > 0;
             let (mut poked, mut writable, mut read) = (false, false, false);
             std::future::poll_fn(|cx| {
-                let waker = std::task::ready!(self.arrival.poll_turn(cx));
+                let input = &mut Context::from_waker(std::task::ready!(arrival.poll_turn(cx)));
                 poked = self.session.client.mailbox.poll_poked(cx).is_ready();
                 writable = wants_write && self.socket.stream.poll_write_ready(cx).is_ready();
                 // A buffer is taken only when there is something to read into it.
-                if self.socket.stream.poll_read_ready(&mut Context::from_waker(waker)).is_ready() {
-                    match self.poll_fill(cx) {
+                if self.socket.stream.poll_read_ready(input).is_ready() {
+                    match self.poll_fill(input) {
                         Poll::Ready(Err(end)) => return Poll::Ready(Err(end)),
                         filled => read = filled.is_ready(),
                     }
@@ -127,6 +128,7 @@ impl Connection {
                 if poked || writable || read || self.socket.is_dead { Poll::Ready(Ok(())) } else { Poll::Pending }
             })
             .await?;
+            self.arrival = arrival;
             if writable {
                 self.socket.note_activity();
                 self.flush()?;

@@ -38,6 +38,8 @@ pub(super) struct Attempt {
     pub(super) routes: Routes,
     pub(super) id: TransactionId,
     pub(super) deadline: Instant,
+    /// Bounds each wait in a shard's line.
+    pub(super) wait_max: Duration,
     held: BTreeMap<ShardId, Held>,
     /// The shards that may have a record which the driver may still abort.
     abortable: BTreeSet<ShardId>,
@@ -49,7 +51,15 @@ impl Attempt {
     pub(super) fn new(routes: Routes, deadline: Instant) -> Self {
         let node = routes.participants().node.map_or(NodeId(0), |node| node.number);
         let id = routes.server.driver.next_id(node);
-        Self { routes, id, deadline, held: BTreeMap::new(), abortable: BTreeSet::new(), deferred: None }
+        Self {
+            routes,
+            id,
+            deadline,
+            wait_max: Duration::MAX,
+            held: BTreeMap::new(),
+            abortable: BTreeSet::new(),
+            deferred: None,
+        }
     }
 
     /// The latest time at which one of its locks was taken.
@@ -92,7 +102,7 @@ impl Attempt {
 
     /// How long a step may wait in a shard's line. Locks that are held meanwhile must not become overdue.
     fn wait_ms(&self, holding_max: Duration) -> u64 {
-        let left = self.deadline.saturating_duration_since(clock::instant());
+        let left = self.deadline.saturating_duration_since(clock::instant()).min(self.wait_max);
         let wait = if self.held.is_empty() { left } else { left.min(holding_max) };
         u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)
     }

@@ -20,8 +20,9 @@ const POLL: Duration = Duration::from_millis(10);
 pub(super) async fn colocate(server: &Arc<Server>, Apart { source, destination, bytes }: Apart) -> bool {
     let Some(node) = server.cluster.as_deref() else { return false };
     let wanted_at = |slot| node.state().filter(|state| !state.is_paused)?.ring.owner(slot);
-    let Some(shard) = wanted_at(source) else { return false };
-    if let Err(error) = node.want_slots(&SlotSet::range(destination, destination), shard).await {
+    let Some((shard, former)) = wanted_at(source).zip(wanted_at(destination)) else { return false };
+    let slots = SlotSet::range(destination, destination);
+    if let Err(error) = node.want_slots(&slots, shard).await {
         tracing::warn!(slot = destination.0, %error, "cannot migrate a slot to rename a large key; copying the key instead");
         return false;
     }
@@ -34,5 +35,7 @@ pub(super) async fn colocate(server: &Arc<Server>, Apart { source, destination, 
             return true;
         }
     }
+    // The slot may hold far more than the key. If the wish cannot be withdrawn, it only costs a needless migration.
+    drop(node.want_slots(&slots, former).await);
     false
 }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::member::Member;
 
-/// A transaction that takes longer, perhaps for a lock, holds up no others.
+/// The next gathering does not wait for a transaction that takes longer.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// The pipelines that wait for the transaction in flight.

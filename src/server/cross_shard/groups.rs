@@ -65,10 +65,7 @@ impl<T> Groups<T> {
     /// Answers a group of this item alone if it need not wait.
     pub(super) fn enter(&mut self, item: T, slots: Vec<Slot>, size: Size) -> Option<Group<T>> {
         if slots.iter().any(|slot| self.busy.contains(*slot) || self.wanted.contains_key(slot)) {
-            for &slot in &slots {
-                *self.wanted.entry(slot).or_default() += 1;
-            }
-            self.waiters.push(Waiter { item, slots, size });
+            self.wait(Waiter { item, slots, size });
             return None;
         }
         Some(self.begin(Group { items: vec![item], slots, size }))
@@ -80,9 +77,35 @@ impl<T> Groups<T> {
         for &slot in slots {
             self.busy.remove(slot);
         }
-        if !self.is_any_wanted(slots) {
-            return Vec::new();
+        if self.is_any_wanted(slots) { self.begin_free() } else { Vec::new() }
+    }
+
+    /// Notes that a group in flight has become two, each of which will be finished.
+    pub(super) fn note_split(&mut self) {
+        self.in_flight += 1;
+    }
+
+    /// Replaces each waiter with its parts, and answers the groups that can begin now.
+    pub(super) fn split_waiters(&mut self, split: impl Fn(T) -> Vec<(Vec<Slot>, Size, T)>) -> Vec<Group<T>> {
+        for waiter in std::mem::take(&mut self.waiters) {
+            if waiter.size.requests == 1 {
+                self.waiters.push(waiter);
+                continue;
+            }
+            self.stop_wanting(&waiter.slots);
+            split(waiter.item).into_iter().for_each(|(slots, size, item)| self.wait(Waiter { item, slots, size }));
         }
+        self.begin_free()
+    }
+
+    fn wait(&mut self, waiter: Waiter<T>) {
+        for &slot in &waiter.slots {
+            *self.wanted.entry(slot).or_default() += 1;
+        }
+        self.waiters.push(waiter);
+    }
+
+    fn begin_free(&mut self) -> Vec<Group<T>> {
         let (mut begun, mut open, mut reserved) = (Vec::new(), None::<Group<T>>, SlotSet::new());
         for waiter in std::mem::take(&mut self.waiters) {
             let is_free = |busy: &SlotSet| !waiter.slots.iter().any(|&it| busy.contains(it) || reserved.contains(it));

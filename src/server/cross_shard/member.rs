@@ -27,8 +27,6 @@ use crate::types::{Slot, SlotSet};
 
 /// The replies of several clients together may have so many bytes, or as many as those of one.
 const GROUP_REPLIES_MAX_BYTES: usize = 1024 * 1024 * 1024;
-/// The renames of one request can contradict each other about where a slot should be.
-const MIGRATIONS_MAX: u8 = 16;
 /// The share of requests from which `hash-tag-prefixes` are suggested.
 const SAMPLED_ONE_IN: u64 = 8;
 
@@ -67,8 +65,8 @@ pub(super) struct Member {
     pub(super) deadline: Instant,
     /// For `math.random`: a script draws the same numbers in each run, and so finds the same keys.
     pub(super) seed: u64,
-    /// How many more slots may [migrate](super::colocation) for it.
-    pub(super) migrations_left: u8,
+    /// The slots that have [migrated](super::colocation) for it; `None` if no more may.
+    pub(super) migrated: Option<Vec<Slot>>,
     /// Holds back the next [gathering](super::gathering) of pipelines.
     pub(super) until_answered: Option<OwnedMutexGuard<()>>,
     mailbox: Arc<Mailbox>,
@@ -124,11 +122,7 @@ impl Member {
                 is_redirected,
                 deadline,
                 seed,
-                migrations_left: if server.cluster.is_some() && Level::LONG_TRANSACTIONS.is_in_force() {
-                    MIGRATIONS_MAX
-                } else {
-                    0
-                },
+                migrated: (server.cluster.is_some() && Level::LONG_TRANSACTIONS.is_in_force()).then(Vec::new),
                 until_answered: None,
                 mailbox: Arc::clone(&mailbox),
                 is_counted: options.count,
@@ -227,6 +221,31 @@ pub(super) fn deadline_of(members: &[Member]) -> Instant {
 /// The length of each run of members that are of one client.
 pub(super) fn counts_by_client(members: &[Member]) -> Vec<usize> {
     members.chunk_by(|one, next| Arc::ptr_eq(&one.mailbox, &next.mailbox)).map(<[Member]>::len).collect()
+}
+
+/// Each run of members that are of one client.
+pub(super) fn by_client(members: Vec<Member>) -> Vec<Vec<Member>> {
+    let (counts, mut members) = (counts_by_client(&members), members.into_iter());
+    counts.into_iter().map(|count| members.by_ref().take(count).collect()).collect()
+}
+
+/// Divides members into sets that share neither a client nor a slot.
+pub(super) fn unrelated(members: Vec<Member>) -> Vec<Vec<Member>> {
+    let mut sets: Vec<(SlotSet, Vec<Member>)> = Vec::new();
+    for own in by_client(members) {
+        let slots = slots_of(&own);
+        let related = sets.extract_if(.., |set| slots.iter().any(|&slot| set.0.contains(slot)));
+        let merged = related.reduce(|mut all, set| {
+            all.0.extend(set.0.iter());
+            all.1.extend(set.1);
+            all
+        });
+        let mut set = merged.unwrap_or_else(|| (SlotSet::new(), Vec::new()));
+        set.0.extend(slots);
+        set.1.extend(own);
+        sets.push(set);
+    }
+    sets.into_iter().map(|set| set.1).collect()
 }
 
 /// The client for whom shards commit the work of some members. It has a tracker only if that is the tracker of all: with NOLOOP,

@@ -22,8 +22,8 @@ const FIRST_BATCH: usize = 64;
 const GROWTH: usize = 8;
 const BATCH_MAX_CALLS: usize = 1 << 16;
 const BATCH_MAX_BYTES: usize = 8 << 20;
-/// A wrong guess can make a loop endless. So a void run may repeat only so many calls for each that has ever been right.
-const REPEATS_PER_RIGHT_CALL: usize = 32;
+/// A wrong guess can make a loop endless. So a void run may make only so many calls for each that has ever been right.
+const VOID_CALLS_PER_RIGHT_CALL: usize = 32;
 /// Predicting ends after so many void runs that have not doubled the number of right calls.
 const STALLED_RUNS_MAX: u32 = 8;
 /// A key is mirrored after so many wrong predictions.
@@ -52,7 +52,6 @@ pub(super) struct Tag {
 struct Run {
     counts: HashMap<u64, u32>,
     calls: usize,
-    repeats: usize,
     /// The calls that are not sent yet, and the outcomes that the script was given for them.
     unsent: BTreeMap<ShardId, Vec<Action>>,
     unchecked: BTreeMap<ShardId, Vec<(Tag, Option<Outcome>)>>,
@@ -132,8 +131,13 @@ impl Predictions {
 
     /// Whether the run is void and should end.
     pub(super) fn is_futile(&self) -> bool {
-        let repeats_max = |right: usize| REPEATS_PER_RIGHT_CALL * (right.max(self.right_calls) + AWAITED_MIN);
-        self.run.first_wrong.is_some_and(|right| self.run.repeats > repeats_max(right))
+        let calls_max = |right: usize| VOID_CALLS_PER_RIGHT_CALL * (right.max(self.right_calls) + AWAITED_MIN);
+        self.run.first_wrong.is_some_and(|right| self.run.calls > calls_max(right))
+    }
+
+    /// The calls for other nodes in this run.
+    pub(super) fn calls(&self) -> usize {
+        self.run.calls
     }
 
     pub(super) fn has_unsent(&self) -> bool {
@@ -160,7 +164,6 @@ impl Predictions {
         let count = self.run.counts.entry(hash).or_default();
         let tag =
             Tag { exact: (hash, *count), similar, key: key_of(action), is_mirrored: false, number: self.run.calls };
-        self.run.repeats += usize::from(*count > 0);
         self.run.calls += 1;
         *count += 1;
         tag

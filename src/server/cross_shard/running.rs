@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use super::colocation::colocate;
 use super::failure::{Apart, ENDING, Failure, is_shared_limit};
 use super::groups::{Group, Size};
-use super::member::{Member, counts_by_client, deadline_of, size_of_all, slots_of};
+use super::member::{Member, by_client, counts_by_client, deadline_of, size_of_all, slots_of, unrelated};
 use super::routes::Routes;
 use super::ways::drive;
 use crate::clock;
@@ -24,6 +24,8 @@ use crate::types::Slot;
 
 /// A member with less time left fails together with the one whose time is up.
 const TIME_LEFT_MIN: Duration = Duration::from_millis(100);
+/// How long a client waits for a lock that only others in its group need.
+const SHARED_WAIT_MAX: Duration = Duration::from_millis(250);
 const PAUSE_RETRY: Duration = Duration::from_millis(100);
 
 /// Has the members of one job executed, in order.
@@ -80,8 +82,13 @@ async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
 
 /// Likewise waits for a migration that the first of one client's members needs.
 async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member>, apart: Apart) {
-    let has_migrated = colocate(&server, apart).await;
-    members[0].migrations_left = if has_migrated { members[0].migrations_left - 1 } else { 0 };
+    // Its renames can contradict each other about where a slot should be.
+    if let Some(mut migrated) = members[0].migrated.take().filter(|it| !it.contains(&apart.destination))
+        && colocate(&server, apart).await
+    {
+        migrated.push(apart.destination);
+        members[0].migrated = Some(migrated);
+    }
     renew_deadlines(&mut members);
     submit(&server, members.into());
 }
@@ -90,6 +97,15 @@ async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member
 struct Turn {
     server: Arc<Server>,
     slots: Vec<Slot>,
+}
+
+impl Turn {
+    /// Passes some of its slots, which are sorted, to a group of their own.
+    fn split_off(&mut self, slots: Vec<Slot>) -> Self {
+        self.slots.retain(|slot| slots.binary_search(slot).is_err());
+        self.server.driver.groups.lock().note_split();
+        Self { server: Arc::clone(&self.server), slots }
+    }
 }
 
 impl Drop for Turn {
@@ -110,9 +126,21 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>) {
         renew_deadlines(&mut members);
     }
     runtime.spawn(async move {
-        let turn = Turn { server, slots };
-        run(&turn, members).await;
+        let (mut turn, is_shared) = (Turn { server, slots }, counts_by_client(members.make_contiguous()).len() > 1);
+        let held_up = run(&turn, members, is_shared).await;
+        for members in unrelated(held_up.into()) {
+            let own = turn.split_off(slots_of(&members));
+            runtime::spawn(async move { drop(run(&own, members.into(), false).await) });
+        }
     });
+}
+
+/// Lets the clients of a gathering that still waits go on, if their own slots are free.
+pub(super) fn separate_waiters(server: &Arc<Server>) {
+    let describe = |own: Vec<Member>| (slots_of(&own), size_of_all(&own), own);
+    let groups =
+        server.driver.groups.lock().split_waiters(|members| by_client(members).into_iter().map(describe).collect());
+    groups.into_iter().for_each(|group| start(server, group));
 }
 
 /// The first members that make one transaction, `count_max` at most.
@@ -150,7 +178,8 @@ async fn outwait_pause(server: &Server) {
     }
 }
 
-async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>) {
+/// A group that `is_shared` by several clients does not wait long for a lock, and returns the members that are left then.
+async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>, is_shared: bool) -> VecDeque<Member> {
     // Bounds on the next batches, the last one first, after a failure that may be due to their company.
     let mut counts_max: Vec<usize> = Vec::new();
     let mut is_first = true;
@@ -158,12 +187,12 @@ async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>) {
     let mut is_late = false;
     while !pending.is_empty() {
         if server.driver.is_ending.load(Relaxed) {
-            pending.into_iter().for_each(|member| member.refuse(server, ENDING));
-            return;
+            pending.drain(..).for_each(|member| member.refuse(server, ENDING));
+            break;
         }
         let mut batch = take_batch(&mut pending, counts_max.pop().unwrap_or(usize::MAX));
         let may_grow = std::mem::take(&mut is_first) && pending.is_empty();
-        let driven = drive(server, &mut batch, may_grow).await;
+        let driven = drive(server, &mut batch, may_grow, if is_shared { SHARED_WAIT_MAX } else { Duration::MAX }).await;
         let has_advanced = driven.as_ref().err().is_none_or(|it| !it.is_transient() && *it != Failure::Unknown);
         match driven {
             Ok((answers, attempt)) => {
@@ -192,6 +221,10 @@ async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>) {
                 outwait_pause(server).await;
             }
             Err(Failure::Refused(_)) if batch.len() > 1 => counts_max = vec![1; batch.len()],
+            Err(Failure::Conflict) if is_shared => {
+                put_back(&mut pending, batch);
+                break;
+            }
             // The lock may concern only some of the clients, so each gets an attempt of its own.
             Err(Failure::Conflict) if counts_by_client(&batch).len() > 1 => {
                 counts_max = counts_by_client(&batch);
@@ -214,4 +247,5 @@ async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>) {
             renew_deadlines(&mut pending);
         }
     }
+    pending
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use super::access::{Access, Lessons};
 use super::attempt::{Attempt, Proposal};
@@ -94,12 +95,13 @@ struct Transaction<'a> {
 }
 
 /// Executes a batch as one transaction. Answers for its first members, one at least; the others are not executed. A transient
-/// failure is returned only after the earliest deadline. With `may_grow`, members may be appended. The caller
-/// [finishes](Attempt::finish) the attempt.
+/// failure is returned only after the earliest deadline, or a conflict after `wait_max`. With `may_grow`, members may be
+/// appended. The caller [finishes](Attempt::finish) the attempt.
 pub(super) async fn drive(
     server: &Arc<Server>,
     batch: &mut Vec<Member>,
     may_grow: bool,
+    wait_max: Duration,
 ) -> Result<(Vec<Answered>, Attempt), Failure> {
     let (slots, mut deadline, counters) = (slots_of(batch), deadline_of(batch), &server.counters.cross_shard);
     let mut transaction = Transaction {
@@ -113,12 +115,13 @@ pub(super) async fn drive(
         strayed_runs: 0,
         lessons: Lessons::default(),
     };
-    let mut rounds = Rounds::default();
+    let (mut rounds, begun) = (Rounds::default(), clock::instant());
     loop {
         let routes = rounds.next(server, &transaction.slots, deadline).await;
         let failure = match routes {
             Ok(routes) => {
                 let mut attempt = Attempt::new(routes, deadline);
+                attempt.wait_max = wait_max;
                 let failure = match transaction.attempt(&mut attempt).await {
                     Ok(answers) => return Ok((answers, attempt)),
                     Err(failure) => failure,
@@ -134,7 +137,10 @@ pub(super) async fn drive(
             counters.conflicts.fetch_add(1, Relaxed);
             transaction.has_conflicted = true;
         }
-        if !failure.is_transient() || clock::instant() >= deadline {
+        if !failure.is_transient()
+            || clock::instant() >= deadline
+            || (failure == Failure::Conflict && begun.elapsed() >= wait_max)
+        {
             return Err(failure);
         }
         transaction.failed_attempts += 1;

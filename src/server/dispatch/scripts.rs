@@ -344,7 +344,7 @@ impl Server {
             Handler::Server(command) => !script.is_logged && command == ServerCommand::Ping,
             _ => {
                 let is_there = |at: usize| {
-                    router.target(at).local().is_some_and(|shard| shard.id() == script.shard && shard.is_leader())
+                    router.target(at).local().is_some_and(|shard| Some(shard.id()) == script.shard && shard.is_leader())
                 };
                 match router.route(spec, args) {
                     Route::One(at) => is_there(at),

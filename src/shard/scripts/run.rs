@@ -242,7 +242,7 @@ impl Run<'_> {
         let name = invocation.kind.spec().name.to_ascii_lowercase().into_bytes();
         let shown = request[1..].iter().take(SHOWN_MAX).map(|arg| arg[..arg.len().min(SHOWN_MAX)].to_vec());
         let script = Arc::new(LongScript {
-            shard: self.shard.id(),
+            shard: Some(self.shard.id()),
             begun,
             request: [name].into_iter().chain(shown).collect(),
             is_function: invocation.kind.is_function(),

@@ -74,8 +74,8 @@ pub(super) struct Scene {
     unchanged: BTreeSet<Key>,
     /// If the current client is redirected, the slots that it has declared. Beyond them it sees only those that this node leads.
     declared: Option<Vec<Slot>>,
-    /// Whether a slot may migrate for the current request.
-    may_migrate: bool,
+    /// The current request has a slot migrate to rename a larger key.
+    renamed_copy_max_bytes: Option<u64>,
     /// Whether it has flushed or swapped a database as a whole.
     pub(super) has_replaced_databases: bool,
     /// Replacements and removals that the shards have not tried. Each goes ahead of the next action on its key.
@@ -96,7 +96,7 @@ impl Scene {
             results: Results::default(),
             unchanged: watched,
             declared: None,
-            may_migrate: false,
+            renamed_copy_max_bytes: None,
             has_replaced_databases: false,
             noted: BTreeMap::new(),
             overlay: Overlay::default(),
@@ -109,7 +109,13 @@ impl Scene {
     pub(super) async fn run(&mut self, member: &Member) -> Result<Vec<u8>, Stop> {
         let (request, client) = (&member.request, member.client);
         (self.seeds, self.declared) = (Rng::new(member.seed), member.is_redirected.then(|| member.slots.clone()));
-        self.may_migrate = member.migrations_left > 0;
+        // A migration fails the watches of its slot.
+        let copy_max_bytes = if member.watches.is_empty() {
+            whole::RENAMED_COPY_MAX_BYTES
+        } else {
+            whole::RENAMED_COPY_MAX_BYTES.max(self.access.max_bytes() / 2)
+        };
+        self.renamed_copy_max_bytes = member.migrated.as_ref().map(|_| copy_max_bytes);
         self.access.begin_request();
         self.set_client(client);
         let mut out = Vec::new();

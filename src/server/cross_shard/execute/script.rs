@@ -24,11 +24,13 @@ use crate::server::cross_shard::failure::KILLED;
 use crate::shard::NOT_OWNED;
 use crate::shard::locks::Client;
 use crate::stats::scripts::LongScript;
+use crate::types::Db;
 use crate::types::slot::slot_of;
-use crate::types::{Db, Slot};
 
 /// After this time a script is long: FUNCTION STATS shows it, and it can be killed.
 const LONG: Duration = Duration::from_millis(10);
+/// A void run ends once it has learned nothing for so long.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 /// FUNCTION STATS shows so many arguments, and so many bytes of each.
 const SHOWN_MAX: usize = 128;
 /// Most scripts that run at a time. Each has a thread and an interpreter.
@@ -52,6 +54,8 @@ struct Run<'r> {
     begun: Instant,
     /// The time of the last command.
     command_ns: u64,
+    /// When its predictions were last reviewed, and their number then.
+    reviewed: (Instant, usize),
     has_written: bool,
     long: Option<Arc<LongScript>>,
     /// Why the run is void.
@@ -95,6 +99,7 @@ impl Scene {
             request,
             begun,
             command_ns: 0,
+            reviewed: (begun, 0),
             has_written: false,
             long: None,
             stop: None,
@@ -137,14 +142,28 @@ impl Run<'_> {
         if self.long.as_ref().is_some_and(|script| script.is_killed.load(Relaxed)) {
             return Err(self.abort(Stop::Failed(KILLED.to_owned())));
         }
+        if now - self.reviewed.0 >= REVIEW_INTERVAL {
+            self.review(now).map_err(|stop| self.abort(stop))?;
+        }
         if now > self.scene.access.deadline() { Err(self.abort(self.scene.access.overdue())) } else { Ok(()) }
+    }
+
+    /// A wrong guess can lead into an endless loop that makes no further call for another node.
+    fn review(&mut self, now: Instant) -> Result<(), Stop> {
+        let access = &mut self.scene.access;
+        let calls = access.lessons.predictions.calls();
+        if std::mem::replace(&mut self.reviewed, (now, calls)).1 < calls {
+            return Ok(());
+        }
+        self.runtime.block_on(access.check_predictions())?;
+        if access.lessons.predictions.is_wrong() { Err(Stop::Retry) } else { Ok(()) }
     }
 
     fn become_long(&self) -> Arc<LongScript> {
         let name = self.invocation.kind.spec().name.to_ascii_lowercase().into_bytes();
         let shown = self.request[1..].iter().take(SHOWN_MAX).map(|arg| arg[..arg.len().min(SHOWN_MAX)].to_vec());
         let script = Arc::new(LongScript {
-            shard: self.scene.access.shard_of(Slot(0)),
+            shard: None,
             begun: self.begun,
             request: [name].into_iter().chain(shown).collect(),
             is_function: self.invocation.kind.is_function(),

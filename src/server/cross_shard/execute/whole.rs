@@ -21,7 +21,7 @@ use crate::types::slot::slot_of;
 /// With more bytes of values and keys, a command hands the thread's other tasks over.
 const QUICK_BYTES_MAX: usize = 16 << 10;
 /// A larger key would hold up its shards for longer than a hand-over holds up one slot.
-const RENAMED_COPY_MAX_BYTES: u64 = 8 << 20;
+pub(super) const RENAMED_COPY_MAX_BYTES: u64 = 8 << 20;
 
 /// What is known of a command's keys; `None` for an absent one.
 pub(super) type Values = BTreeMap<Key, Option<Value>>;
@@ -133,8 +133,8 @@ impl Scene {
 
     /// Ends the run if a migration can spare it the copy of a large key.
     async fn stop_large_rename(&mut self, (spec, db, args): Command<'_>) -> Result<(), Stop> {
-        if !self.may_migrate || !matches!(spec.name, "RENAME" | "RENAMENX") || self.server.spans_engines(spec, db, args)
-        {
+        let Some(max_bytes) = self.renamed_copy_max_bytes else { return Ok(()) };
+        if !matches!(spec.name, "RENAME" | "RENAMENX") || self.server.spans_engines(spec, db, args) {
             return Ok(());
         }
         if !self.access.may_write() {
@@ -145,7 +145,7 @@ impl Scene {
         let mut reply = checked(&replies[0])?;
         let bytes = if reply.is_nil() { 0 } else { reply.integer().unsigned_abs() };
         let apart = Apart { source: slot_of(args[1]), destination: slot_of(args[2]), bytes };
-        if bytes > RENAMED_COPY_MAX_BYTES { Err(Stop::Apart(apart)) } else { Ok(()) }
+        if bytes > max_bytes { Err(Stop::Apart(apart)) } else { Ok(()) }
     }
 
     /// Records a command's events. Answers its reply.
