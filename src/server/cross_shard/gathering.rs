@@ -31,12 +31,12 @@ impl Gathering {
 
     pub(super) async fn collect(&self) -> Vec<Member> {
         let own = Arc::<tokio::sync::Mutex<()>>::default();
-        let until_answered = Arc::clone(&own).try_lock_owned().ok();
+        let guard = Arc::clone(&own).try_lock_owned().ok();
         let previous = std::mem::replace(&mut *self.in_flight.lock(), own);
         drop(tokio::time::timeout(WAIT_MAX, previous.lock()).await);
         let mut members = std::mem::take(&mut *self.waiting.lock());
         if let Some(last) = members.last_mut() {
-            last.until_answered = until_answered;
+            last.gathering = guard;
         }
         members
     }

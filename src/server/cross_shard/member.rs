@@ -68,7 +68,7 @@ pub(super) struct Member {
     /// The slots that have [migrated](super::colocation) for it; `None` if no more may.
     pub(super) migrated: Option<Vec<Slot>>,
     /// Holds back the next [gathering](super::gathering) of pipelines.
-    pub(super) until_answered: Option<OwnedMutexGuard<()>>,
+    pub(super) gathering: Option<OwnedMutexGuard<()>>,
     mailbox: Arc<Mailbox>,
     is_counted: bool,
     /// Keeps the texts of its scripts known after its client has left.
@@ -123,7 +123,7 @@ impl Member {
                 deadline,
                 seed,
                 migrated: (server.cluster.is_some() && Level::LONG_TRANSACTIONS.is_in_force()).then(Vec::new),
-                until_answered: None,
+                gathering: None,
                 mailbox: Arc::clone(&mailbox),
                 is_counted: options.count,
                 _sources: sources,

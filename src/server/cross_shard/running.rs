@@ -196,10 +196,13 @@ async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>, is_sh
         let has_advanced = driven.as_ref().err().is_none_or(|it| !it.is_transient() && *it != Failure::Unknown);
         match driven {
             Ok((answers, attempt)) => {
+                // The next gathering would mostly wait for these slots anyway. Meanwhile these clients can join it.
+                let answered = &mut batch[..if is_shared { answers.len() } else { 0 }];
+                let gatherings = Vec::from_iter(answered.iter_mut().filter_map(|member| member.gathering.take()));
                 for (member, answered) in batch.drain(..answers.len()).zip(answers) {
                     member.answer(server, answered);
                 }
-                let is_wanted = server.driver.groups.lock().is_any_wanted(slots);
+                let is_wanted = !gatherings.is_empty() || server.driver.groups.lock().is_any_wanted(slots);
                 attempt.finish(is_wanted || !batch.is_empty() || !pending.is_empty()).await;
             }
             Err(Failure::Stopped(position, text)) if position > 0 && is_shared_limit(&text) => {
