@@ -366,7 +366,7 @@ async fn work_that_no_replica_could_execute_stays_out_of_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let shard = open(dir.path(), EngineKind::Hash).await;
     lock(&shard, 1).await;
-    for command in ["NOSUCH k", "SET k", "SET other v", "DBSIZE", "RENAME k {k}2", "MOVE k 1"] {
+    for command in ["NOSUCH k", "SET k", "SET other v", "DBSIZE", "RENAME k other", "MOVE other 1"] {
         let response = shard.participate(prepare_step(1, &[command]).into()).await;
         assert!(matches!(response, Response::Refused(_)), "{command}: {response:?}");
     }
