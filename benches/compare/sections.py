@@ -39,7 +39,7 @@ SECTIONS = {
         throughput.plain_client,
         "Three nodes, plain client",
         f"{THREE_NODES} All clients connect to one node, and the leaders have moved there. The default is one shard. "
-        "A number behind a command is its number of keys. Build 68e75148 runs pipelines as with `ordered-pipelines no`.",
+        "A number behind a command is its number of keys.",
     ),
     "cluster-aware": Kind(
         throughput.cluster_aware_client,
