@@ -61,7 +61,7 @@ pub struct Participants<'a> {
 fn is_repeatable(call: &Call) -> bool {
     match call {
         Call::Steps(call) => !call.steps.iter().any(|step| matches!(step, Step::Lock { .. } | Step::Prepare { .. })),
-        Call::Try(_) => false,
+        Call::Try(_) | Call::YieldingSteps(_) => false,
         Call::Holds { .. }
         | Call::Observe { .. }
         | Call::Validate { .. }
@@ -245,7 +245,7 @@ fn refusal_of_writes(node: &ClusterNode, caller: NodeId) -> Option<&'static str>
 }
 
 async fn execute(shard: &Arc<Shard>, call: Call, (caller, refusal): (NodeId, Option<&str>)) -> Answer {
-    if let (Some(refusal), Call::Steps(call)) = (refusal, &call)
+    if let (Some(refusal), Call::Steps(call) | Call::YieldingSteps(call)) = (refusal, &call)
         && call.steps.iter().any(Step::prepares_writes)
     {
         return respond(Response::Refused(refusal.to_owned()));

@@ -60,10 +60,11 @@ pub use databases::Replacement;
 pub use error::{CommandError, CommandOutcome};
 pub use full_keyspaces::{FullKeyspaces, adds_to_full_keyspace};
 pub use key_positions::{keys_of, slot_of_only_key};
-pub use keys::{database, shard_walk, slot_walk};
+pub use keys::{database, slot_walk};
 pub use look_ups::for_each_look_up;
 pub use ranges::visit_key_range;
 pub use scripts::{SCRIPT_CALLS, split_keys};
+pub use sort::pattern::field_of_pattern;
 pub use spec::{
     Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, KeySpec,
     ServerCommand, Shards, Subcommand, find_subcommand,

@@ -44,7 +44,7 @@ pub(super) struct Known {
     pub(super) libraries: Libraries,
     /// The metadata that it has followed.
     epoch: u64,
-    flushed: Option<Vec<u8>>,
+    pub(super) flushed: Option<Vec<u8>>,
 }
 
 /// The server's part in scripts.

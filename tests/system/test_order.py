@@ -108,6 +108,35 @@ def test_the_longest_waiter_is_served_first(sharded):
         assert producer.call("BLPOP", "a", 0.001) == [b"a", b"6"]
 
 
+@pytest.mark.quiet
+def test_nothing_gets_an_element_before_a_client_that_waits_for_several_slots(sharded):
+    rivals = [
+        ([("LLEN", "a")], 0),
+        ([("LREM", "a", 0, "x")], 0),
+        ([("RPOPLPUSH", "a", "d")], None),
+        ([("RPOPLPUSH", "a", "b")], None),
+        ([("EVAL", "return redis.call('LPOP', KEYS[1])", 1, "a")], None),
+        ([("EVAL", "redis.call('INCR', 'c') return redis.call('LPOP', 'a')", 0)], None),
+        ([("MULTI",), ("DEL", *KEYS), ("LPOP", "a"), ("EXEC",)], [0, None]),
+    ]
+    with ExitStack() as stack, sharded[1].client() as producer:
+        for waiting, reply in [("BLPOP b a 0", [b"a", b"x"]), ("BLMOVE a d LEFT LEFT 0", b"x")]:
+            for at, (commands, expected) in enumerate(rivals):
+                waiter = block(sharded[at % 4], stack, waiting)
+                # The PING ends the batch of the push.
+                assert producer.pipeline([("RPUSH", "a", "x"), ("PING",), *commands])[-1] == expected, commands
+                assert waiter.read() == reply
+
+
+def test_the_messages_of_scripts_on_different_shards_keep_their_order(sharded):
+    script = "redis.call('INCR', KEYS[1]) redis.call('PUBLISH', 'news', ARGV[1] .. string.rep(' ', ARGV[2]))"
+    with sharded[0].client() as subscriber, sharded[1].client() as client:
+        subscriber.call("SUBSCRIBE", "news")
+        for first, second in zip(KEYS, KEYS[1:], strict=False):
+            client.pipeline([("EVAL", script, 1, first, 1, 2 << 20), ("EVAL", script, 1, second, 2, 0)])
+            assert [subscriber.read()[2][:1] for _ in range(2)] == [b"1", b"2"]
+
+
 def test_a_client_that_has_left_holds_nobody_up(sharded):
     with sharded[0].client() as gone, sharded[1].client() as other:
         for pop in [("BLPOP", "a", 0.001), ("BLPOP", "c", "a", 0.001), ("BLPOP", "a", 0)]:

@@ -1,6 +1,7 @@
 """A small result copies no large key. A low `cross-shard-max-bytes` makes any such copy fail."""
 
 import pytest
+from harness import ReplyError
 
 MEMBERS = [f"member{number:030}" for number in range(5000)]
 COMMANDS = f"""SINTER few set
@@ -27,6 +28,8 @@ GEORADIUS geo 1 0 3 km STORE out
 GEORADIUSBYMEMBER geo {MEMBERS[7]} 3 km STORE out COUNT 1
 SORT list ALPHA DESC LIMIT 2 3 STORE out
 SORT zset BY nosort DESC LIMIT 2 3 GET # GET name:*
+SORT few ALPHA GET *->{MEMBERS[9]} GET * GET *->absent
+SORT few BY *->{MEMBERS[9]} DESC LIMIT 0 1 STORE out
 SORT set ALPHA LIMIT 9000 3 STORE out""".splitlines()
 READS = {"set": ["SORT", "ALPHA"], "zset": ["ZRANGE", 0, -1, "WITHSCORES"], "list": ["LRANGE", 0, -1], "none": ["EXISTS"]}
 
@@ -35,6 +38,7 @@ def fill(client):
     client.call("SADD", "set", *MEMBERS)
     client.call("SADD", "set2", *MEMBERS[2:])
     client.call("RPUSH", "list", *MEMBERS)
+    client.call("HSET", "other", *(word for at, member in enumerate(MEMBERS) for word in (member, at)))
     client.call("ZADD", "zset", *(word for at, member in enumerate(MEMBERS) for word in (at / 7, member)))
     client.call("GEOADD", "geo", *(word for at, member in enumerate(MEMBERS) for word in (at / 100, 0, member)))
 
@@ -58,6 +62,26 @@ def test_a_small_result_copies_no_large_key(server, engine, protocol):
         for command in COMMANDS:
             for tag in "abcd":
                 assert result(client, command, tag) == result(redis, command, tag), command
+
+
+def test_json_mset_edits_documents_in_place_or_not_at_all(server):
+    with server({"shards": 4, "cross-shard-max-bytes": "1mb"}).client() as client:
+        for key in "abcd":
+            client.call("JSON.SET", key, "$", '{"n": 0, "text": "' + "x" * 300_000 + '"}')
+        assert client.call("JSON.MSET", *(word for key in "abcd" for word in (key, "$.n", 1))) == "OK"
+        with pytest.raises(ReplyError, match="root"):
+            client.call("JSON.MSET", "a", "$.n", 2, "{b}absent", "$.n", 2)
+        with pytest.raises(ReplyError, match="root"):
+            client.call("JSON.MSET", "{a}new", "$", "{}", "{b}new", "$", 1, "{a}new", "$.n", 1)
+        assert client.call("EXISTS", "{a}new", "{b}new") == 0
+        assert client.call("JSON.MGET", *"abcd", "$.n") == [b"[1]"] * 4
+
+
+def test_sort_by_a_field_counts_only_the_fields_against_the_limit(server):
+    with server({"shards": 4, "cross-shard-max-bytes": "1mb"}).client() as client:
+        client.pipeline([("HSET", f"h:{number}", "w", -number) for number in range(16_000)])
+        client.call("RPUSH", "ids", *range(16_000))
+        assert client.call("SORT", "ids", "BY", "h:*->w", "LIMIT", 0, 1) == [b"15999"]
 
 
 def test_keys_of_one_shard_are_not_copied(server, engine):

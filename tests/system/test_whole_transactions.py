@@ -7,7 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-from harness import HOST, info, wait_until
+from clusters import identity, keys_by_leader
+from harness import HOST, Disconnected, info, wait_until
 
 KEYS = [f"key{number}" for number in range(12)]
 
@@ -86,3 +87,16 @@ def test_swaps_during_migrations_lose_no_key(cluster):
             assert client.pipeline([("SWAPDB", 0, 1), ("DBSIZE",)]) == ["OK", turn % 2 * 2000]
         resharding.result()
         assert len(client.call("KEYS", "*")) == 2000
+
+
+def test_a_file_has_whole_transactions_beside_a_stuck_lock(cluster):
+    made = cluster(nodes=2, shards=4, replicas=1, settings={"node-timeout": 600_000, "enable-debug-command": "yes"})
+    node, driver = made.nodes
+    keys = keys_by_leader(node)
+    node.call("SET", f"{{{keys[identity(node)]}}}kept", "<1>")
+    driver.call("DEBUG", "FAIL", "driver-all-prepared", "kill")
+    with pytest.raises(Disconnected):
+        driver.call("MSET", *(word for key in keys.values() for word in (key, "<2>")))
+    with node.client(60) as client:
+        assert client.call("SAVE") == "OK"
+    assert re.findall(rb"<\d+>", (node.directory / "dump.rdb").read_bytes()) == [b"<1>"]

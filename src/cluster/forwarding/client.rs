@@ -129,8 +129,14 @@ pub async fn execute_at(
         let local = target.local().filter(|shard| shard.is_leader() || may_ask_replica);
         let local = local.or(opened_since.as_ref().filter(|shard| shard.is_leader()));
         let not_leader = if let Some(shard) = local {
+            let must_flush = super::server::must_flush_messages(shard, batch);
             match Box::pin(shard.execute(batch, mailbox, options)).await {
-                Executed::Done(replies) => return Ok(replies),
+                Executed::Done(replies) => {
+                    if must_flush {
+                        Box::pin(node.flush_messages()).await;
+                    }
+                    return Ok(replies);
+                }
                 Executed::Moved(moved) => return Err(moved),
                 Executed::Refused(text) => return refused(text),
                 Executed::NotLeader(leader) => {

@@ -20,6 +20,7 @@ mod wire;
 use std::sync::Arc;
 
 pub use client::{execute, execute_at, reroute};
+pub use server::must_flush_messages;
 
 use super::node::ClusterNode;
 

@@ -53,17 +53,26 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             mailbox.set_tracker(batch.tracker);
             mailbox.limit_replies(node.forwarding.replies_max_bytes());
             let wants_work = wire::wants_work(&incoming.payload);
+            let publisher = must_flush_messages(&shard, &batch).then(|| Arc::clone(&node));
             let executing = async move {
                 let executed = match shard.execute(&mut batch, &mailbox, options).await {
                     Executed::Done(replies) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
                     executed => executed,
                 };
+                if let Some(node) = publisher {
+                    Box::pin(node.flush_messages()).await;
+                }
                 let logged = mailbox.take_relayed();
                 Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }, &logged))
             };
             if is_short { executing.await } else { or_unknown(node.on_workers(executing).await, writes) }
         }),
     );
+}
+
+/// Whether a batch's messages have to reach all nodes before its replies. The next may come from another shard's leader.
+pub fn must_flush_messages(shard: &Shard, batch: &CommandBatch) -> bool {
+    batch.may_publish() && !shard.slots.owned().is_all()
 }
 
 /// Why a batch of another node is not executed here, if it is not: that node knows its own memory only, and its

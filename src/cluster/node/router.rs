@@ -182,10 +182,6 @@ pub enum Route<'a> {
     One(usize),
     /// On several, each with arguments of its own.
     Split(Box<Split<'a>>),
-    /// On one shard after the other, as far as it takes (SCAN).
-    Scan,
-    /// On a shard chosen by its number of keys (RANDOMKEY).
-    RandomKey,
     /// Nowhere: its keys are in different slots.
     CrossSlot,
     /// Nowhere: there are no shards yet.
@@ -377,14 +373,13 @@ impl Router {
     }
 
     /// Where a command is executed that names no key.
-    pub fn route_without_keys<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
+    fn route_without_keys<'a>(&self, spec: &'static CommandSpec, args: &[&'a [u8]]) -> Route<'a> {
         if !spec.subcommands.is_empty() {
             // A subcommand without a key, such as OBJECT HELP.
             return Route::One(0);
         }
         let how = match spec.shards {
-            Shards::InTurn => return Route::Scan,
-            Shards::AnyOne => return Route::RandomKey,
+            Shards::InTurn | Shards::AnyOne => return Route::CrossSlot,
             Shards::All(combine) => Merge::of(combine, args),
             Shards::One | Shards::ByKey { .. } => return Route::One(0),
         };

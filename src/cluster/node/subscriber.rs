@@ -16,8 +16,8 @@ use crate::types::NodeId;
 pub enum ClientQuestion {
     /// A CLIENT command. The answer is its reply.
     Command(Vec<Vec<u8>>),
-    /// The SHA-1s of scripts. The answer has the texts of those that are cached.
-    Scripts(Vec<Vec<u8>>),
+    /// The SHA-1s of scripts, and the mark of the last SCRIPT FLUSH. The answer has the texts of those cached since then.
+    Scripts(Vec<Vec<u8>>, Option<Vec<u8>>),
     /// The asking node has its first MONITOR client.
     BeginMonitor,
     /// The answer has the lines for MONITOR since the last question.

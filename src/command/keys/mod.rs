@@ -7,7 +7,6 @@ mod basic;
 mod expire;
 mod merged;
 mod object;
-pub mod shard_walk;
 pub mod slot_walk;
 mod transfer;
 mod walk;

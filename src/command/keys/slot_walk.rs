@@ -1,4 +1,4 @@
-//! Cursors of a SCAN over shards whose slots can migrate.
+//! Cursors of a SCAN over several shards.
 //!
 //! The walk goes through the slots in order, so a cursor names a slot and a place in it. The place is a position (`merged`),
 //! which belongs to the key alone. Where the hash engine has all keys it is that engine's own, which costs less. A migration

@@ -112,7 +112,7 @@ fn index(kind: EngineKind) -> usize {
     EngineKind::ALL.into_iter().position(|other| other == kind).expect("the list has all engines")
 }
 
-pub(super) fn joined(kind: EngineKind, inner: ScanCursor) -> ScanCursor {
+fn joined(kind: EngineKind, inner: ScanCursor) -> ScanCursor {
     assert!(inner.0 >> ENGINE_CURSOR_BITS == 0, "an engine's cursor is below 2^{ENGINE_CURSOR_BITS}");
     ScanCursor((index(kind) as u64) << ENGINE_CURSOR_BITS | inner.0)
 }

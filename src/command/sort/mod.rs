@@ -10,7 +10,7 @@
 
 mod options;
 mod order;
-mod pattern;
+pub(super) mod pattern;
 
 use std::borrow::Cow;
 use std::rc::Rc;

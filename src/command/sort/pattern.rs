@@ -16,6 +16,11 @@ enum Parts<'a> {
     Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
 }
 
+/// The field of a hash that a pattern of SORT names, if any.
+pub fn field_of_pattern(text: &[u8]) -> Option<&[u8]> {
+    if let Parts::Key { field, .. } = Pattern::new(text).0 { field } else { None }
+}
+
 impl<'a> Pattern<'a> {
     pub(super) fn new(text: &'a [u8]) -> Self {
         if text == b"#" {

@@ -98,7 +98,8 @@ impl Server {
                 let executed = super::execute(&self, &mut session, ServerCommand::Client, &args, &mut reply);
                 executed.map(|_| vec![reply.into_vec()]).unwrap_or_default()
             }
-            ClientQuestion::Scripts(names) => {
+            ClientQuestion::Scripts(_, flushed) if flushed != self.known_scripts().flushed => Vec::new(),
+            ClientQuestion::Scripts(names, _) => {
                 names.iter().filter_map(|name| self.script_named(name)).map(|it| it.source.text.to_vec()).collect()
             }
             ClientQuestion::BeginMonitor => {
@@ -117,7 +118,11 @@ impl Server {
     pub(in crate::server) async fn fetch_scripts(self: Arc<Self>, node: Arc<ClusterNode>, mut names: Vec<Vec<u8>>) {
         names.sort_unstable();
         names.dedup();
-        for text in ask_all(&node, &ClientQuestion::Scripts(names)).await {
+        let flushed = self.known_scripts().flushed.clone();
+        for text in ask_all(&node, &ClientQuestion::Scripts(names, flushed.clone())).await {
+            if self.known_scripts().flushed != flushed {
+                return;
+            }
             // If it does not compile here, it stays unknown.
             let _ = self.script_with_text(&text, false);
         }

@@ -59,6 +59,8 @@ pub(super) struct Lessons {
     pub(super) predictions: Predictions,
     /// A command about all keys follows a write.
     pub(super) needs_overlay: bool,
+    /// A part of a JSON.MSET has failed, so the other parts must not count.
+    pub(super) copies_documents: bool,
     /// The members for which a run has had time.
     pub(super) members_max: Option<usize>,
 }

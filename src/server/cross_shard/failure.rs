@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::cluster::node::errors::{NO_LEADER, STILL_MIGRATING};
-use crate::shard::Moved;
 use crate::shard::locks::{Response, SLOTS_LOCKED};
+use crate::shard::{Moved, Probe};
 use crate::types::{ShardId, Slot};
 
 pub(super) const UNDECIDED: &str = "ERR outcome unknown: a shard of the transaction has not answered; the transaction \
@@ -69,6 +69,8 @@ pub(super) enum Failure {
     Stopped(usize, String),
     /// The member at this position has to wait for a [migration](super::colocation).
     Apart(usize, Apart),
+    /// Blocked clients come first. The probes wait for them.
+    Claimed(Vec<Probe>),
     /// It may be committed, now or later.
     Unknown,
 }
@@ -82,20 +84,21 @@ impl Failure {
             Response::Refused(text) if text == SLOTS_LOCKED => Self::Conflict,
             Response::Refused(text) => Self::Refused(text),
             Response::TooLarge => Self::Refused(too_large(max_bytes)),
+            Response::Claimed(probes) => Self::Claimed(probes),
             _ => Self::Void,
         }
     }
 
     /// Whether another attempt may succeed.
     pub(super) fn is_transient(&self) -> bool {
-        !matches!(self, Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) | Self::Unknown)
+        !matches!(self, Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) | Self::Claimed(_) | Self::Unknown)
     }
 
     /// Of the failures of two shards, the one that tells more about the next attempt.
     pub(super) fn or_worse(self, other: Option<Self>) -> Self {
         let rank = |failure: &Self| match failure {
             Self::Void => 0,
-            Self::Conflict | Self::Strayed(_) => 1,
+            Self::Conflict | Self::Strayed(_) | Self::Claimed(_) => 1,
             Self::Moved(_) => 2,
             Self::NoLeader(_) => 3,
             Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) => 4,
@@ -107,7 +110,7 @@ impl Failure {
     /// The error for a client, if no attempt follows.
     pub(super) fn text(&self) -> &str {
         match self {
-            Self::Conflict | Self::Strayed(_) => SLOTS_LOCKED,
+            Self::Conflict | Self::Strayed(_) | Self::Claimed(_) => SLOTS_LOCKED,
             Self::Void => UNSTEADY,
             Self::Moved(_) | Self::Apart(..) => STILL_MIGRATING,
             Self::NoLeader(_) => NO_LEADER,

@@ -67,6 +67,8 @@ pub(super) struct Member {
     pub(super) seed: u64,
     /// The slots that have [migrated](super::colocation) for it; `None` if no more may.
     pub(super) migrated: Option<Vec<Slot>>,
+    /// Whether it has yet to let blocked clients go first. It is the same for all members of a job.
+    pub(super) yields: bool,
     /// Holds back the next [gathering](super::gathering) of pipelines.
     pub(super) gathering: Option<OwnedMutexGuard<()>>,
     mailbox: Arc<Mailbox>,
@@ -83,6 +85,8 @@ impl Member {
         let replies_max_bytes = server.limits.replies_max_bytes.load(Relaxed);
         let client = Client::new(options.protocol, options.touch, mailbox.tracker(), replies_max_bytes);
         let deadline = clock::instant() + LOCK_WAIT_MAX;
+        let is_blocked = |request: &Request| !request.is_transaction && request.steps[0].spec.waits.is_some();
+        let yields = Level::ORDER.is_in_force() && !requests.iter().any(is_blocked);
         let member_of = |request: Request| {
             let watches = std::mem::take(&mut watches);
             let mut slots: Vec<Slot> = watches.iter().flat_map(|watched| watched.slots.iter().copied()).collect();
@@ -123,6 +127,7 @@ impl Member {
                 deadline,
                 seed,
                 migrated: (server.cluster.is_some() && Level::LONG_TRANSACTIONS.is_in_force()).then(Vec::new),
+                yields,
                 gathering: None,
                 mailbox: Arc::clone(&mailbox),
                 is_counted: options.count,

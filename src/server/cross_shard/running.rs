@@ -20,7 +20,10 @@ use crate::cluster::relay::pauses::is_cluster_paused;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::runtime;
 use crate::server::Server;
+use crate::server::dispatch::blocking::polling::probe_owner;
+use crate::shard::{self, Probe};
 use crate::types::Slot;
+use crate::types::slot::slot_of;
 
 /// A member with less time left fails together with the one whose time is up.
 const TIME_LEFT_MIN: Duration = Duration::from_millis(100);
@@ -91,6 +94,17 @@ async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member
     }
     renew_deadlines(&mut members);
     submit(&server, members.into());
+}
+
+/// Likewise waits for blocked clients, whose pops may need the same slots. Members do so only once.
+async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, probes: Vec<Probe>) {
+    let turn = Some(shard::Turn::behind_all());
+    members.iter_mut().for_each(|member| (member.yields, member.gathering) = (false, None));
+    let waits = Vec::from_iter(probes.iter().map(|probe| probe_owner(&server, slot_of(&probe.args[1]), probe, turn)));
+    // A shard that cannot answer will fail the transaction too.
+    drop(futures_util::future::join_all(waits).await);
+    renew_deadlines(&mut members);
+    by_client(members.into()).into_iter().for_each(|own| submit(&server, own));
 }
 
 /// The slots of a group in flight. However its task ends, they pass to the next groups.
@@ -219,6 +233,11 @@ async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>, is_sh
                 runtime::spawn(enter_after_migration(Arc::clone(server), pending.drain(..count).collect(), apart));
             }
             Err(Failure::Apart(position, _)) => counts_max.push(position),
+            Err(Failure::Claimed(probes)) => {
+                let (yielding, others) = batch.drain(..).chain(pending).partition(|member| member.yields);
+                pending = others;
+                runtime::spawn(enter_after_pops(Arc::clone(server), yielding, probes));
+            }
             Err(Failure::Refused(text)) if text == PAUSED => {
                 is_late = false;
                 outwait_pause(server).await;

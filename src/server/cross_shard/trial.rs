@@ -31,7 +31,8 @@ pub(super) async fn run(
     is_checked: bool,
 ) -> (Access, Result<Ran, Failure>) {
     let last_begin = clock::instant() + server.counters.cross_shard.overdue_after() / TIME_SHARE;
-    let (mut members_max, had_overlay) = (access.lessons.members_max, access.lessons.needs_overlay);
+    let methods = |access: &Access| (access.lessons.needs_overlay, access.lessons.copies_documents);
+    let (mut members_max, methods_before) = (access.lessons.members_max, methods(&access));
     let mut scene = Scene::new(Arc::clone(server), access, watched.iter().flatten().flatten().cloned().collect());
     let (mut answers, mut stop) = (Vec::new(), None);
     for (member, keys) in members.iter().zip(watched).take(members_max.unwrap_or(usize::MAX)) {
@@ -60,7 +61,7 @@ pub(super) async fn run(
     results.writes.iter().for_each(|&(slot, _)| access.note_slot(slot));
     let used = access.take_usage();
     let unlocked: Vec<Slot> = used.unlocked.into_iter().filter(|_| is_checked).collect();
-    let is_void = access.lessons.predictions.is_wrong() || access.lessons.needs_overlay != had_overlay;
+    let is_void = access.lessons.predictions.is_wrong() || methods(&access) != methods_before;
     let ran = match stop {
         // Other errors may come from keys that have changed during the run, because their slots are not locked.
         Some(Stop::Failed(text)) if text == KILLED || (!is_void && (unlocked.is_empty() || is_shared_limit(&text))) => {

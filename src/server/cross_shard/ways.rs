@@ -211,6 +211,7 @@ impl Transaction<'_> {
             client,
             answers: true,
             needs_replies,
+            yields: batch.iter().any(|member| member.yields),
             ..Proposal::default()
         };
         let replies = attempt.commit(proposal).await?;
@@ -232,6 +233,7 @@ impl Transaction<'_> {
         let client = client_of(self.server, &self.batch[..answers.len()]);
         let mut proposal =
             Proposal { client, messages: results.messages, is_admitted: !results.needs_memory, ..Proposal::default() };
+        proposal.yields = self.batch.iter().any(|member| member.yields);
         for (slot, operation) in results.writes {
             proposal.operations.entry(attempt.routes.shard_of(slot)).or_default().push(operation);
         }

@@ -1,4 +1,4 @@
-//! Commands about all keys, where slots can migrate.
+//! Commands about all keys.
 //!
 //! Each part names its slots, its *scope*. A shard executes a part only if it owns the whole scope, and then only for the
 //! scope. The slots of a part that was not executed are divided again. So every slot counts exactly once, each at a moment of
@@ -11,12 +11,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::gather::execute_limited;
 use crate::cluster::forwarding;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::errors::{REPLIES_OVER_LIMIT, STILL_MIGRATING};
 use crate::cluster::node::merge::{Merge, Part, error_of_write, merge};
 use crate::cluster::node::router::{Args, Target};
-use crate::command::{Combine, CommandSpec, find};
+use crate::command::{Combine, CommandSpec, Shards, find};
 use crate::level::Level;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::resp::{Reply, ReplyReader};
@@ -74,7 +75,12 @@ impl Server {
 
     /// Divides slots by the shards that are to be asked for them next. Those without a known shard are left out.
     fn divide(&self, slots: &SlotSet, hints: &Hints) -> Vec<(Target, SlotSet)> {
-        let Some(node) = self.cluster.as_ref() else { return Vec::new() };
+        let Some(node) = self.cluster.as_ref() else {
+            let router = self.router();
+            let mut scopes = vec![SlotSet::new(); router.len()];
+            slots.iter().for_each(|slot| scopes[router.position_of(slot)].insert(slot));
+            return router.targets().iter().cloned().zip(scopes).filter(|(_, scope)| !scope.is_empty()).collect();
+        };
         let (state, mut scopes) = (node.state().unwrap_or_default(), BTreeMap::<_, SlotSet>::new());
         let mut owners = slots.iter().map(|slot| (hints.shard_of(&state, slot), slot)).peekable();
         while let Some(&(shard, _)) = owners.peek() {
@@ -188,17 +194,21 @@ impl AllKeys {
         if spec.is_swap() && !scope.is_all() {
             return Ok(self.error(NO_SWAPDB));
         }
-        let node = self.server.cluster.as_ref().expect("only a cluster has parts");
         let (mut batch, mailbox, shards) =
             (CommandBatch::default(), self.mailbox.sibling(), self.server.router().len());
         batch.push(spec, self.db, &args);
-        batch.limit_to(scope);
+        if self.names_scopes(spec) {
+            batch.limit_to(scope);
+        }
         // All parts at once have a share each. Those that need more are read again, one after the other.
         let mut turn = None;
         let replies = loop {
             let share = self.bytes_left.load(Ordering::Relaxed) / if turn.is_some() { 1 } else { shards.max(1) };
             mailbox.limit_replies(if spec.is_write() { 0 } else { share.max(1) });
-            let replies = forwarding::execute_at(node, &target, &mut batch, &mailbox, self.options).await?;
+            let replies = match self.server.cluster.as_ref() {
+                Some(node) => forwarding::execute_at(node, &target, &mut batch, &mailbox, self.options).await?,
+                None => execute_limited(&self.server, &target, &mut batch, &mailbox, self.options, false).await,
+            };
             if !replies.bytes.is_cut() {
                 break replies.bytes.into_vec();
             }
@@ -211,6 +221,11 @@ impl AllKeys {
         let take = |left: usize| left.checked_sub(replies.len());
         let fits = spec.is_write() || self.bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         Ok(if fits { replies } else { self.error(REPLIES_OVER_LIMIT) })
+    }
+
+    /// Whether shards are told their scopes. Without migrations only SCAN has a use for them, and older nodes know none.
+    pub(super) fn names_scopes(&self, spec: &CommandSpec) -> bool {
+        self.server.may_migrate_slots() || (self.server.cluster.is_none() && matches!(spec.shards, Shards::InTurn))
     }
 
     fn error(&self, text: &str) -> Vec<u8> {

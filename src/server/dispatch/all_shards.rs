@@ -120,19 +120,6 @@ impl Server {
         }
     }
 
-    /// Number of keys of a database in the shard at a position, wherever that is.
-    pub(super) async fn keys_of_shard(&self, router: &Router, position: usize, db: Db) -> Result<KeyCount, CannotRead> {
-        let target = router.target(position);
-        if let Some(shard) = target.serving() {
-            let (keys, expires) = shard.replica().key_counts(db);
-            return Ok(KeyCount { keys, expires });
-        }
-        match self.ask_leader(target, &ask::Question::Keys { shard: target.id().0, db: db.0 }).await? {
-            ask::Reply::Keys(keys, expires) => Ok(KeyCount { keys, expires }),
-            _ => Err(CannotRead),
-        }
-    }
-
     /// Number of keys of a database, in the replicas of this process.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Reads that ask several shards, wherever these are.
+//! Reads that are divided by key among several shards, wherever these are.
 //!
 //! Every shard is read at a moment of its own: such a read sees no moment of the whole, as in Redis Cluster.
 
@@ -11,17 +11,11 @@ use crate::cluster::forwarding;
 use crate::cluster::node::errors;
 use crate::cluster::node::merge::{Merge, Part, merge};
 use crate::cluster::node::router::{Router, Split, Target};
-use crate::command::{CommandOutcome, CommandSpec, shard_walk};
-use crate::resp::{Reply, ReplyReader};
+use crate::command::CommandSpec;
 use crate::server::Server;
 use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Replies};
-use crate::types::number::{parse_i64, parse_u64};
-use crate::types::rng::Rng;
-use crate::types::{Db, Slot};
-
-/// Keys of a step of SCAN when the client does not say.
-const SCAN_COUNT_DEFAULT: i64 = 10;
+use crate::types::Db;
 
 /// A command's arguments, kept.
 type Owned = Vec<Vec<u8>>;
@@ -30,11 +24,8 @@ type Owned = Vec<Vec<u8>>;
 pub(super) struct MultiShardRead {
     pub(super) server: Arc<Server>,
     pub(super) router: Arc<Router>,
-    /// The shards that are read, by position: all, or those that this node leads.
-    pub(super) positions: Vec<usize>,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) spec: &'static CommandSpec,
-    pub(super) args: Owned,
     pub(super) db: Db,
     pub(super) options: ExecuteOptions,
 }
@@ -121,7 +112,7 @@ impl MultiShardRead {
     }
 
     /// Reads one shard; an error is its reply. Nothing if the reply is longer than `bytes_max`.
-    async fn part(&self, position: usize, args: &[&[u8]], bytes_max: usize) -> Option<(Vec<u8>, CommandOutcome)> {
+    async fn part(&self, position: usize, args: &[&[u8]], bytes_max: usize) -> Option<Vec<u8>> {
         let mut batch = CommandBatch::default();
         batch.push_read(self.spec, self.db, args);
         let target = self.router.target(position);
@@ -129,13 +120,13 @@ impl MultiShardRead {
         let options = ExecuteOptions { count: false, ..self.options };
         self.mailbox.limit_replies(bytes_max.max(1));
         let replies = execute_limited(&self.server, target, &mut batch, &self.mailbox, options, false).await;
-        (!replies.bytes.is_cut()).then(|| (replies.bytes.into_vec(), replies.outcome))
+        (!replies.bytes.is_cut()).then(|| replies.bytes.into_vec())
     }
 
     /// The same where many bytes are `left` for all parts. Other nodes answer what they may send to a client, whatever the
     /// part may have here.
     async fn part_of(&self, position: usize, args: &Owned, bytes_max: usize, left: &AtomicUsize) -> Option<Vec<u8>> {
-        let (reply, _) = self.part(position, &borrowed(args), bytes_max).await?;
+        let reply = self.part(position, &borrowed(args), bytes_max).await?;
         let taken = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(reply.len()));
         taken.is_ok().then_some(reply)
     }
@@ -143,14 +134,11 @@ impl MultiShardRead {
     /// A read that is divided over shards, all at the same time. Each has its share of the bytes that the whole reply may
     /// have. Those that need more are read again, one after the other, and may have what the others have left.
     pub(super) async fn split(self, parts: Parts) -> LateReply {
-        // Keys that are named are read wherever they are.
-        let is_asked = |position: &usize| !self.spec.keys.is_empty() || self.positions.contains(position);
-        let parts_asked: Vec<_> = parts.parts.iter().filter(|(position, _)| is_asked(position)).collect();
         let left = AtomicUsize::new(self.reply_max_bytes());
-        let share = self.reply_max_bytes() / parts_asked.len().max(1);
-        let reading = parts_asked.iter().map(|(position, args)| self.part_of(*position, args, share, &left));
+        let share = self.reply_max_bytes() / parts.parts.len().max(1);
+        let reading = parts.parts.iter().map(|(position, args)| self.part_of(*position, args, share, &left));
         let mut replies = futures_util::future::join_all(reading).await;
-        for ((position, args), reply) in parts_asked.iter().zip(&mut replies) {
+        for ((position, args), reply) in parts.parts.iter().zip(&mut replies) {
             if reply.is_none() {
                 *reply = self.part_of(*position, args, left.load(Ordering::Relaxed), &left).await;
                 if reply.is_none() {
@@ -158,7 +146,8 @@ impl MultiShardRead {
                 }
             }
         }
-        let parts_read: SmallVec<[Part<'_>; 8]> = parts_asked
+        let parts_read: SmallVec<[Part<'_>; 8]> = parts
+            .parts
             .iter()
             .zip(&replies)
             .map(|((position, _), reply)| (*position as u16, reply.as_deref().unwrap_or_default()))
@@ -171,114 +160,4 @@ impl MultiShardRead {
     fn over_limit(&self) -> LateReply {
         LateReply::error(errors::REPLIES_OVER_LIMIT, self.options.protocol)
     }
-
-    /// `SCAN`: shard after shard, until there are about as many keys as were asked for.
-    pub(super) async fn scan(mut self) -> LateReply {
-        let cursor = parse_u64(&self.args[1]);
-        // What is no number the first shard refuses; what is no cursor of ours is at the end.
-        let slot = cursor.map_or(Some(Slot(0)), shard_walk::slot_of);
-        let start = slot.map_or(0, |slot| self.router.position_of(slot));
-        // Who has begun with a shard here ends it here, although another node leads it now.
-        if cursor != Some(0)
-            && let Err(index) = self.positions.binary_search(&start)
-        {
-            self.positions.insert(index, start);
-        }
-        let whole_args = borrowed(&self.args);
-        // From the beginning, or from the shard that the cursor names: later ones have larger positions.
-        let Some(mut index) = self.positions.iter().position(|&position| position >= start) else {
-            return empty_scan();
-        };
-        let count_at = whole_args.iter().skip(2).step_by(2).position(|arg| arg.eq_ignore_ascii_case(b"count"));
-        let count_at = count_at.map(|pair| 2 + 2 * pair + 1).filter(|&index| index < whole_args.len());
-        let asked = count_at.map_or(Some(SCAN_COUNT_DEFAULT), |index| parse_i64(whole_args[index]));
-        let (mut found, mut keys) = (0, Vec::new());
-        let mut at = if self.positions[index] == start {
-            cursor
-        } else {
-            Some(shard_walk::beginning_at(self.router.extent(self.positions[index]).0))
-        };
-        let next_cursor = loop {
-            let position = self.positions[index];
-            let (first, _) = self.router.extent(position);
-            // What may be wrong with the arguments is left for the shard to say.
-            let cursor_text = at.map(|cursor| shard_walk::enter(cursor, first).to_string());
-            let left = asked.filter(|&asked| asked > 0).map(|asked| asked.saturating_sub(found).max(1).to_string());
-            let mut args: SmallVec<[&[u8]; 8]> = borrowed(&self.args);
-            if let Some(text) = &cursor_text {
-                args[1] = text.as_bytes();
-            }
-            if let (Some(index), Some(text)) = (count_at, &left) {
-                args[index] = text.as_bytes();
-            }
-            let bytes_left = self.reply_max_bytes().saturating_sub(keys.len());
-            let Some((reply, outcome)) = self.part(position, &args, bytes_left).await else {
-                return self.over_limit();
-            };
-            if let CommandOutcome::Failed(_) = outcome {
-                return LateReply { bytes: reply, is_error: true };
-            }
-            let mut reader = ReplyReader::new(&reply);
-            reader.array();
-            let cursor = parse_u64(reader.bulk()).unwrap_or(0);
-            found += i64::try_from(reader.array()).unwrap_or(i64::MAX);
-            keys.extend_from_slice(reader.rest());
-            if cursor != 0 {
-                break shard_walk::leave(cursor, first);
-            }
-            index += 1;
-            if slot.is_none() || index == self.positions.len() {
-                break 0;
-            }
-            let beginning = shard_walk::beginning_at(self.router.extent(self.positions[index]).0);
-            if asked.is_some_and(|asked| found >= asked) {
-                break beginning;
-            }
-            at = Some(beginning);
-        };
-        let mut out = Vec::new();
-        let mut reply = Reply::new(&mut out, self.options.protocol);
-        reply.array(2);
-        reply.bulk_display(next_cursor);
-        reply.array(usize::try_from(found).unwrap_or(usize::MAX));
-        reply.raw(&keys);
-        out.into()
-    }
-
-    /// `RANDOMKEY`: a shard is chosen by its share of the keys, then one of its keys.
-    pub(super) async fn random_key(self) -> LateReply {
-        let counting =
-            self.positions.iter().map(|&position| self.server.keys_of_shard(&self.router, position, self.db));
-        let counted = futures_util::future::join_all(counting).await;
-        let counts: Vec<u64> = counted.iter().map(|keys| keys.as_ref().map_or(0, |keys| keys.keys)).collect();
-        let total: u64 = counts.iter().sum();
-        let mut rng = Rng::new(self.server.counters.next_read_seed());
-        let mut chosen = if total == 0 { 0 } else { rng.below(total) };
-        let first = counts.iter().position(|&count| {
-            let here = chosen < count;
-            chosen = chosen.saturating_sub(count);
-            here
-        });
-        // If all keys of the chosen shard have expired, another may have some left.
-        let args = borrowed(&self.args);
-        for step in 0..self.positions.len() {
-            let index = (first.unwrap_or(0) + step) % self.positions.len();
-            // A shard that could not be counted may have keys.
-            if step > 0 && counts[index] == 0 && counted[index].is_ok() {
-                continue;
-            }
-            match self.part(self.positions[index], &args, self.reply_max_bytes()).await {
-                None => return self.over_limit(),
-                Some((_, CommandOutcome::Nothing)) => {}
-                Some((bytes, outcome)) => return LateReply { bytes, is_error: outcome.error().is_some() },
-            }
-        }
-        let mut reply = Vec::new();
-        Reply::new(&mut reply, self.options.protocol).null();
-        reply.into()
-    }
-}
-
-fn empty_scan() -> LateReply {
-    b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec().into()
 }

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use super::all_keys::AllKeys;
-use super::gather::execute_batch;
 use crate::cluster::node::router::NO_SHARDS;
 use crate::command::{Combine, CommandError, find};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::replies::lossy;
-use crate::shard::{CommandBatch, ExecuteOptions, Mailbox};
+use crate::shard::{ExecuteOptions, Mailbox};
 use crate::types::{ReadPolicy, SlotSet};
 
 const OPTIONS: ExecuteOptions =
@@ -32,17 +31,9 @@ impl Server {
             return Err(CommandError::Static(NO_SHARDS));
         }
         let mut keys = 0;
-        if self.may_migrate_slots() {
-            for db in self.databases() {
-                let command = AllKeys::new(self, Mailbox::new(), db, OPTIONS);
-                keys += sum(&command.combined((dbsize, Combine::Sum), &[b"DBSIZE"], SlotSet::all()).await.bytes)?;
-            }
-            return Ok(keys);
-        }
-        for target in router.targets() {
-            let mut batch = CommandBatch::default();
-            self.databases().for_each(|db| batch.push_read(dbsize, db, &[b"DBSIZE"]));
-            keys += sum(&execute_batch(self, target, &mut batch, &Mailbox::new(), OPTIONS).await.bytes.into_vec())?;
+        for db in self.databases() {
+            let command = AllKeys::new(self, Mailbox::new(), db, OPTIONS);
+            keys += sum(&command.combined((dbsize, Combine::Sum), &[b"DBSIZE"], SlotSet::all()).await.bytes)?;
         }
         Ok(keys)
     }

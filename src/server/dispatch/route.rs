@@ -15,8 +15,8 @@ use crate::command::{
 };
 use crate::server::connection::session::Session;
 use crate::server::connection::tracking::is_tracked_script;
-use crate::server::replies::{LateReply, Pending};
-use crate::shard::{CommandBatch, ExecuteOptions, is_heavy, serves_keys};
+use crate::server::replies::LateReply;
+use crate::shard::{CommandBatch, ExecuteOptions, Shard, is_heavy, sees_elements, serves_keys};
 use crate::storage::store::Store;
 use crate::types::{Db, ReadPolicy};
 
@@ -51,18 +51,12 @@ impl Dispatcher<'_> {
             if self.locks_all_slots(request, policy) {
                 return self.to_driver(request);
             }
-            if self.needs_scopes() {
+            if self.needs_scopes(writes, redirects) {
                 return self.execute_in_scopes(request);
             }
         }
         let mut slot = None;
-        // Clients that are redirected ask every node about all keys, also where one shard has them.
-        let route = if redirects && !writes && spec.keys.is_empty() && self.router.len() == 1 {
-            self.router.route_without_keys(spec, args)
-        } else {
-            self.router.route_noting(spec, args, &mut slot)
-        };
-        match route {
+        match self.router.route_noting(spec, args, &mut slot) {
             Route::One(position) => self.route_to_shard(request, Routed { position, slot }, writes, policy),
             Route::Split(split) if self.is_atomic(request, policy) => {
                 let may_read_now = !writes && policy == ReadPolicy::Lease && request.batches.is_empty();
@@ -78,12 +72,7 @@ impl Dispatcher<'_> {
             Route::NoShards => self.refuse_route(request, NO_SHARDS),
             // Whatever reads several shards, or none, has its own way to its reply.
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
-            Route::Split(split) => {
-                let parts = Parts::of(&split);
-                self.read_shards(request, policy, |read| Box::pin(read.split(parts)))
-            }
-            Route::Scan => self.read_shards(request, policy, |read| Box::pin(read.scan())),
-            Route::RandomKey => self.read_shards(request, policy, |read| Box::pin(read.random_key())),
+            Route::Split(split) => self.read_shards(request, policy, Parts::of(&split)),
             Route::CrossSlot => self.refuse_route(request, CROSS_SLOT),
         }
     }
@@ -265,32 +254,19 @@ impl Dispatcher<'_> {
         if policy != ReadPolicy::Lease || (self.prefetches(position) && !request.spec.keys.is_empty()) {
             return false;
         }
-        self.lock(position);
         let Request { spec, args, .. } = *request;
+        let is_claimed = |shard: &Arc<Shard>| shard.events.blocked().has_claim_on(spec, request.session.db, args);
+        if sees_elements(spec) && self.router.target(position).local().is_some_and(is_claimed) {
+            return false;
+        }
+        self.lock(position);
         let serves =
             |store: &Store| slot.map_or_else(|| serves_keys(store, spec, args, false), |slot| store.serves(slot));
         self.store.as_ref().is_some_and(|(_, store)| store.serves_all() || serves(store))
     }
 
-    /// The shards that a read of all keys concerns: all, or, for clients that ask every node, those that this node
-    /// leads.
-    fn positions(&self, session: &Session) -> Vec<usize> {
-        let all = 0..self.router.len();
-        if self.server.redirects(session) {
-            all.filter(|&position| self.router.target(position).local().is_some_and(|shard| shard.is_leader()))
-                .collect()
-        } else {
-            all.collect()
-        }
-    }
-
     /// Executes a read of several shards.
-    fn read_shards(
-        &mut self,
-        request: &Request<'_>,
-        policy: ReadPolicy,
-        start: impl FnOnce(MultiShardRead) -> Pending,
-    ) -> Outcome {
+    fn read_shards(&mut self, request: &Request<'_>, policy: ReadPolicy, parts: Parts) -> Outcome {
         let Request { spec, args, .. } = *request;
         self.begin(request);
         self.release();
@@ -298,14 +274,12 @@ impl Dispatcher<'_> {
         let read = MultiShardRead {
             server: Arc::clone(self.server),
             router: Arc::clone(self.router),
-            positions: self.positions(request.session),
             mailbox: request.session.client.mailbox.sibling(),
             spec,
-            args: args.iter().map(|arg| arg.to_vec()).collect(),
             db: request.session.db,
             options: ExecuteOptions { policy, ..request.session.options() },
         };
-        timed.until_the_end(args, start(read))
+        timed.until_the_end(args, Box::pin(read.split(parts)))
     }
 
     /// Adds a write to the batch of its shard.

@@ -15,10 +15,11 @@ use crate::types::{SLOT_COUNT, Slot, SlotSet};
 const CUT_OFF: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
 
 impl Dispatcher<'_> {
-    /// Is true if the parts of a command about all keys have to name their slots.
+    /// Whether a command about all keys is divided by slots. Until slots can migrate, the log has no scopes for a write.
     #[inline]
-    pub(super) fn needs_scopes(&self) -> bool {
-        self.server.may_migrate_slots() && !self.router.is_empty()
+    pub(super) fn needs_scopes(&self, writes: bool, redirects: bool) -> bool {
+        let reads_parts = !writes && (redirects || !self.router.is_undivided());
+        (reads_parts || self.server.may_migrate_slots()) && !self.router.is_empty()
     }
 
     /// Executes such a command, behind all that came before it.

@@ -1,4 +1,4 @@
-//! SCAN in the order of slots, where slots can migrate.
+//! SCAN in the order of slots.
 //!
 //! A step asks in rounds. Each round concerns a *window* of slots behind the cursor, and asks all their owners at once. The
 //! windows grow until the step has its keys, so a few rounds cross any number of ranges.
@@ -39,12 +39,13 @@ impl AllKeys {
             slots.insert_all(&router.slots_at(router.position_of(from.slot())));
         }
         let (mut found, mut walked) = (Found::default(), 0);
-        let mut width = if may_use_prefix { usize::from(SLOT_COUNT) } else { 1 };
+        let has_windows = self.names_scopes(spec);
+        let mut width = if may_use_prefix || !has_windows { usize::from(SLOT_COUNT) } else { 1 };
         let mut next = from.and_then(|from| from.within(&slots));
         while let Some(from) = next.filter(|_| found.count < count) {
             let (window, behind) = window(&router, &slots, from.slot(), width);
             walked += window.len();
-            let cursor = if may_use_prefix { 0 } else { from.cursor() };
+            let cursor = if may_use_prefix && has_windows { 0 } else { from.cursor() };
             let (cursor, left) = (cursor.to_string(), (count - found.count).to_string());
             let mut args = Args::from_slice(args);
             args[1] = cursor.as_bytes();

@@ -153,7 +153,7 @@ impl Dispatcher<'_> {
             Route::One(_) => None,
             Route::NoShards => Some(CommandError::Static(NO_SHARDS)),
             Route::Split(_) | Route::CrossSlot if !spec.keys.is_empty() => Some(CommandError::Static(CROSS_SLOT)),
-            Route::Split(_) | Route::CrossSlot | Route::Scan | Route::RandomKey => Some(CommandError::Text(format!(
+            Route::Split(_) | Route::CrossSlot => Some(CommandError::Text(format!(
                 "ERR {} involves all shards and is not allowed in a transaction, which is limited to one shard",
                 spec.name
             ))),

@@ -14,12 +14,14 @@ pub(in crate::server) mod progress;
 pub mod replay;
 pub(in crate::server) mod startup;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::time::Duration;
 
 use self::ownership::{ID_FIELD, RdbFiles};
 use crate::clock;
@@ -33,6 +35,7 @@ use crate::server::Server;
 use crate::server::connection::redis_replica::Wishes;
 use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::settings::{SavePoint, Setting, Settings};
+use crate::shard::locks::Phase;
 use crate::shard::{Feed, Shard, ShardImage};
 use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::{self, Dialect, SaveOptions};
@@ -58,6 +61,11 @@ pub enum SaveError {
     /// Some slots were in none of the replicas, each time these were looked at.
     #[error("some slots are migrating between shards; the previous RDB file is unchanged")]
     Migrating,
+    /// The shards cannot be locked, and transactions across them go on.
+    #[error(
+        "cannot lock the shards (a stuck lock or a full disk); the previous RDB file is unchanged; pause writes and retry"
+    )]
+    Committing,
     /// A replica cannot be read.
     #[error("{0}")]
     Unreadable(#[source] io::Error),
@@ -244,6 +252,25 @@ impl Server {
         hold.release().await.then_some(images).transpose()
     }
 
+    /// Images without locks, which count only if no transaction was half executed meanwhile.
+    async fn images_between_commits(&self, shards: Vec<Arc<Shard>>) -> Result<(Vec<ShardImage>, SlotSet), SaveError> {
+        let commits = || shards.iter().map(|shard| shard.locks.commits()).sum::<u64>();
+        let deadline = clock::instant() + FORWARD_TIMEOUT;
+        while clock::instant() < deadline {
+            let before = commits();
+            // Whatever one replica has committed, the others have at least prepared after this.
+            self.complete_replicas(&self.router()).await?;
+            let open = Vec::from_iter(shards.iter().flat_map(|shard| shard.locks.open_transactions(Duration::ZERO)));
+            let ids = |phase| BTreeSet::from_iter(open.iter().filter(|it| it.phase == phase).map(|it| it.id));
+            let images = self.images(shards.clone(), None).await.map_err(SaveError::Unreadable)?;
+            if commits() == before && ids(Phase::Prepared).is_disjoint(&ids(Phase::Committed)) {
+                return Ok(images);
+            }
+            tokio::time::sleep(FORWARD_RETRY).await;
+        }
+        Err(SaveError::Committing)
+    }
+
     /// Images of the complete replicas, with every slot that the table gives to their shards. During a hand-over a slot is
     /// in no replica for a moment.
     async fn complete_images(self: &Arc<Self>) -> Result<Vec<ShardImage>, SaveError> {
@@ -256,11 +283,8 @@ impl Server {
             let (images, covered) =
                 match self.atomic_images(shards.clone(), None).await.map_err(SaveError::Unreadable)? {
                     Some(images) => images,
-                    // A stuck lock or a full disk must not keep the data from being saved.
-                    None => {
-                        tracing::warn!("cannot lock the shards: the RDB file may contain part of a transaction");
-                        self.images(shards, None).await.map_err(SaveError::Unreadable)?
-                    }
+                    // Beside a stuck lock, or on a full disk.
+                    None => self.images_between_commits(shards).await?,
                 };
             if (0..SLOT_COUNT).map(Slot).all(|slot| covered.contains(slot) || !kept[router.position_of(slot)]) {
                 return Ok(images);

@@ -35,6 +35,7 @@ mod request;
 mod serving;
 #[cfg(test)]
 mod tests;
+pub(in crate::shard) mod yielding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

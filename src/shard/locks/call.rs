@@ -7,8 +7,8 @@ use crate::codec::{Decode, Encode};
 use crate::command::events::{EventFilter, Notification};
 use crate::pubsub::{PubSub, TrackerId};
 use crate::resp::Protocol;
-use crate::shard::WatchId;
 use crate::shard::events::notifications;
+use crate::shard::{Probe, WatchId};
 use crate::types::{Db, LogIndex, NodeId, ShardId, Slot, UnixMs};
 
 /// The answer to a command that has waited too long for its slots.
@@ -67,6 +67,8 @@ pub enum Call {
         /// The transaction.
         id: TransactionId,
     },
+    /// Since level 6: like `Steps`, but a `Prepare` that would overtake blocked clients gets [`Response::Claimed`].
+    YieldingSteps(Steps),
 }
 
 impl From<Step> for Call {
@@ -300,6 +302,8 @@ pub enum Response {
     Unknown,
     /// Since level 6: like `Busy`, while a transaction on this shard is renewing its locks.
     Occupied,
+    /// Blocked clients are about to pop from some keys. The probes wait for that.
+    Claimed(Vec<Probe>),
 }
 
 impl Response {

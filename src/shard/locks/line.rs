@@ -83,6 +83,8 @@ struct State {
     last_number: u64,
     waiters: BTreeMap<u64, Waiter>,
     reserved: Reservations,
+    /// A granted ticket that is alone in the line. Its slots, which may be thousands, are reserved only when another comes.
+    lone: Option<u64>,
     locked: SlotSet,
     /// Those of the locked slots whose transactions are overdue.
     overdue: SlotSet,
@@ -150,13 +152,18 @@ impl Line {
     pub(super) fn enter(self: &Arc<Self>, mut slots: Vec<Slot>, mode: Mode) -> Ticket {
         slots.sort_unstable();
         slots.dedup();
-        let mut state = self.state.lock();
+        let state = &mut *self.state.lock();
+        if let Some(lone) = state.lone.take() {
+            state.reserved.add(lone, &state.waiters[&lone]);
+        }
         state.last_number += 1;
         let number = state.last_number;
         let is_parked = slots.iter().any(|&slot| state.overdue.contains(slot));
         let stage = if is_parked { Stage::Parked } else { Stage::Waiting };
         let waiter = Waiter { slots, mode, stage, held_at: 0, waker: None };
-        if !is_parked {
+        if state.waiters.is_empty() && !waiter.slots.iter().any(|&slot| state.locked.contains(slot)) {
+            state.lone = Some(number);
+        } else if !is_parked {
             state.reserved.add(number, &waiter);
         }
         state.waiters.insert(number, waiter);
@@ -236,6 +243,9 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let mut state = self.line.state.lock();
         let Some(waiter) = state.waiters.remove(&self.number) else { return };
+        if state.lone.take().is_some() {
+            return;
+        }
         state.reserved.remove(self.number, &waiter);
         // A shared ticket holds up only an exclusive one, which is then the first.
         state.advance(&waiter.slots, if waiter.mode == Mode::Shared { 1 } else { usize::MAX });

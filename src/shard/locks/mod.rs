@@ -79,6 +79,8 @@ struct Known {
     advanced_at: BTreeMap<TransactionId, Instant>,
     /// When a driver last renewed locks here.
     renewed_at: Option<Instant>,
+    /// Grows with each commit and each restored snapshot.
+    commits: u64,
 }
 
 /// A transaction that a replica has not finished.
@@ -144,6 +146,11 @@ impl Locking {
         self.known.read().locks.locked_slots().len()
     }
 
+    /// Changes whenever this replica may have executed a transaction.
+    pub fn commits(&self) -> u64 {
+        self.known.read().commits
+    }
+
     /// The lock epoch, as far as this replica has applied its log.
     pub fn epoch(&self) -> u64 {
         self.known.read().locks.epoch()
@@ -194,7 +201,8 @@ impl Shard {
             return Response::NotLeader(None);
         }
         match call {
-            Call::Steps(steps) => steps.propose(self).await,
+            Call::Steps(steps) => steps.propose(self, false).await,
+            Call::YieldingSteps(steps) => steps.propose(self, true).await,
             Call::Holds { watches, time } => self.check_watches(&watches, time).await,
             Call::Try(call) => call.run(self).await,
             Call::Observe { watch, client, max_bytes, actions } => {
@@ -236,6 +244,7 @@ impl Shard {
         let before = known.locks.get(id).map(|transaction| transaction.phase);
         let Applied { answer, taken, freed, work } = known.locks.apply(step, now, store.owned());
         let (phase, time) = known.locks.get(id).map(|transaction| (transaction.phase, transaction.time)).unzip();
+        known.commits += u64::from(work.is_some());
         if phase.is_none() {
             known.advanced_at.remove(&id);
         } else if phase != before || matches!(answer, Answer::Locked { .. }) {
@@ -255,7 +264,7 @@ impl Shard {
         let taken: Vec<Slot> = locks.locked_slots().collect();
         self.show_locks(store, &taken, &freed, locks.oldest());
         let advanced_at = locks.transactions().map(|transaction| (transaction.id, now)).collect();
-        *known = Known { locks, advanced_at, renewed_at: None };
+        *known = Known { locks, advanced_at, renewed_at: None, commits: known.commits + 1 };
     }
 
     /// Tells the store and the line which slots have changed.

@@ -16,6 +16,7 @@ use crate::command::{Flags, find};
 use crate::fail_point::FailPoint;
 use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, LOCK_STEPS_MAX_BYTES, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::runtime::block_in_place;
+use crate::shard::events::blocked_clients::yielding::Contested;
 use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::time::TICK;
@@ -121,7 +122,7 @@ async fn propose_after<T>(shard: &Shard, delay: impl Future, mut response: impl 
 }
 
 impl Steps {
-    pub(super) async fn propose(self, shard: &Arc<Shard>) -> Response {
+    pub(super) async fn propose(self, shard: &Arc<Shard>, yields: bool) -> Response {
         let Steps { mut steps, wait_ms, client, events, is_admitted } = self;
         if !shard.is_leader() {
             return shard.not_leading();
@@ -142,6 +143,12 @@ impl Steps {
             Ok(ticket) => ticket,
             Err(refusal) => return refusal,
         };
+        if yields && shard.events.blocked().has_claims() {
+            let probes = admission.contested().probes(shard, false).await;
+            if !probes.is_empty() {
+                return Response::Claimed(probes);
+            }
+        }
         if steps.iter().any(|step| matches!(step, Step::Commit { .. })) {
             FailPoint::TransactionDecided.reach();
         }
@@ -256,6 +263,19 @@ impl StepAdmission<'_> {
             }
         }
         Some(())
+    }
+
+    fn contested(&self) -> Contested {
+        let mut contested = Contested::default();
+        let Some(Step::Prepare { work, .. }) = self.steps.first() else { return contested };
+        for operation in &work.operations {
+            if let Operation::Command { db, args } = operation
+                && let Some(command) = Command::parse(*db, args)
+            {
+                contested.add(self.shard, command.spec, *db, &command.args);
+            }
+        }
+        contested
     }
 
     /// Waits until it is the turn of steps that take new locks. Others need no ticket.

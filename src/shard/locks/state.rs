@@ -205,7 +205,12 @@ impl Locks {
 
     /// Locks slots that no other transaction holds, and returns those that were free.
     fn take(&mut self, id: TransactionId, mut slots: Vec<Slot>, now: UnixMs) -> (Vec<Slot>, &mut Transaction) {
-        slots.retain(|slot| self.holders.insert(*slot, id).is_none());
+        // A map is built from sorted slots many times faster than they are inserted.
+        if self.holders.is_empty() && slots.is_sorted_by(|one, next| one < next) {
+            self.holders = slots.iter().map(|&slot| (slot, id)).collect();
+        } else {
+            slots.retain(|slot| self.holders.insert(*slot, id).is_none());
+        }
         let transaction = self.transactions.entry(id).or_insert_with(|| {
             self.by_age.insert((now, id));
             let (slots, shards, work) = Default::default();
@@ -232,6 +237,9 @@ impl Locks {
 
     /// Takes the slots and the work from a transaction.
     fn unlock(&mut self, transaction: &mut Transaction) -> (Vec<Slot>, Work) {
+        if transaction.slots.len() == self.holders.len() {
+            self.holders.clear();
+        }
         for slot in &transaction.slots {
             self.holders.remove(slot);
         }

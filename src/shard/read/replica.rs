@@ -249,8 +249,10 @@ impl Shard {
         if self.reads.prefetches_rows() && (self.is_leader() || (reads_anywhere && batch.is_read_only())) {
             Box::pin(self.prefetch_rows(batch)).await;
         }
-        if self.events.blocked().may_be_overtaken_by(batch) {
-            Box::pin(crate::shard::events::blocked_clients::probes::yield_to_claims(self, batch)).await;
+        if self.events.blocked().may_be_overtaken_by(batch)
+            && !(options.policy == ReadPolicy::Stale && batch.is_read_only())
+        {
+            Box::pin(crate::shard::events::blocked_clients::yielding::yield_to_claims(self, batch)).await;
         }
         if let Some(watch) = batch.condition {
             batch.watched_slots = self.watched_slots(watch);

@@ -42,6 +42,8 @@ pub(in crate::server::cross_shard) struct Proposal {
     /// Whether the clients' replies depend on those of the shards.
     pub(in crate::server::cross_shard) needs_replies: bool,
     pub(in crate::server::cross_shard) is_admitted: bool,
+    /// Whether blocked clients that are about to pop from its keys come first.
+    pub(in crate::server::cross_shard) yields: bool,
 }
 
 impl Proposal {
@@ -190,7 +192,7 @@ impl Attempt {
                 call.steps.push(Step::Commit { id, time });
                 call.events = proposal.events.remove(&shard).unwrap_or_default();
             }
-            calls.push((shard, Call::Steps(call)));
+            calls.push((shard, if proposal.yields { Call::YieldingSteps(call) } else { Call::Steps(call) }));
         }
         let patience = brief(self.deadline);
         let patience = Patience { answer_by: patience.answer_by.max(self.finish_by()), ..patience };

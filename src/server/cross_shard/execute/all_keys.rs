@@ -5,12 +5,13 @@
 use super::parts::{Part, checked, kind_of};
 use super::{Command, Key, Scene, encoded, failed, is_error};
 use crate::cluster::node::merge::{Merge, merge};
+use crate::command::Replacement;
 use crate::command::slot_walk::{Place, Step, step_start};
-use crate::command::{Replacement, shard_walk};
 use crate::level::Level;
 use crate::resp::{Reply, ReplyReader};
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Operation;
+use crate::storage::ScanCursor;
 use crate::storage::placement::{Position, position};
 use crate::types::glob::Pattern;
 use crate::types::number::parse_u64;
@@ -166,9 +167,9 @@ impl Scene {
 
     async fn scan(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
         let Step { from, count, .. } = Step::parse(args).map_err(|error| Stop::Failed(error.to_string()))?;
-        // Where slots cannot migrate, the plain SCAN also has cursors of the engines.
+        // On a single shard, the plain SCAN also has the hash engine's cursors.
         let cursor = parse_u64(args[1]).filter(|&it| Place::of(it).is_none() && !self.server.may_migrate_slots());
-        let from = cursor.and_then(shard_walk::slot_of).map(Place::before).or(from);
+        let from = from.map(|from| cursor.map_or(from, |it| Place::Hash(ScanCursor(it))));
         let (keys, next) = match from {
             Some(from) => self.walk(db, position_of(from), count, &args[2..]).await?,
             None => (Vec::new(), None),

@@ -3,7 +3,7 @@
 //! | commands | file | method |
 //! |---|---|---|
 //! | one key, divisible by key, all keys on one shard, XREAD | `plan.rs` | parts that the shards execute |
-//! | moves of an element, pops over several keys, XREADGROUP | `recipes.rs` | probes, then parts |
+//! | moves of an element, pops over several keys, XREADGROUP, JSON.MSET | `recipes.rs` | probes, then parts |
 //! | intersections, differences, stored ranges | `narrowing.rs` | as the next, on the elements that matter |
 //! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
 //! | about all keys | `all_keys.rs` | the shards' stores, corrected by `overlay.rs` |
@@ -171,6 +171,7 @@ impl Scene {
             Plan::MoveMember => Box::pin(self.move_member(command)).await,
             Plan::PopFirst => Box::pin(self.pop_first(command)).await,
             Plan::ReadGroup => Box::pin(self.read_group(command)).await,
+            Plan::SetDocuments => Box::pin(self.set_documents(command)).await,
             Plan::Whole => Box::pin(self.on_narrowed_values(command)).await,
             Plan::AllKeys => Box::pin(self.about_all_keys(command)).await,
         }

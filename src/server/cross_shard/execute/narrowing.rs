@@ -2,12 +2,12 @@
 //!
 //! Reads at the source's shard find those elements. The command's own handler then runs on a value that has little else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::parts::{Part, kind_of};
 use super::whole::{Values, value_of};
-use super::{Command, Scene, failed, is_error};
-use crate::command::{Access, keys_of};
+use super::{Command, Key, Scene, failed, is_error};
+use crate::command::{Access, field_of_pattern, keys_of};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Client;
@@ -178,6 +178,32 @@ impl Scene {
         let kept = Some(found(&members, &reply)?).filter(|kept| !kept.is_empty()).ok_or(Stop::Retry)?;
         let values = Values::from([((db, source.to_vec()), Some(value_of(&collection(Kind::Zset, kept), None)))]);
         Ok(Narrowed { values, args: (name == "ZRANGE").then(|| [&args[..3], &range].concat()) })
+    }
+
+    /// Of the keys that the patterns of SORT name, only strings and some fields of hashes matter.
+    pub(super) async fn narrow_named_keys(
+        &mut self,
+        (_, _, args): Command<'_>,
+        keys: Vec<Key>,
+    ) -> Result<Values, Stop> {
+        let fields = BTreeSet::from_iter(args[2..].iter().filter_map(|arg| field_of_pattern(arg)));
+        let mut probes = Vec::new();
+        for (db, key) in &keys {
+            probes.push(Part::read(*db, &[b"GET", key]));
+            probes.extend(fields.iter().map(|field| Part::read(*db, &[b"HGET", key, field])));
+        }
+        let replies = self.probe(probes).await?;
+        self.check_bytes(replies.iter().filter(|reply| !is_error(reply)).map(|reply| reply.len() as u64).sum())?;
+        let text = |reply: &[u8]| {
+            let mut reader = ReplyReader::new(reply);
+            (!is_error(reply) && !reader.is_nil()).then(|| reader.bulk().to_vec())
+        };
+        let value = |replies: &[Vec<u8>]| {
+            let found = fields.iter().zip(&replies[1..]).filter_map(|(field, it)| Some((field.to_vec(), text(it)?)));
+            let hash = Some(Vec::from_iter(found)).filter(|it| !it.is_empty()).map(Object::Hash);
+            hash.or_else(|| text(&replies[0]).map(Object::String)).map(|object| value_of(&object, None))
+        };
+        Ok(keys.into_iter().zip(replies.chunks(1 + fields.len()).map(value)).collect())
     }
 
     /// With LIMIT and without weights in other keys, the source's shard can sort.

@@ -21,6 +21,8 @@ pub(super) enum Plan {
     PopFirst,
     /// XREADGROUP.
     ReadGroup,
+    /// JSON.MSET.
+    SetDocuments,
     /// On copies of its values.
     Whole,
     /// Its arguments are refused before it looks at a key.
@@ -163,9 +165,17 @@ impl Scene {
                 let part = |&key| Part::read(db, &[args[0], key, args[args.len() - 1]]);
                 Plan::Direct(Direct { parts: keys.iter().map(part).collect(), join: Join::Values })
             }
+            "JSON.MSET" if args.len() % 3 == 1 && self.may_set_key_by_key(&keys) => Plan::SetDocuments,
             "XREADGROUP" => Plan::ReadGroup,
             _ => self.plan_combination(command, &keys),
         }
+    }
+
+    /// JSON.MSET checks every path against the documents as they were before it, so no key may be in two parts.
+    fn may_set_key_by_key(&self, keys: &[&[u8]]) -> bool {
+        Level::LONG_TRANSACTIONS.is_in_force()
+            && !self.access.lessons.copies_documents
+            && keys.chunk_by(|one, next| one == next).count() == std::collections::BTreeSet::from_iter(keys).len()
     }
 
     /// A command that reads some keys to write others copies nothing if one engine of one shard has them all.

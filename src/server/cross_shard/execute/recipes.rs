@@ -118,6 +118,15 @@ impl Scene {
         Ok(self.execute(vec![Part::of_key(db, &narrowed, key, true)]).await?.swap_remove(0))
     }
 
+    /// JSON.MSET runs key by key. It changes nothing if it fails, so after an error the run is repeated on copies.
+    pub(super) async fn set_documents(&mut self, (_, db, args): Command<'_>) -> Result<Vec<u8>, Stop> {
+        let triples = args[1..].as_chunks::<3>().0.chunk_by(|one, next| one[0] == next[0]);
+        let parts = triples.map(|of_key| Part::write(db, &[&args[..1], of_key.as_flattened()].concat())).collect();
+        let mut replies = self.execute(parts).await?;
+        self.access.lessons.copies_documents = replies.iter().any(|reply| is_error(reply));
+        if self.access.lessons.copies_documents { Err(Stop::Retry) } else { Ok(replies.swap_remove(0)) }
+    }
+
     /// XREADGROUP checks all its streams before it changes one.
     pub(super) async fn read_group(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let (_, db, args) = command;

@@ -126,6 +126,10 @@ impl Scene {
                 Err(_) if is_transfer => {
                     return Err(failed("a command read an undeclared key, which is a bug in kvorum"));
                 }
+                Err(asked) if has_patterns(command) => {
+                    sources = Vec::new();
+                    values.extend(self.narrow_named_keys(command, asked).await?);
+                }
                 Err(asked) => sources = asked,
             }
         }

@@ -31,7 +31,7 @@ pub(super) fn turn_of(server: &Server, spec: &CommandSpec, order: u64, claim: Op
 }
 
 /// Sends a probe to the leader that owns a slot. The error is the text for a client.
-pub(super) async fn probe_owner(
+pub(in crate::server) async fn probe_owner(
     server: &Server,
     slot: Slot,
     probe: &Probe,

@@ -139,6 +139,7 @@ pub(super) async fn submit(
         || shard.executes_alone(batch)
         || shard.turns_away(batch)
         || shard.events.blocked().may_be_overtaken_by(batch)
+        || (how.cluster.is_some() && forwarding::must_flush_messages(shard, batch))
     {
         return State::Elsewhere;
     }

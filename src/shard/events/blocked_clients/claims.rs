@@ -39,6 +39,11 @@ pub struct Turn {
 impl Turn {
     /// As the place of a claim, it withdraws that.
     pub const NOBODY: u64 = u64::MAX;
+
+    /// The turn of a command that does not block, and arrives now.
+    pub fn behind_all() -> Self {
+        Self { node: u64::MAX, order: arrival_order(), claim: None }
+    }
 }
 
 struct Claim {
@@ -52,6 +57,11 @@ struct Claim {
 pub(super) struct Claims(BTreeMap<(Db, Vec<u8>), Vec<Claim>>);
 
 impl Claims {
+    /// The type that the first claim on a key waits for.
+    pub(super) fn kind(&self, db: Db, key: &[u8]) -> Option<Kind> {
+        Some(self.0.get(&(db, key.to_vec()))?.first()?.kind)
+    }
+
     /// The earliest place that is claimed, not counting one node.
     pub(super) fn first(&self, (db, key, kind): (Db, &[u8], Kind), except: Option<u64>) -> u64 {
         let claims = if self.0.is_empty() { None } else { self.0.get(&(db, key.to_vec())) };

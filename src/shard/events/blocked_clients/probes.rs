@@ -11,19 +11,19 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::claims::{PATIENCE, Turn, arrival_order, claim};
+use super::claims::{PATIENCE, Turn, claim};
+use super::may_claim;
 use super::serving::available;
-use super::{BlockedClients, may_claim};
 use crate::clock;
 use crate::codec::{Decode, Encode};
 use crate::command::streams::{has_work, stream_wait};
-use crate::command::{CommandSpec, Group, Waiting, find, keys_of};
+use crate::command::{Waiting, find};
 use crate::limits::LOCK_WAIT_MAX;
 use crate::raft::Role;
 use crate::resp::Protocol;
 use crate::shard::events::key_events::{KeyEvent, KeyIndex, KeySubscriber};
 use crate::shard::locks::Mode;
-use crate::shard::queue::command_batch::{CommandBatch, Op, Step};
+use crate::shard::queue::command_batch::Step;
 use crate::shard::{SentTo, Shard};
 use crate::storage::Kind;
 use crate::storage::store::Store;
@@ -36,7 +36,7 @@ pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
 const RECHECK: Duration = Duration::from_millis(100);
 
 /// A question to the leader of a key's shard. It crosses the bus, as its answer does.
-#[derive(Clone, Debug, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Probe {
     /// The database.
     pub db: Db,
@@ -148,43 +148,6 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
     let waiting = Waiting::of(spec, &step.borrowed())?;
     let key = waiting.keys(spec, &step.borrowed()).first()?.to_vec();
     Some((step, key, waiting.kind))
-}
-
-/// The blocking command with which a write competes, if it takes elements without blocking.
-fn rival_of(spec: &CommandSpec) -> Option<(&'static [u8], Kind)> {
-    let takes = || spec.waits.is_none() && (spec.name.contains("POP") || spec.name == "LMOVE");
-    match spec.group {
-        Group::List if takes() => Some((b"BLPOP", Kind::List)),
-        Group::SortedSet if takes() => Some((b"BZPOPMIN", Kind::Zset)),
-        _ => None,
-    }
-}
-
-impl BlockedClients {
-    /// Whether a batch may take an element that is claimed.
-    #[inline]
-    pub fn may_be_overtaken_by(&self, batch: &CommandBatch) -> bool {
-        self.has_claims() && batch.ops.iter().any(|op| matches!(op, Op::Write { spec } if rival_of(spec).is_some()))
-    }
-}
-
-/// Waits until those who have claimed the keys of a batch's pops have had their turn.
-pub(in crate::shard) async fn yield_to_claims(shard: &Arc<Shard>, batch: &CommandBatch) {
-    let turn = Turn { node: u64::MAX, order: arrival_order(), claim: None };
-    let mut claimed = BTreeMap::new();
-    for step in batch.requests().into_iter().flat_map(|request| request.steps) {
-        let Some((name, kind)) = rival_of(step.spec) else { continue };
-        for (at, _) in keys_of(step.spec, &step.borrowed()).unwrap_or_default() {
-            if shard.events.blocked.state.lock().claims.first((step.db, &step.args[at], kind), None) < turn.order {
-                claimed.insert((step.db, step.args[at].clone()), name);
-            }
-        }
-    }
-    for ((db, key), name) in claimed {
-        Probe { db, args: vec![name.to_vec(), key, b"0".to_vec()], is_first: false, wait_ms: 0 }
-            .answer(shard, Some(turn))
-            .await;
-    }
 }
 
 impl Probe {

@@ -1,0 +1,87 @@
+//! Commands let a client that has [claimed](super::claims) an element pop it before they look at its key.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::BlockedClients;
+use super::claims::Turn;
+use super::probes::Probe;
+use super::serving::available;
+use crate::clock;
+use crate::command::{CommandSpec, Flags, Group, keys_of};
+use crate::shard::Shard;
+use crate::shard::queue::command_batch::{CommandBatch, Op};
+use crate::storage::Kind;
+use crate::types::Db;
+
+/// Whether a command may read or take the elements of a list or a sorted set. Blocking commands wait for their turn anyway.
+#[inline]
+pub fn sees_elements(spec: &CommandSpec) -> bool {
+    matches!(spec.group, Group::List | Group::SortedSet)
+        && spec.waits.is_none()
+        && !matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD")
+}
+
+fn yields(spec: &CommandSpec) -> bool {
+    sees_elements(spec) || spec.flags.has(Flags::SCRIPT)
+}
+
+impl BlockedClients {
+    /// Whether a batch may meet an element that is claimed.
+    #[inline]
+    pub fn may_be_overtaken_by(&self, batch: &CommandBatch) -> bool {
+        self.has_claims()
+            && batch.ops.iter().any(|op| matches!(op, Op::Write { spec } | Op::Read { spec, .. } if yields(spec)))
+    }
+
+    /// Whether a client that waits for several slots has claimed a key of a command.
+    pub fn has_claim_on(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
+        self.has_claims()
+            && keys_of(spec, args).unwrap_or_default().iter().any(|&(at, _)| self.is_claimed(db, args[at]))
+    }
+
+    fn is_claimed(&self, db: Db, key: &[u8]) -> bool {
+        self.has_claims() && self.state.lock().claims.kind(db, key).is_some()
+    }
+}
+
+/// The claimed keys that some commands name.
+#[derive(Default)]
+pub(in crate::shard) struct Contested(BTreeSet<(Db, Vec<u8>)>);
+
+impl Contested {
+    pub(in crate::shard) fn add(&mut self, shard: &Shard, spec: &CommandSpec, db: Db, args: &[&[u8]]) {
+        if yields(spec) {
+            let keys = keys_of(spec, args).unwrap_or_default().into_iter().map(|(at, _)| args[at]);
+            self.0.extend(keys.filter(|key| shard.events.blocked.is_claimed(db, key)).map(|key| (db, key.to_vec())));
+        }
+    }
+
+    /// For each key that may have an element, a probe that is answered once the earlier clients have had their turn.
+    pub(in crate::shard) async fn probes(self, shard: &Shard, may_be_prepared: bool) -> Vec<Probe> {
+        if self.0.is_empty() {
+            return Vec::new();
+        }
+        let (shared, store) = (shard.shared(), shard.wait_for_read().await);
+        let probe = |(db, key): (Db, Vec<u8>)| {
+            let kind = shard.events.blocked.state.lock().claims.kind(db, &key)?;
+            let mut context = shard.read_context(&store, &shared, db, clock::now());
+            context.touch = false;
+            let may_have = available(&context, &key).0 == Some(kind) || (may_be_prepared && store.has_locks());
+            let name = if kind == Kind::List { "BLPOP" } else { "BZPOPMIN" };
+            may_have.then(|| Probe { db, args: vec![name.into(), key, "0".into()], is_first: false, wait_ms: 0 })
+        };
+        self.0.into_iter().filter_map(probe).collect()
+    }
+}
+
+/// Waits until those who have claimed the keys of a batch have had their turn.
+pub(in crate::shard) async fn yield_to_claims(shard: &Arc<Shard>, batch: &CommandBatch) {
+    let (turn, mut contested) = (Turn::behind_all(), Contested::default());
+    for step in batch.requests().into_iter().flat_map(|request| request.steps) {
+        contested.add(shard, step.spec, step.db, &step.borrowed());
+    }
+    let probes = contested.probes(shard, true).await;
+    let waits = Vec::from_iter(probes.iter().map(|probe| probe.answer(shard, Some(turn))));
+    futures_util::future::join_all(waits).await;
+}
