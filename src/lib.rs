@@ -14,6 +14,7 @@
 //! | [`storage`] | a shard's typed store, with three engines |
 //! | [`command`] | the table of all commands and their handlers |
 //! | [`acl`] | users and their permissions |
+//! | [`search`] | indexes and queries of `FT.*` |
 //! | [`raft`] | the shared write-ahead log and raft groups |
 //! | [`settings`] | the settings, their files and their checks |
 //! | [`stats`] | what is counted and timed |
@@ -48,6 +49,7 @@ pub mod raft;
 pub mod resp;
 pub mod runtime;
 pub mod script;
+pub mod search;
 pub mod server;
 pub mod settings;
 pub mod shard;

@@ -35,10 +35,11 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("command", &["types", "resp", "storage"]),
     ("acl", &["types", "command"]),
     ("script", &["types", "resp", "storage", "command", "acl"]),
+    ("search", &["types", "clock", "resp"]),
     ("raft", &["types", "bus"]),
     ("settings", &["types", "datadir", "storage"]),
     ("stats", &["types", "acl", "clock", "command"]),
-    ("shard", &["types", "clock", "resp", "pubsub", "storage", "command", "script", "raft", "stats"]),
+    ("shard", &["types", "clock", "resp", "pubsub", "storage", "command", "script", "raft", "stats", "search"]),
     (
         "cluster",
         &[
@@ -51,10 +52,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         "server",
         &[
             "types", "datadir", "clock", "bus", "resp", "pubsub", "storage", "command", "raft", "settings", "stats",
-            "shard", "acl", "script", "cluster", "metrics", "backup",
+            "shard", "acl", "script", "cluster", "metrics", "backup", "search",
         ],
     ),
-    ("cli", &["types", "clock", "resp", "storage", "settings", "server", "backup"]),
+    ("cli", &["types", "clock", "resp", "storage", "settings", "server", "backup", "search"]),
 ];
 
 /// What every layer may use, and what uses nothing but each other.

@@ -49,6 +49,8 @@ pub(super) enum Need<'a> {
     Key(&'a [u8], Rights),
     /// All keys between two bounds, as KEYRANGE writes them.
     Range([&'a [u8]; 2], Rights),
+    /// All keys with a prefix.
+    Prefix(&'a [u8], Rights),
     /// To read any key, because of this pattern.
     AllKeys(Reason, &'a [u8]),
     Channel(&'a [u8]),
@@ -62,6 +64,7 @@ impl Need<'_> {
             Self::AllDatabases => Denial::new(Reason::Database, b"*"),
             Self::Key(key, _) => Denial::new(Reason::Key, key),
             Self::Range(bounds, _) => Denial::new(Reason::Key, &bounds.join(&b' ')),
+            Self::Prefix(prefix, _) => Denial::new(Reason::Key, &[prefix, b"*"].concat()),
             Self::AllKeys(reason, pattern) => Denial::new(reason, pattern),
             Self::Channel(name) | Self::ChannelPattern(name) => Denial::new(Reason::Channel, name),
         }

@@ -77,7 +77,26 @@ impl Permissions {
             return Ok(());
         }
         let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));
-        let needs = needs_of(spec, subcommand, db, args);
+        self.check_needs(spec, args, &needs_of(spec, subcommand, db, args))
+    }
+
+    /// Checks that a command may read all keys of database 0 with some prefixes, and perhaps write them.
+    ///
+    /// # Errors
+    /// As for [`Self::check`].
+    pub fn check_prefixes(
+        &self,
+        spec: &CommandSpec,
+        args: &[&[u8]],
+        prefixes: &[Vec<u8>],
+        write: bool,
+    ) -> Result<(), Denial> {
+        let needs = prefixes.iter().map(|prefix| Need::Prefix(prefix, Rights { read: true, write }));
+        self.check_needs(spec, args, &Vec::from_iter([Need::Database(Db(0))].into_iter().chain(needs)))
+    }
+
+    fn check_needs(&self, spec: &CommandSpec, args: &[&[u8]], needs: &[Need<'_>]) -> Result<(), Denial> {
+        let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));
         let mut furthest = None;
         for selector in self.selectors.iter().filter(|selector| selector.commands.allow(spec, subcommand, args)) {
             match needs.iter().position(|&need| !selector.grants(need)) {

@@ -136,6 +136,9 @@ impl Selector {
             Need::AllDatabases => self.databases.is_none(),
             Need::Key(key, rights) => self.keys_with(rights).any(|pattern| pattern.matches(key)),
             Need::Range(bounds, rights) => self.keys_with(rights).any(|pattern| pattern.covers(bounds)),
+            Need::Prefix(prefix, rights) => {
+                self.keys_with(rights).any(|it| it.covers([&[b"[", prefix].concat(); 2].map(|it| &it[..])))
+            }
             Need::AllKeys(..) => self.keys_with(Rights::READ).any(Pattern::is_all),
             Need::Channel(name) => self.channels.iter().any(|pattern| pattern.matches(name)),
             Need::ChannelPattern(text) => self.channels.iter().any(|pattern| pattern.is_all() || pattern.text == text),

@@ -32,6 +32,8 @@ pub struct Details {
     pub keyspaces: Vec<String>,
     /// How far the times of marks are ahead of the expiry clock, which follows a step of the wall clock slowly.
     pub clock_step_ms: i64,
+    /// The commands that define the search indexes and their aliases.
+    pub indexes: Vec<Vec<Vec<u8>>>,
 }
 
 impl Meta {

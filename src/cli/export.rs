@@ -209,10 +209,14 @@ fn write(
     };
     export.about().map_err(in_file)?;
     export.node.libraries()?.iter().try_for_each(|text| export.writer.library(text)).map_err(in_file)?;
+    let indexes = super::indexes::definitions(&mut export.node).map_or_else(
+        |error| format!("the file has no search indexes, and they cannot be listed: {error}\n"),
+        |commands| super::indexes::note(&commands),
+    );
     let written = databases.iter().try_for_each(|&(db, _)| export.database(db, progress));
     progress.end();
     written?;
-    let note = export.notes();
+    let note = export.notes() + &indexes;
     let file = export.writer.finish().map_err(in_file)?;
     let bytes = human::bytes(file.metadata().map_err(in_file)?.len());
     let elapsed = human::duration(progress.elapsed().as_secs_f64());

@@ -10,6 +10,7 @@ mod connection;
 mod credentials;
 mod export;
 mod import;
+mod indexes;
 mod pipeline;
 mod progress;
 mod redis_dir;

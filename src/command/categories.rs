@@ -47,6 +47,7 @@ static BUILT_IN: &[Category] = &[
     category("@connection", |_, flags| flags.has(Flags::CONNECTION)),
     category("@transaction", |spec, _| spec.group == Group::Transactions),
     category("@scripting", |spec, _| is_scripting(spec)),
+    category("@search", |spec, _| spec.group == Group::Search),
 ];
 
 fn is_sort(spec: &CommandSpec) -> bool {

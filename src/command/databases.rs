@@ -139,6 +139,7 @@ fn flush(ctx: &mut WriteContext<'_>, db: Option<Db>) -> StorageResult<()> {
 
 fn flush_whole(ctx: &mut WriteContext<'_>, db: Db) -> StorageResult<()> {
     let mut removed = 0;
+    ctx.store.note_replacement(db);
     ctx.store.for_each_engine(|_, engine| {
         let keys = engine.len(db);
         removed += keys;
@@ -187,6 +188,7 @@ fn swapdb(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
         )));
     }
     if a != b {
+        ctx.store.note_replacement(a.min(b));
         ctx.store.for_each_engine(|_, engine| engine.swap_db(a, b))?;
     }
     ctx.dirty += 1;

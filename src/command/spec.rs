@@ -339,6 +339,8 @@ pub enum ServerCommand {
     Save,
     Script,
     Scrub,
+    /// All of `FT.*`.
+    Search,
     Select,
     Sentinel,
     Shutdown,
@@ -458,6 +460,7 @@ pub enum Group {
     List,
     Pubsub,
     Scripting,
+    Search,
     Server,
     SortedSet,
     Stream,
@@ -469,7 +472,11 @@ pub enum Group {
 impl Group {
     /// The name of the Redis module that has these commands.
     pub fn module(self) -> Option<&'static str> {
-        if let Self::Extension(id) = self { Some(id.identity().module.0) } else { None }
+        if let Self::Extension(id) = self {
+            Some(id.identity().module.0)
+        } else {
+            (self == Self::Search).then_some("search")
+        }
     }
 
     /// The name that `COMMAND DOCS` gives.
@@ -478,7 +485,7 @@ impl Group {
             Self::Bitmap => "bitmap",
             Self::Cluster => "cluster",
             Self::Connection => "connection",
-            Self::Extension(_) => "module",
+            Self::Extension(_) | Self::Search => "module",
             Self::Generic => "generic",
             Self::Geo => "geo",
             Self::Hash => "hash",

@@ -46,6 +46,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     scripts::COMMANDS,
     super::bloom::COMMANDS,
     json::COMMANDS,
+    server::SEARCH_COMMANDS,
 ];
 
 /// Slots of the table; a power of two several times the number of commands, so that most names are

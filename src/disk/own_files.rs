@@ -15,6 +15,14 @@ pub fn is_segment(name: &str) -> bool {
     number.len() == 16 && number.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
+/// Whether the name is that of a search index's graphs, finished or not.
+pub fn is_graph_file(name: &str) -> bool {
+    let Some((id, "kvg" | "tmp")) = name.strip_prefix("graphs-").and_then(|it| it.split_once('.')) else {
+        return false;
+    };
+    id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// Whether the log, a raft group or an engine creates an entry of this name.
 pub fn is_own(name: &str) -> bool {
     let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
@@ -22,7 +30,8 @@ pub fn is_own(name: &str) -> bool {
         let is_index = index.len() == 20 && index.bytes().all(|byte| byte.is_ascii_digit());
         return is_index && (extension == "kvs" || extension.ends_with("tmp"));
     }
-    matches!((stem, extension), ("lsm" | "btree", "" | "new" | "old" | "dead"))
+    is_graph_file(name)
+        || matches!((stem, extension), ("lsm" | "btree", "" | "new" | "old" | "dead"))
         || (matches!(extension, "" | "tmp") && RECORDS.split(' ').any(|record| record == stem))
         || is_segment(name)
 }

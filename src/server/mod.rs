@@ -16,6 +16,7 @@
 //! | `cross_shard` | the driver of transactions across shards |
 //! | [`persistence`] | RDB files, backups, disk space and repair |
 //! | [`restore`] | replays a backup archive outside any server |
+//! | `search` | definitions of search indexes, and queries across shards |
 //! | `import` | live import from Redis |
 //! | [`monitoring`], `console` | health checks, metrics, logs and the web console |
 
@@ -37,6 +38,7 @@ pub mod replies;
 pub mod restore;
 mod routing;
 mod scripts;
+mod search;
 pub mod state;
 pub mod version;
 

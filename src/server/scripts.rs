@@ -174,7 +174,7 @@ impl Server {
         if self.metadata().is_some_and(|metadata| metadata.get(&name).is_some()) {
             return Ok(());
         }
-        self.change_scripts(|metadata| {
+        self.change_metadata(|metadata| {
             let others = metadata.map_prefixed(SCRIPT, |other, text| (format!("{SCRIPT}{other}"), text.len()));
             let (before, behind) = others.split_at(others.partition_point(|(other, _)| *other < name));
             let (mut changes, mut bytes) = (Changes::new(), text.len());
@@ -197,7 +197,7 @@ impl Server {
             self.scripts.known.write().scripts = Catalog::default();
             return Ok(());
         }
-        self.change_scripts(|metadata| {
+        self.change_metadata(|metadata| {
             let mut changes = metadata.map_prefixed(SCRIPT, |name, _| (format!("{SCRIPT}{name}"), None));
             changes.push((FLUSHED.to_owned(), Some(clock::entropy().to_le_bytes().to_vec())));
             Ok(changes)
@@ -211,7 +211,7 @@ impl Server {
         select: impl Fn(&Libraries) -> Libraries,
         edit: impl Fn(&mut Libraries) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
-        self.change_scripts(|_| {
+        self.change_metadata(|_| {
             let known = self.known_scripts();
             let (before, all_bytes) = (select(&known.libraries), known.libraries.bytes());
             drop(known);
@@ -227,7 +227,7 @@ impl Server {
     }
 
     /// Commits what `decide` makes of the current metadata.
-    async fn change_scripts(
+    pub(super) async fn change_metadata(
         &self,
         decide: impl Fn(&Metadata) -> Result<Changes, CommandError>,
     ) -> Result<(), CommandError> {

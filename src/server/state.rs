@@ -123,6 +123,7 @@ pub struct Server {
     pub acl: UserRegistry,
     /// Scripts and functions.
     pub scripts: super::scripts::Scripts,
+    pub(super) search: super::search::Search,
     /// Connections.
     pub clients: Clients,
     /// Clients that are shown all commands.
@@ -188,6 +189,7 @@ impl Server {
             data_dir,
             acl: UserRegistry::default(),
             scripts: Default::default(),
+            search: Default::default(),
             clients: Clients::default(),
             monitors: Monitors::default(),
             pubsub,

@@ -24,6 +24,7 @@
 //! | `events/` | `Events` | `BlockingRequest`, [`Probe`] | WATCH, blocked clients, invalidations, notifications, feeds to Redis replicas |
 //! | `scratch.rs` | | | commands on copies of values, for transactions across shards |
 //! | `scripts/` | `Scripts` | `Run`, `LoggedScript` | execution, limits and texts of scripts |
+//! | `search/` | `Indexes` | `View`, `Walk` | keeps search indexes up to date, and runs queries on them |
 //! | `snapshot/` | `SnapshotSchedule` | [`Frozen`], [`ShardImage`] | when snapshots are taken, their format, images for SAVE |
 //! | `space/` | `Space` | `Admission` | eviction, and which writes fit into memory and on disk |
 //! | `recovery/` | `Recovery` | `Reconciliation` | divergence, panics, damaged files, the scrub |
@@ -56,6 +57,7 @@ mod recovery;
 pub mod resolution;
 mod scratch;
 mod scripts;
+pub(crate) mod search;
 pub mod slots;
 mod snapshot;
 mod space;
@@ -190,6 +192,7 @@ pub struct Shard {
     pub recovery: recovery::Recovery,
     /// The texts and notes that it keeps of scripts.
     pub scripts: scripts::Scripts,
+    pub(crate) search: search::Indexes,
     /// What its readers share.
     pub reads: read::Reads,
     lifecycle: lifecycle::Lifecycle,

@@ -2,6 +2,7 @@
 
 mod expired_hashes;
 mod fork;
+mod observer;
 mod placing;
 mod portion;
 mod prefetch;
@@ -15,7 +16,7 @@ mod verify;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -29,6 +30,7 @@ use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::types::{Db, UnixMs};
 
 pub use fork::Fork;
+pub use observer::Observer;
 pub use placing::Transfer;
 pub use portion::{Moving, Portion};
 pub use slot_image::{SlotImage, WithStore};
@@ -57,6 +59,7 @@ pub struct Store {
     /// The keys that were asked for, in a scratch store.
     asked: Option<Box<Mutex<Asked>>>,
     slots: slots::Visibility,
+    observer: OnceLock<Arc<dyn Observer>>,
 }
 
 impl Store {
@@ -75,6 +78,7 @@ impl Store {
             is_changing: false,
             asked: Some(Box::default()),
             slots: slots::Visibility::default(),
+            observer: OnceLock::new(),
         }
     }
 
@@ -112,6 +116,7 @@ impl Store {
             is_changing: false,
             asked: None,
             slots: slots::Visibility::default(),
+            observer: OnceLock::new(),
         };
         store.open_placed()?;
         Ok(store)
@@ -331,6 +336,7 @@ impl Store {
     #[inline]
     pub fn engine_mut(&mut self, db: Db, key: &[u8]) -> &mut dyn Engine {
         self.is_changing = true;
+        self.note_write(db, key);
         if let Some(asked) = &self.asked {
             Self::note_asked(asked, db, key);
         }

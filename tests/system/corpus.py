@@ -43,7 +43,7 @@ SETTINGS = {
     "script-max-memory": "4mb",
 }
 # These talk to other servers, or change what is kept outside the log. FLUSHALL has a script of its own.
-LEFT_OUT = ("migrate", "flushall", "function|", "script|")
+LEFT_OUT = ("migrate", "flushall", "function|", "script|", "ft.")
 # A script that calls these gets an error, which is traced like any reply.
 REFUSED_IN_SCRIPTS = ("blmpop", "bzmpop", "lolwut")
 NEED_BTREE = ("keycount", "keyrange")

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from harness import HOST, free_port, info, wait_until
 
-PANELS = {"status", "load", "hot_keys", "backup", "node", "slow_log"}
+PANELS = {"status", "load", "hot_keys", "backup", "node", "slow_log", "indexes"}
 
 
 def fetch(node, path, method="GET", body=None, **headers):
@@ -113,6 +113,7 @@ def test_each_panel_needs_its_command(node):
         (["+slowlog|get"], {"slow_log"}),
         (["+cluster|slot-stats"], {"load"}),
         (["+backup|status"], {"backup"}),
+        (["+ft._list"], {"indexes"}),
         (["+keyspace|hot", "~app:*"], set()),
         (["+keyspace|hot", "%R~*"], {"hot_keys"}),
         (["+@all", "~*"], PANELS),

@@ -107,7 +107,7 @@ def test_a_filter_is_copied_in_chunks(server, engine):
 def test_modules_and_acl_categories(server):
     node = server()
     listed = node.call("MODULE", "LIST")
-    assert sorted(module[1] for module in listed) == [b"ReJSON", b"bf"] and node.call("HELLO")[-1] == listed
+    assert sorted(module[1] for module in listed) == [b"ReJSON", b"bf", b"search"] and node.call("HELLO")[-1] == listed
     assert b"\r\nmodule:name=ReJSON,ver=80800,api=1," in node.call("INFO", "modules")
     assert sorted(node.call("COMMAND", "LIST", "FILTERBY", "MODULE", "bf")) == sorted(node.call("ACL", "CAT", "bloom"))
     for it, other in ((JSON, BLOOM), (BLOOM, JSON)):

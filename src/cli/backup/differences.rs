@@ -26,7 +26,7 @@ fn details_of(meta: &Meta) -> anyhow::Result<Details> {
     settings.extend(unchanged.map(|spec| (spec.name.to_owned(), defaults.get(spec.setting))));
     settings.push(("default-engine".to_owned(), rules.default_engine().to_string()));
     settings.push(("databases".to_owned(), meta.databases.to_string()));
-    Ok(Details { settings, keyspaces: rules.tables(), clock_step_ms: 0 })
+    Ok(Details { settings, keyspaces: rules.tables(), ..Details::default() })
 }
 
 /// `restored` are the settings that the restore will set. `keyspaces` are the target's tables, with empty lines between them.

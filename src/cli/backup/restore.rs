@@ -71,7 +71,8 @@ impl Restore {
             return Ok(String::new());
         }
 
-        let expiry_time = UnixMs(plan.mark.time.0 - details.map_or(0, |it| it.clock_step_ms));
+        let details = details.unwrap_or_default();
+        let expiry_time = UnixMs(plan.mark.time.0 - details.clock_step_ms);
         let work = work_directory(&self.work_dir)?;
         let options = RdbOptions {
             path: match &self.destination {
@@ -92,7 +93,8 @@ impl Restore {
         let Destination::Node(node) = &self.destination else {
             written.portability_warning.iter().for_each(warn);
             let (keys, bytes, path) = (written.keys, human::bytes(written.bytes), options.path.display());
-            return Ok(format!("wrote {keys} keys to {path} ({bytes}); an RDB file has no users or settings\n"));
+            let note = crate::cli::indexes::note(&details.indexes);
+            return Ok(format!("wrote {keys} keys to {path} ({bytes}); an RDB file has no users or settings\n{note}"));
         };
         if self.is_partial() {
             ensure!(written.keys > 0, "the backup has no such keys; the target is unchanged");
@@ -103,6 +105,7 @@ impl Restore {
             users: Some(meta.users).filter(|_| !self.keeps_users && !self.scope.is_keys_only),
             settings: meta.settings,
             scripts: meta.scripts,
+            indexes: Some(details.indexes).filter(|_| !self.scope.is_keys_only),
         };
         let (path, bytes, databases) = (&options.path, written.bytes, written.databases);
         let dump = Dump { description: &description, path, bytes, databases, definitions };

@@ -26,6 +26,8 @@ pub(super) struct Definitions {
     pub(super) users: Option<Vec<u8>>,
     pub(super) settings: Vec<(String, String)>,
     pub(super) scripts: Vec<Vec<u8>>,
+    /// The commands that define search indexes; `None` keeps the target's.
+    pub(super) indexes: Option<Vec<Vec<Vec<u8>>>>,
     pub(super) keeps_libraries: bool,
 }
 
@@ -115,8 +117,11 @@ pub(super) fn restore(node: &Node, dump: &Dump<'_>, replaces: bool) -> anyhow::R
 }
 
 fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool) -> anyhow::Result<Vec<String>> {
-    let Definitions { users, settings, scripts, keeps_libraries } = &dump.definitions;
+    let Definitions { users, settings, scripts, indexes, keeps_libraries } = &dump.definitions;
+    let indexes = indexes.clone().map_or_else(|| crate::cli::indexes::definitions(&mut connection), Ok)?;
     empty(&mut connection)?;
+    // Before the long load, so that an interrupted restore leaves the definitions for the next attempt.
+    let indexed = crate::cli::indexes::replace(&mut connection, &indexes);
     if !keeps_libraries {
         connection.insist(&[b"FUNCTION", b"FLUSH"], true)?;
     }
@@ -129,6 +134,9 @@ fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool
         connection.insist(&[b"SCRIPT", b"LOAD", script], true)?;
     }
     check_count(&mut connection, &loaded)?;
+    if let Err(error) = indexed {
+        lines.push(format!("cannot create the search indexes: {error}\n{}", crate::cli::indexes::note(&indexes)));
+    }
     let mut changes_configuration = users.is_some();
     for (name, value) in settings {
         if connection.setting(name)?.as_ref() != Some(value) {

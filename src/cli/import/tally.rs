@@ -104,7 +104,10 @@ impl Tally {
             (self.failed, "failed"),
             (self.unsupported, "have unsupported values and were skipped"),
             (self.not_replayed, "keys or commands of the append-only file were skipped"),
-            (self.module_records, "auxiliary module records were skipped"),
+            (
+                self.module_records,
+                "auxiliary module records were skipped; if the source had search indexes, run FT.CREATE again",
+            ),
             (self.functions, "function libraries"),
         ];
         let lines = counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("\n{count} {what}"));

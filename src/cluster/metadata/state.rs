@@ -25,6 +25,7 @@
 //! | `founded/NNNN` | nothing: the shard has had a leader; NNNN as for `shard` |
 //! | `job/NNNN` | a [`Job`]; NNNN is its number in 16 hexadecimal digits |
 //! | `lua/…` | libraries and scripts, see `server/scripts.rs` |
+//! | `search/…` | indexes and aliases, see `search/schema/catalog.rs` |
 //! | `move/NNNN` | a shard's [`MoveRecord`]; NNNN as for `shard` |
 //! | `node/NNNN` | a [`NodeRecord`]; NNNN is the node's number in 16 hexadecimal digits |
 //! | `removed/NNNN` | nothing: the node was removed permanently; NNNN as for `node` |

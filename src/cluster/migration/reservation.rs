@@ -68,6 +68,7 @@ fn prefixes(leader: &Leader, slots: &SlotSet, error_factor: u64) -> Vec<Prefix> 
     // needs as much again to rewrite its files.
     let hash_copies = if leader.node.log.policy() == FsyncPolicy::Memory { 0 } else { 2 };
     let (store, mut hash_bytes, mut all_bytes) = (leader.shard.replica(), 0, 0);
+    let index_bytes = leader.shard.search.summary().bytes / store.owned().len().max(1) as u64;
     let prefix = |(index, last): (usize, Slot)| {
         let (memory_bytes, mut bytes) = (store.slot_memory_bytes(last), store.slot_usage(last).bytes);
         // The estimate divides the files among the keys that are left, so a source's last slot would seem as large as all were
@@ -76,8 +77,8 @@ fn prefixes(leader: &Leader, slots: &SlotSet, error_factor: u64) -> Vec<Prefix> 
             let sampled = crate::runtime::block_in_place(|| store.sample_slot_row_bytes(last));
             bytes = sampled.map_or(bytes, |row_bytes| bytes.min(memory_bytes + row_bytes));
         }
-        hash_bytes += memory_bytes;
-        all_bytes += bytes;
+        hash_bytes += memory_bytes + index_bytes;
+        all_bytes += bytes + index_bytes;
         let (hash, rows) = (hash_bytes, all_bytes - hash_bytes);
         let needed = Space { memory_bytes: memory_to_load(hash, rows), disk_bytes: hash_copies * hash + 3 * rows };
         Prefix { last, estimated_bytes: all_bytes, needed: needed.scaled(error_factor, 1) }

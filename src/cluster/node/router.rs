@@ -172,6 +172,8 @@ pub struct Router {
     slots: Box<[u16]>,
     /// By shard, its first slot and how many it has; the shards are in the order of their first slots.
     extents: Vec<(Slot, usize)>,
+    /// By shard, its slots.
+    sets: std::sync::OnceLock<Vec<SlotSet>>,
     /// One shard has all slots and is to keep them.
     is_undivided: bool,
 }
@@ -233,7 +235,14 @@ pub fn equal_ranges(shards: usize) -> Box<[u16]> {
 impl Router {
     /// The table of a node that is in no cluster yet.
     pub fn empty() -> Self {
-        Self { epoch: 0, targets: Vec::new(), slots: Box::default(), extents: Vec::new(), is_undivided: false }
+        Self {
+            epoch: 0,
+            targets: Vec::new(),
+            slots: Box::default(),
+            extents: Vec::new(),
+            sets: Default::default(),
+            is_undivided: false,
+        }
     }
 
     /// A table of `targets`, of which each has the slots that `slots` gives its position to.
@@ -249,7 +258,7 @@ impl Router {
         let extents: Vec<(Slot, usize)> =
             extents.into_iter().map(|extent| extent.expect("every shard has slots")).collect();
         assert!(extents.is_sorted(), "shards are in the order of their first slots");
-        Self { epoch, is_undivided: targets.len() == 1, targets, slots, extents }
+        Self { epoch, is_undivided: targets.len() == 1, targets, slots, extents, sets: Default::default() }
     }
 
     /// The same table with the rules of several shards, which there are about to be. A command over several slots would end
@@ -315,7 +324,12 @@ impl Router {
 
     /// The slots of the shard at a position.
     pub fn slots_at(&self, position: usize) -> SlotSet {
-        (0..SLOT_COUNT).map(Slot).filter(|&slot| self.position_of(slot) == position).collect()
+        let all = self.sets.get_or_init(|| {
+            let mut all = vec![SlotSet::new(); self.len()];
+            (0..SLOT_COUNT).map(Slot).for_each(|slot| all[self.position_of(slot)].insert(slot));
+            all
+        });
+        all[position].clone()
     }
 
     /// The position of a key's shard.

@@ -22,6 +22,8 @@ pub enum ClientQuestion {
     BeginMonitor,
     /// The answer has the lines for MONITOR since the last question.
     MonitorLines,
+    /// An encoded part of a search, or a request for one of its cursors.
+    Search(Vec<u8>),
 }
 
 /// Applies the metadata to the server. The controller calls it from a single task.

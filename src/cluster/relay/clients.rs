@@ -1,4 +1,4 @@
-//! Carries questions about clients and cached scripts to the other nodes. Only sent from level 6 on.
+//! Carries questions about clients, cached scripts and searches to the other nodes. Only sent from level 6 on.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -35,8 +35,18 @@ pub fn live_peers(node: &ClusterNode) -> Vec<NodeId> {
 
 /// `None` if the node does not answer.
 pub async fn ask(node: &ClusterNode, peer: NodeId, question: &ClientQuestion) -> Option<Vec<Vec<u8>>> {
-    let answer =
-        node.bus.call(&peer.into(), Class::Publish, services::CLIENTS, 0, codec::encode(question).ok()?, TIMEOUT).await;
+    ask_within(node, peer, question, Class::Publish, TIMEOUT).await
+}
+
+/// The same on a class of connections, and with a timeout.
+pub async fn ask_within(
+    node: &ClusterNode,
+    peer: NodeId,
+    question: &ClientQuestion,
+    class: Class,
+    timeout: Duration,
+) -> Option<Vec<Vec<u8>>> {
+    let answer = node.bus.call(&peer.into(), class, services::CLIENTS, 0, codec::encode(question).ok()?, timeout).await;
     codec::decode_large(&answer.ok()?).ok()
 }
 

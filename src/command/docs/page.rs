@@ -102,6 +102,7 @@ fn heading(group: Group) -> &'static str {
         Group::List => "Lists",
         Group::Pubsub => "Pub/sub",
         Group::Scripting => "Scripts and functions",
+        Group::Search => "Search",
         Group::Server => "Server",
         Group::SortedSet => "Sorted sets",
         Group::Stream => "Streams",

@@ -41,6 +41,7 @@ fn is_hash_table(ctx: &WriteContext<'_>, at: Address<'_>) -> StorageResult<bool>
 fn transfer(ctx: &mut WriteContext<'_>, from: Address<'_>, to: Address<'_>, take: bool) -> StorageResult<bool> {
     let now = ctx.now;
     if ctx.store.in_one_engine(from, to) {
+        ctx.store.note_write(from.db, from.key);
         let transferred = ctx.engine_mut(to).transfer(from, to, take, now)?;
         // The copy of a hash with expiring fields is rebuilt, which may give it the small encoding.
         if transferred && !take && ctx.level >= Level::REDIS_8 && is_hash_table(ctx, from)? {

@@ -102,6 +102,7 @@ impl Server {
             ClientQuestion::Scripts(names, _) => {
                 names.iter().filter_map(|name| self.script_named(name)).map(|it| it.source.text.to_vec()).collect()
             }
+            ClientQuestion::Search(message) => Vec::from_iter(crate::server::search::serve(&self, &message).await),
             ClientQuestion::BeginMonitor => {
                 self.monitor_for(node).feed.lock().clear();
                 Vec::new()

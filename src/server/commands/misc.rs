@@ -45,7 +45,13 @@ pub(super) fn module(call: &mut Call<'_>) -> Executed {
 /// The names and versions of the Redis modules whose commands can be used now.
 pub(super) fn modules() -> Vec<(&'static str, i64)> {
     let is_usable = |id| table::all().any(|spec| spec.group == Group::Extension(id) && spec.level.is_in_force());
-    EXTENSIONS.iter().filter(|entry| is_usable(entry.identity.id)).map(|entry| entry.identity.module).collect()
+    let search = crate::level::Level::SEARCH.is_in_force().then_some(("search", 80000));
+    EXTENSIONS
+        .iter()
+        .filter(|entry| is_usable(entry.identity.id))
+        .map(|entry| entry.identity.module)
+        .chain(search)
+        .collect()
 }
 
 /// The reply of MODULE LIST, which is also a part of HELLO's.

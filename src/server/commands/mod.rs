@@ -118,6 +118,7 @@ pub fn execute(
         ServerCommand::Save => persistence::save(call),
         ServerCommand::Script => scripts::script(call),
         ServerCommand::Scrub => scrub::scrub(call),
+        ServerCommand::Search => super::search::execute(server, call.session, args).map(Some),
         ServerCommand::Select => connection::select(call),
         ServerCommand::Sentinel => sentinel::sentinel(call),
         ServerCommand::Shutdown => persistence::shutdown(call),

@@ -166,6 +166,9 @@ impl Connection {
         if let Some(node) = server.cluster.as_deref() {
             self.batches.last_publisher.before_batch(node, &batch).await;
         }
+        let mut steps =
+            if batch.has_unscoped_write() { batch.requests() } else { Vec::new() }.into_iter().flat_map(|it| it.steps);
+        let drops_indexes = steps.any(|step| server.drops_indexes((step.spec, step.db, &step.borrowed())));
         let mailbox = self.session.client.mailbox.sibling();
         let options = ExecuteOptions { policy, ..self.session.options() };
         let (single, may_transact) = (
@@ -178,7 +181,14 @@ impl Connection {
             let target = server.target_of(&router, shard).unwrap_or(Cow::Borrowed(router.target(0)));
             single.at_shard(&server, &target, may_transact).await
         });
-        self.see_through(executing, audience).await
+        let replies = self.see_through(executing, audience).await;
+        if drops_indexes
+            && is_executed(&replies.outcome)
+            && let Err(error) = self.server.drop_all_indexes().await
+        {
+            tracing::warn!(%error, "a flush in a transaction is incomplete");
+        }
+        replies
     }
 
     /// Executes a command about the session or the process.

@@ -11,6 +11,7 @@ use super::{Console, status};
 use crate::acl::User;
 use crate::clock;
 use crate::command::find;
+use crate::search::Summary;
 use crate::server::Server;
 use crate::server::version::KVORUM_VERSION;
 use crate::types::Db;
@@ -39,6 +40,7 @@ pub(super) async fn state(console: &Arc<Console>, server: &Arc<Server>, user: &U
     let (status, load, hot_keys, backup) = tokio::join!(status, load, hot_keys, backup);
     let node = denial(user, "INFO").unwrap_or_else(|| node(console, server));
     let slow_log = denial(user, "SLOWLOG GET").unwrap_or_else(|| slow_log::of(server, user.permissions()));
+    let indexes = denial(user, "FT._LIST").unwrap_or_else(|| indexes(server, user));
     let about = json!({
         "user": printable(user.name()),
         "cluster": is_cluster,
@@ -46,7 +48,7 @@ pub(super) async fn state(console: &Arc<Console>, server: &Arc<Server>, user: &U
         "now_ms": clock::now().0,
     });
     format!(
-        r#"{{"about":{about},"status":{status},"load":{load},"hot_keys":{hot_keys},"backup":{backup},"node":{node},"slow_log":{slow_log}}}"#
+        r#"{{"about":{about},"status":{status},"load":{load},"hot_keys":{hot_keys},"backup":{backup},"node":{node},"slow_log":{slow_log},"indexes":{indexes}}}"#
     )
 }
 
@@ -79,4 +81,19 @@ fn node(console: &Console, server: &Server) -> Value {
         "tracks_latency": server.counters.tracks_latency(),
         "history": console.history.lock().json(),
     })
+}
+
+/// The first search indexes that a user may read, as this node's replicas have them.
+fn indexes(server: &Server, user: &User) -> Value {
+    const SHOWN_MAX: usize = 100;
+    let (catalog, replicas, list) =
+        (server.catalog(), server.replicas(), find(b"FT._LIST").expect("it is in the table"));
+    let readable =
+        catalog.indexes().filter(|it| user.permissions().check_prefixes(list, &[], &it.prefixes, false).is_ok());
+    let rows = readable.take(SHOWN_MAX).map(|index| {
+        let all: Summary = replicas.iter().filter_map(|replica| replica.search.summary_of(index)).sum();
+        let (name, built) = (printable(index.name()), 1.0 - all.unread);
+        json!({ "name": name, "documents": all.documents, "failures": all.failures, "bytes": all.bytes, "built": built })
+    });
+    json!({ "indexes": Value::from_iter(rows) })
 }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::driven::Single;
 use super::gather::execute_limited;
 use crate::cluster::forwarding;
 use crate::cluster::forwarding::reroute::Hints;
@@ -49,7 +50,7 @@ impl Server {
     ) -> Vec<(SlotSet, Option<T>)> {
         let (mut done, mut deadline, mut hints) = (Vec::new(), None, Hints::default());
         loop {
-            let scopes = self.divide(&left, &hints).into_iter();
+            let scopes = self.divide(&left, deadline.map(|_| &hints)).into_iter();
             let (parts, scopes): (Vec<F>, Vec<SlotSet>) =
                 scopes.map(|(target, scope)| (part(target, scope.clone()), scope)).unzip();
             for (scope, result) in scopes.into_iter().zip(join_all(parts).await) {
@@ -74,11 +75,10 @@ impl Server {
     }
 
     /// Divides slots by the shards that are to be asked for them next. Those without a known shard are left out.
-    fn divide(&self, slots: &SlotSet, hints: &Hints) -> Vec<(Target, SlotSet)> {
-        let Some(node) = self.cluster.as_ref() else {
+    fn divide(&self, slots: &SlotSet, hints: Option<&Hints>) -> Vec<(Target, SlotSet)> {
+        let Some((node, hints)) = self.cluster.as_ref().zip(hints) else {
             let router = self.router();
-            let mut scopes = vec![SlotSet::new(); router.len()];
-            slots.iter().for_each(|slot| scopes[router.position_of(slot)].insert(slot));
+            let scopes = (0..router.len()).map(|position| router.slots_at(position).intersection(slots));
             return router.targets().iter().cloned().zip(scopes).filter(|(_, scope)| !scope.is_empty()).collect();
         };
         let (state, mut scopes) = (node.state().unwrap_or_default(), BTreeMap::<_, SlotSet>::new());
@@ -131,6 +131,27 @@ impl AllKeys {
         let mut bytes = Vec::new();
         let is_error = merge(Merge::of(combine, args), &[], &parts, self.options.protocol, &mut bytes);
         LateReply { bytes, is_error }
+    }
+
+    /// Flushes, as a transaction if it `is_locked`, and then drops the search indexes.
+    pub(super) async fn flush_with_indexes(
+        &self,
+        spec: &'static CommandSpec,
+        args: &[&[u8]],
+        is_locked: bool,
+    ) -> LateReply {
+        let reply = if is_locked {
+            let (mut batch, options) = (CommandBatch::default(), ExecuteOptions { count: true, ..self.options });
+            batch.push(spec, self.db, args);
+            let flush =
+                Single { batch, watches: Vec::new(), mailbox: self.mailbox.sibling(), options, is_redirected: false };
+            let replies = flush.at_driver(&self.server).await;
+            LateReply { is_error: replies.outcome.error().is_some(), bytes: replies.bytes.into_vec() }
+        } else {
+            self.combined((spec, Combine::Ok), args, SlotSet::all()).await
+        };
+        let dropped = if reply.is_error { Ok(()) } else { self.server.drop_all_indexes().await };
+        dropped.map_or_else(|error| LateReply::error(&error.to_string(), self.options.protocol), |()| reply)
     }
 
     /// `RANDOMKEY`: a part is chosen by its share of the keys, then one of its keys.

@@ -22,7 +22,7 @@ fn reaches_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
         Handler::Server(Cluster) => args[1].eq_ignore_ascii_case(b"getkeysinslot"),
         Handler::Server(_) => {
             spec.flags.has(Flags::PUBSUB)
-                || spec.group == Group::Scripting
+                || matches!(spec.group, Group::Scripting | Group::Search)
                 || keys_of(spec, args).is_ok_and(|keys| !keys.is_empty())
         }
     }

@@ -48,6 +48,9 @@ impl Dispatcher<'_> {
             return outcome;
         }
         if spec.is_about_all_keys() {
+            if self.server.drops_indexes(request.as_write()) && !self.router.is_empty() {
+                return self.execute_in_scopes(request);
+            }
             if self.locks_all_slots(request, policy) {
                 return self.to_driver(request);
             }

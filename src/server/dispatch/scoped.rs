@@ -41,9 +41,12 @@ impl Dispatcher<'_> {
         let command = AllKeys::new(self.server, request.session.client.mailbox.sibling(), request.session.db, options);
         let slots = self.slots_concerned(request.session, spec);
         let kept: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
+        let drops_indexes = self.server.drops_indexes(request.as_write());
+        let is_locked = drops_indexes && self.locks_all_slots(request, options.policy);
         let executing = Box::pin(async move {
             let args: Args<'_> = kept.iter().map(Vec::as_slice).collect();
             match spec.shards {
+                _ if drops_indexes => command.flush_with_indexes(spec, &args, is_locked).await,
                 Shards::All(combine) => command.combined((spec, combine), &args, slots).await,
                 Shards::InTurn => command.scan(spec, &args, slots).await,
                 _ => command.random_key(spec, &args, slots).await,

@@ -26,7 +26,7 @@ use super::transaction::{Block, Exec, Queued, Transaction, selected};
 use crate::clock;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route};
 use crate::command::error::OUT_OF_MEMORY;
-use crate::command::{CommandError, CommandSpec, Flags, Handler, ServerCommand, find_subcommand};
+use crate::command::{CommandError, CommandSpec, Flags, Group, Handler, ServerCommand, find_subcommand};
 use crate::level::Level;
 use crate::limits::TRANSACTION_MAX_BYTES;
 use crate::resp::Reply;
@@ -43,6 +43,8 @@ const EXEC_ALONE: CommandError = CommandError::Static("ERR EXEC without MULTI");
 const DISCARD_ALONE: CommandError = CommandError::Static("ERR DISCARD without MULTI");
 const ABORTED: CommandError = CommandError::Static("EXECABORT Transaction discarded because of previous errors.");
 const NO_SWAP: CommandError = CommandError::Static("ERR SWAPDB is not allowed in a transaction with several shards");
+const WRITE_AFTER_SEARCH: CommandError =
+    CommandError::Static("ERR a write after a search or FT.DROPINDEX is not supported inside a transaction");
 const TOO_LARGE: CommandError = CommandError::Static("ERR the transaction is too large");
 
 /// Whether a command is executed although a transaction is open.
@@ -116,6 +118,9 @@ impl Dispatcher<'_> {
             if matches!(spec.handler, Handler::Server(ServerCommand::Select)) {
                 transaction.selected = selected(args, self.server.shared().databases).or(transaction.selected);
             }
+            transaction.has_searched |= spec.group == Group::Search
+                && !spec.name.ends_with("LIST")
+                && (!spec.is_write() || spec.name.starts_with("FT.DROP"));
             transaction.commands.push(Queued::new(spec, args));
             request.session.note_transaction();
         }
@@ -128,6 +133,11 @@ impl Dispatcher<'_> {
         let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));
         if subcommand.map_or(spec.flags, |subcommand| subcommand.flags).has(Flags::NO_MULTI) {
             return Some(NO_MULTI);
+        }
+        if matches!(spec.handler, Handler::Write(_))
+            && request.session.transaction.as_ref().is_some_and(|it| it.has_searched)
+        {
+            return Some(WRITE_AFTER_SEARCH);
         }
         if self.server.lacks_memory_in_transaction(spec, args) {
             return Some(CommandError::Static(OUT_OF_MEMORY));

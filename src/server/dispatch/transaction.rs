@@ -54,6 +54,8 @@ pub struct Transaction {
     pub(super) aborted: bool,
     /// The database of the next command, if a SELECT is queued.
     pub(super) selected: Option<Db>,
+    /// A command reads a search index. That happens outside of the block, so it could see later writes.
+    pub(super) has_searched: bool,
 }
 
 impl Transaction {

@@ -82,6 +82,15 @@ impl Link<'_> {
                     tracing::warn!(skipped, "import: skipped auxiliary module data");
                     self.server.import.status.lock().skipped_module_data += skipped;
                 }
+                // Definitions are auxiliary data, so a source without any has no index.
+                if skipped > 0 && self.number == 0 {
+                    let copying = async {
+                        super::indexes::copy(self.server, self.source.connect(&self.master.address).await?).await
+                    };
+                    if let Err(error) = copying.await {
+                        tracing::warn!(%error, "import: cannot read the definitions of search indexes; create them here");
+                    }
+                }
                 decoder.insert(Decoder::new(position, self.master.slots.is_some()))
             }
             _ => return Err(strange()),

@@ -17,6 +17,7 @@
 pub(super) mod arguments;
 mod copy;
 mod fence;
+mod indexes;
 mod link;
 mod sink;
 mod source;

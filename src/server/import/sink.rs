@@ -96,6 +96,10 @@ impl<'s> Sink<'s> {
                 self.change_libraries(&args).await?;
                 continue;
             }
+            if super::indexes::is_definition(args[0]) {
+                super::indexes::apply(server, &args).await;
+                continue;
+            }
             let known = find(args[0]).filter(|spec| spec.arity.accepts(args.len()));
             let Some(spec) = known.filter(|spec| matches!(spec.handler, Handler::Write(_))) else {
                 return Err(refused(&args, "kvorum does not support this write command"));
@@ -114,6 +118,9 @@ impl<'s> Sink<'s> {
             }
             if let Some(refusal) = (Admission { budget: Some(budget), shard: None }).refusal((spec, *db, &args)) {
                 return Err(refused(&args, refusal));
+            }
+            if !is_copy && server.drops_indexes((spec, *db, &args)) {
+                server.drop_all_indexes().await.map_err(|error| refused(&args, &error.to_string()))?;
             }
             // Writes with keys may be divided again, and must not pass one about all keys then.
             let goes_alone =

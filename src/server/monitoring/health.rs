@@ -46,6 +46,7 @@ impl Source for Health {
             write_shards(page, server);
             write_transactions(page, server);
             write_cluster(page, server);
+            server.search_figures().into_iter().for_each(|(name, help, value)| page.single(name, help, value));
             crate::server::persistence::backups::write_metrics(page, server);
         }
     }

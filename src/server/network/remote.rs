@@ -13,7 +13,6 @@ use crate::resp::client::{Needed, ReplyDecoder, ReplyLimits, Value, push_request
 use crate::server::replies::lossy;
 
 const MAX_BYTES: u64 = REMOTE_REPLY_MAX_BYTES as u64;
-/// No command that is sent here replies with an array.
 const LIMITS: ReplyLimits = ReplyLimits { line_max_bytes: MAX_BYTES, bulk_max_bytes: MAX_BYTES, depth_max: 0 };
 
 /// An error reply of the other server.
@@ -73,18 +72,27 @@ impl Remote {
 
     /// Reads a reply that is not an array.
     pub(in crate::server) async fn reply(&mut self) -> io::Result<Answer> {
-        let mut decoder = ReplyDecoder::new(LIMITS);
+        match self.value(0).await? {
+            Value::Error(message) => Ok(Err(ErrorReply(message))),
+            Value::Nil => Err(io::Error::other("unexpected nil reply")),
+            reply => Ok(Ok(reply.text())),
+        }
+    }
+
+    /// Reads a reply with so many levels of arrays at most.
+    pub(in crate::server) async fn value(&mut self, depth_max: usize) -> io::Result<Value> {
+        let mut decoder = ReplyDecoder::new(ReplyLimits { depth_max, ..LIMITS });
         loop {
             let stream = &mut self.stream;
             match decoder.needed() {
                 Needed::Line(max) => within(self.timeout, stream.take(max).read_until(b'\n', decoder.input())).await?,
                 Needed::Bytes(count) => within(self.timeout, stream.take(count).read_to_end(decoder.input())).await?,
             };
-            match decoder.advance().map_err(io::Error::other)? {
-                None => {}
-                Some(Value::Error(message)) => return Ok(Err(ErrorReply(message))),
-                Some(Value::Nil) => return Err(io::Error::other("unexpected nil reply")),
-                Some(reply) => return Ok(Ok(reply.text())),
+            if let Some(value) = decoder.advance().map_err(io::Error::other)? {
+                return Ok(value);
+            }
+            if decoder.input().len() > 2 * REMOTE_REPLY_MAX_BYTES {
+                return Err(io::Error::other("the reply is too long"));
             }
         }
     }

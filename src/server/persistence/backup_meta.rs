@@ -25,7 +25,12 @@ impl Server {
             let mut cached = cached.lock();
             if cached.0 != versions {
                 let (settings, keyspaces) = (server.settings.compared_by_restores(), server.rules.tables());
-                let bytes = server.meta().to_bytes(&Details { settings, keyspaces, clock_step_ms })?;
+                let bytes = server.meta().to_bytes(&Details {
+                    settings,
+                    keyspaces,
+                    clock_step_ms,
+                    indexes: server.catalog().commands(),
+                })?;
                 if *cached.1 != bytes {
                     cached.1 = Arc::new(bytes);
                 }

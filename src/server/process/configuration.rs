@@ -14,7 +14,8 @@ use crate::settings::{Rename, Setting, Settings};
 use crate::types::text::key;
 
 /// Files of Redis's modules, and what kvorum has of each.
-const BUILT_IN_MODULES: [(&str, &str); 2] = [
+const BUILT_IN_MODULES: [(&str, &str); 3] = [
+    ("redisearch.so", "most FT.* commands are built in"),
     ("rejson.so", "the JSON.* commands are built in"),
     (
         "redisbloom.so",

@@ -137,6 +137,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     runtime::spawn(crate::server::persistence::disk_space::watch(Arc::clone(&server), alone.clone()));
     runtime::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
     runtime::spawn(crate::server::cross_shard::settle_forever(Arc::clone(&server)));
+    runtime::spawn(crate::server::search::follow_forever(Arc::clone(&server)));
     let admit_clients = || drop(server_ready.send_replace(Some(Arc::clone(&server))));
     signals.unless_asked_to_end(initial_load.run(&server, admit_clients)).await?;
     server.describe_to_backups();

@@ -90,7 +90,9 @@ impl Execution<'_, '_> {
         let at_its_time = Header { now: time, level: header.level.max(Level::TRANSACTIONS), ..header };
         let as_tried = Shared { events: EventFilter::OFF, bulk_max_bytes: BULK_MAX_BYTES_MAX, ..shared };
         self.set_context(at_its_time, if work.answers { shared } else { as_tried });
+        self.shard.search.set_is_committing(true);
         let result = self.operate_all(work, client, call.filter(|_| work.answers).map(|call| &mut call.replies));
+        self.shard.search.set_is_committing(false);
         self.set_context(header, shared);
         result?;
         if let Some(effects) = &mut self.effects {

@@ -126,6 +126,7 @@ impl Shard {
             lifecycle: Lifecycle::new(options.cluster.is_some(), history.is_foreign()),
             recovery: Recovery::new(options.id, history, integrity, panics),
             scripts: Scripts::new(slow_scripts),
+            search: crate::shard::search::Indexes::new(options.dir.clone()),
             reads: Reads::default(),
             counters: Arc::clone(&options.counters),
             pubsub: Arc::clone(&options.pubsub),

@@ -40,6 +40,7 @@ impl Shard {
             }
         }
         self.group().shutdown().await;
+        crate::shard::search::close(self).await;
     }
 
     /// Whether the shard has ended by itself, after an error that other replicas would not have.

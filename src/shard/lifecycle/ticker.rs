@@ -11,7 +11,7 @@ use crate::shard::snapshot::start_snapshot_if_due;
 use crate::shard::space::retry_engines;
 use crate::shard::time::TICK;
 use crate::shard::write::proposer::{DISK_FULL, OUTCOME_UNKNOWN, bounce, refuse};
-use crate::shard::{Shard, moving};
+use crate::shard::{Shard, moving, search};
 
 /// The retry interval for an engine whose files cannot grow.
 const ENGINE_RETRY: Duration = Duration::from_millis(500);
@@ -59,6 +59,7 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         }
         start_snapshot_if_due(&shard);
         moving::start_if_due(&shard);
+        search::start_if_due(&shard);
         // Not after the first tick behind an entry: the store may still have been locked.
         if ticked.replace(applied) == Some(applied) && cut_off_since.is_none() {
             rest_if_idle(&shard, applied, &mut leadership).await;

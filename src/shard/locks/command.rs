@@ -57,6 +57,20 @@ impl Work {
     }
 }
 
+impl super::step::Work {
+    /// Whether it may change a key of database 0 that `matters`.
+    pub(in crate::shard) fn writes_to(&self, matters: impl Fn(&[u8]) -> bool) -> bool {
+        let is_meant = |db, key: &[u8]| db == Db(0) && matters(key);
+        self.operations.iter().any(|operation| match operation {
+            Operation::Command { db, args } => Command::parse(*db, args).filter(Command::is_write).is_some_and(|it| {
+                it.spec.is_about_all_keys() || it.keys(u16::MAX).iter().any(|(db, key)| is_meant(*db, key))
+            }),
+            Operation::Put { db, key, .. } => is_meant(*db, key),
+            Operation::EndArrivals => false,
+        })
+    }
+}
+
 impl Step {
     /// Whether it is a `Prepare` with anything but reads.
     pub fn prepares_writes(&self) -> bool {

@@ -211,6 +211,9 @@ impl StepAdmission<'_> {
                 return Err(Response::refused(OUT_OF_MEMORY));
             }
         }
+        if let Some(Step::Prepare { work, .. }) = steps.first().filter(|_| shard.search.is_behind()) {
+            shard.search.delay_work(work).await;
+        }
         while work_bytes > 0 && shard.waiting_bytes() > PROPOSAL_QUEUE_MAX_BYTES {
             shard.room().await;
         }

@@ -30,7 +30,7 @@ impl Shard {
 
     /// Waits for the end of the transactions that are prepared now, whose clients may have been answered. A read of all keys
     /// passes locks, and would miss their writes. Returns false if they last too long.
-    pub(in crate::shard) async fn outwait_prepared(&self, matters: fn(&Work) -> bool) -> bool {
+    pub(in crate::shard) async fn outwait_prepared(&self, matters: impl Fn(&Work) -> bool) -> bool {
         const POLL: Duration = Duration::from_millis(1);
         let until = clock::instant() + LOCK_WAIT_MAX;
         let mut ids: Vec<_> = self

@@ -185,6 +185,8 @@ impl Shard {
                 EngineKind::BTree => total.btree_bytes = usage.disk_bytes,
             }
         }
+        let index_bytes = self.search.summary().bytes;
+        (total.memory_bytes, total.hash_bytes) = (total.memory_bytes + index_bytes, total.hash_bytes + index_bytes);
         self.stats.seen_bytes.store(bytes, Ordering::Relaxed);
         *self.stats.seen_usage.lock() = total;
     }
@@ -214,7 +216,7 @@ impl Shard {
     }
 
     /// Waits until a read of this replica is what the policy promises. Returns the read's time, if the leader supplied one.
-    async fn barrier(&self, policy: ReadPolicy) -> Result<Option<UnixMs>, ReadError> {
+    pub(in crate::shard) async fn barrier(&self, policy: ReadPolicy) -> Result<Option<UnixMs>, ReadError> {
         match policy {
             ReadPolicy::Stale => Ok(None),
             _ if self.lifecycle.is_out_of_service() => Err(ReadError::Stopped),
@@ -253,6 +255,9 @@ impl Shard {
             && !(options.policy == ReadPolicy::Stale && batch.is_read_only())
         {
             Box::pin(crate::shard::events::blocked_clients::yielding::yield_to_claims(self, batch)).await;
+        }
+        if self.search.is_behind() && !batch.is_read_only() {
+            Box::pin(self.search.delay_batch(batch)).await;
         }
         if let Some(watch) = batch.condition {
             batch.watched_slots = self.watched_slots(watch);

@@ -311,6 +311,7 @@ pub(in crate::shard) fn restore(
     let now_ms = i64::from_le_bytes(header[1..9].try_into().expect("eight bytes"));
     let mut store = shard.store.write();
     shard.locks.drop_trials();
+    store.note_replacement(crate::types::Db(0));
     if let Some(placement) = placement {
         store.adopt_placement(placement).map_err(io::Error::other)?;
         shard.keyspaces.follow(store.placement());

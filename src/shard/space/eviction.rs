@@ -150,7 +150,7 @@ impl Shard {
             candidates.push(Candidate {
                 db: sample.db.0,
                 key: sample.key.to_vec(),
-                bytes: sample.bytes,
+                bytes: sample.bytes + self.search.bytes_of(sample.db, sample.key),
                 rank: sample.rank,
             });
             key_bytes += sample.key.len();
@@ -181,6 +181,18 @@ impl Shard {
 }
 
 impl Space {
+    /// Counts an index as data of the keyspace of a prefix. The bytes are those for persistent keys and for volatile ones.
+    pub(in crate::shard) fn report_index(&self, prefix: &[u8], before: [u64; 2], after: [u64; 2]) {
+        let (budget, (usage, _)) = (&self.reported.counters.budget, &mut *self.reported.usage.lock());
+        let keyspace = budget.keyspace_of(Db(0), prefix);
+        let changes = [0, 1].map(|class| {
+            let [before, after] = [before, after].map(|bytes| Amount { keys: 0, bytes: bytes[class] });
+            usage[keyspace][class] = usage[keyspace][class] + after - before;
+            Change { keyspace, is_volatile: class == 1, before, after }
+        });
+        budget.note_changes(&changes);
+    }
+
     /// The bytes of this replica in a scope, as they were reported last.
     pub fn reported_bytes(&self, scope: usize) -> u64 {
         let (usage, _) = &*self.reported.usage.lock();
@@ -203,11 +215,13 @@ impl Execution<'_, '_> {
         if !self.store.serves(at.slot) {
             return Ok(false);
         }
+        self.store.note_write(at.db, at.key);
         let engine = self.store.hash_engine_mut();
         let Some(meta) = engine.meta(at, UnixMs(i64::MIN))? else { return Ok(false) };
         if only_volatile && meta.expires_at.is_none() {
             return Ok(false);
         }
+        shard.search.credit_eviction(&shard.space, at);
         if engine.remove(at, now)? {
             shard.counters.budget.evicted_keys.fetch_add(1, Relaxed);
             shard.stats.dirty.fetch_add(1, Relaxed);

@@ -60,6 +60,7 @@ impl Store {
     /// When the value is damaged, or an engine cannot write its files.
     pub fn transfer(&mut self, value: &Transfer<'_>) -> StorageResult<()> {
         let Transfer { at, from, to, object, expires_at } = *value;
+        self.note_write(at.db, at.key);
         if !self.ahead[from as usize]
             && let Some(engine) = self.engine_of_kind_mut(from)
         {

@@ -51,6 +51,8 @@ impl Store {
     /// Says which slots the shard owns, which others may have keys, and whether some of these may be owned again.
     /// It touches no key. Engines that are ahead of the log are told too.
     pub fn set_slots(&mut self, owned: SlotSet, hidden: SlotSet, has_given: bool) {
+        self.note_slots(&owned.difference(self.owned()));
+        self.note_slots(&self.owned().difference(&owned));
         if hidden != self.slots.hidden {
             let hidden = Hidden::new(hidden.clone());
             self.hash.hide(&hidden);
@@ -204,6 +206,9 @@ impl Store {
     /// When an engine's files cannot be read.
     pub fn clear_slots(&mut self, slots: &SlotSet, db: Option<Db>, limit: usize) -> StorageResult<usize> {
         self.is_changing = true;
+        if db.is_none_or(|db| db == Db(0)) {
+            self.note_slots(&slots.intersection(self.owned()));
+        }
         let mut removed = self.hash.clear_slots(slots, db, limit);
         for (kind, engine) in [(EngineKind::Lsm, &mut self.lsm), (EngineKind::BTree, &mut self.btree)] {
             if let Some(engine) = engine.as_mut().filter(|_| !self.ahead[kind as usize]) {

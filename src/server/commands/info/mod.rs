@@ -51,6 +51,7 @@ const SECTIONS: &[Section] = &[
     section("engines", true, data::engines),
     section("scrub", true, scrub::scrub),
     section("backup", true, backup),
+    section("search", true, search),
     section("shards", true, data::shards),
 ];
 
@@ -59,6 +60,11 @@ fn modules(out: &mut Writer) {
     for (name, version) in super::misc::modules() {
         out.field("module", format!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"));
     }
+}
+
+fn search(out: &mut Writer, server: &Server) {
+    out.title("Search");
+    server.search_figures().into_iter().for_each(|(name, _, value)| out.field(name, value));
 }
 
 /// Writes lines.

@@ -170,6 +170,14 @@ function hotKeys({ keys }, state) {
   return [title("Hot keys", `${scope(state)}, sampled`), content];
 }
 
+function searchIndexes({ indexes }) {
+  const rows = indexes.map((it) => [
+    element("code", "", it.name), count(it.documents), count(it.failures), bytes(it.bytes), `${Math.floor(100 * it.built)} %`,
+  ]);
+  const content = rows.length ? table(["Index", "Documents#", "Failed#", "Memory#", "Built#"], rows) : muted("No index exists.");
+  return [title("Search indexes", "this node"), content];
+}
+
 function slowLog({ entries, threshold_micros: threshold }) {
   const word = (arg) => (/^[^\s"]+$/.test(arg) ? arg : `"${arg.replaceAll('"', '\\"')}"`);
   const rows = entries.map((it) => [
@@ -204,6 +212,7 @@ export const PANELS = {
   nodes: inCluster(panel("Nodes", "status", nodes)),
   shards: panel("Shards", "status", shards),
   backup: panel("Backups", "backup", backup),
+  indexes: panel("Search indexes", "indexes", searchIndexes),
   jobs: inCluster(panel("Jobs", "status", jobs)),
   "hot-keys": panel("Hot keys", "hot_keys", hotKeys),
   "slow-log": panel("Slow commands", "slow_log", slowLog),

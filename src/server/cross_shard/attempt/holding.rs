@@ -31,6 +31,15 @@ impl Server {
         }
         let (routes, ids) = (Routes::new(self), Vec::from_iter(replicas.iter().map(|replica| replica.id())));
         let slots: Vec<Slot> = SlotSet::all().iter().filter(|&slot| ids.contains(&routes.shard_of(slot))).collect();
+        self.hold_slots(slots, replicas).await
+    }
+
+    /// The same for some slots.
+    pub(in crate::server) async fn hold_slots(
+        self: &Arc<Self>,
+        slots: Vec<Slot>,
+        replicas: &[Arc<Shard>],
+    ) -> Option<Hold> {
         let (mut rounds, mut deadline) = (Rounds::default(), clock::instant() + LOCK_WAIT_MAX);
         while clock::instant() < deadline {
             let Ok(routes) = rounds.next(self, &slots, deadline).await else { continue };

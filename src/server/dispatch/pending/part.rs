@@ -138,6 +138,7 @@ pub(super) async fn submit(
     if batch.is_read_only()
         || shard.executes_alone(batch)
         || shard.turns_away(batch)
+        || shard.search.is_behind()
         || shard.events.blocked().may_be_overtaken_by(batch)
         || (how.cluster.is_some() && forwarding::must_flush_messages(shard, batch))
     {

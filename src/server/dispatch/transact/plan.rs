@@ -59,6 +59,10 @@ impl Dispatcher<'_> {
                     }
                     continue;
                 }
+                // The connection drops the indexes afterwards.
+                _ if spec.is_flush() && self.server.drops_indexes((spec, db, &queued.borrowed())) => {
+                    (writes, mixed) = (true, true)
+                }
                 Handler::Write(_) => writes = true,
                 Handler::Read(_) => {}
             }

@@ -1,0 +1,52 @@
+//! The definitions of search indexes, which RDB files do not have.
+
+use super::AdminError;
+use super::pipeline::Pipeline;
+use crate::resp::client::Value;
+use crate::search::command_from_info;
+
+type Command = Vec<Vec<u8>>;
+
+/// The words of a reply. A server without search has none.
+fn listed(node: &mut Pipeline, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, AdminError> {
+    match node.call(args) {
+        Ok(Value::Array(all)) => {
+            Ok(all.into_iter().filter_map(|it| if let Value::Bytes(word) = it { Some(word) } else { None }).collect())
+        }
+        Ok(_) | Err(AdminError::Refused { .. }) => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The commands that define a server's indexes and aliases.
+pub(super) fn definitions(node: &mut Pipeline) -> Result<Vec<Command>, AdminError> {
+    let mut commands = Vec::new();
+    for name in listed(node, &[b"FT._LIST"])? {
+        let info = node.insist(&[b"FT.INFO", &name], true)?;
+        commands.push(command_from_info(&info).unwrap_or_else(|| vec!["FT.CREATE".into(), name.clone(), "...".into()]));
+        let aliases = listed(node, &[b"FT.ALIASLIST", &name])?.into_iter();
+        commands.extend(aliases.map(|alias| vec!["FT.ALIASADD".into(), alias, name.clone()]));
+    }
+    Ok(commands)
+}
+
+/// Drops a server's indexes, and defines others.
+pub(super) fn replace(node: &mut Pipeline, commands: &[Command]) -> Result<(), AdminError> {
+    for name in listed(node, &[b"FT._LIST"])? {
+        node.insist(&[b"FT.DROPINDEX", &name], false)?;
+    }
+    commands
+        .iter()
+        .try_for_each(|command| node.insist(&Vec::from_iter(command.iter().map(Vec::as_slice)), false).map(drop))
+}
+
+/// Lines that say what a file lacks, in the syntax of redis-cli's input.
+pub(super) fn note(commands: &[Command]) -> String {
+    let word = |word: &Vec<u8>| match word.escape_ascii().to_string() {
+        plain if plain.len() == word.len() && !plain.is_empty() && !plain.contains(' ') => plain,
+        escaped => format!("\"{escaped}\""),
+    };
+    let lines = commands.iter().map(|command| Vec::from_iter(command.iter().map(word)).join(" ") + "\n");
+    let head = "the file has no search indexes; to create them again, run:\n";
+    if commands.is_empty() { String::new() } else { head.to_owned() + &String::from_iter(lines) }
+}

@@ -1,0 +1,161 @@
+//! The declarations of the `FT.*` commands. `docs/search.md` has their options.
+
+use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand};
+use crate::level::Level;
+
+const READ: Flags = Flags::READONLY.or(Flags::NOSCRIPT);
+const REMOVE: Flags = Flags::WRITE.or(Flags::NOSCRIPT);
+const DEFINE: Flags = REMOVE.or(Flags::DENYOOM);
+
+const INDEX: Arg = Arg::string("index");
+const ALIAS: Arg = Arg::string("alias");
+const QUERY: Arg = Arg::string("query");
+const SCHEMA: Arg = Arg::word("schema", "SCHEMA");
+const OPTIONS: Arg = Arg::string("option").optional().multiple();
+const FIELDS: Arg = Arg::block(
+    "fields",
+    &[Arg::string("field"), Arg::string("name").after("AS").optional(), Arg::string("type"), OPTIONS],
+)
+.multiple();
+
+const SEARCH: CommandSpec = CommandSpec {
+    since: "8.0.0",
+    level: Level::SEARCH,
+    group: Group::Search,
+    handler: Handler::Server(ServerCommand::Search),
+    ..CommandSpec::BASE
+};
+
+/// The commands of this family.
+pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "FT._LIST",
+        arity: Arity::exactly(1),
+        flags: READ,
+        summary: "Lists the search indexes.",
+        complexity: "O(N) where N is the number of indexes",
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.AGGREGATE",
+        arity: Arity::at_least(3),
+        flags: READ,
+        summary: "Groups, sorts and transforms the documents that match a query.",
+        complexity: "O(N) where N is the number of matches",
+        args: &[INDEX, QUERY, Arg::string("step").optional().multiple()],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.ALIASADD",
+        arity: Arity::exactly(3),
+        flags: DEFINE,
+        summary: "Gives an index another name.",
+        complexity: "O(1)",
+        args: &[ALIAS, INDEX],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.ALIASDEL",
+        arity: Arity::exactly(2),
+        flags: REMOVE,
+        summary: "Removes an alias.",
+        complexity: "O(1)",
+        args: &[ALIAS],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.ALIASLIST",
+        arity: Arity::exactly(2),
+        flags: READ,
+        summary: "Lists the aliases of an index.",
+        complexity: "O(N) where N is the number of aliases",
+        args: &[INDEX],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.ALIASUPDATE",
+        arity: Arity::exactly(3),
+        flags: DEFINE,
+        summary: "Adds an alias, or points it at another index.",
+        complexity: "O(1)",
+        args: &[ALIAS, INDEX],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.ALTER",
+        arity: Arity::at_least(6),
+        flags: DEFINE,
+        summary: "Adds fields to an index.",
+        complexity: "O(N) in the background, where N is the number of keys",
+        args: &[INDEX, SCHEMA, Arg::word("add", "ADD"), FIELDS],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.CREATE",
+        arity: Arity::at_least(5),
+        flags: DEFINE,
+        summary: "Creates a search index over hashes or JSON documents.",
+        complexity: "O(N) in the background, where N is the number of keys",
+        args: &[INDEX, OPTIONS, SCHEMA, FIELDS],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.CURSOR",
+        arity: Arity::at_least(4),
+        flags: READ,
+        summary: "Reads or deletes the cursor of an aggregation.",
+        complexity: "O(N) where N is the number of rows",
+        args: &[
+            Arg::one_of("action", &[Arg::word("read", "READ"), Arg::word("del", "DEL")]),
+            INDEX,
+            Arg::integer("cursor"),
+            Arg::COUNT,
+        ],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.DROP",
+        arity: Arity::at_least(2),
+        flags: REMOVE.or(Flags::DANGEROUS),
+        summary: "Drops an index and deletes its documents.",
+        complexity: "O(N) where N is the number of documents",
+        args: &[INDEX, Arg::word("keepdocs", "KEEPDOCS").optional()],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.DROPINDEX",
+        arity: Arity::at_least(2),
+        flags: REMOVE.or(Flags::DANGEROUS),
+        summary: "Drops an index, and with DD deletes its documents.",
+        complexity: "O(N) where N is the number of documents",
+        args: &[INDEX, Arg::word("dd", "DD").optional()],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.INFO",
+        arity: Arity::exactly(2),
+        flags: READ,
+        summary: "Returns the definition, the size and the progress of an index.",
+        complexity: "O(N) where N is the number of fields",
+        args: &[INDEX],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.SEARCH",
+        arity: Arity::at_least(3),
+        flags: READ,
+        summary: "Returns the documents that match a query.",
+        complexity: "O(N) where N is the number of matches",
+        args: &[INDEX, QUERY, OPTIONS],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.TAGVALS",
+        arity: Arity::exactly(3),
+        flags: READ,
+        summary: "Returns the distinct values of a TAG field.",
+        complexity: "O(N) where N is the number of tags",
+        args: &[INDEX, Arg::string("field")],
+        ..SEARCH
+    },
+];

@@ -1,0 +1,165 @@
+//! The expressions of APPLY and FILTER.
+
+use std::cmp::Ordering;
+
+use super::functions::{FUNCTIONS, Function};
+use crate::search::budget::Budget;
+use crate::search::error::{Result, invalid, quoted};
+use crate::search::query::scanner::Scanner;
+use crate::search::text::take_escaped;
+use crate::search::value::{Value, parse_number};
+
+/// By precedence, loosest first.
+const OPERATORS: [&[&str]; 6] =
+    [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
+
+/// Finds the column of a property.
+pub(in crate::search) type Resolve<'r> = dyn FnMut(&[u8]) -> Result<usize> + 'r;
+
+pub(in crate::search) enum Expression {
+    Constant(Value),
+    Column(usize),
+    Not(Box<Expression>),
+    /// Operators of one precedence, applied from the left. A tree of them could be too deep to evaluate.
+    Chain(Box<Expression>, Vec<(&'static str, Expression)>),
+    Call(&'static Function, Vec<Expression>),
+}
+
+impl Expression {
+    pub(in crate::search) fn parse(scanner: &mut Scanner<'_>, resolve: &mut Resolve<'_>) -> Result<Self> {
+        let expression = Self::chain(scanner, 0, resolve)?;
+        if scanner.peek().is_none() { Ok(expression) } else { scanner.error("expected an operator") }
+    }
+
+    fn chain(scanner: &mut Scanner<'_>, precedence: usize, resolve: &mut Resolve<'_>) -> Result<Self> {
+        let Some(operators) = OPERATORS.get(precedence) else {
+            scanner.enter()?;
+            return Self::operand(scanner, resolve).inspect(|_| scanner.leave());
+        };
+        let (first, mut rest) = (Self::chain(scanner, precedence + 1, resolve)?, Vec::new());
+        while let Some(operator) = operators.iter().find(|operator| scanner.accept(operator)) {
+            rest.push((*operator, Self::chain(scanner, precedence + 1, resolve)?));
+        }
+        Ok(if rest.is_empty() { first } else { Self::Chain(Box::new(first), rest) })
+    }
+
+    fn operand(scanner: &mut Scanner<'_>, resolve: &mut Resolve<'_>) -> Result<Self> {
+        if let Some(sign) = ["!", "-", "+"].into_iter().find(|sign| scanner.accept(sign)) {
+            let (operand, zero) = (Self::chain(scanner, OPERATORS.len(), resolve)?, Self::Constant(Value::Number(0.0)));
+            return Ok(if sign == "!" {
+                Self::Not(Box::new(operand))
+            } else {
+                Self::Chain(Box::new(zero), vec![(sign, operand)])
+            });
+        }
+        if scanner.accept("(") {
+            let inner = Self::chain(scanner, 0, resolve)?;
+            return scanner.expect(")").map(|()| inner);
+        }
+        if scanner.accept("@") {
+            return resolve(&scanner.word()?).map(Self::Column);
+        }
+        if let Some(value) = scanner.parameter()? {
+            return Ok(Self::Constant(Value::Text(value.to_vec())));
+        }
+        if let Some(mut text) = scanner.in_quotes() {
+            return Ok(Self::Constant(Value::Text(take_escaped(&mut text, |_| true))));
+        }
+        let text = scanner.rest;
+        let is_in_number = |&at: &usize| match text[at] {
+            b'+' | b'-' => text[..at].last().is_some_and(|it| it.eq_ignore_ascii_case(&b'e')),
+            byte => byte.is_ascii_alphanumeric() || byte == b'.',
+        };
+        let (digits, rest) = text.split_at((0..text.len()).take_while(is_in_number).count());
+        if let Some(number) = parse_number(digits) {
+            scanner.rest = rest;
+            return Ok(Self::Constant(Value::Number(number)));
+        }
+        match scanner.word()?.to_ascii_lowercase() {
+            name if name == b"null" => Ok(Self::Constant(Value::Null)),
+            name => Self::call(&name, scanner, resolve),
+        }
+    }
+
+    fn call(name: &[u8], scanner: &mut Scanner<'_>, resolve: &mut Resolve<'_>) -> Result<Self> {
+        let Some(function) = FUNCTIONS.iter().find(|function| function.name.as_bytes() == name) else {
+            return scanner.error(format!("Unknown function name '{}'", quoted(name)));
+        };
+        let mut args = scanner.expect("(").map(|()| Vec::new())?;
+        while !scanner.accept(")") {
+            if !args.is_empty() {
+                scanner.expect(",")?;
+            }
+            args.push(Self::chain(scanner, 0, resolve)?);
+        }
+        if !function.arity.contains(&args.len()) {
+            return scanner.error(format!("wrong number of arguments for function '{}'", function.name));
+        }
+        Ok(Self::Call(function, args))
+    }
+
+    pub(super) fn evaluate(&self, row: &[Value], budget: &Budget) -> Result<Value> {
+        let value = match self {
+            Self::Constant(value) => value.clone(),
+            Self::Column(column) => row[*column].clone(),
+            Self::Not(operand) => Value::from(!operand.evaluate(row, budget)?.is_true()),
+            Self::Chain(first, rest) => {
+                rest.iter().try_fold(first.evaluate(row, budget)?, |left, (operator, right)| {
+                    match (*operator, left.is_true()) {
+                        ("||", is_true @ true) | ("&&", is_true @ false) => Ok(is_true.into()),
+                        _ => apply(operator, &left, &right.evaluate(row, budget)?),
+                    }
+                })?
+            }
+            Self::Call(function, args) if function.name == "case" => {
+                args[if args[0].evaluate(row, budget)?.is_true() { 1 } else { 2 }].evaluate(row, budget)?
+            }
+            Self::Call(function, args) => {
+                let kept = |arg: &Self| arg.evaluate(row, budget).and_then(|it| budget.keep(it.bytes()).map(|()| it));
+                let args = args.iter().map(kept).collect::<Result<Vec<Value>>>()?;
+                budget.release(args.iter().map(Value::bytes).sum());
+                match (function.run)(&args) {
+                    Some(value) => value,
+                    None if args.iter().any(Value::is_missing) => Value::Null,
+                    None => return invalid(format!("Invalid argument for function '{}'", function.name)),
+                }
+            }
+        };
+        budget.spend(1 + value.bytes() / 64).map(|()| value)
+    }
+}
+
+/// Arithmetic on a missing value gives null, and such a value is neither less nor greater than another.
+fn apply(operator: &str, left: &Value, right: &Value) -> Result<Value> {
+    let numbers = left.number().zip(right.number());
+    let compare = |holds: fn(Ordering) -> bool| match (left, right, numbers) {
+        _ if left.is_missing() != right.is_missing() => Ok(Value::from(operator == "!=")),
+        (Value::Number(_), _, Some((one, other))) | (_, Value::Number(_), Some((one, other))) => {
+            Ok(holds(one.partial_cmp(&other).unwrap_or(Ordering::Equal)).into())
+        }
+        (Value::Number(_), ..) | (_, Value::Number(_), _) if !matches!(operator, "==" | "!=") => {
+            invalid("Error converting string to number")
+        }
+        _ => Ok(holds(left.cmp(right)).into()),
+    };
+    let compute = |operation: fn(f64, f64) -> f64| match numbers {
+        Some((one, other)) => Ok(Value::Number(operation(one, other))),
+        None if left.is_missing() || right.is_missing() => Ok(Value::Null),
+        None => invalid(format!("Could not convert an operand of `{operator}` to a number")),
+    };
+    match operator {
+        "==" => compare(Ordering::is_eq),
+        "!=" => compare(Ordering::is_ne),
+        "<" => compare(Ordering::is_lt),
+        "<=" => compare(Ordering::is_le),
+        ">" => compare(Ordering::is_gt),
+        ">=" => compare(Ordering::is_ge),
+        "+" => compute(|one, other| one + other),
+        "-" => compute(|one, other| one - other),
+        "*" => compute(|one, other| one * other),
+        "/" => compute(|one, other| one / other),
+        "%" => compute(|one, other| one % other),
+        "^" => compute(libm::pow),
+        _ => Ok(right.is_true().into()),
+    }
+}

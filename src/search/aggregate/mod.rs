@@ -1,0 +1,6 @@
+//! What FT.AGGREGATE does with rows.
+
+pub(super) mod expression;
+mod functions;
+pub(super) mod groups;
+pub(super) mod steps;

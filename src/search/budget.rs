@@ -1,0 +1,54 @@
+//! The time and memory that one query may use.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use super::error::{Result, SearchError, invalid};
+use crate::clock;
+
+/// The time of a query without TIMEOUT.
+pub(crate) const TIME_DEFAULT: Duration = Duration::from_secs(5);
+/// For the matches and rows of one query, and for all cursors of a node.
+pub(crate) const MEMORY_MAX_BYTES: usize = 256 << 20;
+/// The clock is read once in so many steps.
+const STEPS_PER_CHECK: usize = 1024;
+
+pub(crate) struct Budget {
+    pub(crate) deadline: Instant,
+    steps: Cell<usize>,
+    bytes: Cell<usize>,
+}
+
+impl Budget {
+    pub(crate) fn new(time: Duration) -> Self {
+        Self::until(clock::instant() + time)
+    }
+
+    pub(crate) fn until(deadline: Instant) -> Self {
+        Self { deadline, steps: Cell::new(0), bytes: Cell::new(0) }
+    }
+
+    /// Charges work. A step is about one comparison or distance.
+    #[inline]
+    pub(crate) fn spend(&self, steps: usize) -> Result<()> {
+        self.steps.set(self.steps.get() + steps);
+        if self.steps.get() < STEPS_PER_CHECK {
+            return Ok(());
+        }
+        self.steps.set(0);
+        if clock::instant() < self.deadline { Ok(()) } else { Err(SearchError::TimedOut) }
+    }
+
+    /// Charges memory, and the work of filling it.
+    pub(super) fn keep(&self, bytes: usize) -> Result<()> {
+        self.bytes.set(self.bytes.get() + bytes);
+        if self.bytes.get() > MEMORY_MAX_BYTES {
+            return invalid(format!("the query needs more than {} MiB of memory", MEMORY_MAX_BYTES >> 20));
+        }
+        self.spend(1 + bytes / 64)
+    }
+
+    pub(super) fn release(&self, bytes: usize) {
+        self.bytes.set(self.bytes.get().saturating_sub(bytes));
+    }
+}

@@ -1,0 +1,79 @@
+//! Finds and checks the values of a field in a document.
+
+use std::borrow::Cow;
+
+use crate::search::content::{Content, field_of, select};
+use crate::search::error::{Result, invalid, quoted};
+use crate::search::schema::field::{Field, Kind};
+use crate::search::value::{parse_number, parse_point};
+use crate::types::geo::score_of;
+use crate::types::json::Value;
+
+/// What a document has for one field.
+#[derive(Default)]
+pub(super) struct Extracted<'c> {
+    pub(super) is_present: bool,
+    /// Texts, or the bytes of vectors.
+    pub(super) strings: Vec<Cow<'c, [u8]>>,
+    pub(super) numbers: Vec<f64>,
+}
+
+impl<'c> Extracted<'c> {
+    pub(super) fn of(field: &Field, content: &'c Content) -> Result<Self> {
+        let mut found = Self::default();
+        match content {
+            Content::Hash(fields) => {
+                if let Some(text) = field_of(fields, &field.path) {
+                    found.is_present = true;
+                    found.add_text(field, text.into())?;
+                }
+            }
+            Content::Json(document) => {
+                for value in select(document.root(), &field.path)? {
+                    found.is_present = true;
+                    match &*value {
+                        Value::Array(array) if field.vector.is_none() => {
+                            array.iter().try_for_each(|element| found.add_json(field, element))?;
+                        }
+                        value => found.add_json(field, value)?,
+                    }
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    fn add_text(&mut self, field: &Field, text: Cow<'c, [u8]>) -> Result<()> {
+        let (number, what) = match field.kind {
+            Kind::Numeric => (parse_number(&text), "numeric value"),
+            Kind::Geo => (parse_point(&text).map(score_of), "geo coordinates"),
+            Kind::Tag | Kind::Text | Kind::Vector => {
+                field.vector.map_or(Ok(()), |vector| vector.space.check(&text))?;
+                self.strings.push(text);
+                return Ok(());
+            }
+        };
+        self.numbers.extend(number);
+        if number.is_some() { Ok(()) } else { invalid(format!("Invalid {what}: '{}'", quoted(&text))) }
+    }
+
+    fn add_json(&mut self, field: &Field, value: &Value) -> Result<()> {
+        let text = match (field.kind, value) {
+            (_, Value::Null) => return Ok(()),
+            (Kind::Tag, Value::Bool(is_true)) => Some(is_true.to_string().into_bytes()),
+            (Kind::Tag | Kind::Text | Kind::Geo, Value::String(text)) => Some(text.as_bytes().to_vec()),
+            (Kind::Vector, Value::Array(array)) => {
+                field.vector.and_then(|vector| vector.space.encode(&mut array.iter().map(Value::as_f64)))
+            }
+            (Kind::Numeric, _) if let Some(number) = value.as_f64() => {
+                self.numbers.push(number);
+                return Ok(());
+            }
+            _ => None,
+        };
+        match text {
+            Some(text) => self.add_text(field, text.into()),
+            None => invalid(format!("Invalid JSON type: this {} does not fit the field", value.type_name())),
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Parses what follows the name of a TAG, NUMERIC, GEO or VECTOR field, and attributes.
+
+use super::scanner::{Scanner, literal_glob};
+use super::syntax::{Neighbours, Node, Term};
+use crate::search::arguments::Arguments;
+use crate::search::error::{Result, invalid, quoted, unsupported};
+use crate::search::schema::definition::Definition;
+use crate::search::schema::field::{Field, Flag, RESULTS_MAX};
+use crate::search::text::{lowercase, take_escaped};
+use crate::search::value::{ordinal, parse_number, point};
+use crate::search::vectors::nearest::Target;
+
+pub(super) const NEEDS_INDEX_EMPTY: &str =
+    "Use `INDEXEMPTY` in field creation in order to index and query for empty strings";
+/// As in Redis, a shorter prefix or suffix matches nothing.
+const AFFIX_MIN_BYTES: usize = 2;
+const UNITS: &[(&str, f64)] = &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)];
+const TRUTHS: &[(&str, bool)] = &[("true", true), ("false", false), ("1", true), ("0", false)];
+
+/// The term for a text with a star before it, behind it, or both.
+pub(super) fn affix(is_suffix: bool, text: &[u8], is_prefix: bool) -> Option<Term> {
+    let star = |has_star: bool| b"*".repeat(has_star.into());
+    (text.len() >= AFFIX_MIN_BYTES)
+        .then(|| Term::Pattern([star(is_suffix), literal_glob(text), star(is_prefix)].concat()))
+}
+
+pub(super) fn circle(field: usize, args: &mut Arguments<'_>) -> Result<Node> {
+    let center = parse_number(args.value("the longitude")?).zip(parse_number(args.value("the latitude")?));
+    let Some(center) = center.and_then(|(longitude, latitude)| point(longitude, latitude)) else {
+        return invalid("Invalid GeoFilter lat/lon");
+    };
+    Ok(Node::Circle(field, center, args.amount("the radius")? * args.choice("the unit", UNITS)?))
+}
+
+impl Neighbours {
+    fn set(&mut self, name: &str, value: &[u8]) -> Result<()> {
+        let args = &mut Arguments(&[value]);
+        match name {
+            "AS" | "YIELD_DISTANCE_AS" => self.alias = Some(value.to_vec()),
+            "EF_RUNTIME" => self.target.ef_runtime = args.integer(name, 1..=RESULTS_MAX)?,
+            "EPSILON" => self.target.epsilon = args.amount(name)?,
+            "HYBRID_POLICY" => self.target.is_exact = args.choice(name, &[("ADHOC_BF", true), ("BATCHES", false)])?,
+            // They allow shortcuts that a filtered walk has no need for.
+            "BATCH_SIZE" | "SHARD_K_RATIO" => _ = args.amount(name)?,
+            _ => return unsupported(format!("the vector attribute {name}")),
+        }
+        Ok(())
+    }
+}
+
+impl Scanner<'_> {
+    /// The tags behind a `{`.
+    pub(super) fn tags(&mut self, field: Option<&Field>) -> Result<Vec<Term>> {
+        let (mut terms, has) = (Vec::new(), |flag| field.is_none_or(|field| field.has(flag)));
+        let cased = |text: Vec<u8>| if has(Flag::CaseSensitive) { text } else { lowercase(&text) };
+        loop {
+            self.enter()?;
+            if let Some(glob) = self.wildcard()? {
+                terms.push(Term::Pattern(cased(glob)));
+            } else {
+                match (self.accept("*"), cased(self.tag()?), self.accept("*")) {
+                    (false, tag, false) if tag.is_empty() && !has(Flag::IndexEmpty) => {
+                        return invalid(NEEDS_INDEX_EMPTY);
+                    }
+                    (false, tag, false) => terms.push(Term::Exact(tag)),
+                    (is_suffix, tag, is_prefix) => terms.extend(affix(is_suffix, &tag, is_prefix)),
+                }
+            }
+            self.leave();
+            if !self.accept("|") {
+                return self.expect("}").map(|()| terms);
+            }
+        }
+    }
+
+    fn tag(&mut self) -> Result<Vec<u8>> {
+        if let Some(value) = self.parameter()? {
+            return Ok(value.to_vec());
+        }
+        if let Some(mut text) = self.in_quotes() {
+            return Ok(take_escaped(&mut text, |_| true));
+        }
+        let words = std::iter::from_fn(|| {
+            self.peek();
+            let word = take_escaped(&mut self.rest, |byte| !b"{}|*".contains(&byte) && !byte.is_ascii_whitespace());
+            Some(word).filter(|word| !word.is_empty())
+        });
+        let tag = Vec::from_iter(words).join(&b' ');
+        if tag.is_empty() { self.error("expected a tag") } else { Ok(tag) }
+    }
+
+    /// The ordinal of a number, and 1 if a `(` excludes it.
+    pub(super) fn bound(&mut self) -> Result<(u64, u64)> {
+        let (is_open, is_negated, before) = (self.accept("("), self.accept("-"), self.rest);
+        self.accept("+");
+        let text = self.value()?;
+        let Some(number) = parse_number(text.strip_prefix(b"(").unwrap_or(&text)) else {
+            self.rest = before;
+            return self.error("expected a number");
+        };
+        Ok((ordinal(if is_negated { -number } else { number }), (is_open || text[0] == b'(').into()))
+    }
+
+    /// The numbers behind a `[`.
+    pub(super) fn range(&mut self, field: usize) -> Result<Node> {
+        let min = self.bound()?;
+        self.accept(",");
+        let max = if self.peek() == Some(b']') { min } else { self.bound()? };
+        self.expect("]").map(|()| Node::Range(field, min.0 + min.1, max.0 - max.1))
+    }
+
+    /// An operator and a number.
+    pub(super) fn comparison(&mut self, field: usize) -> Result<Node> {
+        let Some(operator) = ["==", "!=", "<=", ">=", "<", ">"].into_iter().find(|it| self.accept(it)) else {
+            return self.error("expected `:` after the name of a field");
+        };
+        let (number, range) = (self.bound()?.0, |min, max| Node::Range(field, min, max));
+        Ok(match operator {
+            "==" => range(number, number),
+            "!=" => Node::Not(Box::new(range(number, number))),
+            "<=" => range(0, number),
+            "<" => range(0, number - 1),
+            ">=" => range(number, u64::MAX),
+            _ => range(number + 1, u64::MAX),
+        })
+    }
+
+    /// The center and the radius behind a `[`.
+    pub(super) fn circle(&mut self, field: usize) -> Result<Node> {
+        let mut next = || self.value().inspect(|_| _ = self.accept(","));
+        let node = circle(field, &mut Arguments(&[&next()?, &next()?, &next()?, &next()?]))?;
+        self.expect("]").map(|()| node)
+    }
+
+    /// What follows the `[` behind a vector field.
+    pub(super) fn vector_range(&mut self, definition: &Definition, field: usize) -> Result<Node> {
+        self.expect("VECTOR_RANGE")?;
+        let radius = Arguments(&[&self.value()?]).amount("VECTOR_RANGE")?;
+        let within = self.neighbours(definition, field, usize::MAX, radius)?;
+        self.expect("]").map(|()| Node::Within(Box::new(within)))
+    }
+
+    /// What follows `=>[`.
+    pub(super) fn nearest(&mut self, definition: &Definition) -> Result<Neighbours> {
+        self.expect("KNN")?;
+        let count = Arguments(&[&self.value()?]).integer("KNN", 0..=RESULTS_MAX)?;
+        let field = self.expect("@").and_then(|()| self.field(definition))?;
+        let mut nearest = self.neighbours(definition, field, count, f64::INFINITY)?;
+        nearest.alias = Some([b"__", &definition.fields[field].name[..], b"_score"].concat());
+        while !self.accept("]") {
+            nearest.set(&quoted(&self.word()?).to_ascii_uppercase(), &self.value()?)?;
+        }
+        self.attributes(&mut |name, value| nearest.set(name, value))?;
+        Ok(nearest)
+    }
+
+    fn neighbours(&mut self, definition: &Definition, field: usize, count: usize, radius: f64) -> Result<Neighbours> {
+        let Some(options) = definition.fields[field].vector else { return self.error("Expected a VECTOR field") };
+        let Some(bytes) = self.parameter()? else { return self.error("expected a parameter with the vector") };
+        options.space.check(bytes)?;
+        let (vector, ef_runtime, epsilon) = (options.space.vector(bytes), options.ef_runtime, options.epsilon);
+        Ok(Neighbours {
+            field,
+            target: Target { vector, count, radius, ef_runtime, epsilon, is_exact: false },
+            alias: None,
+        })
+    }
+
+    pub(super) fn field(&mut self, definition: &Definition) -> Result<usize> {
+        let (before, name) = (self.rest, self.word()?);
+        definition.field(&name).map(Ok).unwrap_or_else(|| {
+            self.rest = before;
+            self.error(format!("Unknown field `{}`", quoted(&name)))
+        })
+    }
+
+    /// Any `=>{$name: value; …}`. Names are given in upper case.
+    fn attributes(&mut self, set: &mut dyn FnMut(&str, &[u8]) -> Result<()>) -> Result<()> {
+        while self.accept_all(&["=>", "{"]) {
+            while !self.accept("}") {
+                let name = self.expect("$").and_then(|()| self.word())?;
+                self.expect(":")?;
+                set(&quoted(&name).to_ascii_uppercase(), &self.value()?)?;
+                self.accept(";");
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the attributes that follow a node.
+    pub(super) fn with_attributes(&mut self, mut node: Option<Node>) -> Result<Option<Node>> {
+        let mut weight = None;
+        self.attributes(&mut |name, value| {
+            let args = &mut Arguments(&[value]);
+            match (name, &mut node) {
+                ("WEIGHT", _) => weight = Some(args.amount(name)?),
+                (_, Some(Node::Within(within))) => within.set(name, value)?,
+                ("SLOP", Some(Node::And(_, proximity))) => proximity.slop = slop(args)?,
+                ("INORDER", Some(Node::And(_, proximity))) => proximity.is_ordered = args.choice(name, TRUTHS)?,
+                // A single word is in order, and has no gaps.
+                ("SLOP" | "INORDER", _) => {}
+                ("PHONETIC", _) if !args.choice(name, TRUTHS)? => {}
+                _ => return unsupported(format!("the attribute {name}")),
+            }
+            Ok(())
+        })?;
+        Ok(if let Some(weight) = weight { node.map(|node| Node::Weighted(Box::new(node), weight)) } else { node })
+    }
+}
+
+pub(super) fn slop(args: &mut Arguments<'_>) -> Result<Option<usize>> {
+    if args.accept("-1") { Ok(None) } else { args.integer("SLOP", 0..=u32::MAX as usize).map(Some) }
+}

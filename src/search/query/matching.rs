@@ -1,0 +1,245 @@
+//! Finds the documents that match a query, as bitmaps. Positions and frequencies come from each document's own list of terms.
+
+use std::collections::BTreeMap;
+
+use hashbrown::HashMap;
+use roaring::RoaringBitmap;
+
+use super::syntax::{Neighbours, Node, Proximity, Term};
+use crate::search::budget::Budget;
+use crate::search::error::Result;
+use crate::search::index::Index;
+use crate::search::index::terms::GAP;
+use crate::search::schema::field::{Flag, Kind};
+use crate::search::text::Language;
+use crate::search::value::ordinal;
+use crate::search::vectors::nearest::Near;
+use crate::types::geo::{Functions, Point, Shape, point_of};
+
+/// The positions between two values of an array, as in Redis.
+const GAP_POSITIONS: usize = 100;
+/// What is kept for each term of a word, besides its name.
+const EXPANSION_BYTES: usize = 160;
+
+/// The matches of a node, and of those in it that have words.
+pub(in crate::search) struct Matched<'q> {
+    pub(super) node: &'q Node,
+    pub(in crate::search) documents: RoaringBitmap,
+    pub(super) children: Vec<Matched<'q>>,
+    /// The [expansions](Matcher::expansions) of a word.
+    expansions: std::ops::Range<usize>,
+}
+
+/// An occurrence of a query's word in a document.
+#[derive(Clone, Copy)]
+pub(super) struct Hit {
+    pub(super) expansion: usize,
+    position: usize,
+    /// That of its field.
+    pub(super) weight: f64,
+}
+
+impl Matched<'_> {
+    /// Those of a document's hits that belong to this word.
+    pub(super) fn own<'h>(&self, hits: &'h [Hit]) -> &'h [Hit] {
+        let start = |of: usize| hits.partition_point(|hit| hit.expansion < of);
+        &hits[start(self.expansions.start)..start(self.expansions.end)]
+    }
+
+    /// For each child that matches a document with words, their positions in ascending order.
+    pub(super) fn positions(&self, document: u32, hits: &[Hit]) -> Vec<Vec<usize>> {
+        let of_child = |child: &Self| {
+            let mut all = child.positions(document, hits).concat();
+            all.extend(child.own(hits).iter().map(|hit| hit.position));
+            all.sort_unstable();
+            Some(all).filter(|all| !all.is_empty())
+        };
+        self.children.iter().filter(|child| child.documents.contains(document)).filter_map(of_child).collect()
+    }
+}
+
+impl Proximity {
+    /// Whether one position of each list can be chosen, near enough to each other.
+    fn holds(self, lists: &[Vec<usize>], budget: &Budget) -> Result<bool> {
+        let span_max = self.slop.map_or(usize::MAX, |slop| slop + lists.len().saturating_sub(1));
+        let from = |list: &Vec<usize>, least: usize| list.get(list.partition_point(|&at| at < least)).copied();
+        for &start in lists.iter().take(if self.is_ordered { 1 } else { usize::MAX }).flatten() {
+            budget.spend(lists.len())?;
+            let end = if self.is_ordered {
+                lists[1..].iter().try_fold(start, |last, list| from(list, last + 1))
+            } else {
+                lists.iter().try_fold(start, |end, list| Some(end.max(from(list, start)?)))
+            };
+            if end.is_some_and(|end| end - start <= span_max) {
+                return Ok(true);
+            }
+        }
+        Ok(lists.is_empty())
+    }
+}
+
+/// One query's work on one index.
+pub(in crate::search) struct Matcher<'q> {
+    pub(in crate::search) index: &'q Index,
+    /// The documents that count, unless all do.
+    pub(in crate::search) scope: Option<&'q RoaringBitmap>,
+    pub(in crate::search) budget: &'q Budget,
+    language: Language,
+    /// The TEXT fields.
+    pub(super) texts: Vec<usize>,
+    /// The names of the terms and stems that the words stand for, word by word.
+    pub(super) expansions: Vec<Vec<u8>>,
+    /// The expansions that a term of a field belongs to.
+    wanted: HashMap<(usize, u32), Vec<usize>>,
+    /// The documents with each name, if they are counted.
+    pub(super) frequencies: Option<BTreeMap<Vec<u8>, RoaringBitmap>>,
+    /// By alias and document.
+    pub(in crate::search) distances: BTreeMap<&'q [u8], HashMap<u32, f64>>,
+}
+
+impl<'q> Matcher<'q> {
+    pub(in crate::search) fn new(
+        index: &'q Index,
+        scope: Option<&'q RoaringBitmap>,
+        language: Language,
+        budget: &'q Budget,
+    ) -> Self {
+        let fields = &index.definition.fields;
+        let texts = (0..fields.len()).filter(|&field| fields[field].kind == Kind::Text).collect();
+        let (expansions, wanted, distances) = Default::default();
+        Self { index, scope, budget, language, texts, expansions, wanted, frequencies: None, distances }
+    }
+
+    /// The result can have documents outside the scope.
+    pub(in crate::search) fn find(&mut self, node: &'q Node) -> Result<Matched<'q>> {
+        let (live, columns, first) = (&self.index.live, &self.index.columns, self.expansions.len());
+        let mut matched = Matched { node, documents: RoaringBitmap::new(), children: Vec::new(), expansions: 0..0 };
+        let mut child = |node: &'q Node| -> Result<RoaringBitmap> {
+            let child = self.find(node)?;
+            if child.expansions.is_empty() && child.children.is_empty() {
+                return Ok(child.documents);
+            }
+            self.budget.keep(size_of_val(&child) + child.documents.serialized_size())?;
+            Ok(matched.children.push_mut(child).documents.clone())
+        };
+        matched.documents = match node {
+            Node::And(nodes, _) => {
+                nodes[1..].iter().try_fold(child(&nodes[0])?, |all, it| child(it).map(|it| all & it))?
+            }
+            Node::Or(nodes) => nodes.iter().try_fold(RoaringBitmap::new(), |all, it| child(it).map(|it| all | it))?,
+            Node::Weighted(node, _) => child(node)?,
+            Node::Optional(node) => child(node).map(|_| live.clone())?,
+            Node::Not(node) => live - self.find(node)?.documents,
+            Node::All => live.clone(),
+            Node::Nothing => RoaringBitmap::new(),
+            Node::Missing(field) => live - &columns[*field].present,
+            Node::Word(fields, term) => {
+                self.word(fields, term).inspect(|_| matched.expansions = first..self.expansions.len())?
+            }
+            Node::Tags(field, tags) => self.tags(*field, tags)?,
+            Node::Range(field, min, max) => self.bitmap(columns[*field].numbers.between(*min, *max).collect())?,
+            Node::Circle(field, center, radius) => self.circle(*field, *center, Shape::Circle(*radius))?,
+            Node::Within(within) => {
+                let found = self.nearest(within, self.scope)?;
+                self.bitmap(found.iter().map(|near| near.1).collect())?
+            }
+        };
+        self.budget.spend(1 + matched.documents.serialized_size() / 64)?;
+        if let Node::And(_, proximity) = node
+            && *proximity != Proximity::default()
+            && matched.children.len() > 1
+        {
+            for document in std::mem::take(&mut matched.documents) {
+                if proximity.holds(&matched.positions(document, &self.hits(document)?), self.budget)? {
+                    matched.documents.insert(document);
+                }
+            }
+        }
+        Ok(matched)
+    }
+
+    fn bitmap(&self, mut documents: Vec<u32>) -> Result<RoaringBitmap> {
+        documents.sort_unstable();
+        self.budget.spend(documents.len()).map(|()| documents.into_iter().collect())
+    }
+
+    fn tags(&self, field: usize, tags: &[Term]) -> Result<RoaringBitmap> {
+        let (terms, mut documents) = (&self.index.columns[field].terms, RoaringBitmap::new());
+        let mut add = |_: &[u8], term| {
+            terms.postings(term).add_to(&mut documents);
+            Ok(())
+        };
+        tags.iter().try_for_each(|tag| tag.expand(terms, None, self.budget, &mut add))?;
+        Ok(documents)
+    }
+
+    pub(super) fn word(&mut self, fields: &[usize], word: &Term) -> Result<RoaringBitmap> {
+        // Names are numbered in their order, so that all shards add up a score in the same order.
+        let (mut documents, mut named) = (RoaringBitmap::new(), BTreeMap::<Vec<u8>, Vec<(usize, u32)>>::new());
+        for &field in fields {
+            let language = (!self.index.definition.fields[field].has(Flag::NoStem)).then_some(self.language);
+            word.expand(&self.index.columns[field].terms, language, self.budget, &mut |name, term| {
+                named.entry(name.to_vec()).or_default().push((field, term));
+                self.budget.keep(EXPANSION_BYTES + name.len())
+            })?;
+        }
+        for (name, terms) in named {
+            let all = self.frequencies.as_mut().map_or(&mut documents, |all| all.entry(name.clone()).or_default());
+            for (field, term) in terms {
+                self.index.columns[field].terms.postings(term).add_to(all);
+                self.wanted.entry((field, term)).or_default().push(self.expansions.len());
+            }
+            self.expansions.push(name);
+        }
+        Ok(documents)
+    }
+
+    fn circle(&self, field: usize, center: Point, circle: Shape) -> Result<RoaringBitmap> {
+        let (numbers, mut documents) = (&self.index.columns[field].numbers, Vec::new());
+        let is_inside = |&score: &f64| circle.distance_within(center, point_of(score), Functions::Portable).is_some();
+        for (min, end) in circle.boxes(center, Functions::Portable).into_iter().map(|it| it.scores()) {
+            for document in self.bitmap(numbers.between(ordinal(min), ordinal(end) - 1).collect())? {
+                self.budget.spend(1)?;
+                documents.extend(numbers.of_documents.get(document).iter().any(is_inside).then_some(document));
+            }
+        }
+        self.bitmap(documents)
+    }
+
+    /// The nearest documents in order. Ties go by key.
+    pub(in crate::search) fn nearest(
+        &mut self,
+        wanted: &'q Neighbours,
+        filter: Option<&RoaringBitmap>,
+    ) -> Result<Vec<Near>> {
+        let Some(vectors) = &self.index.columns[wanted.field].vectors else { return Ok(Vec::new()) };
+        let mut found = vectors.nearest(&wanted.target, filter, self.budget)?;
+        found.sort_by(|one, other| {
+            one.0.total_cmp(&other.0).then_with(|| self.index.key(one.1).cmp(self.index.key(other.1)))
+        });
+        found.truncate(wanted.target.count);
+        if let Some(alias) = &wanted.alias {
+            self.budget.keep(2 * size_of_val(&found[..]))?;
+            self.distances.insert(alias, found.iter().map(|near| (near.1, near.0)).collect());
+        }
+        Ok(found)
+    }
+
+    /// Where a document has the words that were found so far, by expansion. Positions run on from one field to the next.
+    pub(super) fn hits(&self, document: u32) -> Result<Vec<Hit>> {
+        let (mut hits, mut position) = (Vec::new(), 0);
+        for &field in &self.texts {
+            let weight = self.index.definition.fields[field].weight;
+            for &term in self.index.columns[field].terms.of_documents.get(document) {
+                position += if term == GAP { GAP_POSITIONS } else { 1 };
+                for &expansion in self.wanted.get(&(field, term)).into_iter().flatten() {
+                    self.budget.keep(size_of::<Hit>())?;
+                    hits.push(Hit { expansion, position, weight });
+                }
+            }
+        }
+        self.budget.release(size_of_val(&hits[..]));
+        hits.sort_by_key(|hit| hit.expansion);
+        self.budget.spend(1 + (position + self.expansions.len()) / 16).map(|()| hits)
+    }
+}

@@ -1,0 +1,9 @@
+//! The query language.
+
+mod clauses;
+mod expansion;
+pub(super) mod matching;
+pub(super) mod parser;
+pub(super) mod scanner;
+pub(super) mod scoring;
+pub(super) mod syntax;

@@ -1,0 +1,172 @@
+//! The relevance of a document to the words of a query.
+
+use std::collections::BTreeMap;
+
+use super::matching::{Hit, Matched, Matcher};
+use super::syntax::Node;
+use crate::codec::{Decode, Encode};
+use crate::search::error::Result;
+use crate::search::index::terms::GAP;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::search) enum Scorer {
+    Bm25,
+    /// The older variant, which ignores the document's length.
+    LegacyBm25,
+    TfIdf,
+    TfIdfByLength,
+    DisMax,
+    DocumentScore,
+}
+
+pub(in crate::search) const SCORERS: &[(&str, Scorer)] = &[
+    ("BM25STD", Scorer::Bm25),
+    ("BM25", Scorer::LegacyBm25),
+    ("TFIDF", Scorer::TfIdf),
+    ("TFIDF.DOCNORM", Scorer::TfIdfByLength),
+    ("DISMAX", Scorer::DisMax),
+    ("DOCSCORE", Scorer::DocumentScore),
+];
+
+/// BM25's saturation. Redis's scores show that it has single precision.
+const K1: f64 = 1.2f32 as f64;
+const B: f64 = 0.75;
+
+/// What scores need to know of all documents. It has only integers, so its sum does not depend on the shards.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub(crate) struct Statistics {
+    documents: u64,
+    /// By field.
+    words: BTreeMap<usize, u64>,
+    /// The number of documents with each term or stem.
+    frequencies: BTreeMap<Vec<u8>, u64>,
+}
+
+impl Statistics {
+    pub(in crate::search) fn of(mut matcher: Matcher<'_>, root: &Node) -> Result<Self> {
+        let (index, scope, mut nodes) = (matcher.index, matcher.scope, Vec::new());
+        matcher.frequencies = Some(BTreeMap::new());
+        root.for_each(&mut |node| nodes.push(node));
+        for node in nodes {
+            if let Node::Word(fields, word) = node {
+                matcher.word(fields, word)?;
+            }
+        }
+        let words = |&field: &usize| {
+            let column = &index.columns[field];
+            (field, scope.map_or(column.word_count, |scope| scope.iter().map(|it| column.words_of(it)).sum()))
+        };
+        let frequencies = matcher.frequencies.into_iter().flatten();
+        Ok(Self {
+            documents: scope.unwrap_or(&index.live).len(),
+            words: matcher.texts.iter().map(words).collect(),
+            frequencies: frequencies
+                .map(|(name, all)| (name, scope.map_or(all.len(), |it| it.intersection_len(&all))))
+                .collect(),
+        })
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.documents += other.documents;
+        other.words.into_iter().for_each(|(field, count)| *self.words.entry(field).or_default() += count);
+        other.frequencies.into_iter().for_each(|(name, count)| *self.frequencies.entry(name).or_default() += count);
+    }
+}
+
+pub(in crate::search) struct Scoring<'s> {
+    matcher: &'s Matcher<'s>,
+    root: &'s Matched<'s>,
+    scorer: Scorer,
+    average_length: f64,
+    /// The inverse document frequency of each expansion.
+    rarities: Vec<f64>,
+}
+
+impl<'s> Scoring<'s> {
+    pub(in crate::search) fn new(
+        matcher: &'s Matcher<'s>,
+        root: &'s Matched<'s>,
+        scorer: Scorer,
+        all: &Statistics,
+    ) -> Self {
+        let (fields, documents) = (&matcher.index.definition.fields, all.documents.max(1) as f64);
+        let length: f64 =
+            all.words.iter().filter_map(|(&at, &count)| Some(fields.get(at)?.weight * count as f64)).sum();
+        let rarity = |name: &Vec<u8>| {
+            // A term may have come since the shards were counted.
+            let count = all.frequencies.get(name).map_or(1, |&count| count.max(1)) as f64;
+            match scorer {
+                Scorer::Bm25 => libm::log(1.0 + (documents - count + 0.5) / (count + 0.5)),
+                _ => libm::log2(1.0 + (documents + 1.0) / count).floor(),
+            }
+        };
+        Self {
+            matcher,
+            root,
+            scorer,
+            average_length: length / documents,
+            rarities: matcher.expansions.iter().map(rarity).collect(),
+        }
+    }
+
+    pub(in crate::search) fn score(&self, document: u32) -> Result<f64> {
+        let (index, hits) = (self.matcher.index, self.matcher.hits(document)?);
+        let weighted = |&at: &usize| index.definition.fields[at].weight * index.columns[at].words_of(document) as f64;
+        let length = self.matcher.texts.iter().map(weighted).sum();
+        let sum = self.sum(self.root, document, length, &hits);
+        let divisor = match self.scorer {
+            Scorer::DisMax => return Ok(sum),
+            Scorer::Bm25 | Scorer::DocumentScore => 1.0,
+            Scorer::LegacyBm25 => self.spread(document, &hits),
+            Scorer::TfIdf => self.spread(document, &hits) * self.highest_frequency(document),
+            Scorer::TfIdfByLength => self.spread(document, &hits) * length,
+        };
+        Ok(if sum > 0.0 { index.definition.score * sum / divisor } else { 0.0 })
+    }
+
+    fn sum(&self, matched: &Matched<'_>, document: u32, length: f64, hits: &[Hit]) -> f64 {
+        let of_term = |hits: &[Hit]| {
+            let (rarity, frequency) =
+                (self.rarities[hits[0].expansion], hits.iter().map(|hit| hit.weight).sum::<f64>());
+            match self.scorer {
+                Scorer::Bm25 => {
+                    rarity * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length / self.average_length))
+                }
+                Scorer::LegacyBm25 => rarity * frequency / (frequency + K1 * (0.5 + 0.5 * self.average_length)),
+                Scorer::TfIdf | Scorer::TfIdfByLength => rarity * frequency,
+                Scorer::DisMax | Scorer::DocumentScore => frequency,
+            }
+        };
+        let terms = matched.own(hits).chunk_by(|one, next| one.expansion == next.expansion).map(of_term);
+        let children = matched.children.iter().filter(|child| child.documents.contains(document));
+        let parts = terms.chain(children.map(|child| self.sum(child, document, length, hits)));
+        match matched.node {
+            Node::Weighted(_, weight) => weight * parts.sum::<f64>(),
+            Node::Or(_) | Node::Word(..) if self.scorer == Scorer::DisMax => parts.fold(0.0, f64::max),
+            _ => parts.sum(),
+        }
+    }
+
+    /// The root of the summed squares of the least distances between consecutive words of the query.
+    fn spread(&self, document: u32, hits: &[Hit]) -> f64 {
+        let least = |pair: &[Vec<usize>]| {
+            let around = |&at: &usize| {
+                let before = pair[1].partition_point(|&other| other < at).saturating_sub(1);
+                pair[1][before..].iter().take(2).map(move |other| other.abs_diff(at))
+            };
+            pair[0].iter().flat_map(around).min().unwrap_or(0) as f64
+        };
+        self.root.positions(document, hits).windows(2).map(least).map(|it| it * it).sum::<f64>().sqrt().floor().max(1.0)
+    }
+
+    fn highest_frequency(&self, document: u32) -> f64 {
+        let (index, mut frequencies) = (self.matcher.index, BTreeMap::<&[u8], f64>::new());
+        for &field in &self.matcher.texts {
+            let terms = &index.columns[field].terms;
+            for &term in terms.of_documents.get(document).iter().filter(|&&term| term != GAP) {
+                *frequencies.entry(terms.text(term)).or_default() += index.definition.fields[field].weight;
+            }
+        }
+        frequencies.into_values().fold(0.0, f64::max)
+    }
+}

@@ -1,0 +1,80 @@
+//! The columns of rows, and where their values come from.
+
+use crate::search::arguments::Arguments;
+use crate::search::error::{Result, invalid, quoted};
+use crate::search::schema::definition::Definition;
+use crate::search::schema::field::Kind;
+
+const COLUMNS_MAX: usize = 4096;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Origin {
+    Key,
+    Score,
+    /// The distance with this alias.
+    Distance(Vec<u8>),
+    /// What the index keeps of a field for sorting.
+    Indexed(usize),
+    /// A field or a path of the stored document.
+    Stored(Vec<u8>),
+    /// The same as a number, if it is one.
+    Number(Vec<u8>),
+    Computed,
+}
+
+impl Origin {
+    /// A field by its name in the schema, or else any field or path.
+    pub(super) fn of(index: &Definition, name: &[u8], has_numbers: bool) -> Self {
+        match index.field(name).map(|field| &index.fields[field]) {
+            Some(field) if field.kind == Kind::Numeric && has_numbers => Self::Number(field.path.clone()),
+            Some(field) => Self::Stored(field.path.clone()),
+            None if name == b"__key" => Self::Key,
+            None => Self::Stored(name.to_vec()),
+        }
+    }
+
+    pub(super) fn path(&self) -> Option<&[u8]> {
+        if let Self::Stored(path) | Self::Number(path) = self { Some(path) } else { None }
+    }
+}
+
+/// A column without a name is not in the reply.
+#[derive(Clone, Default)]
+pub(super) struct Columns(pub(super) Vec<(Option<Vec<u8>>, Origin)>);
+
+/// The name of a property without its `@`.
+pub(super) fn bare(name: &[u8]) -> &[u8] {
+    name.strip_prefix(b"@").unwrap_or(name)
+}
+
+pub(super) fn not_loaded<T>(name: &[u8]) -> Result<T> {
+    invalid(format!("Property `{}` not loaded nor in schema", quoted(name)))
+}
+
+impl Columns {
+    pub(super) fn find(&self, name: &[u8]) -> Option<usize> {
+        self.0.iter().position(|column| column.0.as_deref() == Some(name))
+    }
+
+    /// Adds a column, unless there is one of that name.
+    pub(super) fn add(&mut self, name: &[u8], origin: Origin) -> Result<usize> {
+        if self.0.len() >= COLUMNS_MAX {
+            return invalid(format!("a result is limited to {COLUMNS_MAX} properties"));
+        }
+        Ok(self.find(name).unwrap_or_else(|| {
+            self.0.push((Some(name.to_vec()), origin));
+            self.0.len() - 1
+        }))
+    }
+
+    /// Adds those of RETURN or LOAD.
+    pub(super) fn add_all(&mut self, mut args: Arguments<'_>, origin: &dyn Fn(&[u8]) -> Origin) -> Result<()> {
+        if args.0.len() > 3 * COLUMNS_MAX {
+            return invalid(format!("a result is limited to {COLUMNS_MAX} properties"));
+        }
+        while let Some(name) = args.next().map(bare) {
+            self.add(if args.accept("AS") { args.value("AS")? } else { name }, origin(name))?;
+        }
+        Ok(())
+    }
+}

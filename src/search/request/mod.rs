@@ -1,0 +1,179 @@
+//! A parsed FT.SEARCH or FT.AGGREGATE. A search is an aggregation with one sorting step, whose rows are loaded last.
+
+mod columns;
+pub(super) mod part;
+mod pipeline;
+pub(super) mod results;
+
+use std::time::Duration;
+
+use super::aggregate::steps::{Order, Step};
+use super::arguments::{Arguments, unknown};
+use super::budget::TIME_DEFAULT;
+use super::error::{Result, invalid, quoted, unsupported};
+use super::query::parser::Options;
+use super::query::scoring::{SCORERS, Scorer};
+use super::query::syntax::Query;
+use super::schema::definition::Definition;
+use super::schema::field::{Flag, Kind, RESULTS_MAX};
+use super::text::{LANGUAGES, Language};
+use columns::{Origin, bare, not_loaded};
+use pipeline::{Clause, PAGE_DEFAULT, Pipeline, check_count, limit};
+
+/// The longest TIMEOUT, which 0 stands for.
+const TIME_MAX: Duration = Duration::from_secs(600);
+const CURSOR_IDLE_MAX: Duration = Duration::from_secs(300);
+const CURSOR_ROWS_DEFAULT: usize = 1000;
+/// The first columns of a search.
+const SORT_COLUMN: usize = 0;
+const SCORE_COLUMN: usize = 1;
+
+/// What the reply of FT.SEARCH has for each document besides its key.
+#[derive(Clone, Copy, Default)]
+struct Layout {
+    scores: bool,
+    payloads: bool,
+    sort_keys: bool,
+    omits_content: bool,
+}
+
+/// The options that only FT.SEARCH has.
+#[derive(Default)]
+struct Page<'q> {
+    layout: Layout,
+    returned: Option<Arguments<'q>>,
+    sort: Option<(&'q [u8], bool)>,
+    range: Option<std::ops::Range<usize>>,
+    keys: Option<Vec<Vec<u8>>>,
+}
+
+pub(crate) struct Request {
+    query: Query,
+    /// INKEYS.
+    keys: Option<Vec<Vec<u8>>>,
+    language: Language,
+    scorer: Scorer,
+    /// From dialect 3 on, a JSON path gives an array of all its matches.
+    has_arrays: bool,
+    pipeline: Pipeline,
+    /// `None` for an aggregation.
+    layout: Option<Layout>,
+    pub(crate) timeout: Duration,
+    /// The rows of each read, and how long the cursor lasts without one.
+    pub(crate) cursor: Option<(usize, Duration)>,
+}
+
+fn milliseconds(args: &mut Arguments<'_>, of: &str, max: Duration) -> Result<Duration> {
+    let time = Duration::from_millis(args.integer(of, 0..=usize::MAX)? as u64);
+    Ok(if time.is_zero() { max } else { time.min(max) })
+}
+
+impl Request {
+    /// The command's name is in upper case.
+    pub(crate) fn parse(index: &Definition, command: &[&[u8]]) -> Result<Self> {
+        let [name, _, text, rest @ ..] = command else { return invalid("the query is missing") };
+        let (args, is_search) = (&mut Arguments(rest), *name == b"FT.SEARCH");
+        let (mut options, mut page, mut clauses) = (Options::default(), Page::default(), Vec::new());
+        let (mut language, mut scorer, mut timeout) = (index.language, Scorer::Bm25, TIME_DEFAULT);
+        let (mut cursor, mut adds_scores) = (None, false);
+        while let Some(word) = args.keyword() {
+            match (word.as_str(), &mut cursor) {
+                _ if is_search && page.accept(&word, args)? => {}
+                _ if !is_search && Clause::accept(&mut clauses, &word, args)? => {}
+                _ if options.accept(&word, args, index)? => {}
+                ("LANGUAGE", _) => language = args.choice(&word, LANGUAGES)?,
+                ("SCORER", _) => scorer = args.choice(&word, SCORERS)?,
+                ("TIMEOUT", _) => timeout = milliseconds(args, &word, TIME_MAX)?,
+                ("FORMAT", _) => args.choice(&word, &[("STRING", ())])?,
+                // The count is always exact.
+                ("WITHCOUNT" | "WITHOUTCOUNT", _) => {}
+                ("ADDSCORES", _) if !is_search => adds_scores = true,
+                ("WITHCURSOR", _) if !is_search => cursor = Some((CURSOR_ROWS_DEFAULT, CURSOR_IDLE_MAX)),
+                ("COUNT", Some((rows, _))) => *rows = args.integer(&word, 1..=RESULTS_MAX)?,
+                ("MAXIDLE", Some((_, idle))) => *idle = milliseconds(args, &word, CURSOR_IDLE_MAX)?,
+                ("SUMMARIZE" | "HIGHLIGHT" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD", _) => return unsupported(word),
+                _ => return unknown(&word),
+            }
+        }
+        let (query, mut pipeline) = (options.parse(index, text)?, Pipeline::default());
+        for (at, alias) in query.aliases().into_iter().enumerate() {
+            if index.field(alias).is_some() || pipeline.columns.add(alias, Origin::Distance(alias.to_vec()))? != at {
+                return invalid(format!("Property `{}` already exists in schema or in the query", quoted(alias)));
+            }
+        }
+        if adds_scores {
+            pipeline.columns.add(b"__score", Origin::Score)?;
+        }
+        if is_search {
+            pipeline = page.pipeline(index, &query)?;
+        }
+        pipeline.add_steps(clauses, index, &options.parameters)?;
+        let (keys, layout, has_arrays) =
+            (page.keys, is_search.then_some(page.layout), options.dialect > 2 && is_search);
+        Ok(Self { query, keys, language, scorer, has_arrays, pipeline, layout, timeout, cursor })
+    }
+
+    /// Whether its scores depend on the other documents.
+    pub(crate) fn needs_statistics(&self) -> bool {
+        let has_scores = self.pipeline.columns.0.iter().any(|column| column.1 == Origin::Score);
+        has_scores && self.scorer != Scorer::DocumentScore && self.query.root.has_words()
+    }
+
+    /// The steps that shards take, and the others. No shard knows whether its nearest documents are the nearest of all.
+    fn divided_steps(&self) -> (&[Step], &[Step]) {
+        let steps = &self.pipeline.steps;
+        steps.split_at(steps.iter().take_while(|step| step.is_local() && self.query.nearest.is_none()).count())
+    }
+}
+
+impl<'q> Page<'q> {
+    fn accept(&mut self, word: &str, args: &mut Arguments<'q>) -> Result<bool> {
+        match word {
+            "NOCONTENT" => self.layout.omits_content = true,
+            "WITHSCORES" => self.layout.scores = true,
+            "WITHPAYLOADS" => self.layout.payloads = true,
+            "WITHSORTKEYS" => self.layout.sort_keys = true,
+            "RETURN" => self.layout.omits_content |= self.returned.insert(args.counted(word)?).0.is_empty(),
+            "SORTBY" => self.sort = Some((bare(args.value(word)?), !args.accept("ASC") && args.accept("DESC"))),
+            "LIMIT" => check_count(self.range.insert(limit(args)?).len())?,
+            "INKEYS" => self.keys = Some(args.counted(word)?.0.iter().map(|key| key.to_vec()).collect()),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn pipeline(&mut self, index: &Definition, query: &Query) -> Result<Pipeline> {
+        let (aliases, range) = (query.aliases(), self.range.take().unwrap_or(PAGE_DEFAULT));
+        let origin = |name: &[u8]| {
+            if aliases.contains(&name) { Origin::Distance(name.to_vec()) } else { Origin::of(index, name, false) }
+        };
+        let is_indexed = |&at: &usize| {
+            matches!(index.fields[at].kind, Kind::Numeric | Kind::Geo) || index.fields[at].has(Flag::Sortable)
+        };
+        let (sorted_by, is_descending) = match self.sort {
+            Some((name, _)) if index.field(name).is_none() && !aliases.contains(&name) => return not_loaded(name),
+            Some((name, is_descending)) => {
+                (index.field(name).filter(is_indexed).map_or(origin(name), Origin::Indexed), is_descending)
+            }
+            None if query.nearest.is_some() && !query.root.has_words() => (origin(aliases[0]), false),
+            None => (if range.is_empty() { Origin::Computed } else { Origin::Score }, true),
+        };
+        let steps = vec![Step::Arrange(Some(Order(vec![(SORT_COLUMN, is_descending)])), range)];
+        let mut pipeline = Pipeline { steps, ..Pipeline::default() };
+        pipeline
+            .columns
+            .0
+            .extend([(None, sorted_by)].into_iter().chain(self.layout.scores.then_some((None, Origin::Score))));
+        match self.returned.take() {
+            _ if self.layout.omits_content => {}
+            Some(names) => pipeline.columns.add_all(names, &origin)?,
+            None => {
+                pipeline.loads_all = true;
+                for name in aliases.iter().copied().chain(self.sort.map(|sort| sort.0)) {
+                    pipeline.columns.add(name, origin(name))?;
+                }
+            }
+        }
+        Ok(pipeline)
+    }
+}

@@ -1,0 +1,178 @@
+//! Parses the steps of FT.AGGREGATE.
+
+use std::ops::Range;
+
+use super::columns::{Columns, Origin, bare, not_loaded};
+use crate::search::aggregate::expression::Expression;
+use crate::search::aggregate::groups::{Grouping, Reducer};
+use crate::search::aggregate::steps::{Order, Step};
+use crate::search::arguments::Arguments;
+use crate::search::error::{Result, invalid, quoted};
+use crate::search::query::scanner::{Parameters, Scanner};
+use crate::search::schema::definition::Definition;
+use crate::search::schema::field::RESULTS_MAX;
+
+/// The rows of a search without LIMIT, and of a SORTBY without LIMIT or MAX.
+pub(super) const PAGE_DEFAULT: Range<usize> = 0..10;
+const CLAUSES_MAX: usize = 256;
+/// Of all expressions.
+const TEXT_MAX_BYTES: usize = 1 << 20;
+
+/// A step as it was written. Its properties can be resolved only after the query and its parameters are known.
+pub(super) enum Clause<'q> {
+    /// `None` loads all fields.
+    Load(Option<Arguments<'q>>),
+    /// An expression and its name.
+    Apply(&'q [u8], &'q [u8]),
+    Filter(&'q [u8]),
+    /// The properties, and the function, arguments and name of each reducer.
+    Group(Arguments<'q>, Vec<(String, Arguments<'q>, Vec<u8>)>),
+    Arrange(Option<Arguments<'q>>, Option<Range<usize>>),
+}
+
+pub(super) fn limit(args: &mut Arguments<'_>) -> Result<Range<usize>> {
+    let mut next = || args.integer("LIMIT", 0..=i64::MAX as usize);
+    let (offset, count) = (next()?, next()?);
+    Ok(offset..offset + count)
+}
+
+impl<'q> Clause<'q> {
+    /// Reads a step, if the word begins one. SORTBY and LIMIT in a row are one step, in either order.
+    pub(super) fn accept(all: &mut Vec<Self>, word: &str, args: &mut Arguments<'q>) -> Result<bool> {
+        let alias = |args: &mut Arguments<'q>| args.accept("AS").then(|| args.value("AS")).transpose();
+        match (word, all.last_mut()) {
+            ("LOAD", _) => all.push(Self::Load((!args.accept("*")).then(|| args.counted(word)).transpose()?)),
+            ("FILTER", _) => all.push(Self::Filter(args.value(word)?)),
+            ("APPLY", _) => {
+                let text = args.value(word)?;
+                all.push(Self::Apply(text, alias(args)?.unwrap_or(text)));
+            }
+            ("GROUPBY", _) => all.push(Self::Group(args.counted(word)?, Vec::new())),
+            ("REDUCE", Some(Self::Group(_, reducers))) => {
+                let (function, own) = (quoted(args.value(word)?), args.counted(word)?);
+                let operands = Vec::from_iter(own.0.iter().map(|it| bare(it))).join(&b',');
+                let generated = [b"__generated_alias", function.as_bytes(), &operands].concat().to_ascii_lowercase();
+                reducers.push((function.to_ascii_uppercase(), own, alias(args)?.map_or(generated, <[u8]>::to_vec)));
+            }
+            ("SORTBY", Some(Self::Arrange(order @ None, _))) => *order = Some(args.counted(word)?),
+            ("SORTBY", _) => all.push(Self::Arrange(Some(args.counted(word)?), None)),
+            ("MAX", Some(Self::Arrange(Some(_), range))) => {
+                *range = Some(0..args.integer(word, 0..=usize::MAX)?).filter(|it| it.end > 0)
+            }
+            ("LIMIT", Some(Self::Arrange(_, range))) => *range = Some(limit(args)?),
+            ("LIMIT", _) => all.push(Self::Arrange(None, Some(limit(args)?))),
+            _ => return Ok(false),
+        }
+        if all.len() > CLAUSES_MAX {
+            invalid(format!("an aggregation is limited to {CLAUSES_MAX} steps"))
+        } else {
+            Ok(true)
+        }
+    }
+}
+
+/// How documents become the rows of a reply.
+#[derive(Default)]
+pub(super) struct Pipeline {
+    /// Of the rows that are made of documents.
+    pub(super) columns: Columns,
+    /// Those rows also have all fields of their documents.
+    pub(super) loads_all: bool,
+    pub(super) steps: Vec<Step>,
+    /// Of the rows after the last GROUPBY.
+    pub(super) grouped: Option<Columns>,
+}
+
+impl Pipeline {
+    /// A field of the schema is loaded when it is first used.
+    fn resolve(&mut self, index: &Definition, name: &[u8]) -> Result<usize> {
+        let (name, origin) = (bare(name), Origin::of(index, bare(name), true));
+        let can_load = self.loads_all || origin == Origin::Key || index.field(name).is_some();
+        match self.grouped.as_ref().unwrap_or(&self.columns).find(name) {
+            Some(column) => Ok(column),
+            None if can_load && self.grouped.is_none() => self.columns.add(name, origin),
+            None => not_loaded(name),
+        }
+    }
+
+    pub(super) fn add_steps(
+        &mut self,
+        clauses: Vec<Clause<'_>>,
+        index: &Definition,
+        parameters: &Parameters<'_>,
+    ) -> Result<()> {
+        let mut text_bytes = 0;
+        for clause in clauses {
+            let mut parse = |text| {
+                let mut scanner = Scanner::new(text, parameters);
+                let expression = Expression::parse(&mut scanner, &mut |name| self.resolve(index, name));
+                text_bytes += scanner.bytes;
+                if text_bytes > TEXT_MAX_BYTES {
+                    invalid(format!("expressions are limited to {TEXT_MAX_BYTES} bytes"))
+                } else {
+                    expression
+                }
+            };
+            let step = match clause {
+                Clause::Filter(text) => Step::Filter(parse(text)?),
+                Clause::Apply(text, name) => {
+                    let expression = parse(text)?;
+                    Step::Apply(
+                        self.grouped.as_mut().unwrap_or(&mut self.columns).add(name, Origin::Computed)?,
+                        expression,
+                    )
+                }
+                Clause::Load(_) if self.grouped.is_some() => return invalid("LOAD cannot follow GROUPBY"),
+                Clause::Load(names) => {
+                    self.loads_all |= names.is_none();
+                    self.columns.add_all(names.unwrap_or(Arguments(&[])), &|name| Origin::of(index, name, true))?;
+                    continue;
+                }
+                Clause::Group(names, reducers) => self.group(index, &names, reducers)?,
+                Clause::Arrange(names, range) => Step::Arrange(
+                    names.map(|names| self.order(index, names)).transpose()?,
+                    range.unwrap_or(PAGE_DEFAULT),
+                ),
+            };
+            self.steps.push(step);
+        }
+        Ok(())
+    }
+
+    fn order(&mut self, index: &Definition, mut names: Arguments<'_>) -> Result<Order> {
+        if names.0.len() > CLAUSES_MAX {
+            return invalid(format!("SORTBY is limited to {CLAUSES_MAX} arguments"));
+        }
+        let mut order = Order::default();
+        while let Some(name) = names.next() {
+            order.0.push((self.resolve(index, name)?, !names.accept("ASC") && names.accept("DESC")));
+        }
+        Ok(order)
+    }
+
+    fn group(
+        &mut self,
+        index: &Definition,
+        names: &Arguments<'_>,
+        reducers: Vec<(String, Arguments<'_>, Vec<u8>)>,
+    ) -> Result<Step> {
+        let mut grouped = Columns::default();
+        for (at, name) in names.0.iter().map(|name| bare(name)).chain(reducers.iter().map(|it| &it.2[..])).enumerate() {
+            if grouped.add(name, Origin::Computed)? != at {
+                return invalid(format!("Property `{}` specified more than once", quoted(name)));
+            }
+        }
+        let mut resolve = |name: &[u8]| self.resolve(index, name);
+        let columns = names.0.iter().map(|name| resolve(name)).collect::<Result<_>>()?;
+        let reducers =
+            reducers.into_iter().map(|(function, mut args, _)| Reducer::parse(&function, &mut args, &mut resolve));
+        let reducers = reducers.collect::<Result<_>>()?;
+        self.grouped = Some(grouped);
+        Ok(Step::Group(Grouping { columns, reducers }))
+    }
+}
+
+/// Fails for more rows than a result may have.
+pub(super) fn check_count(rows: usize) -> Result<()> {
+    if rows > RESULTS_MAX { invalid(format!("LIMIT exceeds maximum of {RESULTS_MAX} results")) } else { Ok(()) }
+}

@@ -1,0 +1,197 @@
+//! The reply of FT.INFO, and the way from such a reply back to FT.CREATE. Client libraries read it by position.
+
+use super::definition::Definition;
+use super::field::{FLAGS, Field, KINDS, Kind};
+use crate::codec::{Decode, Encode};
+use crate::resp::client::Value;
+use crate::resp::{Protocol, Reply};
+use crate::search::arguments::name_in;
+use crate::search::text::{LANGUAGES, Language};
+use crate::search::vectors::distance::{ELEMENTS, METRICS};
+
+/// The size and state of an index, or of several.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub(crate) struct Summary {
+    pub(crate) documents: u64,
+    /// Those among them that expire.
+    pub(crate) expiring: u64,
+    pub(crate) terms: u64,
+    pub(crate) bytes: u64,
+    pub(crate) vector_bytes: u64,
+    /// Vectors that queries scan because they are not in their graph yet.
+    pub(crate) unlinked: u64,
+    /// Changed keys that wait to be indexed.
+    pub(crate) backlog: u64,
+    /// Documents that are left out, and the key and error of one.
+    pub(crate) failures: u64,
+    pub(crate) failure: Option<(Vec<u8>, String)>,
+    /// The share of the slots that a build has yet to read, on the slowest shard.
+    pub(crate) unread: f64,
+}
+
+impl std::iter::Sum for Summary {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, one| Self {
+            documents: sum.documents + one.documents,
+            expiring: sum.expiring + one.expiring,
+            terms: sum.terms + one.terms,
+            bytes: sum.bytes + one.bytes,
+            vector_bytes: sum.vector_bytes + one.vector_bytes,
+            unlinked: sum.unlinked + one.unlinked,
+            backlog: sum.backlog + one.backlog,
+            failures: sum.failures + one.failures,
+            failure: sum.failure.or(one.failure),
+            unread: sum.unread.max(one.unread),
+        })
+    }
+}
+
+enum Item<'a> {
+    Text(&'a [u8]),
+    Integer(u64),
+    Number(f64),
+    List(Vec<Item<'a>>),
+    Map(Vec<(&'a str, Item<'a>)>),
+}
+
+fn word(text: &str) -> Item<'_> {
+    Item::Text(text.as_bytes())
+}
+
+impl Item<'_> {
+    fn write(&self, reply: &mut Reply<'_>) {
+        match self {
+            Self::Text(text) => reply.bulk(text),
+            Self::Integer(number) => reply.integer(number.cast_signed()),
+            Self::Number(number) => reply.double(*number),
+            Self::List(items) => {
+                reply.array(items.len());
+                items.iter().for_each(|item| item.write(reply));
+            }
+            Self::Map(pairs) => {
+                reply.map(pairs.len());
+                for (name, item) in pairs {
+                    reply.simple(name);
+                    item.write(reply);
+                }
+            }
+        }
+    }
+}
+
+fn attribute(field: &Field, protocol: Protocol) -> Item<'_> {
+    let mut pairs = vec![
+        ("identifier", Item::Text(&field.path)),
+        ("attribute", Item::Text(&field.name)),
+        ("type", word(name_in(KINDS, &field.kind))),
+    ];
+    pairs.extend((field.kind == Kind::Text).then_some(("WEIGHT", Item::Number(field.weight))));
+    pairs.extend((field.kind == Kind::Tag).then_some(("SEPARATOR", Item::Text(field.separator.as_slice()))));
+    if let Some(vector) = &field.vector {
+        pairs.extend([
+            ("algorithm", word(if vector.has_graph { "HNSW" } else { "FLAT" })),
+            ("data_type", word(name_in(ELEMENTS, &vector.space.element))),
+            ("dim", Item::Integer(vector.space.dimensions as u64)),
+            ("distance_metric", word(name_in(METRICS, &vector.space.metric))),
+        ]);
+        if vector.has_graph {
+            let numbers =
+                [("M", vector.links), ("ef_construction", vector.ef_construction), ("ef_runtime", vector.ef_runtime)];
+            pairs.extend(numbers.map(|(name, number)| (name, Item::Integer(number as u64))));
+            pairs.push(("epsilon", Item::Number(vector.epsilon)));
+        }
+    }
+    let flags = FLAGS.iter().filter(|(_, flag)| field.has(*flag)).map(|(name, _)| word(name));
+    if protocol == Protocol::Resp2 {
+        return Item::List(pairs.into_iter().flat_map(|(name, item)| [word(name), item]).chain(flags).collect());
+    }
+    pairs.push(("flags", Item::List(flags.collect())));
+    Item::Map(pairs)
+}
+
+impl Definition {
+    pub(crate) fn describe(&self, summary: &Summary, reply: &mut Reply<'_>) {
+        let megabytes = |bytes: u64| Item::Number(bytes as f64 / f64::from(1 << 20));
+        let mut definition = vec![
+            ("key_type", word(if self.is_json { "JSON" } else { "HASH" })),
+            ("prefixes", Item::List(self.prefixes.iter().map(|it| Item::Text(it)).collect())),
+        ];
+        if self.language != Language::English {
+            definition.push(("default_language", word(name_in(LANGUAGES, &self.language))));
+        }
+        definition.push(("default_score", Item::Number(self.score)));
+        let (key, error) = summary.failure.as_ref().map_or((&b"N/A"[..], "N/A"), |(key, error)| (key, error));
+        let errors = vec![
+            ("indexing failures", Item::Integer(summary.failures)),
+            ("last indexing error", word(error)),
+            ("last indexing error key", Item::Text(key)),
+        ];
+        let mut pairs = vec![
+            ("index_name", Item::Text(self.name())),
+            ("index_options", Item::List(Vec::new())),
+            ("index_definition", Item::Map(definition)),
+            ("attributes", Item::List(self.fields.iter().map(|field| attribute(field, reply.protocol())).collect())),
+            ("num_docs", Item::Integer(summary.documents)),
+            ("max_doc_id", Item::Integer(summary.documents)),
+            ("num_terms", Item::Integer(summary.terms)),
+            ("inverted_sz_mb", megabytes(summary.bytes - summary.vector_bytes)),
+            ("vector_index_sz_mb", megabytes(summary.vector_bytes)),
+            ("total_index_memory_sz_mb", megabytes(summary.bytes)),
+            ("hash_indexing_failures", Item::Integer(summary.failures)),
+            ("indexing", Item::Integer((summary.unread > 0.0).into())),
+            ("percent_indexed", Item::Number(1.0 - summary.unread)),
+            ("unlinked_vectors", Item::Integer(summary.unlinked)),
+            ("Index Errors", Item::Map(errors)),
+        ];
+        if let Some(words) = &self.stop_words {
+            pairs.push(("stopwords_list", Item::List(words.iter().map(|it| Item::Text(it)).collect())));
+        }
+        Item::Map(pairs).write(reply);
+    }
+}
+
+fn elements(value: &Value) -> &[Value] {
+    if let Value::Array(elements) = value { elements } else { &[] }
+}
+
+fn bytes(value: &Value) -> Vec<u8> {
+    if let Value::Bytes(bytes) = value { bytes.clone() } else { Vec::new() }
+}
+
+fn push_counted(command: &mut Vec<Vec<u8>>, name: impl Into<Vec<u8>>, words: Vec<Vec<u8>>) {
+    command.extend([name.into(), words.len().to_string().into()]);
+    command.extend(words);
+}
+
+/// The FT.CREATE for a RESP2 reply to FT.INFO. Options that kvorum lacks are kept, so that they are refused by name.
+pub(crate) fn command_from_info(info: &Value) -> Option<Vec<Vec<u8>>> {
+    let part = |name: &str| elements(info).chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| &pair[1]);
+    let words = |list: &Value| Vec::from_iter(elements(list).iter().map(bytes));
+    let mut command = vec!["FT.CREATE".into(), bytes(part("index_name")?)];
+    for pair in elements(part("index_definition")?).chunks_exact(2) {
+        match pair[0].text().to_ascii_uppercase().trim_start_matches("DEFAULT_") {
+            "KEY_TYPE" => command.extend(["ON".into(), bytes(&pair[1])]),
+            "PREFIXES" => push_counted(&mut command, "PREFIX", words(&pair[1])),
+            "INDEXES_ALL" => {}
+            option => command.extend([option.into(), bytes(&pair[1])]),
+        }
+    }
+    command.extend(part("index_options").map(words).unwrap_or_default());
+    part("stopwords_list").inspect(|list| push_counted(&mut command, "STOPWORDS", words(list)));
+    command.push("SCHEMA".into());
+    for attribute in elements(part("attributes")?).iter().map(words) {
+        let [_, path, _, name, _, kind, options @ ..] = &attribute[..] else { return None };
+        command.extend([path.clone(), "AS".into(), name.clone(), kind.clone()]);
+        match options {
+            [_, algorithm, rest @ ..] if kind == b"VECTOR" => {
+                let (parameters, flags) = rest.split_at(rest.len() / 2 * 2);
+                let renamed = parameters.iter().map(|it| if it == b"data_type" { "TYPE".into() } else { it.clone() });
+                push_counted(&mut command, algorithm.clone(), renamed.collect());
+                command.extend_from_slice(flags);
+            }
+            [_, separator, flags @ ..] if separator.is_empty() => command.extend_from_slice(flags),
+            _ => command.extend_from_slice(options),
+        }
+    }
+    Some(command)
+}

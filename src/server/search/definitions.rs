@@ -1,0 +1,112 @@
+//! Keeps the catalog in step with the metadata, and the replicas in step with the catalog.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::clock;
+use crate::cluster::metadata::Metadata;
+use crate::command::{CommandError, CommandSpec, Replacement};
+use crate::limits::FORWARD_RETRY;
+use crate::search::{Catalog, Definition, RECORDS, Result, SearchError};
+use crate::server::Server;
+use crate::shard;
+use crate::types::Db;
+
+/// How soon a new replica gets its indexes.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
+const METADATA_WAIT_MAX: Duration = Duration::from_secs(5);
+
+impl From<CommandError> for SearchError {
+    fn from(error: CommandError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
+/// The catalog after the changes since an epoch; `None` if there are none.
+fn followed(catalog: &Catalog, metadata: &Metadata, since: u64) -> Option<Catalog> {
+    let (mut next, records) = match metadata.changed_since(since, RECORDS) {
+        Some(changed) if changed.is_empty() => return None,
+        Some(changed) => (catalog.clone(), Vec::from_iter(changed)),
+        None => (Catalog::default(), metadata.map_prefixed(RECORDS, |name, it| (name.to_owned(), Some(it.to_vec())))),
+    };
+    for (name, value) in records {
+        if let Err(error) = next.follow(&name, value.as_deref()) {
+            tracing::error!(%error, record = name, "cannot read the definition of a search index");
+        }
+    }
+    (!next.is_empty() || !catalog.is_empty()).then_some(next)
+}
+
+impl Server {
+    /// The indexes, as this node's metadata has them.
+    pub(in crate::server) fn catalog(&self) -> Arc<Catalog> {
+        let (epoch, catalog) = self.search.catalog.read().clone();
+        let Some(metadata) = self.metadata().filter(|metadata| metadata.epoch() != epoch) else { return catalog };
+        let (epoch, catalog) = &mut *self.search.catalog.write();
+        let since = std::mem::replace(epoch, metadata.epoch());
+        if let Some(mut next) = followed(catalog, metadata, since) {
+            next.epoch = catalog.epoch + 1;
+            *catalog = Arc::new(next);
+            self.search.stamps.lock().clear();
+        }
+        Arc::clone(catalog)
+    }
+
+    /// The same with all changes that were acknowledged before.
+    pub(super) async fn current_catalog(&self) -> Result<Arc<Catalog>> {
+        let deadline = clock::instant() + METADATA_WAIT_MAX;
+        while let Some(node) = self.cluster.as_ref()
+            && let Err(error) = node.current_epoch().await
+        {
+            if clock::instant() >= deadline {
+                return Err(SearchError::Unavailable(format!("CLUSTERDOWN cannot read the list of indexes: {error}")));
+            }
+            tokio::time::sleep(FORWARD_RETRY).await;
+        }
+        Ok(self.catalog())
+    }
+
+    /// Executes a command that changes definitions, if `allows` accepts each index concerned. Its name is in upper case.
+    pub(in crate::server) async fn change_indexes(
+        &self,
+        command: &[&[u8]],
+        allows: &(dyn Fn(&Definition) -> Result<()> + Sync),
+    ) -> Result<()> {
+        let id = clock::entropy();
+        let plan = || {
+            let (changes, concerned) = self.catalog().plan(command, id)?;
+            concerned.iter().try_for_each(|index| allows(index)).map(|()| changes)
+        };
+        Ok(self.change_metadata(|_| plan().map_err(|error| CommandError::Text(error.to_string()))).await?)
+    }
+
+    /// Whether a command empties database 0 while there are indexes, which it then drops as in Redis.
+    pub(in crate::server) fn drops_indexes(&self, command @ (spec, ..): (&CommandSpec, Db, &[&[u8]])) -> bool {
+        spec.is_flush()
+            && matches!(Replacement::of(command, 1), Some(Replacement::Flush(flushed)) if flushed.start == 0)
+            && !self.catalog().is_empty()
+    }
+
+    pub(in crate::server) async fn drop_all_indexes(&self) -> Result<()> {
+        let removals =
+            |metadata: &Metadata| Ok(metadata.map_prefixed(RECORDS, |name, _| (format!("{RECORDS}{name}"), None)));
+        let failed =
+            |error| format!("the keys were deleted, but the search indexes may not have been dropped: {error}");
+        self.change_metadata(removals).await.map_err(|error| SearchError::Invalid(failed(error)))
+    }
+}
+
+/// Gives all replicas their indexes, and ends idle cursors.
+pub(in crate::server) async fn follow_forever(server: Arc<Server>) {
+    loop {
+        let (changes, catalog) = (server.metadata().map(|metadata| metadata.watch()), server.catalog());
+        for replica in server.replicas() {
+            shard::search::define(&replica, &catalog).await;
+        }
+        let has_cursors = server.search.cursors.lock().expire();
+        match changes.filter(|_| catalog.is_empty() && !has_cursors) {
+            Some(mut changes) => drop(changes.changed().await),
+            None => tokio::time::sleep(FOLLOW_INTERVAL).await,
+        }
+    }
+}

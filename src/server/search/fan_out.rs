@@ -1,0 +1,139 @@
+//! Asks all shards of an index. A part that fails fails the whole.
+//!
+//! A shard's *stamp* changes with each transaction across shards that touches the index. If no stamp has changed since before
+//! the parts were sent, every transaction that one part sees was prepared everywhere by then, and the others have waited for it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use super::messages::{Message, answer_here};
+use crate::clock;
+use crate::cluster::node::errors::{NO_LEADER, STILL_MIGRATING};
+use crate::cluster::node::router::Target;
+use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::search::{Definition, Result, SearchError, quoted};
+use crate::server::Server;
+use crate::shard::Moved;
+use crate::shard::locks::SLOTS_LOCKED;
+use crate::shard::search::{Answer, Output, Question, Task};
+use crate::types::{NodeId, ReadPolicy, SlotSet};
+
+/// After so many rounds with changed stamps, the slots are locked.
+const UNLOCKED_ROUNDS_MAX: usize = 3;
+/// How often a part that is in flight checks whether its node still leads.
+const LEADER_POLL: Duration = Duration::from_millis(100);
+
+fn unavailable(text: &str) -> SearchError {
+    SearchError::Unavailable(text.to_owned())
+}
+
+pub(super) struct FanOut<'f> {
+    pub(super) server: &'f Arc<Server>,
+    pub(super) index: &'f Definition,
+    pub(super) policy: ReadPolicy,
+    pub(super) deadline: Instant,
+}
+
+impl FanOut<'_> {
+    /// Whether more than one shard may have keys of the index.
+    pub(super) fn is_divided(&self) -> bool {
+        !self.server.router().is_undivided() && self.index.slots().len() > 1
+    }
+
+    /// Outputs that show each transaction whole or not at all.
+    pub(super) async fn consistently(&self, task: Task) -> Result<Vec<Output>> {
+        let (task, server) = (Arc::new(task), self.server);
+        let checks = server.has_transactions() && !server.splits_commands() && self.policy != ReadPolicy::Stale;
+        for _ in 0..UNLOCKED_ROUNDS_MAX {
+            let outputs = self.round(&task, checks).await?;
+            if !outputs.iter().any(|output| matches!(output, Output::Skipped)) {
+                return Ok(outputs);
+            }
+        }
+        server.search.locked_queries.fetch_add(1, Relaxed);
+        while clock::instant() < self.deadline {
+            let hold = server.hold_slots(self.index.slots().iter().collect(), &[]).await;
+            let (hold, outputs) = (hold.ok_or_else(|| unavailable(SLOTS_LOCKED))?, self.round(&task, false).await);
+            if hold.release().await {
+                return outputs;
+            }
+        }
+        Err(SearchError::TimedOut)
+    }
+
+    /// Outputs that cover each slot once. If it `checks`, shards whose stamps have changed skip the task.
+    pub(super) async fn round(&self, task: &Arc<Task>, checks: bool) -> Result<Vec<Output>> {
+        let (id, slots, stamps) = (self.index.id, self.index.slots(), &self.server.search.stamps);
+        let known = stamps.lock().get(&id).cloned().unwrap_or_default();
+        let part = |target: Target, scope: SlotSet| {
+            let shard = target.id();
+            let question = Arc::new(Question {
+                shard,
+                expected_stamp: (checks && scope != slots).then(|| known.get(&shard).copied().unwrap_or(0)),
+                scope,
+                index: (id, self.index.version()),
+                timeout: self.deadline.saturating_duration_since(clock::instant()),
+                task: Arc::clone(task),
+            });
+            async move {
+                Ok(match self.ask(target, &question).await {
+                    Answer::Done(stamp, output) => {
+                        stamps.lock().entry(id).or_default().insert(shard, stamp);
+                        Ok(output)
+                    }
+                    Answer::Moved(slots) => return Err(Moved { shard, slots }),
+                    Answer::Failed(error) => Err(error),
+                    Answer::NotLeader(_) => Err(unavailable(NO_LEADER)),
+                    Answer::Undefined => Err(SearchError::NoIndex(quoted(self.index.name()))),
+                })
+            }
+        };
+        let parts = self.server.each_slot_once(slots.clone(), part).await.into_iter();
+        parts.map(|(_, output)| output.unwrap_or_else(|| Err(unavailable(STILL_MIGRATING)))).collect()
+    }
+
+    /// Asks this node's replica if it may answer, and otherwise whoever leads.
+    async fn ask(&self, mut target: Target, question: &Arc<Question>) -> Answer {
+        let (until, policy) = (clock::instant() + FORWARD_TIMEOUT, self.policy.stricter(ReadPolicy::Follower));
+        let mut may_follow = target.may_read_here(policy);
+        loop {
+            let answer = match target.local().filter(|shard| std::mem::take(&mut may_follow) || shard.is_leader()) {
+                Some(shard) => answer_here(self.server, shard, question, policy).await,
+                None => self.ask_leader(&target, question).await.unwrap_or(Answer::NotLeader(None)),
+            };
+            let (&Answer::NotLeader(leader), Some(node)) = (&answer, self.server.cluster.as_ref()) else {
+                return answer;
+            };
+            if node.is_deleted(target.id()) {
+                return Answer::Moved(Vec::new());
+            }
+            if clock::instant() >= until {
+                return answer;
+            }
+            leader.inspect(|&leader| target.heard().note(leader));
+            tokio::time::sleep(FORWARD_RETRY).await;
+            target = node.newest_target(target.id()).unwrap_or(target);
+        }
+    }
+
+    async fn ask_leader(&self, target: &Target, question: &Arc<Question>) -> Option<Answer> {
+        let node = self.server.cluster.as_ref()?;
+        let leader: NodeId = target.leader(node.number, None)?;
+        let message = Message::Part(Arc::clone(question), self.policy == ReadPolicy::ReadIndex);
+        let is_replaced = async {
+            tokio::time::sleep(LEADER_POLL).await;
+            while !node.is_down(leader) && target.known_leader().is_none_or(|known| known == leader) {
+                tokio::time::sleep(LEADER_POLL).await;
+            }
+        };
+        let answer = tokio::select! {
+            answer = message.send(node, leader, question.timeout + FORWARD_TIMEOUT) => answer,
+            () = is_replaced => None,
+        };
+        if matches!(answer, None | Some(Answer::NotLeader(_))) {
+            target.heard().note_in_vain(leader);
+        }
+        answer
+    }
+}

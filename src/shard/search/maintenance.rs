@@ -1,0 +1,182 @@
+//! The background work on a replica's indexes: walks, changed keys and, when there are few of those, graphs.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use parking_lot::RwLockUpgradableReadGuard;
+use tokio::sync::Semaphore;
+
+use super::files;
+use super::indexed::{CORES, Indexed};
+use super::view::View;
+use crate::search::{Result, SearchError};
+use crate::shard::Shard;
+use crate::types::SlotSet;
+use crate::{clock, runtime};
+
+/// After this time the other shards get a turn.
+const TURN: Duration = Duration::from_millis(10);
+/// How long the work waits for an index's queries. New ones wait behind it.
+const LOCK_WAIT: Duration = Duration::from_millis(50);
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
+/// An index with so many changed keys, as on a slow follower, forgets them and reads all keys again.
+const DIRTY_KEPT_MAX: usize = 1_000_000;
+/// Smaller graphs are rebuilt in a moment.
+const SAVED_DOCUMENTS_MIN: u64 = 1000;
+
+/// All shards together leave half of the cores to requests.
+static THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(CORES.div_ceil(2)));
+
+/// Whether an index's first build has to wait for memory.
+pub(super) fn is_out_of_memory(shard: &Shard, indexed: &Indexed) -> bool {
+    shard.counters.budget.is_full() && !indexed.backlog.lock().is_built
+}
+
+/// Whether a walk is needed by an index that may grow.
+fn may_walk(shard: &Shard, all: &[Arc<Indexed>]) -> bool {
+    let watcher = &shard.search.watcher;
+    let are_done = watcher.walks.lock().are_done();
+    !are_done && all.iter().any(|indexed| watcher.awaits_walk(indexed) && !is_out_of_memory(shard, indexed))
+}
+
+fn has_graph_work(shard: &Shard, indexed: &Indexed) -> bool {
+    let has_work = indexed.backlog.lock().has_graph_work;
+    has_work && !shard.search.watcher.awaits_walk(indexed)
+}
+
+fn is_due(shard: &Shard, all: &[Arc<Indexed>]) -> bool {
+    let has_work = |indexed: &Arc<Indexed>| {
+        has_graph_work(shard, indexed) || !indexed.backlog.lock().is_empty(shard.time.applied())
+    };
+    !shard.lifecycle.is_out_of_service() && (all.iter().any(has_work) || may_walk(shard, all))
+}
+
+pub(in crate::shard) fn start_if_due(shard: &Arc<Shard>) {
+    let (watcher, all) = (&shard.search.watcher, shard.search.watcher.all());
+    watcher.is_behind.store(all.iter().any(|indexed| indexed.backlog.lock().is_behind()), Relaxed);
+    all.iter()
+        .filter(|indexed| !watcher.awaits_walk(indexed))
+        .for_each(|indexed| indexed.backlog.lock().is_built = true);
+    let Ok(turn) = Arc::clone(&shard.search.maintaining).try_lock_owned() else { return };
+    if is_due(shard, &all) {
+        let shard = Arc::clone(shard);
+        runtime::spawn(async move {
+            maintain(&shard).await;
+            drop(turn);
+        });
+    }
+}
+
+async fn maintain(shard: &Arc<Shard>) {
+    let error = loop {
+        let (_thread, own, begun) = (THREADS.acquire().await, Arc::clone(shard), clock::instant());
+        let turn = move || -> Result<bool> {
+            let all = own.search.watcher.all();
+            while !own.lifecycle.is_out_of_service() && pass(&own, &all)? {
+                if begun.elapsed() >= TURN {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        match runtime::spawn_blocking(turn).await {
+            Ok(Ok(true)) => {}
+            Ok(Ok(false) | Err(SearchError::Outdated)) => return,
+            Ok(Err(error)) => break error.to_string(),
+            Err(error) if error.is_cancelled() => return,
+            Err(error) => {
+                // An index may be half changed.
+                shard.search.watcher.clear().iter().for_each(|indexed| indexed.retire(&shard.space));
+                break error.to_string();
+            }
+        }
+    };
+    tracing::error!(shard = shard.id.0, error, "updating the search indexes failed; retrying");
+    tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+}
+
+/// Takes a step for each index. Returns whether more is left than the writes of this moment, which the next tick collects.
+fn pass(shard: &Shard, all: &[Arc<Indexed>]) -> Result<bool> {
+    let mut is_busy = may_walk(shard, all);
+    if is_busy {
+        let store = shard.store.read();
+        if shard.lifecycle.is_out_of_service() {
+            return Err(SearchError::Outdated);
+        }
+        shard.search.watcher.walk(&store).map_err(|error| SearchError::Unavailable(error.to_string()))?;
+    }
+    for indexed in all {
+        is_busy |= index_changes(shard, indexed)?;
+    }
+    let linked = Vec::from_iter(all.iter().filter(|indexed| !is_busy && has_graph_work(shard, indexed)));
+    linked.iter().for_each(|indexed| edit_graphs(shard, indexed));
+    Ok(is_busy || !linked.is_empty())
+}
+
+/// Returns whether changes have piled up.
+fn index_changes(shard: &Shard, indexed: &Indexed) -> Result<bool> {
+    if indexed.backlog.lock().is_empty(shard.time.applied()) {
+        return Ok(false);
+    }
+    let Some(mut contents) = indexed.contents.try_write_for(LOCK_WAIT) else { return Ok(false) };
+    let mut backlog = indexed.backlog.lock();
+    backlog.now = backlog.now.max(shard.time.applied());
+    contents.index.extend(&backlog.definition);
+    let is_overrun = backlog.dirty.len() > DIRTY_KEPT_MAX;
+    let changes =
+        (is_overrun || contents.pending.is_empty()).then(|| (std::mem::take(&mut backlog.dirty), backlog.stale.take()));
+    let (view, now) = (View::new(shard, indexed, &mut backlog, None), backlog.now);
+    drop(backlog);
+    if is_overrun {
+        shard.search.watcher.reread(indexed, &SlotSet::all());
+    } else if let Some((dirty, stale)) = changes {
+        contents.take_on(dirty, stale, now);
+    }
+    let stepped = contents.step(&view);
+    indexed.publish(&contents, &shard.space);
+    stepped.map(|()| !contents.pending.is_empty() || indexed.backlog.lock().dirty.len() >= super::indexed::STEP_KEYS)
+}
+
+fn edit_graphs(shard: &Shard, indexed: &Indexed) {
+    let Some(contents) = indexed.contents.try_upgradable_read_for(LOCK_WAIT) else { return };
+    let edit = contents.unsaved.and_then(|_| contents.index.plan_graph_edit());
+    let Ok(mut contents) = RwLockUpgradableReadGuard::try_upgrade_for(contents, LOCK_WAIT) else { return };
+    match edit {
+        Some(edit) => contents.index.apply_graph_edit(edit),
+        None if contents.unsaved.is_none() => files::load(&shard.search.dir, &mut contents.index),
+        None => {}
+    }
+    let unsaved = contents.unsaved.map_or(0, |count| count + 1);
+    let is_due = unsaved >= SAVED_DOCUMENTS_MIN.max(indexed.backlog.lock().summary.documents / 10);
+    contents.unsaved = Some(if is_due { 0 } else { unsaved });
+    indexed.publish(&contents, &shard.space);
+    drop(contents);
+    if is_due {
+        save(shard, indexed);
+    }
+}
+
+fn save(shard: &Shard, indexed: &Indexed) {
+    if !shard.space.is_full() && !shard.is_cache() {
+        let bytes = indexed.contents.read().index.encode_graphs();
+        let defined = Vec::from_iter(shard.search.watcher.all().iter().map(|it| it.id));
+        files::save(&shard.search.dir, indexed.id, bytes, &defined);
+    }
+}
+
+/// Saves the graphs of a shard that has stopped, and frees its indexes.
+pub(in crate::shard) async fn close(shard: &Shard) {
+    let _turn = shard.search.maintaining.lock().await;
+    for indexed in shard.search.watcher.all() {
+        let is_large = indexed.backlog.lock().summary.documents >= SAVED_DOCUMENTS_MIN;
+        if is_large && indexed.contents.try_read().is_some_and(|contents| contents.unsaved > Some(0)) {
+            runtime::block_in_place(|| save(shard, &indexed));
+        }
+        indexed.retire(&shard.space);
+    }
+    let all = shard.search.watcher.clear();
+    if !all.is_empty() {
+        runtime::spawn_blocking(move || drop(all));
+    }
+}

@@ -1,0 +1,136 @@
+//! A replica's search indexes. The state machine only notes which keys change, and other threads index them.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `indexed.rs` | one index, and the changes that it lacks |
+//! | `table.rs` | finds the indexes of a key, and hears of the store's changes |
+//! | `walk.rs` | finds the keys of whole slots |
+//! | `view.rs`, `records.rs` | read documents, as they are or as they were at a query's snapshot |
+//! | `query.rs` | runs one part of a query |
+//! | `maintenance.rs`, `files.rs` | the background work, and the files of graphs |
+//!
+//! # Invariants
+//! - An index has only keys of slots that the shard owns, once it is up to date.
+//! - The state machine never waits for an index. Locks are taken in this order: index, store, table, walks, backlog.
+
+mod files;
+mod indexed;
+mod maintenance;
+mod query;
+mod records;
+mod table;
+mod view;
+mod walk;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+pub(super) use maintenance::{close, start_if_due};
+pub(crate) use query::{Answer, KEYS_PER_ANSWER, Output, Question, Task};
+
+use super::locks::Work;
+use super::{CommandBatch, Shard, Space};
+use crate::clock;
+use crate::command::keys_of;
+use crate::search::{Catalog, Definition, Summary};
+use crate::storage::Address;
+use crate::types::Db;
+use table::Watcher;
+
+/// The longest delay of a write to an index that is behind.
+const DELAY_MAX: Duration = Duration::from_millis(250);
+const DELAY_POLL: Duration = Duration::from_millis(2);
+
+pub(crate) struct Indexes {
+    watcher: Arc<Watcher>,
+    dir: PathBuf,
+    /// Held by the background work.
+    maintaining: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Gives a replica the indexes of a catalog, unless it has those of a later one.
+pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) {
+    let watcher = &shard.search.watcher;
+    if watcher.epoch() >= catalog.epoch || shard.lifecycle.is_stopped() {
+        return;
+    }
+    let dropped = {
+        let store = shard.wait_for_read().await;
+        store.observe(Arc::clone(watcher) as _);
+        watcher.define(catalog, &store)
+    };
+    if !dropped.is_empty() {
+        dropped.iter().for_each(|indexed| indexed.retire(&shard.space));
+        let shard = Arc::clone(shard);
+        // Freeing an index takes long too.
+        crate::runtime::spawn_blocking(move || {
+            dropped.into_iter().for_each(|it| files::remove(&shard.search.dir, it.id))
+        });
+    }
+    start_if_due(shard);
+}
+
+impl Indexes {
+    pub(super) fn new(dir: PathBuf) -> Self {
+        Self { watcher: Arc::default(), dir, maintaining: Arc::default() }
+    }
+
+    /// Says whether the store's changes are those of a transaction across shards.
+    pub(super) fn set_is_committing(&self, is_committing: bool) {
+        self.watcher.is_committing.store(is_committing, Relaxed);
+    }
+
+    /// Of all indexes, as the last work on each has left it.
+    pub(crate) fn summary(&self) -> Summary {
+        self.watcher.all().iter().map(|indexed| self.watcher.summary(indexed)).sum()
+    }
+
+    pub(crate) fn summary_of(&self, index: &Definition) -> Option<Summary> {
+        self.watcher.get(index.id).map(|indexed| self.watcher.summary(&indexed))
+    }
+
+    /// A key's share of the indexes.
+    pub(super) fn bytes_of(&self, db: Db, key: &[u8]) -> u64 {
+        let mut bytes = 0;
+        self.watcher.table.read().for_each_of(key, |indexed| bytes += indexed.backlog.lock().bytes_per_key());
+        if db == Db(0) { bytes } else { 0 }
+    }
+
+    /// Counts that share as free at once, or eviction would go on until the indexes have caught up.
+    pub(super) fn credit_eviction(&self, space: &Space, at: Address<'_>) {
+        if at.db == Db(0) {
+            self.watcher.table.read().for_each_of(at.key, |indexed| indexed.credit_eviction(space));
+        }
+    }
+
+    /// Whether writes may have outrun an index.
+    #[inline]
+    pub(crate) fn is_behind(&self) -> bool {
+        self.watcher.is_behind.load(Relaxed)
+    }
+
+    /// Waits a while if a batch writes to an index that is behind.
+    pub(super) async fn delay_batch(&self, batch: &CommandBatch) {
+        let steps = Vec::from_iter(batch.requests().into_iter().flat_map(|request| request.steps));
+        let writes = steps.iter().filter(|step| step.db == Db(0) && step.spec.is_write());
+        let keys = writes.flat_map(|step| {
+            keys_of(step.spec, &step.borrowed()).unwrap_or_default().into_iter().map(|(at, _)| &step.args[at])
+        });
+        let keys = Vec::from_iter(keys);
+        delay_while(|| keys.iter().any(|key| self.watcher.is_behind_for(key))).await;
+    }
+
+    /// The same for a transaction.
+    pub(super) async fn delay_work(&self, work: &Work) {
+        delay_while(|| !work.replaces_databases() && work.writes_to(|key| self.watcher.is_behind_for(key))).await;
+    }
+}
+
+async fn delay_while(is_behind: impl Fn() -> bool) {
+    let until = clock::instant() + DELAY_MAX;
+    while is_behind() && clock::instant() < until {
+        tokio::time::sleep(DELAY_POLL).await;
+    }
+}

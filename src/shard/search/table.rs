@@ -1,0 +1,160 @@
+//! Finds the indexes of a key, and passes the store's changes on to their backlogs.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::{Mutex, RwLock};
+
+use super::indexed::Indexed;
+use super::walk::Walks;
+use crate::search::{Catalog, Summary};
+use crate::storage::StorageResult;
+use crate::storage::store::{Observer, Store};
+use crate::types::prefixes::prefixes_of;
+use crate::types::{Db, SlotSet};
+
+#[derive(Default)]
+pub(super) struct Table {
+    /// That of its catalog.
+    epoch: u64,
+    by_id: BTreeMap<u64, Arc<Indexed>>,
+    by_prefix: BTreeMap<Vec<u8>, Vec<Arc<Indexed>>>,
+}
+
+impl Table {
+    pub(super) fn for_each_of(&self, key: &[u8], mut visit: impl FnMut(&Indexed)) {
+        let floor = |bound: &[u8]| {
+            let found = self.by_prefix.range::<[u8], _>((Bound::Unbounded, Bound::Included(bound))).next_back();
+            found.map(|(prefix, indexes)| (&prefix[..], indexes))
+        };
+        prefixes_of(key, floor).flat_map(|(_, indexes)| indexes).for_each(|indexed| visit(indexed));
+    }
+
+    /// It hears of no more writes, so it must never seem complete again.
+    fn remove(&mut self, id: u64) -> Option<Arc<Indexed>> {
+        let indexed = self.by_id.remove(&id)?;
+        let mut backlog = indexed.backlog.lock();
+        backlog.note_slots(&SlotSet::new(), u64::MAX);
+        for prefix in &backlog.definition.prefixes {
+            let others = self.by_prefix.entry(prefix.clone()).or_default();
+            others.retain(|other| other.id != id);
+            if others.is_empty() {
+                self.by_prefix.remove(prefix);
+            }
+        }
+        drop(backlog);
+        Some(indexed)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Watcher {
+    pub(super) table: RwLock<Table>,
+    pub(super) walks: Mutex<Walks>,
+    pub(super) is_committing: AtomicBool,
+    pub(super) is_behind: AtomicBool,
+}
+
+impl Observer for Watcher {
+    fn before_write(&self, store: &Store, key: &[u8]) {
+        self.table.read().for_each_of(key, |indexed| {
+            let mut backlog = indexed.backlog.lock();
+            backlog.preserve(store, key);
+            backlog.note_key(key);
+            backlog.stamp = backlog.stamp.wrapping_add(self.is_committing.load(Relaxed).into());
+            if backlog.is_behind() {
+                self.is_behind.store(true, Relaxed);
+            }
+        });
+    }
+
+    fn slots_change(&self, slots: &SlotSet) {
+        self.table.read().by_id.values().for_each(|indexed| self.reread(indexed, slots));
+    }
+}
+
+impl Watcher {
+    pub(super) fn epoch(&self) -> u64 {
+        self.table.read().epoch
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<Arc<Indexed>> {
+        self.table.read().by_id.get(&id).cloned()
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Indexed>> {
+        self.table.read().by_id.values().cloned().collect()
+    }
+
+    /// Has an index read all keys of some slots again.
+    pub(super) fn reread(&self, indexed: &Indexed, slots: &SlotSet) {
+        let (mut walks, mut backlog) = (self.walks.lock(), indexed.backlog.lock());
+        let walk = walks.request(slots).max(backlog.walk);
+        backlog.note_slots(slots, walk);
+    }
+
+    /// Adds and alters indexes, and returns those that are gone.
+    pub(super) fn define(&self, catalog: &Catalog, store: &Store) -> Vec<Arc<Indexed>> {
+        let table = &mut *self.table.write();
+        if table.epoch >= catalog.epoch {
+            return Vec::new();
+        }
+        table.epoch = catalog.epoch;
+        let mut gone = hashbrown::HashSet::<u64>::from_iter(table.by_id.keys().copied());
+        for definition in catalog.indexes() {
+            let indexed = table.by_id.entry(definition.id).or_insert_with(|| {
+                let indexed = Arc::new(Indexed::new(definition, store.is_in_memory(Db(0), &definition.prefixes[0])));
+                let mut prefixes = definition.prefixes.clone();
+                prefixes.sort_unstable();
+                prefixes.dedup_by(|later, first| later.starts_with(first));
+                prefixes.into_iter().for_each(|it| table.by_prefix.entry(it).or_default().push(Arc::clone(&indexed)));
+                indexed
+            });
+            let (mut walks, mut backlog) = (self.walks.lock(), indexed.backlog.lock());
+            if !gone.remove(&definition.id) || backlog.definition.version() < definition.version() {
+                backlog.definition = Arc::clone(definition);
+                backlog.note_slots(&SlotSet::new(), walks.request(&definition.slots()));
+            }
+        }
+        gone.into_iter().filter_map(|id| table.remove(id)).collect()
+    }
+
+    /// Removes all indexes. The next catalog has them built again.
+    pub(super) fn clear(&self) -> Vec<Arc<Indexed>> {
+        let mut table = self.table.write();
+        table.epoch = 0;
+        std::iter::from_fn(|| table.by_id.keys().next().copied().and_then(|id| table.remove(id))).collect()
+    }
+
+    /// Takes a step of a walk.
+    pub(super) fn walk(&self, store: &Store) -> StorageResult<()> {
+        let table = self.table.read();
+        self.walks.lock().step(store, &mut |number, key| {
+            table.for_each_of(key, |indexed| {
+                let mut backlog = indexed.backlog.lock();
+                if backlog.walk >= number {
+                    backlog.note_key(key);
+                }
+            });
+        })
+    }
+
+    pub(super) fn awaits_walk(&self, indexed: &Indexed) -> bool {
+        !self.walks.lock().has_finished(indexed.backlog.lock().walk)
+    }
+
+    pub(super) fn is_behind_for(&self, key: &[u8]) -> bool {
+        let mut is_behind = false;
+        self.table.read().for_each_of(key, |indexed| is_behind |= indexed.backlog.lock().is_behind());
+        is_behind
+    }
+
+    pub(super) fn summary(&self, indexed: &Indexed) -> Summary {
+        let (walks, backlog) = (self.walks.lock(), indexed.backlog.lock());
+        let waiting = backlog.summary.backlog + backlog.dirty.len() as u64;
+        Summary { unread: walks.share_left(backlog.walk), backlog: waiting, ..backlog.summary.clone() }
+    }
+}
