@@ -11,6 +11,8 @@
 pub mod bus;
 #[path = "../../src/certificates/mod.rs"]
 pub mod certificates;
+#[path = "../../src/clock/mod.rs"]
+pub mod clock;
 /// The inline module makes `codec.rs` find its submodule.
 #[path = "../../src"]
 mod sources {
@@ -33,6 +35,9 @@ pub mod raft;
 pub mod resp;
 #[path = "../../src/runtime.rs"]
 pub mod runtime;
+#[allow(dead_code, unused_imports, reason = "only the parsers are called")]
+#[path = "../../src/search/mod.rs"]
+pub mod search;
 /// Whole values and their formats, without the engines.
 #[path = "../../src/storage"]
 pub mod storage {
