@@ -220,6 +220,23 @@ def test_bad_input_is_refused_or_counted(server):
             found(node, *request)
 
 
+def test_long_names_count_against_the_memory_of_a_query(server):
+    with server().client() as client:
+        create(client)
+        client.pipeline([("HSET", f"d:{number}", "n", 1) for number in range(300)])
+        for size, cause in (1 << 20, "256 MiB"), (3 << 20, "names and paths"):
+            with pytest.raises(ReplyError, match=cause):
+                client.call("FT.AGGREGATE", "i", "*", "APPLY", 1, "AS", "x" * size)
+
+
+def test_a_filter_drops_documents_that_lack_its_field(server):
+    node = server()
+    create(node)
+    node.call("HSET", "d:1", "n", 7.5)
+    node.call("HSET", "d:2", "t", "red")
+    assert node.call("FT.AGGREGATE", "i", "*", "LOAD", 1, "@n", "FILTER", "floor(@n)==7") == [1, [b"n", b"7.5"]]
+
+
 def test_definitions_travel_with_a_backup_but_not_with_an_export(server, tmp_path):
     archive = Archive(tmp_path)
     source, restored = server({"backup-url": archive.url}), server({"shards": 2})

@@ -135,7 +135,7 @@ fn apply(operator: &str, left: &Value, right: &Value) -> Result<Value> {
     let compare = |holds: fn(Ordering) -> bool| match (left, right, numbers) {
         _ if left.is_missing() != right.is_missing() => Ok(Value::from(operator == "!=")),
         (Value::Number(_), _, Some((one, other))) | (_, Value::Number(_), Some((one, other))) => {
-            Ok(holds(one.partial_cmp(&other).unwrap_or(Ordering::Equal)).into())
+            Ok(one.partial_cmp(&other).map_or(operator == "!=", holds).into())
         }
         (Value::Number(_), ..) | (_, Value::Number(_), _) if !matches!(operator, "==" | "!=") => {
             invalid("Error converting string to number")

@@ -131,8 +131,8 @@ impl Reducer {
             (State::First(one), State::First(other), Function::First(_, is_descending))
                 if other.0.sort_order(&one.0, is_descending).then(other.1.cmp(&one.1)).is_lt() =>
             {
-                budget.release(one.2.bytes());
-                budget.keep(other.2.bytes()).map(|()| *one = other)?;
+                budget.release(one.0.bytes() + one.2.bytes());
+                budget.keep(other.0.bytes() + other.2.bytes()).map(|()| *one = other)?;
             }
             (State::Sample(all), State::Sample(more), Function::Sample(size)) => {
                 budget.keep(more.values().map(Value::bytes).sum()).map(|()| all.extend(more))?;

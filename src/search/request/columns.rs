@@ -6,6 +6,7 @@ use crate::search::schema::definition::Definition;
 use crate::search::schema::field::Kind;
 
 const COLUMNS_MAX: usize = 4096;
+const COLUMNS_MAX_BYTES: usize = 2 << 20;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Origin {
@@ -56,10 +57,18 @@ impl Columns {
         self.0.iter().position(|column| column.0.as_deref() == Some(name))
     }
 
+    /// The size of the names and paths.
+    pub(super) fn bytes(&self) -> usize {
+        self.0.iter().flat_map(|(name, origin)| [name.as_deref(), origin.path()]).flatten().map(<[u8]>::len).sum()
+    }
+
     /// Adds a column, unless there is one of that name.
     pub(super) fn add(&mut self, name: &[u8], origin: Origin) -> Result<usize> {
         if self.0.len() >= COLUMNS_MAX {
             return invalid(format!("a result is limited to {COLUMNS_MAX} properties"));
+        }
+        if self.bytes() + name.len() + origin.path().unwrap_or_default().len() > COLUMNS_MAX_BYTES {
+            return invalid(format!("the names and paths of a result are limited to {COLUMNS_MAX_BYTES} bytes"));
         }
         Ok(self.find(name).unwrap_or_else(|| {
             self.0.push((Some(name.to_vec()), origin));

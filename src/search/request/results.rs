@@ -52,6 +52,8 @@ impl Request {
         }
         check_count(rows.len())?;
         let columns = self.pipeline.grouped.as_ref().unwrap_or(&self.pipeline.columns).clone();
+        // The reply repeats the names in every row.
+        budget.keep(columns.bytes() * rows.len())?;
         Ok(Results { total, columns, rows: rows.into(), layout: self.layout })
     }
 }
@@ -62,7 +64,7 @@ impl Results {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.rows.iter().map(Row::bytes).sum()
+        self.columns.bytes() + self.rows.iter().map(Row::bytes).sum::<usize>()
     }
 
     /// Takes the next rows, and writes them.
