@@ -72,6 +72,11 @@ pub trait Extension: Any + Clone + Debug + Send + Sync {
     /// Approximate bytes of memory, the same for equal heads. Every write calls it, so it must not walk the value.
     fn memory_bytes(&self) -> usize;
 
+    /// The part of that which this copy does not use. It may differ between replicas.
+    fn saved_bytes(&self) -> usize {
+        0
+    }
+
     /// Makes an edit under a savepoint. A type with large heads should note only what the edit replaces.
     fn undoably(&mut self, edit: &mut dyn FnMut(&mut Self)) -> Undo<Self> {
         let old = self.clone();
@@ -142,6 +147,8 @@ pub trait AnyHead: Any + Debug + Send + Sync {
     fn encoded(&self) -> Vec<u8>;
     /// See [`Extension::memory_bytes`].
     fn bytes(&self) -> usize;
+    /// The same without [`Extension::saved_bytes`].
+    fn resident_bytes(&self) -> usize;
     /// See [`Extension::accepts_page`].
     fn can_have_page(&self, number: u32, page: &[u8]) -> bool;
     /// See [`Extension::pages_of`].
@@ -167,6 +174,10 @@ impl<T: Extension> AnyHead for T {
 
     fn bytes(&self) -> usize {
         self.memory_bytes()
+    }
+
+    fn resident_bytes(&self) -> usize {
+        self.memory_bytes() - self.saved_bytes()
     }
 
     fn can_have_page(&self, number: u32, page: &[u8]) -> bool {

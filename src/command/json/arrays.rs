@@ -13,8 +13,8 @@ fn edit(event: &'static str, growth_bytes: usize) -> Edit {
     Edit { event, accepts: |value| matches!(value, Value::Array(_)), growth_bytes }
 }
 
-fn elements<'a>(node: &'a Node<'_>) -> &'a [Value] {
-    if let Value::Array(array) = node.value() { array } else { &[] }
+fn len_of(node: &Node<'_>) -> usize {
+    if let Value::Array(array) = node.value() { array.len() } else { 0 }
 }
 
 fn index(arg: &[u8]) -> Result<i64, CommandError> {
@@ -47,7 +47,7 @@ fn new_elements(texts: &[&[u8]]) -> Result<(Vec<Value>, usize), CommandError> {
 pub(super) fn arrappend(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (values, size_bytes) = new_elements(&args[3..])?;
     let edited = edit("json.arrappend", size_bytes).run(ctx, Target::of(args), |node| {
-        let len = elements(node).len();
+        let len = len_of(node);
         node.splice(len..len, &values)?;
         Ok(Some(len + values.len()))
     })?;
@@ -59,7 +59,7 @@ pub(super) fn arrinsert(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut 
     let index = index(args[3])?;
     let (values, size_bytes) = new_elements(&args[4..])?;
     let edited = edit("json.arrinsert", size_bytes).run(ctx, Target::of(args), |node| {
-        let len = elements(node).len();
+        let len = len_of(node);
         let position = usize::try_from(from_start(index, len)).ok().filter(|&position| position <= len);
         let position = position.ok_or(CommandError::Static("ERR index out of bounds"))?;
         node.splice(position..position, &values)?;
@@ -77,9 +77,9 @@ pub(super) fn arrpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     let result_if_empty = is_legacy(target.path).then_some(None);
     let mut room_bytes = REPLY_MAX_BYTES;
     let edited = edit("json.arrpop", 0).run(ctx, target, |node| {
-        let position = nearest(index, elements(node).len());
-        let Some(element) = elements(node).get(position) else { return Ok(result_if_empty.clone()) };
-        let text = Style::default().print(element, room_bytes)?.into_boxed_slice();
+        let position = nearest(index, len_of(node));
+        let Some(element) = node.value().child(position) else { return Ok(result_if_empty.clone()) };
+        let text = Style::default().print(&element, room_bytes)?.into_boxed_slice();
         room_bytes -= text.len();
         node.splice(position..position + 1, &[])?;
         Ok(Some(Some(text)))
@@ -94,7 +94,7 @@ pub(super) fn arrpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
 pub(super) fn arrtrim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (start, stop) = (index(args[3])?, index(args[4])?);
     let edited = edit("json.arrtrim", 0).run(ctx, Target::of(args), |node| {
-        let len = elements(node).len();
+        let len = len_of(node);
         let end = len.min(nearest(stop, len) + 1);
         let start = from_start(start, len).clamp(0, end as i64) as usize;
         node.trim(start..end)?;
@@ -117,7 +117,7 @@ pub(super) fn arrindex(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<
         let len = array.len();
         let end = if stop == 0 { len } else { from_start(stop, len).clamp(0, len as i64) as usize };
         for position in nearest(start, len)..end {
-            let element = &array[position];
+            let Some(element) = array.get(position) else { break };
             work.charge(element.size_bytes())?;
             if *element == wanted {
                 return Ok(Some(position as i64));

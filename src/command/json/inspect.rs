@@ -4,6 +4,7 @@ use super::access::{Query, Target, is_legacy, reply_count};
 use super::errors::{EXPECTED_OBJECT, EXPECTED_STRING, NO_ARRAY, NO_KEY, NO_OBJECT, NO_PATH};
 use crate::command::context::ReadContext;
 use crate::command::error::CommandResult;
+use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::types::json::Value;
 use crate::types::json::limits::{LimitError, REPLY_MAX_BYTES, Work};
@@ -84,7 +85,7 @@ pub(super) fn reply_value(reply: &mut Reply<'_>, value: &Value) {
         Value::Array(array) => {
             reply.array(1 + array.len());
             reply.simple("[");
-            array.iter().for_each(|element| reply_value(reply, element));
+            array.iter().for_each(|element| reply_value(reply, &element));
         }
         Value::Object(object) => {
             reply.array(1 + 2 * object.len());
@@ -119,7 +120,7 @@ pub(super) fn debug(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>
     let size = |value: &Value| {
         let bytes = value.size_bytes();
         work.charge(bytes)?;
-        Ok(Some(bytes))
+        Ok(Some(if ctx.level >= Level::PACKED_ARRAYS { value.packed_bytes() } else { bytes }))
     };
     Query { legacy_no_match: Some(NO_PATH), ..Query::NIL }.run(ctx, target, reply, size, reply_count)
 }

@@ -33,7 +33,7 @@ impl<'c> Extracted<'c> {
                     found.is_present = true;
                     match &*value {
                         Value::Array(array) if field.vector.is_none() => {
-                            array.iter().try_for_each(|element| found.add_json(field, element))?;
+                            array.iter().try_for_each(|element| found.add_json(field, &element))?;
                         }
                         value => found.add_json(field, value)?,
                     }
@@ -63,7 +63,7 @@ impl<'c> Extracted<'c> {
             (Kind::Tag, Value::Bool(is_true)) => Some(is_true.to_string().into_bytes()),
             (Kind::Tag | Kind::Text | Kind::Geo, Value::String(text)) => Some(text.as_bytes().to_vec()),
             (Kind::Vector, Value::Array(array)) => {
-                field.vector.and_then(|vector| vector.space.encode(&mut array.iter().map(Value::as_f64)))
+                field.vector.and_then(|vector| vector.space.encode(&mut array.iter().map(|element| element.as_f64())))
             }
             (Kind::Numeric, _) if let Some(number) = value.as_f64() => {
                 self.numbers.push(number);

@@ -13,7 +13,7 @@ const HEAD_OVERHEAD_BYTES: usize = 48;
 
 impl Keep for Head {
     fn keep(&self) -> usize {
-        self.bytes()
+        self.resident_bytes()
     }
 }
 
@@ -55,7 +55,7 @@ impl ExtensionValue {
     pub(super) fn bytes(&self) -> usize {
         let pages = self.pages.0.as_ref().filter(|hash| hash.len() > 0);
         let page_bytes = pages.map_or(0, |hash| allocated_bytes(size_of::<LargeHash>()) + hash.bytes());
-        HEAD_OVERHEAD_BYTES + self.head.bytes() + page_bytes
+        HEAD_OVERHEAD_BYTES + self.head.resident_bytes() + page_bytes
     }
 }
 

@@ -17,7 +17,7 @@
 //! A document has exactly one encoding.
 
 use super::limits::{check_depth, check_size};
-use super::value::{CONTAINER_BYTES, VALUE_BYTES};
+use super::value::{CONTAINER_BYTES, Size, VALUE_BYTES};
 use super::{Array, Object, Precision, Text, Value};
 use crate::codec::{push_sized, push_varint, read_varint};
 use crate::types::extension::Malformed;
@@ -64,7 +64,7 @@ fn put_value(value: &Value, out: &mut Vec<u8>) {
                 Precision::Bf16 => BF16_ARRAY,
             };
             put_tagged(tag, array.len() as u64, out);
-            array.iter().for_each(|element| put_value(element, out));
+            array.iter().for_each(|element| put_value(&element, out));
         }
         Value::Object(object) => {
             put_tagged(OBJECT, object.len() as u64, out);
@@ -81,19 +81,19 @@ fn put_tagged(tag: u8, number: u64, out: &mut Vec<u8>) {
     push_varint(out, number);
 }
 
-/// Returns the root and its [`Value::size_bytes`].
-pub(super) fn decode(bytes: &[u8]) -> Result<(Value, usize), Malformed> {
+/// Returns the root and its size.
+pub(super) fn decode(bytes: &[u8]) -> Result<(Value, Size), Malformed> {
     let [VERSION, rest @ ..] = bytes else { return Err(Malformed("an unknown version of a JSON document")) };
-    let mut decoder = Decoder { rest, size_bytes: VALUE_BYTES };
+    let mut decoder = Decoder { rest, size: VALUE_BYTES.into() };
     match decoder.value(0) {
-        Some(root) if decoder.rest.is_empty() => Ok((root, decoder.size_bytes)),
+        Some(root) if decoder.rest.is_empty() => Ok((root, decoder.size)),
         _ => Err(Malformed("a malformed JSON document")),
     }
 }
 
 struct Decoder<'a> {
     rest: &'a [u8],
-    size_bytes: usize,
+    size: Size,
 }
 
 impl Decoder<'_> {
@@ -128,7 +128,9 @@ impl Decoder<'_> {
         for _ in 0..len {
             elements.push(self.value(depth)?);
         }
-        Some(Value::Array(Array::new(elements, precision)))
+        let array = Array::new(elements, precision);
+        self.size.saved_bytes += array.saved_bytes();
+        Some(Value::Array(array))
     }
 
     fn object(&mut self, depth: usize) -> Option<Value> {
@@ -152,8 +154,8 @@ impl Decoder<'_> {
     #[inline]
     fn length(&mut self, heap_bytes: impl Fn(usize) -> usize) -> Option<usize> {
         let len = usize::try_from(self.varint()?).ok().filter(|&len| len <= self.rest.len())?;
-        self.size_bytes += heap_bytes(len);
-        check_size(self.size_bytes).is_ok().then_some(len)
+        self.size.bytes += heap_bytes(len);
+        check_size(self.size.bytes).is_ok().then_some(len)
     }
 
     #[inline]

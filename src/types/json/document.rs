@@ -4,7 +4,9 @@ use smallvec::{SmallVec, smallvec};
 
 use super::journal::{Change, Journal};
 use super::limits::{LimitError, Work, check_depth, check_size};
+use super::node::unpack;
 use super::path::Location;
+use super::value::Size;
 use super::{Node, Style, Value, cbor, codec, parse};
 use crate::types::extension::{Extension, ExtensionId, Identity, Malformed, RdbField, RdbFields, Undo};
 
@@ -16,13 +18,19 @@ const RDB_CBOR: u16 = 4;
 const JOURNALED_EDITS_MAX: usize = 1024;
 
 /// A value within the limits, and its size.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Document {
     root: Value,
-    /// Always equal to `root.size_bytes()`.
-    size_bytes: usize,
+    /// Always equal to `root.size()`.
+    size: Size,
     /// Open only during an edit that may be undone.
     journal: Journal,
+}
+
+impl PartialEq for Document {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.root, self.size.bytes) == (&other.root, other.size.bytes)
+    }
 }
 
 impl Document {
@@ -32,9 +40,9 @@ impl Document {
     /// When it is too deep or too large.
     pub fn new(root: Value) -> Result<Self, LimitError> {
         check_depth(root.depth())?;
-        let size_bytes = root.size_bytes();
-        check_size(size_bytes)?;
-        Ok(Self { root, size_bytes, journal: Journal::default() })
+        let size = root.size();
+        check_size(size.bytes)?;
+        Ok(Self { root, size, journal: Journal::default() })
     }
 
     /// The whole value.
@@ -48,7 +56,13 @@ impl Document {
         work: &mut Work,
         edit: impl FnOnce(&mut Node<'_>) -> T,
     ) -> Option<T> {
-        let (value, bytes) = (self.root.descendant_mut(location)?, &mut self.size_bytes);
+        if let [parent @ .., _] = location
+            && self.size.saved_bytes > 0
+            && let Value::Array(array) = self.root.descendant_mut(parent)?
+        {
+            self.journal.within(parent, |journal| _ = unpack(array, &mut self.size, journal));
+        }
+        let (value, bytes) = (self.root.descendant_mut(location)?, &mut self.size);
         Some(self.journal.within(location, |journal| edit(&mut Node::new(value, location.len(), bytes, work, journal))))
     }
 
@@ -58,9 +72,9 @@ impl Document {
         (edit(self), std::mem::replace(&mut self.journal, outer))
     }
 
-    fn undo(&mut self, journal: Journal, size_bytes: usize) {
+    fn undo(&mut self, journal: Journal, size: Size) {
         journal.undo(&mut self.root);
-        self.size_bytes = size_bytes;
+        self.size = size;
     }
 
     /// Calls `edit` for each location, and returns the results in the order of the locations. Descendants are edited
@@ -86,19 +100,19 @@ impl Document {
         let edit_all = |document: &mut Self| {
             order.into_iter().try_for_each(|(at, location)| edit_at(document, location).map(|it| results[at] = it))
         };
-        let size_bytes = self.size_bytes;
+        let size = self.size;
         if locations.len() > JOURNALED_EDITS_MAX {
-            let mut edited = Self { root: self.root.clone(), size_bytes, journal: Journal::default() };
+            let mut edited = Self { root: self.root.clone(), size, journal: Journal::default() };
             edit_all(&mut edited)?;
             let old = std::mem::replace(&mut self.root, edited.root);
             self.journal.note(|| Change::Replaced(old));
-            self.size_bytes = edited.size_bytes;
+            self.size = edited.size;
             return Ok(results);
         }
         let (edited, journal) = self.journaled(edit_all);
         match edited {
             Ok(()) => self.journal.append(journal),
-            Err(_) => self.undo(journal, size_bytes),
+            Err(_) => self.undo(journal, size),
         }
         edited.map(|()| results)
     }
@@ -129,21 +143,25 @@ impl Extension for Document {
     };
 
     fn encode(&self, out: &mut Vec<u8>) {
-        out.reserve(self.size_bytes / 2);
+        out.reserve(self.size.bytes / 2);
         codec::encode(&self.root, out);
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        codec::decode(bytes).map(|(root, size_bytes)| Self { root, size_bytes, journal: Journal::default() })
+        codec::decode(bytes).map(|(root, size)| Self { root, size, journal: Journal::default() })
     }
 
     fn memory_bytes(&self) -> usize {
-        self.size_bytes
+        self.size.bytes
+    }
+
+    fn saved_bytes(&self) -> usize {
+        self.size.saved_bytes
     }
 
     fn undoably(&mut self, edit: &mut dyn FnMut(&mut Self)) -> Undo<Self> {
-        let (size_bytes, ((), journal)) = (self.size_bytes, self.journaled(edit));
-        Box::new(move |document| document.undo(journal, size_bytes))
+        let (size, ((), journal)) = (self.size, self.journaled(edit));
+        Box::new(move |document| document.undo(journal, size))
     }
 
     fn to_rdb(&self) -> Vec<RdbField<'static>> {

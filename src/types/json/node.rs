@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use super::journal::{Change, Journal};
 use super::limits::{LimitError, Work, check_depth, check_size};
-use super::value::{VALUE_BYTES, release_spare};
-use super::{Object, Text, Value};
+use super::value::{Size, VALUE_BYTES, release_spare};
+use super::{Array, Object, Text, Value};
 
 /// A value that is being edited. An edit for another type of value does nothing.
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub struct Node<'a> {
     value: &'a mut Value,
     /// The number of its ancestors.
     depth: usize,
-    document_bytes: &'a mut usize,
+    document_size: &'a mut Size,
     work: &'a mut Work,
     journal: &'a mut Journal,
 }
@@ -26,11 +26,11 @@ impl<'a> Node<'a> {
     pub(super) fn new(
         value: &'a mut Value,
         depth: usize,
-        document_bytes: &'a mut usize,
+        document_size: &'a mut Size,
         work: &'a mut Work,
         journal: &'a mut Journal,
     ) -> Self {
-        Self { value, depth, document_bytes, work, journal }
+        Self { value, depth, document_size, work, journal }
     }
 
     /// The value as it is now.
@@ -41,9 +41,9 @@ impl<'a> Node<'a> {
     /// Replaces the value.
     pub fn replace(&mut self, new: &Value) -> Edited {
         check_depth(self.depth + new.depth())?;
-        let new_bytes = new.heap_bytes();
-        self.work.charge(new_bytes)?;
-        resize(self.document_bytes, self.value.heap_bytes(), new_bytes)?;
+        let new_size = new.heap_size();
+        self.work.charge(new_size.bytes)?;
+        resize(self.document_size, self.value.heap_size(), new_size)?;
         let old = std::mem::replace(self.value, new.clone());
         self.journal.note(|| Change::Replaced(old));
         Ok(())
@@ -52,7 +52,7 @@ impl<'a> Node<'a> {
     /// Appends to a string.
     pub fn append_text(&mut self, suffix: &str) -> Edited {
         let Value::String(text) = self.value else { return Ok(()) };
-        resize(self.document_bytes, text.heap_bytes(), Text::heap_bytes_for(text.len() + suffix.len()))?;
+        resize(self.document_size, text.heap_bytes().into(), Text::heap_bytes_for(text.len() + suffix.len()).into())?;
         self.journal.note(|| Change::Appended(text.len()));
         text.push_str(suffix);
         Ok(())
@@ -63,9 +63,9 @@ impl<'a> Node<'a> {
         let Value::Array(array) = self.value else { return Ok(()) };
         check_depth(self.depth + 1 + new.iter().map(Value::depth).max().unwrap_or(0))?;
         self.work.charge((array.len() - range.end) * VALUE_BYTES)?;
-        resize(self.document_bytes, total_bytes(&array[range.clone()]), total_bytes(new))?;
-        self.journal.note(|| Change::Spliced(range.start..range.start + new.len(), array[range.clone()].to_vec()));
-        let elements = array.elements_mut();
+        let elements = unpack(array, self.document_size, self.journal);
+        resize(self.document_size, total_size(&elements[range.clone()]), total_size(new))?;
+        self.journal.note(|| Change::Spliced(range.start..range.start + new.len(), elements[range.clone()].to_vec()));
         elements.splice(range, new.iter().cloned());
         release_spare(elements);
         Ok(())
@@ -75,10 +75,11 @@ impl<'a> Node<'a> {
     pub fn trim(&mut self, kept: Range<usize>) -> Edited {
         let Value::Array(array) = self.value else { return Ok(()) };
         self.work.charge(kept.len() * VALUE_BYTES)?;
-        *self.document_bytes -= total_bytes(&array[..kept.start]) + total_bytes(&array[kept.end..]);
-        self.journal.note(|| Change::Spliced(kept.end..kept.end, array[kept.end..].to_vec()));
-        self.journal.note(|| Change::Spliced(0..0, array[..kept.start].to_vec()));
-        let elements = array.elements_mut();
+        let elements = unpack(array, self.document_size, self.journal);
+        *self.document_size =
+            *self.document_size - total_size(&elements[..kept.start]) - total_size(&elements[kept.end..]);
+        self.journal.note(|| Change::Spliced(kept.end..kept.end, elements[kept.end..].to_vec()));
+        self.journal.note(|| Change::Spliced(0..0, elements[..kept.start].to_vec()));
         elements.truncate(kept.end);
         elements.drain(..kept.start);
         release_spare(elements);
@@ -93,7 +94,7 @@ impl<'a> Node<'a> {
         }
         check_depth(self.depth + 1 + value.depth())?;
         let name = Text::from(name);
-        resize(self.document_bytes, 0, member_bytes(object, &name, value))?;
+        resize(self.document_size, Size::default(), member_size(object, &name, value))?;
         self.journal.note(|| Change::AddedMember(name.clone()));
         object.push(name, value.clone());
         Ok(true)
@@ -102,16 +103,15 @@ impl<'a> Node<'a> {
     /// Applies a merge patch (RFC 7396).
     pub fn merge(&mut self, patch: &Value) -> Edited {
         check_depth(self.depth + patch.depth())?;
-        let patch_bytes = patch.heap_bytes();
-        self.work.charge(patch_bytes)?;
-        let (mut merged_bytes, mut journal) = (*self.document_bytes, Journal::open());
-        merge(self.value, patch, &mut merged_bytes, &mut journal);
-        if let Err(error) = check_size(merged_bytes) {
+        self.work.charge(patch.heap_size().bytes)?;
+        let (mut merged_size, mut journal) = (*self.document_size, Journal::open());
+        merge(self.value, patch, &mut merged_size, &mut journal);
+        if let Err(error) = check_size(merged_size.bytes) {
             journal.undo(self.value);
             return Err(error);
         }
         self.journal.append(journal);
-        *self.document_bytes = merged_bytes;
+        *self.document_size = merged_size;
         Ok(())
     }
 
@@ -121,13 +121,13 @@ impl<'a> Node<'a> {
             Value::Array(array) => {
                 let mut positions = positions.peekable();
                 let Some(&first) = positions.peek() else { return };
+                let elements = unpack(array, self.document_size, self.journal);
                 self.journal
-                    .note(|| Change::RemovedElements(positions.clone().map(|at| (at, array[at].clone())).collect()));
+                    .note(|| Change::RemovedElements(positions.clone().map(|at| (at, elements[at].clone())).collect()));
                 let mut visited = first..;
                 let is_removed = |_: &mut Value| visited.next().and_then(|at| positions.next_if_eq(&at)).is_some();
-                let elements = array.elements_mut();
                 for removed in elements.extract_if(first.., is_removed) {
-                    *self.document_bytes -= removed.size_bytes();
+                    *self.document_size = *self.document_size - removed.size();
                 }
                 release_spare(elements);
             }
@@ -139,62 +139,71 @@ impl<'a> Node<'a> {
                 names.sort_unstable_by(|one, other| {
                     (number(one), one.as_bytes()).cmp(&(number(other), other.as_bytes()))
                 });
-                names.iter().for_each(|name| remove_member(object, name, self.document_bytes, self.journal));
+                names.iter().for_each(|name| remove_member(object, name, self.document_size, self.journal));
             }
             _ => {}
         }
     }
 }
 
-fn resize(document_bytes: &mut usize, removed_bytes: usize, added_bytes: usize) -> Edited {
-    let new_bytes = *document_bytes - removed_bytes + added_bytes;
-    check_size(new_bytes)?;
-    *document_bytes = new_bytes;
+/// The elements of an array that is about to change. An undo packs them again, as the restored size assumes.
+pub(super) fn unpack<'a>(array: &'a mut Array, document_size: &mut Size, journal: &mut Journal) -> &'a mut Vec<Value> {
+    if array.saved_bytes() > 0 {
+        document_size.saved_bytes -= array.saved_bytes();
+        journal.note(|| Change::Replaced(Value::Array(array.clone())));
+    }
+    array.elements_mut()
+}
+
+fn resize(document_size: &mut Size, removed: Size, added: Size) -> Edited {
+    let new = *document_size - removed + added;
+    check_size(new.bytes)?;
+    *document_size = new;
     Ok(())
 }
 
-fn total_bytes(elements: &[Value]) -> usize {
-    elements.iter().map(Value::size_bytes).sum()
+fn total_size(elements: &[Value]) -> Size {
+    elements.iter().fold(Size::default(), |sum, element| sum + element.size())
 }
 
 /// What a member adds to an object that does not have it.
-fn member_bytes(object: &Object, name: &Text, value: &Value) -> usize {
+fn member_size(object: &Object, name: &Text, value: &Value) -> Size {
     let slot_bytes = Object::heap_bytes_for(object.len() + 1) - Object::heap_bytes_for(object.len());
-    slot_bytes + name.heap_bytes() + value.heap_bytes()
+    value.heap_size() + (slot_bytes + name.heap_bytes()).into()
 }
 
-fn remove_member(object: &mut Object, name: &Text, document_bytes: &mut usize, journal: &mut Journal) {
+fn remove_member(object: &mut Object, name: &Text, document_size: &mut Size, journal: &mut Journal) {
     if let Some((position, value)) = object.remove(name) {
-        *document_bytes -= member_bytes(object, name, &value);
+        *document_size = *document_size - member_size(object, name, &value);
         journal.note(|| Change::RemovedMember(position, name.clone(), value));
     }
 }
 
-fn merge(target: &mut Value, patch: &Value, document_bytes: &mut usize, journal: &mut Journal) {
+fn merge(target: &mut Value, patch: &Value, document_size: &mut Size, journal: &mut Journal) {
     let replacement = match (&*target, patch) {
         (Value::Object(_), Value::Object(_)) => None,
         (_, Value::Object(_)) => Some(Value::Object(Object::default())),
         _ => Some(patch.clone()),
     };
     if let Some(new) = replacement {
-        *document_bytes = *document_bytes - target.heap_bytes() + new.heap_bytes();
+        *document_size = *document_size - target.heap_size() + new.heap_size();
         let old = std::mem::replace(target, new);
         journal.note(|| Change::Replaced(old));
     }
     let (Value::Object(object), Value::Object(patch)) = (target, patch) else { return };
     for (name, value) in patch.iter() {
         if matches!(value, Value::Null) {
-            remove_member(object, name, document_bytes, journal);
+            remove_member(object, name, document_size, journal);
             continue;
         }
         let position = object.position(name).unwrap_or_else(|| {
-            *document_bytes += member_bytes(object, name, &Value::Null);
+            *document_size = *document_size + member_size(object, name, &Value::Null);
             object.push(name.clone(), Value::Null);
             journal.note(|| Change::AddedMember(name.clone()));
             object.len() - 1
         });
         if let Some(member) = object.value_mut(position) {
-            journal.within(&[position], |journal| merge(member, value, document_bytes, journal));
+            journal.within(&[position], |journal| merge(member, value, document_size, journal));
         }
     }
 }

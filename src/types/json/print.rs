@@ -104,10 +104,10 @@ impl Printer<'_> {
         let precision = array.precision();
         let fits =
             |element: &Value| matches!(*element, Value::Float(number) if precision.round(number) == Some(number));
-        if self.style.is_exact || precision == Precision::F64 || !array.iter().all(fits) {
-            return self.list(b"[]", array.iter(), Self::value);
+        if self.style.is_exact || precision == Precision::F64 || !array.iter().all(|element| fits(&element)) {
+            return self.list(b"[]", array.iter(), |printer, element| printer.value(&element));
         }
-        self.list(b"[]", array.iter().filter_map(Value::as_f64), |printer, number| {
+        self.list(b"[]", array.iter().filter_map(|element| element.as_f64()), |printer, number| {
             printer.float(|out| match precision {
                 Precision::F32 => CompactFormatter.write_f32(out, number as f32),
                 _ => CompactFormatter.write_f64(out, precision.shortest(number)),

@@ -132,7 +132,7 @@ fn long_text_is_measured_first() {
 
 #[test]
 fn an_edit_copies_only_shared_containers_on_its_path() {
-    let address = |document: &Document, at| std::ptr::from_ref(document.root().descendant(&[at, 0]).unwrap());
+    let address = |document: &Document, at| std::ptr::from_ref(&*document.root().descendant(&[at, 0]).unwrap());
     let original = document("[[1],[2]]");
     let mut copy = original.clone();
     edit(&mut copy, "$[0][0]", |node| node.replace(&Value::Null)).unwrap();
@@ -151,6 +151,12 @@ fn random_value(rng: &mut Rng, depth: u32) -> Value {
         1 => rng.next_u64().into(),
         2 => Value::Float(f64::from_bits(rng.next_u64() & !(1 << 52))),
         3 => Value::String(name(rng)),
+        4 if rng.below(2) == 0 => {
+            let numbers =
+                [Value::Int(7), Value::Float(0.5), Value::Float(0.1), Value::Float(-0.0), Value::Int(i64::MAX - 1)];
+            let first = rng.below(4) as usize;
+            Value::Array((0..16 + len).map(|_| numbers[first + rng.below(2) as usize].clone()).collect())
+        }
         4 => Value::Array((0..len).map(|_| random_value(rng, depth + 1)).collect()),
         _ => Value::Object((0..len).map(|_| (name(rng), random_value(rng, depth + 1))).collect()),
     }
@@ -178,11 +184,33 @@ fn an_edited_document_equals_its_decoded_copy() {
             };
             kept.undoably(&mut change)(&mut kept);
             assert_eq!((encoded(&decoded), &decoded), (encoded(&kept), &kept), "undone, seed {seed}");
+            assert_eq!(kept.saved_bytes(), kept.root().size().saved_bytes, "seed {seed}");
             change(&mut kept);
+            assert_eq!(kept.saved_bytes(), kept.root().size().saved_bytes, "seed {seed}");
             change(&mut decoded);
             assert_eq!(encoded(&kept), encoded(&decoded), "seed {seed}");
             assert_eq!(decoded, kept, "seed {seed}");
             assert_eq!(document(&printed(&kept)), kept, "seed {seed}");
         }
+    }
+}
+
+#[test]
+fn packing_changes_no_number() {
+    for (pair, bytes_each) in [
+        ("0.5,-0.0", 4),
+        ("0.5,0", 4),
+        ("1,-16777216", 4),
+        ("1,16777217", 8),
+        ("0.1,2.0", 8),
+        ("1,2.0", 16),
+        ("0,-0.0", 16),
+        ("1,9007199254740993", 16),
+        ("1,9223372036854775808", 16),
+        ("1,null", 16),
+    ] {
+        let text = format!("[{}]", [pair; 10].join(","));
+        let packed = document(&text);
+        assert_eq!((printed(&packed), packed.saved_bytes()), (text, 20 * (16 - bytes_each)));
     }
 }

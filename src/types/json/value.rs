@@ -1,9 +1,9 @@
 //! A JSON value.
 
-use std::ops::Deref;
-use std::sync::Arc;
+use std::borrow::Cow;
+use std::ops::{Add, Sub};
 
-use super::{Object, Precision, Text};
+use super::{Array, Object, Text};
 
 pub(super) const VALUE_BYTES: usize = 16;
 
@@ -38,22 +38,25 @@ pub enum Value {
 
 impl Value {
     /// The element or member at a position.
-    pub fn child(&self, position: usize) -> Option<&Self> {
+    pub fn child(&self, position: usize) -> Option<Cow<'_, Self>> {
         match self {
             Self::Array(array) => array.get(position),
-            Self::Object(object) => object.get_index(position).map(|(_, value)| value),
+            Self::Object(object) => object.get_index(position).map(|(_, value)| Cow::Borrowed(value)),
             _ => None,
         }
     }
 
     /// The elements or the values of the members, in order.
-    pub fn children(&self) -> impl Iterator<Item = &Self> {
+    pub fn children(&self) -> impl Iterator<Item = Cow<'_, Self>> {
         (0..).map_while(|position| self.child(position))
     }
 
     /// The value that a sequence of positions leads to.
-    pub fn descendant(&self, positions: &[usize]) -> Option<&Self> {
-        positions.iter().try_fold(self, |value, &position| value.child(position))
+    pub fn descendant(&self, positions: &[usize]) -> Option<Cow<'_, Self>> {
+        positions.iter().try_fold(Cow::Borrowed(self), |value, &position| match value {
+            Cow::Borrowed(value) => value.child(position),
+            Cow::Owned(_number) => None,
+        })
     }
 
     pub(super) fn descendant_mut(&mut self, positions: &[usize]) -> Option<&mut Self> {
@@ -81,27 +84,45 @@ impl Value {
         }
     }
 
-    /// The approximate memory of the value. It depends only on the content, not on sharing or spare capacity.
+    /// The approximate memory of the value. It depends only on the content, not on sharing, packing or spare capacity.
     pub fn size_bytes(&self) -> usize {
-        VALUE_BYTES + self.heap_bytes()
+        self.size().bytes
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
+    /// The same if all arrays that can be packed are.
+    pub fn packed_bytes(&self) -> usize {
+        self.size_bytes() - self.savable_bytes()
+    }
+
+    fn savable_bytes(&self) -> usize {
+        let own = if let Self::Array(array) = self { array.savable_bytes() } else { 0 };
+        own + self.children().map(|child| child.savable_bytes()).sum::<usize>()
+    }
+
+    pub(super) fn size(&self) -> Size {
+        self.heap_size() + VALUE_BYTES.into()
+    }
+
+    pub(super) fn heap_size(&self) -> Size {
         match self {
-            Self::String(text) => text.heap_bytes(),
-            Self::Array(array) => CONTAINER_BYTES + array.iter().map(Self::size_bytes).sum::<usize>(),
-            Self::Object(object) => {
-                let members = object.iter().map(|(name, value)| name.heap_bytes() + value.heap_bytes());
-                Object::heap_bytes_for(object.len()) + members.sum::<usize>()
+            Self::String(text) => text.heap_bytes().into(),
+            Self::Array(array) => {
+                let own = Size { bytes: CONTAINER_BYTES + array.len() * VALUE_BYTES, saved_bytes: array.saved_bytes() };
+                array.unpacked().iter().map(Self::heap_size).fold(own, Add::add)
             }
-            _ => 0,
+            Self::Object(object) => {
+                let members = object.iter().map(|(name, value)| value.heap_size() + name.heap_bytes().into());
+                members.fold(Object::heap_bytes_for(object.len()).into(), Add::add)
+            }
+            _ => Size::default(),
         }
     }
 
     /// The most arrays and objects that are nested in each other.
     pub fn depth(&self) -> usize {
         match self {
-            Self::Array(_) | Self::Object(_) => 1 + self.children().map(Self::depth).max().unwrap_or(0),
+            Self::Array(array) => 1 + array.unpacked().iter().map(Self::depth).max().unwrap_or(0),
+            Self::Object(object) => 1 + object.iter().map(|(_, value)| value.depth()).max().unwrap_or(0),
             _ => 0,
         }
     }
@@ -123,48 +144,34 @@ impl From<u64> for Value {
     }
 }
 
-/// An array. It dereferences to a slice, and is made from a vector or an iterator.
-#[derive(Clone, Debug, Default)]
-pub struct Array(Arc<(Vec<Value>, Precision)>);
+/// The memory of some values.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Size {
+    /// What limits count. It depends only on the content.
+    pub(super) bytes: usize,
+    /// The part of it that packed arrays do not use.
+    pub(super) saved_bytes: usize,
+}
 
-impl PartialEq for Array {
-    fn eq(&self, other: &Self) -> bool {
-        **self == **other
+impl From<usize> for Size {
+    fn from(bytes: usize) -> Self {
+        Self { bytes, saved_bytes: 0 }
     }
 }
 
-impl Array {
-    pub(super) fn new(elements: Vec<Value>, precision: Precision) -> Self {
-        Self(Arc::new((elements, precision)))
-    }
+impl Add for Size {
+    type Output = Self;
 
-    /// The precision that the array was created with. It only shortens the text, while all elements fit it.
-    pub(super) fn precision(&self) -> Precision {
-        self.0.1
-    }
-
-    pub(super) fn elements_mut(&mut self) -> &mut Vec<Value> {
-        &mut Arc::make_mut(&mut self.0).0
+    fn add(self, other: Self) -> Self {
+        Self { bytes: self.bytes + other.bytes, saved_bytes: self.saved_bytes + other.saved_bytes }
     }
 }
 
-impl Deref for Array {
-    type Target = [Value];
+impl Sub for Size {
+    type Output = Self;
 
-    fn deref(&self) -> &[Value] {
-        &self.0.0
-    }
-}
-
-impl From<Vec<Value>> for Array {
-    fn from(elements: Vec<Value>) -> Self {
-        Self::new(elements, Precision::F64)
-    }
-}
-
-impl FromIterator<Value> for Array {
-    fn from_iter<I: IntoIterator<Item = Value>>(elements: I) -> Self {
-        Vec::from_iter(elements).into()
+    fn sub(self, other: Self) -> Self {
+        Self { bytes: self.bytes - other.bytes, saved_bytes: self.saved_bytes - other.saved_bytes }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The comparison operators of filters.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use super::budget::{Budget, Limited};
@@ -7,6 +8,7 @@ use super::operand::{Operand, has_length, is_array, length};
 use super::pattern::{self, Anchoring};
 use super::syntax::{Comparison, SetRelation};
 use super::{Value, numbers, walk};
+use crate::types::json::Array;
 
 /// Whether any value on the left and any value on the right satisfy the operator. The caller resolves `!=` and `nin`,
 /// which negate the whole result.
@@ -43,7 +45,7 @@ fn holds(left: &Value, operator: Comparison, right: &Value, budget: &mut Budget)
         }
         (Comparison::In, _, Value::Array(array)) => contains(array, left, budget)?,
         (Comparison::Set(relation), Value::Array(left), Value::Array(right)) => {
-            let in_right = |element| contains(right, element, budget);
+            let in_right = |element: Cow<'_, Value>| contains(right, &element, budget);
             match relation {
                 SetRelation::Subset => all(left.iter(), in_right)?,
                 SetRelation::Intersects => any(left.iter(), in_right)?,
@@ -58,9 +60,9 @@ fn holds(left: &Value, operator: Comparison, right: &Value, budget: &mut Budget)
     })
 }
 
-fn contains(array: &[Value], wanted: &Value, budget: &mut Budget) -> Limited<bool> {
+fn contains(array: &Array, wanted: &Value, budget: &mut Budget) -> Limited<bool> {
     budget.charge(1)?;
-    any(array, |element| equal(element, wanted, numbers::equal, budget))
+    any(array.iter(), |element| equal(&element, wanted, numbers::equal, budget))
 }
 
 /// Deep equality. It has no shortcut for shared containers: sharing differs between replicas, and the cost must not.
@@ -69,13 +71,13 @@ fn equal(left: &Value, right: &Value, same_number: fn(&Value, &Value) -> bool, b
     Ok(match (left, right) {
         (Value::Array(left), Value::Array(right)) => {
             left.len() == right.len()
-                && all(left.iter().zip(right.iter()), |(left, right)| equal(left, right, same_number, budget))?
+                && all(left.iter().zip(right.iter()), |(left, right)| equal(&left, &right, same_number, budget))?
         }
         (Value::Object(members), Value::Object(others)) => {
             members.len() == others.len()
                 && all(members.iter(), |(name, value)| {
                     let other = walk::member_position(others, name, budget)?.and_then(|position| right.child(position));
-                    other.map_or(Ok(false), |other| equal(value, other, same_number, budget))
+                    other.map_or(Ok(false), |other| equal(value, &other, same_number, budget))
                 })?
         }
         (Value::Int(_) | Value::UInt(_) | Value::Float(_), _) => same_number(left, right),

@@ -91,11 +91,11 @@ impl<'v> Scope<'v> {
         // Classifying the segments reads them all, even if the first matches nothing.
         budget.charge(segments.len() / 4)?;
         if walk::is_static(segments) {
-            return Ok(Operand::single(walk::follow(segments, self.start(origin), budget)?.map(Cow::Borrowed)));
+            return Ok(Operand::single(walk::follow(segments, self.start(origin), budget)?));
         }
         let mut matches = Operand::empty(Shape::Matches);
         let _ = walk::walk(segments, self.start(origin), self, budget, &mut |node, _, budget| {
-            matches.push(Cow::Borrowed(node), budget).map(ControlFlow::Continue)
+            matches.push(node, false, budget).map(ControlFlow::Continue)
         })?;
         Ok(matches)
     }

@@ -52,7 +52,7 @@ fn keys<'v>(receiver: &Operand<'_>, budget: &mut Budget) -> Limited<Operand<'v>>
         let Value::Object(object) = value.as_ref() else { continue };
         names.shape = Shape::List;
         for (name, _) in object.iter() {
-            names.push(Cow::Owned(Value::String(name.clone())), budget)?;
+            names.push(Cow::Owned(Value::String(name.clone())), true, budget)?;
         }
     }
     Ok(names)
@@ -63,11 +63,12 @@ fn append<'v>(receiver: Operand<'v>, arguments: Vec<Operand<'v>>, budget: &mut B
     let Some(Value::Array(array)) = receiver.only() else { return Ok(None.into()) };
     let mut list = Operand::empty(Shape::List);
     for element in array.iter() {
-        list.push(Cow::Owned(element.clone()), budget)?;
+        list.push(Cow::Owned(element.into_owned()), true, budget)?;
     }
     for argument in arguments {
-        let Some(value) = argument.for_function(|_| true, budget)?.values.pop() else { return Ok(None.into()) };
-        list.push(value, budget)?;
+        let mut argument = argument.for_function(|_| true, budget)?;
+        let Some(value) = argument.values.pop() else { return Ok(None.into()) };
+        list.push(value, argument.is_computed, budget)?;
     }
     Ok(list)
 }
@@ -103,5 +104,5 @@ fn element(receiver: Operand<'_>, index: Option<i64>, budget: &mut Budget) -> Li
     let receiver = receiver.for_function(is_array, budget)?;
     let (Some(Value::Array(array)), Some(index)) = (receiver.only(), index) else { return Ok(None) };
     let position = usize::try_from(if index < 0 { index + array.len() as i64 } else { index });
-    Ok(position.ok().and_then(|position| array.get(position)).cloned())
+    Ok(position.ok().and_then(|position| array.get(position)).map(Cow::into_owned))
 }

@@ -1,9 +1,11 @@
 //! Arithmetic. It uses only operations that IEEE 754 defines exactly, so all platforms agree.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use super::Value;
 use super::syntax::{Aggregate, Arithmetic, Unary};
+use crate::types::json::Array;
 
 /// A floating-point remainder may loop over the difference of the exponents.
 const FLOAT_REMAINDER_STEPS: usize = 200;
@@ -82,15 +84,15 @@ pub(super) fn unary(function: Unary, value: &Value) -> Option<Value> {
 }
 
 /// `None` unless there are elements and all are numbers.
-pub(super) fn aggregate(function: Aggregate, elements: &[Value]) -> Option<Value> {
-    let first = elements.first()?;
+pub(super) fn aggregate(function: Aggregate, elements: &Array) -> Option<Value> {
+    let first = elements.get(0)?;
     let extreme = |wanted| {
         elements
             .iter()
-            .try_fold(first, |best, next| Some(if order(next, best)? == wanted { next } else { best }))
-            .cloned()
+            .try_fold(first, |best, next| Some(if order(&next, &best)? == wanted { next } else { best }))
+            .map(Cow::into_owned)
     };
-    let sum = || elements.iter().try_fold(Value::Int(0), |sum, next| binary(&sum, Arithmetic::Add, next));
+    let sum = || elements.iter().try_fold(Value::Int(0), |sum, next| binary(&sum, Arithmetic::Add, &next));
     let count = elements.len() as f64;
     match function {
         Aggregate::Min => extreme(Ordering::Less),
@@ -99,7 +101,8 @@ pub(super) fn aggregate(function: Aggregate, elements: &[Value]) -> Option<Value
         Aggregate::Average => float(sum()?.as_f64()? / count),
         Aggregate::StandardDeviation => {
             let mean = sum()?.as_f64()? / count;
-            let squares = elements.iter().filter_map(Value::as_f64).map(|number| (number - mean) * (number - mean));
+            let squares =
+                elements.iter().filter_map(|element| element.as_f64()).map(|number| (number - mean) * (number - mean));
             float((squares.sum::<f64>() / count).sqrt())
         }
     }

@@ -14,6 +14,8 @@ const CLONE_STEPS: usize = 6;
 pub(super) struct Operand<'v> {
     pub values: Matches<'v>,
     pub shape: Shape,
+    /// Its values are neither matches nor literals.
+    pub is_computed: bool,
 }
 
 /// Whether the values of an operand can stand for the elements of an array.
@@ -29,22 +31,27 @@ pub(super) enum Shape {
 
 impl From<Option<Value>> for Operand<'_> {
     fn from(value: Option<Value>) -> Self {
-        Self::single(value.map(Cow::Owned))
+        Self { is_computed: true, ..Self::single(value.map(Cow::Owned)) }
     }
 }
 
 impl<'v> Operand<'v> {
     pub(super) fn single(value: Option<Cow<'v, Value>>) -> Self {
-        Self { values: value.map_or_else(Matches::new, |value| Matches::from_buf([value])), shape: Shape::Single }
+        Self {
+            values: value.map_or_else(Matches::new, |value| Matches::from_buf([value])),
+            shape: Shape::Single,
+            is_computed: false,
+        }
     }
 
     pub(super) fn empty(shape: Shape) -> Self {
-        Self { values: Matches::new(), shape }
+        Self { values: Matches::new(), shape, is_computed: false }
     }
 
-    pub(super) fn push(&mut self, value: Cow<'v, Value>, budget: &mut Budget) -> Limited<()> {
+    /// Adds a value. A match costs less than a computed value, even if it comes out of a packed array.
+    pub(super) fn push(&mut self, value: Cow<'v, Value>, is_computed: bool, budget: &mut Budget) -> Limited<()> {
         budget.allocate(VALUE_BYTES)?;
-        budget.charge(if matches!(value, Cow::Owned(_)) { CLONE_STEPS } else { 1 })?;
+        budget.charge(if is_computed { CLONE_STEPS } else { 1 })?;
         self.values.push(value);
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Applies segments to a document, depth first.
 
+use std::borrow::Cow;
 use std::ops::ControlFlow;
 
 use super::budget::{Budget, Limited};
@@ -8,7 +9,7 @@ use super::syntax::Segment;
 use super::{Location, Object, Value};
 
 /// Receives each match and its location, and says whether to look for more.
-pub(super) type Visitor<'w, 'v> = dyn FnMut(&'v Value, &Location, &mut Budget) -> Limited<ControlFlow<()>> + 'w;
+pub(super) type Visitor<'w, 'v> = dyn FnMut(Cow<'v, Value>, &Location, &mut Budget) -> Limited<ControlFlow<()>> + 'w;
 
 /// Visits the nodes that `segments` select from `start`, in Redis's order.
 pub(super) fn walk<'v>(
@@ -24,20 +25,22 @@ pub(super) fn walk<'v>(
 /// Follows a path of names and indexes to its only match.
 pub(super) fn follow<'v>(
     segments: &[Segment<'_>],
-    mut node: &'v Value,
+    start: &'v Value,
     budget: &mut Budget,
-) -> Limited<Option<&'v Value>> {
+) -> Limited<Option<Cow<'v, Value>>> {
+    let mut found = Cow::Borrowed(start);
     for segment in segments {
         budget.charge(1)?;
+        let Cow::Borrowed(node) = found else { return Ok(None) };
         let position = match (segment, node) {
             (Segment::Name(name), Value::Object(object)) => member_position(object, name, budget)?,
             (Segment::Index(index), Value::Array(array)) => element_position(*index, array.len()),
             _ => None,
         };
         let Some(child) = position.and_then(|position| node.child(position)) else { return Ok(None) };
-        node = child;
+        found = child;
     }
-    Ok(Some(node))
+    Ok(Some(found))
 }
 
 pub(super) fn is_static(segments: &[Segment<'_>]) -> bool {
@@ -75,7 +78,7 @@ impl<'v> Walk<'_, 'v> {
     fn apply(&mut self, segments: &[Segment<'_>], scope: Scope<'v>) -> Limited<ControlFlow<()>> {
         let node = scope.current();
         let Some((segment, rest)) = segments.split_first() else {
-            return (self.visitor)(node, &self.location, self.budget);
+            return (self.visitor)(Cow::Borrowed(node), &self.location, self.budget);
         };
         let length = match node {
             Value::Array(array) => array.len(),
@@ -109,7 +112,7 @@ impl<'v> Walk<'_, 'v> {
             },
             (Segment::Filter(condition), _) => {
                 self.children(node.children().enumerate(), rest, scope, |(position, child), budget| {
-                    Ok(scope.at(child).test(condition, budget)?.then_some(position))
+                    Ok(scope.at(&child).test(condition, budget)?.then_some(position))
                 })
             }
             _ => Ok(ControlFlow::Continue(())),
@@ -129,7 +132,11 @@ impl<'v> Walk<'_, 'v> {
             let Some(position) = resolve(candidate, self.budget)? else { continue };
             let Some(child) = scope.current().child(position) else { continue };
             self.location.push(position);
-            let flow = self.apply(segments, scope.at(child))?;
+            let flow = match child {
+                Cow::Borrowed(child) => self.apply(segments, scope.at(child))?,
+                number if segments.is_empty() => (self.visitor)(number, &self.location, self.budget)?,
+                _ => ControlFlow::Continue(()),
+            };
             self.location.pop();
             if flow.is_break() {
                 return Ok(flow);

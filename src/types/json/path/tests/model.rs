@@ -167,7 +167,7 @@ proptest! {
             let selected = path(&text).select(&document, &mut Budget::new())?;
             prop_assert!(selected.iter().map(AsRef::as_ref).eq(&expected), "{text}: {selected:?}");
             let located = path(&text).locate(&document, &mut Budget::new())?;
-            prop_assert!(located.iter().map(|at| document.descendant(at).unwrap()).eq(&expected), "{text}");
+            prop_assert!(located.iter().map(|at| document.descendant(at).unwrap().into_owned()).eq(expected.clone()), "{text}");
         }
     }
 

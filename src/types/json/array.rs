@@ -1,0 +1,144 @@
+//! Arrays. A long array of numbers is packed when it is made, and stays so until it is edited.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use super::value::VALUE_BYTES;
+use super::{Precision, Value};
+
+/// Shorter arrays would save too little.
+const PACKED_LEN_MIN: usize = 16;
+
+#[derive(Clone, Debug)]
+enum Elements {
+    Values(Vec<Value>),
+    Singles(Box<[f32]>),
+    Doubles(Box<[f64]>),
+}
+
+#[derive(Clone, Debug)]
+struct Contents {
+    elements: Elements,
+    precision: Precision,
+    /// Whether packed whole numbers are integers. JavaScript writes `0` where Python writes `0.0`.
+    has_integers: bool,
+}
+
+fn number_value(number: f64, has_integers: bool) -> Value {
+    if has_integers && number as i64 as f64 == number { Value::Int(number as i64) } else { Value::Float(number) }
+}
+
+/// The packed form, if every element comes out of it unchanged.
+fn pack(values: &[Value]) -> Option<(Elements, bool)> {
+    if values.len() < PACKED_LEN_MIN || values[0].as_f64().is_none() {
+        return None;
+    }
+    let has_integers = values.iter().any(|value| matches!(value, Value::Int(_)));
+    let mut numbers = Vec::with_capacity(values.len());
+    for value in values {
+        numbers.push(value.as_f64().filter(|&number| number_value(number, has_integers) == *value)?);
+    }
+    if numbers.iter().all(|&number| f64::from(number as f32) == number) {
+        return Some((Elements::Singles(numbers.iter().map(|&number| number as f32).collect()), has_integers));
+    }
+    Some((Elements::Doubles(numbers.into()), has_integers))
+}
+
+/// An array. It is made from a vector or an iterator.
+#[derive(Clone, Debug)]
+pub struct Array(Arc<Contents>);
+
+impl Array {
+    pub(super) fn new(values: Vec<Value>, precision: Precision) -> Self {
+        let (elements, has_integers) = pack(&values).unwrap_or((Elements::Values(values), false));
+        Self(Arc::new(Contents { elements, precision, has_integers }))
+    }
+
+    /// The precision that the array was created with. It only shortens the text, while all elements fit it.
+    pub(super) fn precision(&self) -> Precision {
+        self.0.precision
+    }
+
+    /// The number of elements.
+    pub fn len(&self) -> usize {
+        match &self.0.elements {
+            Elements::Values(values) => values.len(),
+            Elements::Singles(numbers) => numbers.len(),
+            Elements::Doubles(numbers) => numbers.len(),
+        }
+    }
+
+    /// Whether it has no element.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// An element. Only a number can be owned.
+    pub fn get(&self, position: usize) -> Option<Cow<'_, Value>> {
+        let number = match &self.0.elements {
+            Elements::Values(values) => return values.get(position).map(Cow::Borrowed),
+            Elements::Singles(numbers) => f64::from(*numbers.get(position)?),
+            Elements::Doubles(numbers) => *numbers.get(position)?,
+        };
+        Some(Cow::Owned(number_value(number, self.0.has_integers)))
+    }
+
+    /// The elements in order.
+    pub fn iter(&self) -> impl Iterator<Item = Cow<'_, Value>> {
+        (0..self.len()).map(|position| self.get(position).expect("it is within the array"))
+    }
+
+    /// The elements, unless they are packed.
+    pub(super) fn unpacked(&self) -> &[Value] {
+        if let Elements::Values(values) = &self.0.elements { values } else { &[] }
+    }
+
+    /// What packing has saved.
+    pub(super) fn saved_bytes(&self) -> usize {
+        match &self.0.elements {
+            Elements::Values(_) => 0,
+            Elements::Singles(numbers) => numbers.len() * (VALUE_BYTES - size_of::<f32>()),
+            Elements::Doubles(numbers) => numbers.len() * (VALUE_BYTES - size_of::<f64>()),
+        }
+    }
+
+    /// What packing has saved, or would.
+    pub(super) fn savable_bytes(&self) -> usize {
+        let Some((elements, has_integers)) = pack(self.unpacked()) else { return self.saved_bytes() };
+        Self(Arc::new(Contents { elements, has_integers, precision: self.precision() })).saved_bytes()
+    }
+
+    /// Unpacks the elements.
+    pub(super) fn elements_mut(&mut self) -> &mut Vec<Value> {
+        if self.saved_bytes() > 0 {
+            let elements = Elements::Values(self.iter().map(Cow::into_owned).collect());
+            self.0 = Arc::new(Contents { elements, ..*self.0 });
+        }
+        let Elements::Values(values) = &mut Arc::make_mut(&mut self.0).elements else { unreachable!("it is unpacked") };
+        values
+    }
+}
+
+impl PartialEq for Array {
+    fn eq(&self, other: &Self) -> bool {
+        self.len() == other.len() && self.iter().eq(other.iter())
+    }
+}
+
+impl Default for Array {
+    fn default() -> Self {
+        Vec::new().into()
+    }
+}
+
+impl From<Vec<Value>> for Array {
+    fn from(elements: Vec<Value>) -> Self {
+        Self::new(elements, Precision::F64)
+    }
+}
+
+impl FromIterator<Value> for Array {
+    fn from_iter<I: IntoIterator<Item = Value>>(elements: I) -> Self {
+        Vec::from_iter(elements).into()
+    }
+}
