@@ -243,8 +243,7 @@ impl<W: Write + Seek> Export<W> {
         if self.is_for_kvorum {
             return String::new();
         }
-        let modules =
-            self.modules.iter().map(|name| format!("Redis and Valkey need their {name} module to load the file\n"));
+        let modules = self.modules.iter().map(|name| format!("the target needs its {name} module to load the file\n"));
         let skipped = (self.skipped > 0)
             .then(|| format!("INCOMPLETE: {} keys were skipped; --format kvorum includes them\n", self.skipped));
         std::iter::once(version_note(self.writer.version())).chain(modules).chain(skipped).collect()
@@ -338,7 +337,8 @@ impl<W: Write + Seek> Export<W> {
         }
         let Value::Bytes(value) = value else { return Ok(true) };
         if let Some(identity) = rdb::extension_of(&value).filter(|_| !self.is_for_kvorum) {
-            if !identity.is_portable() {
+            let can_load = identity.is_portable() || (self.dialect == Dialect::Valkey && rdb::is_valkey_filter(&value));
+            if !can_load {
                 let what = rdb::describe_unportable(self.selected, key, identity);
                 terminal::print_error(format_args!("skipped {what}\n"));
                 self.skipped += 1;

@@ -13,6 +13,10 @@ fn listed(node: &mut Pipeline, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, AdminErro
         Ok(Value::Array(all)) => {
             Ok(all.into_iter().filter_map(|it| if let Value::Bytes(word) = it { Some(word) } else { None }).collect())
         }
+        Err(error @ AdminError::Refused { .. }) if error.to_string().contains("NOPERM") => {
+            super::terminal::print_error(format_args!("warning: search indexes are left out: {error}\n"));
+            Ok(Vec::new())
+        }
         Ok(_) | Err(AdminError::Refused { .. }) => Ok(Vec::new()),
         Err(error) => Err(error),
     }

@@ -33,7 +33,8 @@ Examples:
 The file gets the oldest RDB version that holds its values; the command says so if Redis 7.0 or Valkey cannot load it.
 Redis and Valkey store expiring hash fields differently, so such data needs the right --format.
 The active times of stream consumers are kept only in the formats redis-7.2, valkey and kvorum.
-Only the format kvorum holds Bloom filters. With the others, each filter is listed as skipped and the exit code is 1.
+The format kvorum holds all Bloom filters, and valkey those in Valkey's layout. Any other filter is listed as skipped,
+and the exit code is 1.
 Each key is read atomically, but the file is not a point-in-time snapshot. 'kvorum restore --rdb' makes one from a backup.";
 
 const FORMATS: [(&str, Dialect); 4] = [

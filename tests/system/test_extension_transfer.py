@@ -1,5 +1,6 @@
 """JSON documents and Bloom filters in imports, exports and backups. The peers have no modules, so the tests build the files."""
 
+import struct
 import subprocess
 
 import pytest
@@ -98,7 +99,7 @@ def test_live_import_divides_json_mset_and_stops_at_a_filter(server, scripted_ma
 
     node = server()
     status = import_until_settled(node, scripted_master(rdb(string(b"a")), [["BF.ADD", "seen", 1]]))
-    assert status["import_state"] == "stopped" and "BF.ADD seen" in status["import_problem"]
+    assert status["import_state"] == "stopped" and " seen " in status["import_problem"]
     assert node.call("EXISTS", "seen") == 0
 
 
@@ -185,3 +186,37 @@ def test_backups_restore_both_types_at_any_size(server, cluster, tmp_path):
         assert_filled(node)
         assert node.call("JSON.STRLEN", "long") == 1_500_000
         assert node.call("DUMP", "large") == large
+
+
+def test_filters_travel_from_and_to_valkey(server, engine, scripted_master, tmp_path):
+    """Valkey replicates the creation of a filter with its seed, and other writes as they were sent."""
+    reserve = ["BF.INSERT", "seen", "CAPACITY", 100, "ERROR", 0.01, "TIGHTENING", 0.5, "SEED", "a" * 16 + "b" * 16, "EXPANSION", 2]
+    adds = [["BF.ADD", "seen", 0], ["BF.INSERT", "seen", "VALIDATESCALETO", 9, "items", 1], ["BF.MADD", "seen", *ITEMS[2:]]]
+    live, loaded, preamble = server(None, engine), server(None, engine), rdb(aux(b"valkey-ver", b"9"))
+    assert import_until_settled(live, scripted_master(preamble, [reserve, *adds]))["import_state"] == "level"
+    live.call("REPLICAOF", "NO", "ONE")
+    assert all(live.call("BF.MEXISTS", "seen", *ITEMS)) and sum(live.call("BF.MEXISTS", "seen", *range(1000, 2000))) < 40
+    payload = live.call("DUMP", "seen")
+    rates = b"".join(b"\x04" + struct.pack("<d", rate) for rate in (0.01, 0.5))
+    assert payload.startswith(bytes.fromhex("0781 6e5a2899f96dac01 0202 0202") + rates + bytes.fromhex("0201 024064 05"))
+
+    (tmp_path / "appendonly.aof").write_bytes(preamble + aof(reserve, *adds, "BF.ADD skipped 1"))
+    assert "skipped" in kvorum("import", tmp_path / "appendonly.aof", "--port", loaded.port, code=1)
+    assert (loaded.call("DUMP", "seen"), loaded.call("DEL", "seen", "skipped")) == (payload, 1)
+
+    kvorum("export", tmp_path / "redis.rdb", "--format", "redis", "--port", live.port, code=1)
+    assert "Bloom" in kvorum("export", tmp_path / "valkey.rdb", "--format", "valkey", "--port", live.port)
+    kvorum("import", tmp_path / "valkey.rdb", "--port", loaded.port)
+    loaded.stop()
+    assert loaded.start().call("DUMP", "seen") == payload
+
+    older = server({"max-feature-level": 5})
+    for command in reserve, ("RESTORE", "seen", 0, payload), ("BF.LOADCHUNK", "seen", *live.call("BF.SCANDUMP", "seen", 0)):
+        with pytest.raises(ReplyError):
+            older.call(*command)
+
+
+def test_an_import_reports_the_items_that_exceed_a_filters_limit(server, tmp_path):
+    insert = f"BF.INSERT seen CAPACITY 1 ERROR 1e-9 TIGHTENING 1e-200 SEED {'a' * 31}b EXPANSION 1 ITEMS 1 2 3"
+    (tmp_path / "appendonly.aof").write_bytes(rdb(aux(b"valkey-ver", b"9")) + aof(insert))
+    assert "is limited to" in kvorum("import", tmp_path / "appendonly.aof", "--port", server().port, code=1)

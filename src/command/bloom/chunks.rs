@@ -11,6 +11,7 @@ use crate::codec::{DecodeError, Reader, push_sized};
 use crate::command::error::{CommandError, CommandResult};
 use crate::command::events::EventClass;
 use crate::command::{ReadContext, WriteContext};
+use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::Expiry;
 use crate::storage::extension::ExtensionObject;
@@ -100,7 +101,9 @@ pub(super) fn loadchunk(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut 
     if iterator == HEAD_ITERATOR {
         // Only a filter may be replaced.
         ctx.extension::<Filter>(key)?;
-        ctx.put_extension(key, Filter::decode(body_of(chunk)?).map_err(|_| BAD_DATA)?, Expiry::Keep)?;
+        let is_known = |filter: &Filter| !filter.has_valkey_layout() || ctx.level >= Level::VALKEY_FILTERS;
+        let filter = Filter::decode(body_of(chunk)?).ok().filter(is_known).ok_or(BAD_DATA)?;
+        ctx.put_extension(key, filter, Expiry::Keep)?;
     } else {
         let edited = ctx.edit_extension(key, |filter: &mut Filter, pages| {
             let loaded = pages_of(body_of(chunk)?, filter).ok().filter(|_| iterator > HEAD_ITERATOR);

@@ -101,6 +101,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Arg::integer("capacity").after("CAPACITY").optional(),
             Arg::double("error").after("ERROR").optional(),
             EXPANSION,
+            Arg::string("seed").after("SEED").optional(),
+            Arg::double("tightening").after("TIGHTENING").optional(),
             Arg::word("nocreate", "NOCREATE").optional(),
             NONSCALING,
             Arg::word("items", "ITEMS"),

@@ -4,7 +4,8 @@ use std::ops::RangeInclusive;
 
 use crate::command::Cursor;
 use crate::command::error::{CommandError, SYNTAX, arity_error};
-use crate::types::bloom::{CAPACITIES, EXPANSIONS, Parameters};
+use crate::level::Level;
+use crate::types::bloom::{CAPACITIES, EXPANSIONS, Parameters, ValkeyLayout};
 use crate::types::number::{parse_f64, parse_i64};
 
 fn error_rate(text: &[u8]) -> Result<f64, CommandError> {
@@ -50,27 +51,36 @@ pub(super) fn of_reserve(args: &[&[u8]]) -> Result<Parameters, CommandError> {
         (false, None | Some(0)) => 0,
         (false, _) => return Err(CommandError::Static("Nonscaling filters cannot expand")),
     };
-    Ok(Parameters { error_rate, capacity, expansion })
+    Ok(Parameters { error_rate, capacity, expansion, valkey: None })
 }
 
 /// The parameters of BF.INSERT, unless it has NOCREATE, and the position of its first item.
-pub(super) fn of_insert(args: &[&[u8]]) -> Result<(Option<Parameters>, usize), CommandError> {
+pub(super) fn of_insert(args: &[&[u8]], level: Level) -> Result<(Option<Parameters>, usize), CommandError> {
     let (mut parameters, mut creates, mut scales) = (Parameters::DEFAULT, true, true);
     let mut cursor = Cursor::new(args, 2);
     let mut next = || cursor.next_arg().ok_or_else(|| arity_error("bf.insert"));
     let bad = |text| move |_| CommandError::Static(text);
-    loop {
-        match &next()?.to_ascii_uppercase()[..] {
+    while let Ok(word) = next() {
+        match &word.to_ascii_uppercase()[..] {
             b"CAPACITY" => parameters.capacity = capacity(next()?).map_err(bad("Bad capacity"))?,
             b"ERROR" => parameters.error_rate = error_rate(next()?).map_err(bad("Bad error rate"))?,
             b"EXPANSION" => parameters.expansion = expansion(next()?).map_err(bad("Bad expansion"))?,
+            b"SEED" if level >= Level::VALKEY_FILTERS => {
+                let seed = next()?.try_into().or(Err(CommandError::Static("ERR the seed must have 32 bytes")))?;
+                parameters.valkey.get_or_insert(ValkeyLayout::DEFAULT).seed = seed;
+            }
+            b"TIGHTENING" if level >= Level::VALKEY_FILTERS => {
+                let ratio = error_rate(next()?).map_err(bad("ERR (0 < tightening ratio range < 1)"))?;
+                parameters.valkey.get_or_insert(ValkeyLayout::DEFAULT).tightening = ratio;
+            }
             b"NOCREATE" => creates = false,
             b"NONSCALING" => scales = false,
             b"ITEMS" => break,
             _ => return Err(CommandError::Static("Unknown argument received")),
         }
     }
-    if cursor.remaining() == 0 {
+    // Valkey replicates BF.RESERVE as a BF.INSERT without items.
+    if cursor.remaining() == 0 && parameters.valkey.is_none() {
         return Err(arity_error("bf.insert"));
     }
     if !scales {

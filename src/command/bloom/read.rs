@@ -11,14 +11,17 @@ pub(super) const NOT_FOUND: CommandError = CommandError::Static("ERR not found")
 
 /// Whether any sub-filter has all bits of an item.
 pub(super) fn contains(filter: &Filter, pages: &dyn Pages, item: ItemHash) -> StorageResult<bool> {
-    let mut is_found = false;
-    for probe in filter.probes(item) {
-        pages.read(probe.page(), &mut |page| is_found = probe.is_in(page))?;
-        if is_found {
-            break;
+    'sub_filters: for probes in filter.probes(item) {
+        for probe in probes {
+            let mut is_set = false;
+            pages.read(probe.page(), &mut |page| is_set = probe.is_in(page))?;
+            if !is_set {
+                continue 'sub_filters;
+            }
         }
+        return Ok(true);
     }
-    Ok(is_found)
+    Ok(false)
 }
 
 /// `BF.EXISTS key item`, and the elements of the reply of BF.MEXISTS.
@@ -29,7 +32,7 @@ pub(super) fn exists(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
         found => found?,
     };
     for item in &args[2..] {
-        reply.boolean(filter.as_ref().map_or(Ok(false), |it| contains(it, it.pages(), ItemHash::of(item)))?);
+        reply.boolean(filter.as_ref().map_or(Ok(false), |it| contains(it, it.pages(), it.hash(item)))?);
     }
     Ok(())
 }

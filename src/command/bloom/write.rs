@@ -10,7 +10,7 @@ use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::extension::PagesMut;
 use crate::storage::{Expiry, StorageResult};
-use crate::types::bloom::{BloomError, Filter, ItemHash, Parameters};
+use crate::types::bloom::{BloomError, Filter, Parameters};
 
 impl From<BloomError> for CommandError {
     fn from(error: BloomError) -> Self {
@@ -28,11 +28,12 @@ struct Added {
 impl Added {
     /// Adds items, and returns whether any was new.
     fn extend(&mut self, filter: &mut Filter, pages: &mut dyn PagesMut, items: &[&[u8]]) -> StorageResult<bool> {
-        for item in items.iter().map(|item| ItemHash::of(item)) {
+        for item in items {
+            let item = filter.hash(item);
             let is_new = !contains(filter, pages, item)?;
             if is_new {
-                let Ok(probe) = filter.admit(item).map_err(|error| self.refusal = Some(error)) else { break };
-                pages.edit(probe.page(), &mut |page| probe.set_in(page))?;
+                let Ok(mut probes) = filter.admit(item).map_err(|error| self.refusal = Some(error)) else { break };
+                probes.try_for_each(|probe| pages.edit(probe.page(), &mut |page| probe.set_in(page)))?;
             }
             self.are_new.push(is_new);
         }
@@ -97,9 +98,15 @@ pub(super) fn madd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     Ok(())
 }
 
-/// `BF.INSERT key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item [item ...]`
+/// `BF.INSERT key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [SEED seed] [TIGHTENING ratio] [NOCREATE] [NONSCALING]
+/// ITEMS item [item ...]`
 pub(super) fn insert(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let (parameters, first_item) = options::of_insert(args)?;
-    add_all(ctx, args[1], parameters, &args[first_item..])?.reply(reply);
+    let (parameters, first_item) = options::of_insert(args, ctx.level)?;
+    let added = add_all(ctx, args[1], parameters, &args[first_item..])?;
+    // Valkey has taken the item, so an import must notice.
+    if added.refusal == Some(BloomError::TooLargeForValkey) {
+        return Err(BloomError::TooLargeForValkey.into());
+    }
+    added.reply(reply);
     Ok(())
 }

@@ -21,13 +21,35 @@ pub(in crate::server) fn normalize(args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
 ///
 /// On a Bloom filter that was skipped, BF.ADD would create one that lacks the earlier items. Even a complete history is not
 /// enough: with another hash function, a filter becomes full at another item.
-pub(in crate::server) fn refusal(spec: &CommandSpec) -> Option<String> {
+pub(in crate::server) fn refusal(spec: &CommandSpec, args: &[&[u8]]) -> Option<String> {
     let Group::Extension(id) = spec.group else { return None };
-    let identity = Some(id.identity()).filter(|identity| !identity.is_portable())?;
-    Some(format!("the {} of Redis and Valkey have an undocumented format and cannot be imported", identity.title))
+    let is_adapted = spec.name == "BF.INSERT" && matches!(args[2], b"SEED" | b"NOCREATE");
+    let identity = Some(id.identity()).filter(|identity| !identity.is_portable() && !is_adapted)?;
+    Some(format!(
+        "the {} of Redis have an undocumented format and cannot be imported; an append-only file of Valkey needs its RDB preamble",
+        identity.title
+    ))
 }
 
-/// Adapts a command of Valkey's JSON module, or says why it has no equivalent.
+/// Valkey replicates the creation of a filter as a BF.INSERT with its seed. No other command may create one here.
+fn adapt_valkey_filter(args: &mut Vec<Vec<u8>>) {
+    const CREATION: [&[u8]; 4] = [b"CAPACITY", b"ERROR", b"TIGHTENING", b"SEED"];
+    let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    if std::mem::replace(&mut args[0], "BF.INSERT".into()) != b"BF.INSERT" {
+        args.insert(2, "ITEMS".into());
+    }
+    let end = (2..args.len()).find(|&at| is(&args[at], "ITEMS")).unwrap_or(args.len());
+    match &args[2..end] {
+        [first, _, second, _, third, _, fourth, _, _, ..]
+            if end <= 12 && [first, second, third, fourth].map(Vec::as_slice) == CREATION =>
+        {
+            args[2..end].rotate_left(6);
+        }
+        _ => drop(args.splice(2..end, ["NOCREATE".into()])),
+    }
+}
+
+/// Adapts a command of Valkey's JSON or Bloom module, or says why it has no equivalent.
 pub(in crate::server) fn adapt_valkey(args: &mut Vec<Vec<u8>>) -> Result<(), &'static str> {
     let is_negative = |index: &[u8]| parse_i64(index).is_some_and(i64::is_negative);
     let paths = match &args[0][..] {
@@ -42,6 +64,10 @@ pub(in crate::server) fn adapt_valkey(args: &mut Vec<Vec<u8>>) -> Result<(), &'s
         return Err("Valkey may evaluate this path differently; only paths of names and indexes can be imported");
     }
     match &mut args[..] {
+        [name, _, _, ..] if matches!(&name[..], b"BF.ADD" | b"BF.MADD" | b"BF.INSERT") => {
+            adapt_valkey_filter(args);
+            Ok(())
+        }
         [name, _, _] if name == b"JSON.DEL" || name == b"JSON.FORGET" => {
             args.push("KEEPEMPTY".into());
             Ok(())

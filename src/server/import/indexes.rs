@@ -41,7 +41,7 @@ pub(super) async fn copy(server: &Server, mut remote: Remote) -> Result<(), Faul
 }
 
 /// Whether a replicated command concerns definitions.
-pub(super) fn is_definition(name: &[u8]) -> bool {
+pub(in crate::server) fn is_definition(name: &[u8]) -> bool {
     public_name(name).is_some()
 }
 

@@ -17,7 +17,7 @@
 pub(super) mod arguments;
 mod copy;
 mod fence;
-mod indexes;
+pub(super) mod indexes;
 mod link;
 mod sink;
 mod source;

@@ -107,7 +107,7 @@ impl<'s> Sink<'s> {
             if !spec.level.is_in_force() {
                 return Err(refused(&args, &unavailable_command(spec).to_string()));
             }
-            if let Some(why) = refusal(spec) {
+            if let Some(why) = refusal(spec, &args) {
                 return Err(refused(&args, &why));
             }
             if db.0 >= databases {
@@ -224,7 +224,10 @@ impl<'s> Sink<'s> {
             return Ok(false);
         }
         // RESTORE does not say what is wrong with a value.
-        let cause = args.get(3).filter(|_| args[0] == b"RESTORE").and_then(|payload| rdb::restore(payload).err());
+        let cause = args
+            .get(3)
+            .filter(|_| args[0] == b"RESTORE")
+            .and_then(|payload| rdb::restore_at(crate::level::Level::in_force(), payload).err());
         let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
         Err(refused(args, &format!("{error}{cause}")))
     }

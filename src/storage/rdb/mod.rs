@@ -115,10 +115,18 @@ pub fn exceeds_valkey(payload: &[u8]) -> bool {
     matches!(payload, [kinds::STREAM_4 | kinds::STREAM_5, ..])
 }
 
+fn module_id_of(value: &[u8]) -> Option<u64> {
+    Input::new(value.strip_prefix(&[kinds::MODULE])?, "value").length().ok()
+}
+
 /// The extension type of a value, with or without a footer.
 pub fn extension_of(value: &[u8]) -> Option<&'static Identity> {
-    let id = Input::new(value.strip_prefix(&[kinds::MODULE])?, "value").length().ok()?;
-    module::type_of(id).map(|entry| &entry.identity)
+    module::type_of(module_id_of(value)?).map(|entry| &entry.identity)
+}
+
+/// Whether such a value is a Bloom filter that Valkey can load.
+pub fn is_valkey_filter(value: &[u8]) -> bool {
+    module_id_of(value).is_some_and(module::is_valkey_filter)
 }
 
 /// The type of a value that only kvorum can load.
@@ -129,7 +137,12 @@ pub fn unportable_type(object: &Object) -> Option<&'static Identity> {
 
 /// Names a key that only kvorum can load, and the reason.
 pub fn describe_unportable(db: Db, key: &[u8], identity: &Identity) -> String {
-    format!("key {} in database {}: Redis and Valkey cannot load kvorum's {}", text::key(key), db.0, identity.title)
+    format!(
+        "key {} in database {}: the target may not be able to load this format of {}",
+        text::key(key),
+        db.0,
+        identity.title
+    )
 }
 
 /// Whether a value of kvorum, with or without a footer, is a hash with fields that expire.
@@ -156,7 +169,12 @@ pub fn restore(payload: &[u8]) -> Result<Object, RestoreError> {
 /// When the payload is not exactly one value.
 pub fn restore_at(level: Level, payload: &[u8]) -> Result<Object, RestoreError> {
     if level >= Level::REDIS_8 {
-        return restore(payload);
+        return match restore(payload)? {
+            Object::Extension(it) if level < Level::VALKEY_FILTERS && module::valkey_filter(&it).is_some() => {
+                Err(Input::new(payload, "value").error("a Bloom filter that needs feature level 6").into())
+            }
+            object => Ok(object),
+        };
     }
     let mut input = Input::new(split(payload, true)?.0, "value");
     input.is_before_redis_8 = true;

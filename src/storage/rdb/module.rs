@@ -6,14 +6,17 @@
 //! field := 1 or 2, and an integer as a length | 3, and an f32 | 4, and an f64 | 5, and a string
 //! ```
 //!
-//! The fields are those of the head, then the number and the bytes of each page.
+//! The fields are those of the head, then the number and the bytes of each page. A Bloom filter in Valkey's layout has Valkey's.
+
+use std::any::Any;
 
 use super::input::Input;
 use super::output::Output;
 use crate::codec::DecodeError;
 use crate::storage::extension::ExtensionObject;
 use crate::types::EXTENSIONS;
-use crate::types::extension::{ExtensionType, Malformed, RdbField, RdbFields};
+use crate::types::bloom::{Filter, VALKEY_RDB};
+use crate::types::extension::{Extension, ExtensionType, Malformed, RdbField, RdbFields};
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
@@ -36,19 +39,30 @@ fn has_name(id: u64, name: &str) -> bool {
 
 /// Describes a value whose module id names no type of kvorum.
 pub(super) fn describe_foreign(id: u64) -> &'static str {
-    const KNOWN: [(&str, &str); 2] = [
-        ("MBbloom--", "a Bloom filter in Redis's undocumented format"),
-        ("bloomfltr", "a Bloom filter in Valkey's undocumented format"),
-    ];
-    KNOWN.iter().find(|(name, _)| has_name(id, name)).map_or("a module value", |(_, what)| what)
+    if has_name(id, "MBbloom--") { "a Bloom filter in Redis's undocumented format" } else { "a module value" }
+}
+
+pub(super) fn is_valkey_filter(id: u64) -> bool {
+    id == module_id(VALKEY_RDB)
+}
+
+/// The head of a Bloom filter in Valkey's layout.
+pub(super) fn valkey_filter(object: &ExtensionObject) -> Option<&Filter> {
+    (&*object.head as &dyn Any).downcast_ref::<Filter>().filter(|filter| filter.has_valkey_layout())
 }
 
 /// The type that a module id names, whatever its version.
 pub(super) fn type_of(id: u64) -> Option<&'static ExtensionType> {
+    let id = if is_valkey_filter(id) { module_id(Filter::IDENTITY.rdb) } else { id };
     EXTENSIONS.iter().find(|entry| has_name(id, entry.identity.rdb.0))
 }
 
 pub(super) fn save(object: &ExtensionObject, out: &mut Output<'_>) {
+    if let Some(fields) = valkey_filter(object).and_then(|filter| filter.to_valkey(&object.pages)) {
+        out.length(module_id(VALKEY_RDB));
+        fields.into_iter().for_each(|field| save_field(&field, out));
+        return out.length(END);
+    }
     out.length(module_id(object.head.identity().rdb));
     let pages = object.pages.iter();
     let pages = pages.flat_map(|(number, page)| [RdbField::Integer((*number).into()), RdbField::String(page.into())]);
@@ -79,7 +93,13 @@ pub(super) fn load(input: &mut Input<'_>) -> Result<ExtensionObject, DecodeError
     let entry = type_of(id).ok_or_else(|| input.error("a value of a module"))?;
     let mut damage = None;
     let mut fields = std::iter::from_fn(|| load_field(input).map_err(|error| damage = Some(error)).ok()?).fuse();
-    let object = object_of(entry, (id % (1 << VERSION_BITS)) as u16, &mut fields);
+    let object = if is_valkey_filter(id) {
+        let object =
+            Filter::from_valkey(&mut fields).map(|(head, pages)| ExtensionObject { head: Box::new(head), pages });
+        object.ok_or(Malformed("a Bloom filter in Valkey's format that is malformed or exceeds a limit"))
+    } else {
+        object_of(entry, (id % (1 << VERSION_BITS)) as u16, &mut fields)
+    };
     damage.map_or(object.map_err(|Malformed(reason)| input.error(reason)), Err)
 }
 

@@ -10,21 +10,27 @@
 //! ```
 //!
 //! Pages are numbered through all sub-filters. `probe` has the hash function, which is part of the format.
+//!
+//! A filter in Valkey's layout (`valkey`) has version 2, since feature level 6. Its head has `tightening ratio: f64 | seed: 32 bytes`
+//! behind the items, and its sub-filters are `capacity: u64 | bytes: u64 | bits of an item: u16`.
 
 mod probe;
 mod sizing;
 #[cfg(test)]
 mod tests;
+mod valkey;
 
 use std::ops::RangeInclusive;
 
 pub use probe::{ItemHash, Probe};
 use sizing::{PAGE_MAX_BYTES, Shape};
+pub use valkey::{VALKEY_RDB, ValkeyLayout};
 
 use super::extension::{Extension, ExtensionId, Identity, Malformed};
 use crate::codec::{DecodeError, Reader};
 
 const VERSION: u8 = 1;
+const VALKEY_VERSION: u8 = 2;
 /// Initial capacities, as in Redis.
 pub const CAPACITIES: RangeInclusive<u64> = 1..=1 << 30;
 /// Expansion rates, as in Redis. A filter with 0 does not scale.
@@ -33,6 +39,8 @@ pub const EXPANSIONS: RangeInclusive<u64> = 0..=1 << 15;
 const ERROR_RATES: RangeInclusive<f64> = 1e-24..=0.25;
 /// 16 GiB.
 const PAGES_MAX: u32 = 1 << 25;
+/// Sums and expansions of capacities cannot overflow.
+const SUB_FILTER_CAPACITY_MAX: u64 = 1 << 40;
 const SUB_FILTERS_MAX: usize = 1024;
 
 /// Why a filter cannot be created, or takes no more items.
@@ -44,6 +52,9 @@ pub enum BloomError {
     /// It would have too many pages.
     #[error("the filter would exceed the limit of 16 GiB")]
     TooLarge,
+    /// It would exceed a limit of Valkey's layout.
+    #[error("a filter in Valkey's layout is limited to 1 GiB, {SUB_FILTERS_MAX} sub-filters and an error rate above 0")]
+    TooLargeForValkey,
     /// It would have too many sub-filters.
     #[error("the filter would exceed the limit of {SUB_FILTERS_MAX} sub-filters")]
     TooManySubFilters,
@@ -58,11 +69,13 @@ pub struct Parameters {
     pub capacity: u64,
     /// The factor between the capacities of sub-filters; one of [`EXPANSIONS`].
     pub expansion: u16,
+    /// `None` for kvorum's own layout.
+    pub valkey: Option<ValkeyLayout>,
 }
 
 impl Parameters {
     /// Those of Redis.
-    pub const DEFAULT: Self = Self { error_rate: 0.01, capacity: 100, expansion: 2 };
+    pub const DEFAULT: Self = Self { error_rate: 0.01, capacity: 100, expansion: 2, valkey: None };
 }
 
 #[derive(Clone, Debug)]
@@ -79,6 +92,7 @@ pub struct Filter {
     expansion: u16,
     items: u64,
     sub_filters: Vec<SubFilter>,
+    valkey: Option<Box<ValkeyLayout>>,
 }
 
 impl Filter {
@@ -86,9 +100,11 @@ impl Filter {
     ///
     /// # Errors
     /// When it would be too large.
-    pub fn new(Parameters { error_rate, capacity, expansion }: Parameters) -> Result<Self, BloomError> {
-        let error_rate = error_rate.clamp(*ERROR_RATES.start(), *ERROR_RATES.end());
-        let mut filter = Self { error_rate, expansion, items: 0, sub_filters: Vec::with_capacity(1) };
+    pub fn new(Parameters { error_rate, capacity, expansion, valkey }: Parameters) -> Result<Self, BloomError> {
+        let error_rate =
+            if valkey.is_some() { error_rate } else { error_rate.clamp(*ERROR_RATES.start(), *ERROR_RATES.end()) };
+        let mut filter =
+            Self { error_rate, expansion, items: 0, sub_filters: Vec::with_capacity(1), valkey: valkey.map(Box::new) };
         filter.grow(capacity)?;
         Ok(filter)
     }
@@ -96,6 +112,9 @@ impl Filter {
     /// Adds a sub-filter. The nth gets 1 / (n (n + 1)) of the error rate. These shares add up to 1 as halves would, but late
     /// sub-filters need far fewer bits.
     fn grow(&mut self, capacity: u64) -> Result<(), BloomError> {
+        if let Some(layout) = &self.valkey {
+            return self.push(capacity, layout.shape(self.sub_filters.len(), capacity, self.error_rate));
+        }
         let ordinal = self.sub_filters.len() + 1;
         let divisor = if self.expansion == 0 { 1 } else { ordinal * (ordinal + 1) };
         self.push(capacity, Shape::of(capacity, self.error_rate / divisor as f64))
@@ -104,7 +123,15 @@ impl Filter {
     fn push(&mut self, capacity: u64, shape: Shape) -> Result<(), BloomError> {
         let first_page = self.page_count();
         if self.sub_filters.len() == SUB_FILTERS_MAX {
-            return Err(BloomError::TooManySubFilters);
+            return Err(if self.valkey.is_some() {
+                BloomError::TooLargeForValkey
+            } else {
+                BloomError::TooManySubFilters
+            });
+        }
+        if self.valkey.is_some() && (shape.pages > valkey::PAGES_MAX - first_page || capacity > SUB_FILTER_CAPACITY_MAX)
+        {
+            return Err(BloomError::TooLargeForValkey);
         }
         if shape.pages > PAGES_MAX - first_page {
             return Err(BloomError::TooLarge);
@@ -117,22 +144,27 @@ impl Filter {
         self.sub_filters.last().expect("a filter has a sub-filter")
     }
 
+    /// Hashes an item.
+    pub fn hash(&self, item: &[u8]) -> ItemHash {
+        self.valkey.as_ref().map_or_else(|| ItemHash::of(item), |layout| layout.hash(item))
+    }
+
     /// The bits of an item in each sub-filter, newest first.
-    pub fn probes(&self, item: ItemHash) -> impl Iterator<Item = Probe> {
-        self.sub_filters.iter().rev().map(move |it| Probe::new(item, it.first_page, it.shape))
+    pub fn probes(&self, item: ItemHash) -> impl Iterator<Item = impl Iterator<Item = Probe>> {
+        self.sub_filters.iter().rev().map(move |it| Probe::all(item, it.first_page, it.shape))
     }
 
     /// Counts an item that no sub-filter has, and returns the bits to set.
     ///
     /// # Errors
     /// When there is no room. The filter is unchanged then.
-    pub fn admit(&mut self, item: ItemHash) -> Result<Probe, BloomError> {
+    pub fn admit(&mut self, item: ItemHash) -> Result<impl Iterator<Item = Probe> + use<>, BloomError> {
         if self.items == self.capacity() {
             let expansion = self.expansion().ok_or(BloomError::Full)?;
             self.grow(self.newest().capacity * expansion)?;
         }
         self.items += 1;
-        Ok(Probe::new(item, self.newest().first_page, self.newest().shape))
+        Ok(Probe::all(item, self.newest().first_page, self.newest().shape))
     }
 
     /// The number of items that were admitted.
@@ -165,20 +197,51 @@ impl Filter {
         self.memory_bytes() as u64 + self.sub_filters.iter().map(|it| it.shape.bytes()).sum::<u64>()
     }
 
+    fn is_valid(&self) -> bool {
+        let is_fraction = |number: f64| number > 0.0 && number < 1.0;
+        let is_sound = |SubFilter { capacity, shape, .. }: &SubFilter| {
+            // Valkey allows error rates at which an item has less than a bit.
+            (self.valkey.is_some() || *capacity <= shape.bytes() * 8)
+                && shape.bytes().min(*capacity) > 0
+                && shape.page_bytes <= PAGE_MAX_BYTES
+                && (1..=valkey::ITEM_BITS_MAX).contains(&shape.item_bits)
+        };
+        let are_rates_valid = match &self.valkey {
+            Some(layout) => is_fraction(self.error_rate) && is_fraction(layout.tightening),
+            None => ERROR_RATES.contains(&self.error_rate),
+        };
+        are_rates_valid
+            && EXPANSIONS.contains(&self.expansion.into())
+            && !self.sub_filters.is_empty()
+            && self.sub_filters.iter().all(is_sound)
+            && self.items <= self.capacity()
+    }
+
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let (version, error_rate) = (reader.u8()?, f64::from_le_bytes(reader.array()?));
-        let mut filter = Self { error_rate, expansion: reader.u16()?, items: reader.u64()?, sub_filters: Vec::new() };
-        let mut is_valid =
-            version == VERSION && ERROR_RATES.contains(&error_rate) && EXPANSIONS.contains(&filter.expansion.into());
-        while is_valid && (reader.remaining() > 0 || filter.sub_filters.is_empty()) {
+        let (expansion, items) = (reader.u16()?, reader.u64()?);
+        let valkey = match version {
+            VERSION => None,
+            VALKEY_VERSION => {
+                Some(ValkeyLayout { tightening: f64::from_le_bytes(reader.array()?), seed: reader.array()? })
+            }
+            _ => return Err(reader.error("an unknown version")),
+        };
+        let mut filter = Self { error_rate, expansion, items, sub_filters: Vec::new(), valkey: valkey.map(Box::new) };
+        while reader.remaining() > 0 {
             let capacity = reader.u64()?;
-            let shape = Shape { pages: reader.u32()?, page_bytes: reader.u16()?, item_bits: reader.u8()? };
-            is_valid = (1..=shape.bytes() * 8).contains(&capacity)
-                && shape.page_bytes <= PAGE_MAX_BYTES
-                && shape.item_bits > 0
-                && filter.push(capacity, shape).is_ok();
+            let shape = match valkey {
+                Some(_) => Shape::spread(reader.u64()?, reader.u16()?),
+                None => Shape {
+                    pages: reader.u32()?,
+                    page_bytes: reader.u16()?,
+                    item_bits: reader.u8()?.into(),
+                    padding_bytes: None,
+                },
+            };
+            filter.push(capacity, shape).map_err(|_| reader.error("too many pages"))?;
         }
-        if is_valid && filter.items <= filter.capacity() { Ok(filter) } else { Err(reader.error("invalid parameters")) }
+        if filter.is_valid() { Ok(filter) } else { Err(reader.error("invalid parameters")) }
     }
 }
 
@@ -194,15 +257,24 @@ impl Extension for Filter {
 
     fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.memory_bytes());
-        out.push(VERSION);
+        out.push(if self.valkey.is_some() { VALKEY_VERSION } else { VERSION });
         out.extend(self.error_rate.to_le_bytes());
         out.extend(self.expansion.to_le_bytes());
         out.extend(self.items.to_le_bytes());
+        if let Some(layout) = &self.valkey {
+            out.extend(layout.tightening.to_le_bytes());
+            out.extend(layout.seed);
+        }
         for SubFilter { capacity, shape, .. } in &self.sub_filters {
             out.extend(capacity.to_le_bytes());
+            if self.valkey.is_some() {
+                out.extend(shape.bytes().to_le_bytes());
+                out.extend(shape.item_bits.to_le_bytes());
+                continue;
+            }
             out.extend(shape.pages.to_le_bytes());
             out.extend(shape.page_bytes.to_le_bytes());
-            out.push(shape.item_bits);
+            out.push(shape.item_bits as u8);
         }
     }
 
@@ -221,6 +293,6 @@ impl Extension for Filter {
     }
 
     fn pages_of(&self, item: &[u8], visit: &mut dyn FnMut(u32)) {
-        self.probes(ItemHash::of(item)).for_each(|probe| visit(probe.page()));
+        self.probes(self.hash(item)).flatten().for_each(|probe| visit(probe.page()));
     }
 }

@@ -7,14 +7,14 @@
 use twox_hash::XxHash3_128;
 
 use super::sizing::Shape;
+use super::valkey;
 
 /// The hash of an item.
 #[derive(Clone, Copy)]
-pub struct ItemHash(u128);
+pub struct ItemHash(pub(super) u128);
 
 impl ItemHash {
-    /// Hashes an item.
-    pub fn of(item: &[u8]) -> Self {
+    pub(super) fn of(item: &[u8]) -> Self {
         Self(XxHash3_128::oneshot(item))
     }
 }
@@ -26,20 +26,33 @@ fn mix(word: u64) -> u64 {
     word ^ word >> 31
 }
 
-/// The bits of one item in one sub-filter.
+/// The bits of one item in one page.
 pub struct Probe {
     item: ItemHash,
     first_page: u32,
     shape: Shape,
+    /// In Valkey's layout, the position of its only bit in the sub-filter.
+    bit: Option<u64>,
 }
 
 impl Probe {
-    pub(super) fn new(item: ItemHash, first_page: u32, shape: Shape) -> Self {
-        Self { item, first_page, shape }
+    /// All those of an item in a sub-filter.
+    pub(super) fn all(item: ItemHash, first_page: u32, shape: Shape) -> impl Iterator<Item = Self> {
+        let is_spread = shape.padding_bytes.is_some();
+        (0..if is_spread { shape.item_bits } else { 1 }).map(move |index| Self {
+            item,
+            first_page,
+            shape,
+            bit: is_spread.then(|| valkey::bit_of(item, index, shape)),
+        })
+    }
+
+    fn page_bits(&self) -> u32 {
+        u32::from(self.shape.page_bytes) * 8
     }
 
     /// A word of the sequence, scaled to below `bound`.
-    fn draw(&self, index: u8, bound: u32) -> u32 {
+    fn draw(&self, index: u16, bound: u32) -> u32 {
         let (low, high) = (self.item.0 as u64, (self.item.0 >> 64) as u64);
         let word = mix(mix(low.wrapping_add(u64::from(self.first_page) << 8 | u64::from(index))) ^ high);
         ((u128::from(word) * u128::from(bound)) >> 64) as u32
@@ -47,12 +60,14 @@ impl Probe {
 
     /// The number of their page.
     pub fn page(&self) -> u32 {
-        self.first_page + self.draw(0, self.shape.pages)
+        self.first_page
+            + self.bit.map_or_else(|| self.draw(0, self.shape.pages), |bit| (bit / u64::from(self.page_bits())) as u32)
     }
 
     /// The offset and the mask of each.
     fn bits(&self) -> impl Iterator<Item = (usize, u8)> {
-        let bits = (1..=self.shape.item_bits).map(|index| self.draw(index, u32::from(self.shape.page_bytes) * 8));
+        let drawn = (1..=self.bit.map_or(self.shape.item_bits, |_| 0)).map(|index| self.draw(index, self.page_bits()));
+        let bits = drawn.chain(self.bit.map(|bit| (bit % u64::from(self.page_bits())) as u32));
         bits.map(|bit| (bit as usize / 8, 1 << (bit % 8)))
     }
 

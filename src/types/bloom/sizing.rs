@@ -14,7 +14,9 @@ const MARGIN: f64 = 0.85;
 pub(super) struct Shape {
     pub(super) pages: u32,
     pub(super) page_bytes: u16,
-    pub(super) item_bits: u8,
+    pub(super) item_bits: u16,
+    /// In Valkey's layout, the unused bytes of the last page.
+    pub(super) padding_bytes: Option<u16>,
 }
 
 impl Shape {
@@ -27,17 +29,35 @@ impl Shape {
         let bits_per_item = -item_bits / log(1.0 - pow(rate, 1.0 / item_bits));
         let bits = items * bits_per_item;
         if bits <= PAGE_MAX_BITS {
-            return Self { pages: 1, page_bytes: ceil(bits / 64.0) as u16 * 8, item_bits: item_bits as u8 };
+            return Self {
+                pages: 1,
+                page_bytes: ceil(bits / 64.0) as u16 * 8,
+                item_bits: item_bits as u16,
+                padding_bytes: None,
+            };
         }
         let mut load = PAGE_MAX_BITS / bits_per_item;
         while rate_at(load, item_bits) > rate {
             load *= 0.98;
         }
-        Self { pages: ceil(items / load) as u32, page_bytes: PAGE_MAX_BYTES, item_bits: item_bits as u8 }
+        Self {
+            pages: ceil(items / load) as u32,
+            page_bytes: PAGE_MAX_BYTES,
+            item_bits: item_bits as u16,
+            padding_bytes: None,
+        }
+    }
+
+    /// The dimensions of a bitmap in Valkey's layout. The number of pages saturates.
+    pub(super) fn spread(bytes: u64, item_bits: u16) -> Self {
+        let page_bytes = bytes.clamp(1, PAGE_MAX_BYTES.into());
+        let pages = bytes.div_ceil(page_bytes).try_into().unwrap_or(u32::MAX);
+        let padding_bytes = Some(((page_bytes - bytes % page_bytes) % page_bytes) as u16);
+        Self { pages, page_bytes: page_bytes as u16, item_bits, padding_bytes }
     }
 
     pub(super) fn bytes(self) -> u64 {
-        u64::from(self.pages) * u64::from(self.page_bytes)
+        u64::from(self.pages) * u64::from(self.page_bytes) - self.padding_bytes.map_or(0, u64::from)
     }
 }
 

@@ -58,7 +58,7 @@ impl<W: Write + Seek> FileWriter<W> {
         let (first, count) = self.unportable.as_ref()?;
         Some(format!(
             "only kvorum can load this RDB file, because of {count} of its keys, such as {first}. \
-             'kvorum export' writes a file without them"
+             'kvorum export' writes a file without them; --format valkey keeps those in Valkey's layout"
         ))
     }
 

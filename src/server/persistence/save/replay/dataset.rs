@@ -149,7 +149,7 @@ impl Dataset {
         args: &[&[u8]],
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        if let Some(why) = refusal(spec) {
+        if let Some(why) = refusal(spec, args) {
             return Err(CommandError::Text(format!("ERR {why}")));
         }
         self.admit(db.0.into());

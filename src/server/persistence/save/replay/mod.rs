@@ -17,6 +17,7 @@ pub use self::files::AofFiles;
 use crate::limits::IMPORT_CHUNK_BYTES;
 use crate::server::dispatch::renames;
 use crate::server::import::arguments::{adapt_valkey, normalize, valkey_follow_ups};
+use crate::server::import::indexes::is_definition;
 use crate::storage::EncodingSettings;
 use crate::storage::aof::manifest::ManifestError;
 use crate::storage::aof::{AofError, Command, CommandReader};
@@ -220,6 +221,13 @@ impl<'o> Replay<'o> {
         // Redis logs a command under the name that `rename-command` has given it.
         if let Some(spec) = renames::of_node().and_then(|renames| renames.find(&args[0])) {
             args[0] = spec.name.into();
+        }
+        // Redis logs the deletions of FT.DROPINDEX separately.
+        if is_definition(&args[0]) {
+            let command = Vec::from_iter(args.iter().take(2).map(|word| text::key(word).to_string())).join(" ");
+            self.observer
+                .warn(format!("{command} was skipped; run FT.CREATE again for the search indexes that you need"));
+            return Ok(());
         }
         let adapted = self.adapt(&mut args).map_err(|why| Failure::Lost(why.to_owned()));
         let follow_ups = if self.is_valkey { valkey_follow_ups(&args) } else { Vec::new() };
