@@ -30,6 +30,7 @@ def test_client_libraries_install():
     """Beside the build, so that no test spends its time limit on a download."""
     clients, programs = cache_dir() / "clients", cache_dir() / "programs"
     libraries.install_python(clients / "python")
+    libraries.install_python(clients / "embedding", libraries.EMBEDDING_PACKAGES)
     libraries.install_python(clients / "glide", libraries.GLIDE_PACKAGES)
     libraries.install_python(programs / "python", libraries.PYTHON_PROGRAMS)
     libraries.install_python(programs / "arq", libraries.ARQ_PACKAGES)

@@ -38,8 +38,8 @@ static BUILT_IN: &[Category] = &[
     category("@geo", |spec, _| spec.group == Group::Geo),
     category("@stream", |spec, _| spec.group == Group::Stream),
     category("@pubsub", |_, flags| flags.has(Flags::PUBSUB)),
-    // Redis has these two in the category without the flag, which would hide them from MONITOR.
-    category("@admin", |spec, flags| flags.has(Flags::ADMIN) || matches!(spec.name, "LASTSAVE" | "ROLE")),
+    // Redis has these in the category without the flag, which would hide them from MONITOR.
+    category("@admin", |spec, flags| flags.has(Flags::ADMIN) || matches!(spec.name, "FT._LIST" | "LASTSAVE" | "ROLE")),
     category("@fast", |_, flags| flags.has(Flags::FAST)),
     category("@slow", |_, flags| !flags.has(Flags::FAST)),
     category("@blocking", |_, flags| flags.has(Flags::BLOCKING)),

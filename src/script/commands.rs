@@ -33,6 +33,10 @@ pub const OTHER_SLOT: CommandError =
 const NO_SLOT: CommandError = CommandError::Static(
     "ERR Script attempted to access a non local key in a cluster node: pass a key of its slot in KEYS",
 );
+/// The error for a search in a script that was not expected to search.
+pub const NO_SEARCH: CommandError = CommandError::Static(
+    "ERR to search, a script must name the command in its text or its arguments, and cross-shard-transactions must be on",
+);
 const ALL_SHARDS: CommandError =
     CommandError::Static("ERR This Redis command is not allowed from script: it concerns all shards");
 
@@ -111,7 +115,7 @@ impl<'c> Commands<'c> {
 
     /// The command of a request. One of a later feature level is unknown, and costs what it costs in a build that lacks it.
     fn find(&self, args: &[&[u8]]) -> Option<&'static CommandSpec> {
-        let spec = self.renames.find(args[0]).filter(|spec| spec.level <= self.environment.level)?;
+        let spec = self.renames.find(args[0]).filter(|spec| spec.level <= self.environment.level)?.in_transaction();
         Some(match self.invocation.is_read_only && !self.must_agree {
             _ if !self.is_redis_8() => spec,
             true => spec.for_shard(args),
@@ -228,6 +232,9 @@ impl<'c> Commands<'c> {
         };
         if !is_allowed {
             return Err(NOT_ALLOWED);
+        }
+        if spec.is_driven_search() && !self.host.waits_for_shards() {
+            return Err(NO_SEARCH);
         }
         if let Some(Err(denial)) = self.permissions.as_ref().map(|it| it.check(spec, self.environment.db, args)) {
             self.host.note(Event::Denied(self.invocation.user, &denial));

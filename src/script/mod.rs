@@ -28,7 +28,7 @@ mod usage;
 mod vm;
 
 pub use catalog::{Catalog, Libraries, Library, Program};
-pub use commands::OTHER_SLOT;
+pub use commands::{NO_SEARCH, OTHER_SLOT};
 pub use habits::{Habit, HabitKey};
 pub use header::{Declaration, ScriptFlags};
 pub use host::{Abort, Environment, Event, Fault, Host, IsLate};

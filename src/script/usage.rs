@@ -11,6 +11,7 @@ use memchr::memmem;
 const EVERYTHING: &[u8] = b"everything";
 /// A text that names more sections gets all.
 const SECTIONS_MAX: usize = 32;
+const SEARCHES: [&str; 6] = ["ft._list", "ft.aggregate", "ft.aliaslist", "ft.info", "ft.search", "ft.tagvals"];
 
 /// What a text may need of the server.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -18,6 +19,7 @@ pub struct Usage {
     /// The sections of INFO that it names.
     sections: BTreeSet<Vec<u8>>,
     names_pubsub: bool,
+    names_search: bool,
     /// It calls commands whose names are not literals.
     has_variable_commands: bool,
     /// It may call PUBLISH or SPUBLISH.
@@ -58,7 +60,16 @@ impl Usage {
         let names_all_keys = ["keys", "scan", "dbsize", "randomkey", "flushdb", "flushall"]
             .iter()
             .any(|name| uses(&text, name).next().is_some());
-        Self { sections, names_pubsub, has_variable_commands, may_publish, counts_receivers, names_all_keys }
+        let names_search = SEARCHES.iter().any(|name| uses(&text, name).next().is_some());
+        Self {
+            sections,
+            names_pubsub,
+            names_search,
+            has_variable_commands,
+            may_publish,
+            counts_receivers,
+            names_all_keys,
+        }
     }
 
     /// Whether a call with these keys and arguments may use the reply of PUBLISH or SPUBLISH.
@@ -78,6 +89,11 @@ impl Usage {
     /// Whether a call with these keys and arguments may call PUBSUB.
     pub fn may_call_pubsub(&self, values: &[&[u8]]) -> bool {
         self.names_pubsub || self.is_passed(values, b"pubsub")
+    }
+
+    /// Whether a call with these keys and arguments may call `FT.*`.
+    pub fn may_search(&self, values: &[&[u8]]) -> bool {
+        self.names_search || SEARCHES.iter().any(|name| self.is_passed(values, name.as_bytes()))
     }
 
     fn is_passed(&self, values: &[&[u8]], command: &[u8]) -> bool {

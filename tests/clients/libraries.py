@@ -9,6 +9,7 @@ from pathlib import Path
 from harness import alone
 
 PYTHON_PACKAGES = {"redis": "8.1.0"}
+EMBEDDING_PACKAGES = {"huggingface_hub": "2.8.0", "onnxruntime": "1.32.0", "redis": "8.1.0", "tokenizers": "1.0.1"}
 GLIDE_PACKAGES = {"valkey-glide-sync": "2.6.0"}
 NODE_PACKAGES = {"ioredis": "5.9.2", "redis": "5.12.1"}
 PYTHON_PROGRAMS = {

@@ -100,8 +100,7 @@ def test_the_longest_waiter_is_served_first(sharded):
     commands = ["BLPOP b a 0", "BLPOP a 0", "BLPOP a c 0", "BLMOVE a d LEFT LEFT 0", "BLPOP c b a 0", "BLPOP a 0"]
     with ExitStack() as stack, sharded[2].client() as producer:
         clients = [block(sharded[at % 4], stack, command) for at, command in enumerate(commands)]
-        producer.call("RPUSH", "a", 0)
-        assert producer.call("LPOP", "a") is None
+        assert producer.pipeline([("RPUSH", "a", 0), ("LPOP", "a")]) == [1, None]
         producer.call("RPUSH", "a", *range(1, 7))
         replies = [client.read() for client in clients]
         assert [int(it[1] if isinstance(it, list) else it) for it in replies] == list(range(6))
@@ -112,6 +111,12 @@ def test_the_longest_waiter_is_served_first(sharded):
 def test_nothing_gets_an_element_before_a_client_that_waits_for_several_slots(sharded):
     rivals = [
         ([("LLEN", "a")], 0),
+        ([("EXISTS", "a")], 0),
+        ([("DEL", "a")], 0),
+        ([("EXISTS", "a", *KEYS)], 0),
+        ([("UNLINK", "a", *KEYS)], 0),
+        ([("MULTI",), ("BLPOP", "a", 0), ("EXEC",)], [None]),
+        ([("MULTI",), ("LLEN", "a"), ("MGET", *KEYS), ("EXEC",)], [0, [None] * len(KEYS)]),
         ([("LREM", "a", 0, "x")], 0),
         ([("RPOPLPUSH", "a", "d")], None),
         ([("RPOPLPUSH", "a", "b")], None),
@@ -150,3 +155,42 @@ def test_a_pop_from_a_later_queue_is_no_transaction(sharded):
             client.call("RPUSH", key, 1)
         assert [client.call("BRPOP", "a", "b", "c", 1)[0] for _ in range(2)] == [b"b", b"c"]
         assert transactions(client) == 0
+
+
+@pytest.mark.parametrize("others", [[], KEYS], ids=["one_shard", "several"])
+def test_messages_keep_their_order_and_follow_their_invalidations(server, others):
+    node = server({"shards": 4})
+
+    def write(name, times=30):
+        commands = [("MULTI",), ("RPUSH", "log", name), *(("INCR", key) for key in others), ("PUBLISH", "news", name), ("EXEC",)]
+        with node.client() as client:
+            for _ in range(times):
+                client.pipeline(commands)
+
+    with node.client() as subscriber, ThreadPoolExecutor() as pool:
+        subscriber.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "log"), ("SUBSCRIBE", "news")])
+        list(pool.map(write, "abcd"))
+        messages = []
+        while len(messages) < 120:
+            messages += subscriber.read()[2:]
+        assert messages == node.call("LRANGE", "log", 0, -1)
+        for _ in range(5):
+            subscriber.send(subscriber.encode(["PING"]))
+            list(iter(subscriber.read, "PONG"))
+            write("e", 1)
+            assert subscriber.read()[0] == b"invalidate"
+
+
+@pytest.mark.quiet
+def test_the_longest_waiting_consumer_of_a_group_is_served_first(sharded):
+    streams = ["a b > >", "a >", "b a > >", "a b > >", "a >"]
+    with ExitStack() as stack, sharded[2].client() as producer:
+        producer.pipeline([("XGROUP", "CREATE", key, group, "$", "MKSTREAM") for key in "ab" for group in "gh"])
+        clients = [block(sharded[at % 4], stack, f"XREADGROUP GROUP g c{at} BLOCK 0 STREAMS {it}") for at, it in enumerate(streams)]
+        others = [block(sharded[0], stack, it) for it in ("XREADGROUP GROUP h c BLOCK 0 STREAMS a >", "XREAD BLOCK 0 STREAMS a $")]
+        assert producer.call("XREADGROUP", "GROUP", "g", "late", "BLOCK", 0, "STREAMS", "a", 0) == [[b"a", []]]
+        for client in clients:
+            entry = [[b"a", [[producer.call("XADD", "a", "*", "f", 1), [b"f", b"1"]]]]]
+            assert client.read() == entry
+            while others:
+                assert others.pop().read() == entry

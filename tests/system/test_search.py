@@ -12,6 +12,7 @@ import pytest
 from backups import Archive, kvorum, wait_for_full_backup
 from clusters import identity, leaders
 from harness import HOST, Client, ReplyError, info, wait_until
+from test_redis_files import aof
 
 TYPES = {"t": "TEXT", "g": "TAG", "n": "NUMERIC", "v": "VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"}
 WORDS = ["red", "reef", "blue", "green", "fox"]
@@ -284,3 +285,36 @@ def test_a_live_import_copies_definitions(server):
         finally:
             importer.kill()
             source.shutdown()
+
+
+def test_an_append_only_file_loads_without_its_definitions(server, tmp_path):
+    node, file = server(), tmp_path / "appendonly.aof"
+    file.write_bytes(aof("FT._CREATEIFNX shop SCHEMA n NUMERIC", "HSET d:1 n 1"))
+    assert "shop was skipped" in kvorum("import", file, "--port", node.port)
+    assert node.call("HGET", "d:1", "n") == b"1"
+
+
+def test_powers_and_partial_times(server):
+    node = server()
+    create(node)
+    node.call("HSET", "d:1", "n", 1)
+    for expression, value in [
+        ("2^3^2", 512),
+        ("parsetime('1970-02', '%Y-%m')", 31 * 86_400),
+        ("parsetime('1970-01-02 13', '%F %H')", 37 * 3600),
+        ("parsetime('1970-01-01 00:01:02', '%F %T')", 62),
+    ]:
+        assert node.call("FT.AGGREGATE", "i", "*", "APPLY", expression, "AS", "x")[1] == [b"x", b"%d" % value]
+
+
+def test_an_embedding_in_json_is_packed(server):
+    node, numbers = server(), [number / 8 for number in range(384)]
+    node.call("FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$.v", "AS", "v", *TYPES["v"].replace("DIM 2", "DIM 384").split())
+    node.call("JSON.SET", "d", "$", "{}")
+    node.call("JSON.SET", "d", "$.v", json.dumps(numbers))
+    assert max(node.call("MEMORY", "USAGE", "d"), node.call("JSON.DEBUG", "MEMORY", "d")) < 2000
+    assert found(node, "@v:[VECTOR_RANGE 0 $q]", "PARAMS", 2, "q", struct.pack("<384f", *numbers)) == ["d"]
+    assert node.call("JSON.GET", "d", "$.v[?(@<0.2)]") == b"[0.0,0.125]"
+    node.call("JSON.SET", "d", "$.v[0]", "null")
+    assert node.call("MEMORY", "USAGE", "d") > 6000
+    assert json.loads(node.call("JSON.GET", "d", ".v")) == [None, *numbers[1:]]

@@ -9,7 +9,7 @@ from harness import HOST, ROOT, cache_dir
 
 sys.path.append(str(ROOT / "tests" / "clients"))
 
-from libraries import install_python
+from libraries import EMBEDDING_PACKAGES, install_python
 
 PAGE = ROOT / "docs" / "search.md"
 ADDRESS = 'host="127.0.0.1", port=6379'
@@ -20,7 +20,7 @@ def blocks(language):
 
 
 def output_of(*command):
-    done = subprocess.run(command, check=False, capture_output=True, text=True, stdin=subprocess.DEVNULL, timeout=60)
+    done = subprocess.run(command, check=False, capture_output=True, text=True, stdin=subprocess.DEVNULL, timeout=400)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -38,6 +38,7 @@ def test_the_commands_print_what_is_shown(server):
 
 def test_the_program_prints_what_is_shown(server):
     [program], [shown] = blocks("python"), blocks("text")
+    assert set(blocks("sh")[0].removeprefix("pip install").split()) == set(EMBEDDING_PACKAGES)
     assert ADDRESS in program, "the program would connect to another server"
     program = program.replace(ADDRESS, f"host={HOST!r}, port={server().port}")
-    assert output_of(install_python(cache_dir() / "clients" / "python"), "-c", program) == shown
+    assert output_of(install_python(cache_dir() / "clients" / "embedding", EMBEDDING_PACKAGES), "-c", program) == shown

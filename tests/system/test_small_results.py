@@ -1,7 +1,7 @@
 """A small result copies no large key. A low `cross-shard-max-bytes` makes any such copy fail."""
 
 import pytest
-from harness import ReplyError
+from harness import ReplyError, wait_until
 
 MEMBERS = [f"member{number:030}" for number in range(5000)]
 COMMANDS = f"""SINTER few set
@@ -135,3 +135,20 @@ def test_large_renames_are_copies_where_a_migration_would_not_help(cluster):
         assert client.pipeline([("WATCH", "a", "b"), ("MULTI",), ("RENAME", "a", "b"), ("EXEC",)])[-1] == ["OK"]
         assert client.pipeline([("MULTI",), ("RENAME", "b", "{a}1"), ("RENAME", "c", "{a}2"), ("EXEC",)])[-1] == ["OK", "OK"]
     assert node.log_path.read_text().count("migrating a slot to rename") == 1
+
+
+@pytest.mark.parametrize("victim", [0, 1], ids=["driver", "other"])
+def test_a_large_key_has_one_name_if_a_node_dies_during_its_rename(cluster, victim):
+    made = cluster(nodes=4, shards=4)
+    with made.nodes[0].client(120) as client:
+        client.call("MSET", "b", "old", "{b}neighbour", "kept")
+        client.call("SETRANGE", "a", 12 << 20, "x")
+        client.send(client.encode(["RENAME", "a", "b"]))
+        wait_until("the migration", lambda: "migrating a slot to rename" in made.nodes[0].log_path.read_text())
+        made.nodes[victim].kill()
+        is_acknowledged = victim != 0 and client.read() == "OK"
+    made.nodes[victim].start()
+    made.wait_healthy()
+    script = "return {redis.call('STRLEN', 'a'), redis.call('STRLEN', 'b'), redis.call('GET', '{b}neighbour')}"
+    seen, length = wait_until("the keys", lambda: made.nodes[3].call("EVAL_RO", script, 0)), (12 << 20) + 1
+    assert seen == [0, length, b"kept"] or (seen == [length, 3, b"kept"] and not is_acknowledged)

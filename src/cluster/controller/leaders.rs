@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use crate::clock;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
+use crate::cluster::node::ask::{Question, Reply};
 use crate::cluster::reachability::Evidence;
 use crate::raft::{Group, GroupStatus, MembershipError, Role};
 use crate::runtime;
@@ -76,7 +77,19 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
     let due = shards.filter_map(|shard| Some((candidates_of(shard.group())?, shard)));
     // One at a time where nobody waits for it: each is a moment without a leader for its keys.
     for (candidates, shard) in due.take(if may_lead { 1 } else { usize::MAX }) {
-        runtime::spawn(async move { hand_over(shard.group(), candidates).await });
+        let (node, count) = (Arc::clone(node), shard.search.built_count());
+        runtime::spawn(async move {
+            // Searches would have to wait for a replica that still builds its indexes.
+            let question = Question::HasIndexes { shard: shard.id().0, count };
+            if !may_lead
+                || count == 0
+                || matches!(node.ask(candidates[0], &question).await, Ok(Reply::HasIndexes(true)))
+            {
+                hand_over(shard.group(), candidates).await;
+            } else {
+                tracing::debug!(shard = shard.id().0, "the preferred leader has not built its search indexes yet");
+            }
+        });
     }
 }
 

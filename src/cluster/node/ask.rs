@@ -215,6 +215,7 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeErr
         Question::Keys { shard, .. }
         | Question::Digest { shard, .. }
         | Question::DigestOfSlots { shard, .. }
+        | Question::HasIndexes { shard, .. }
         | Question::Setting { shard, .. }
         | Question::Watch { shard, .. }
         | Question::Unwatch { shard, .. }
@@ -235,6 +236,7 @@ fn not_leader(leader: Option<NodeId>) -> Result<Reply, NodeError> {
 /// When the question is about no shard, or the replica fails.
 pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply, NodeError> {
     match question {
+        Question::HasIndexes { count, .. } => Ok(Reply::HasIndexes(shard.search.built_count() >= *count)),
         Question::Keys { db, .. } => {
             if !shard.read_barrier().await {
                 return not_leader(shard.leader());

@@ -93,6 +93,13 @@ pub enum Question {
         /// The slots.
         slots: SlotSet,
     },
+    /// Since level 6: whether a replica has so many search indexes, all built.
+    HasIndexes {
+        /// The shard.
+        shard: u32,
+        /// Their number.
+        count: usize,
+    },
 }
 
 /// What it answers.
@@ -129,6 +136,8 @@ pub enum Reply {
     MemoryUsage(Option<u64>),
     /// The shard does not own the slot of the key. Nothing was done.
     Moved(SentTo),
+    /// The answer to [`Question::HasIndexes`].
+    HasIndexes(bool),
 }
 
 /// What a node says of keyspaces.

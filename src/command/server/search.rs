@@ -1,9 +1,12 @@
 //! The declarations of the `FT.*` commands. `docs/search.md` has their options.
 
-use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand};
+use std::sync::LazyLock;
+
+use crate::command::error::CommandError;
+use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Shards};
 use crate::level::Level;
 
-const READ: Flags = Flags::READONLY.or(Flags::NOSCRIPT);
+const READ: Flags = Flags::READONLY;
 const REMOVE: Flags = Flags::WRITE.or(Flags::NOSCRIPT);
 const DEFINE: Flags = REMOVE.or(Flags::DENYOOM);
 
@@ -102,7 +105,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT.CURSOR",
         arity: Arity::at_least(4),
-        flags: READ,
+        flags: READ.or(Flags::NOSCRIPT),
         summary: "Reads or deletes the cursor of an aggregation.",
         complexity: "O(N) where N is the number of rows",
         args: &[
@@ -159,3 +162,27 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         ..SEARCH
     },
 ];
+
+/// Graphs differ between replicas, so only the driver of transactions executes these.
+static IN_TRANSACTION: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
+    let handler = Handler::Read(|_, _, _| Err(CommandError::Static("ERR a shard cannot execute a search")));
+    let reads = COMMANDS.iter().filter(|spec| !spec.flags.has(Flags::NOSCRIPT));
+    reads.map(|spec| CommandSpec { shards: Shards::AnyOne, handler, ..*spec }).collect()
+});
+
+impl CommandSpec {
+    /// The variant for blocks and scripts, a read of all keys, if it reads an index; otherwise the command itself.
+    #[inline]
+    pub fn in_transaction(&'static self) -> &'static Self {
+        if self.group != Group::Search {
+            return self;
+        }
+        IN_TRANSACTION.iter().find(|variant| variant.name == self.name).unwrap_or(self)
+    }
+
+    /// Whether it is such a variant.
+    #[inline]
+    pub fn is_driven_search(&self) -> bool {
+        self.group == Group::Search && matches!(self.handler, Handler::Read(_))
+    }
+}

@@ -38,7 +38,10 @@ impl Expression {
         };
         let (first, mut rest) = (Self::chain(scanner, precedence + 1, resolve)?, Vec::new());
         while let Some(operator) = operators.iter().find(|operator| scanner.accept(operator)) {
-            rest.push((*operator, Self::chain(scanner, precedence + 1, resolve)?));
+            // Powers are applied from the right.
+            scanner.enter()?;
+            rest.push((*operator, Self::chain(scanner, precedence + usize::from(*operator != "^"), resolve)?));
+            scanner.leave();
         }
         Ok(if rest.is_empty() { first } else { Self::Chain(Box::new(first), rest) })
     }

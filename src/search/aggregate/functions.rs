@@ -3,7 +3,8 @@
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
-use chrono::{DateTime, Datelike as _, NaiveDate, NaiveDateTime, NaiveTime, Timelike as _};
+use chrono::format::{Parsed, StrftimeItems, parse_and_remainder};
+use chrono::{DateTime, Datelike as _, NaiveDateTime, Timelike as _};
 use memchr::memmem;
 
 use crate::search::text::lowercase;
@@ -144,7 +145,16 @@ fn format_time(args: &[Value]) -> Option<Value> {
 
 fn parse_time(args: &[Value]) -> Option<Value> {
     let (text, pattern) = (String::from_utf8_lossy(text(&args[0])?), time_format(&args[1])?);
-    let date = |_| NaiveDate::parse_and_remainder(&text, pattern).map(|it| it.0.and_time(NaiveTime::MIN));
-    let time = NaiveDateTime::parse_and_remainder(&text, pattern).map(|it| it.0).or_else(date);
+    let mut parsed = Parsed::new();
+    let time = parse_and_remainder(&mut parsed, &text, StrftimeItems::new(pattern)).and_then(|_| {
+        // What the pattern leaves out is at its beginning. A part that it has cannot be set again.
+        if parsed.timestamp().is_none() && parsed.to_naive_date().is_err() {
+            let _ = (parsed.set_month(1), parsed.set_day(1));
+        }
+        if parsed.timestamp().is_none() {
+            let _ = (parsed.set_hour(0), parsed.set_minute(0));
+        }
+        parsed.to_naive_datetime_with_offset(0)
+    });
     Some(time.map_or(Value::Null, |time| Value::Number(seconds(time) as f64)))
 }

@@ -147,6 +147,13 @@ impl Index {
         self.live.iter().filter(|&document| slots.contains(slot_of(self.key(document)))).collect()
     }
 
+    /// Takes a key out of some documents, or out of all.
+    pub(crate) fn exclude(&self, key: &[u8], scope: &mut Option<RoaringBitmap>) {
+        if let Some(document) = self.find(key) {
+            scope.get_or_insert_with(|| self.live.clone()).remove(document);
+        }
+    }
+
     /// The keys of some documents, or of all that queries can find.
     pub(crate) fn keys<'i>(&'i self, scope: Option<&'i RoaringBitmap>) -> impl Iterator<Item = &'i [u8]> {
         scope.unwrap_or(&self.live).iter().map(|document| self.key(document))
@@ -189,6 +196,10 @@ impl Index {
             expiring: self.live.len().min(self.expiries.len() as u64),
             terms: texts.map(|(column, _)| column.terms.len() as u64).sum(),
             bytes: (own_bytes + vector_bytes + self.columns.iter().map(Column::bytes).sum::<usize>()) as u64,
+            records: self.columns.iter().map(|column| (column.terms.records + column.numbers.len()) as u64).sum(),
+            words: self.columns.iter().map(|column| column.word_count).sum(),
+            document_bytes: own_bytes as u64,
+            key_table_bytes: self.by_key.allocation_size() as u64,
             vector_bytes: vector_bytes as u64,
             unlinked: vectors().map(|vectors| vectors.unlinked()).sum(),
             failures: self.failures.len() as u64,

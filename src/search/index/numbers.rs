@@ -29,6 +29,10 @@ impl Numbers {
         self.sorted.range((min, 0)..).take_while(move |entry| entry.0 <= max).map(|entry| entry.1)
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.sorted.len()
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.sorted.len() * ENTRY_BYTES + self.of_documents.bytes
     }

@@ -22,6 +22,8 @@ pub(in crate::search) struct Terms {
     stems: BTreeSet<(Box<[u8]>, u32)>,
     /// Each document's terms in order.
     pub(in crate::search) of_documents: Lists<u32>,
+    /// Pairs of a document and a term.
+    pub(super) records: usize,
     bytes: usize,
 }
 
@@ -71,6 +73,7 @@ impl Terms {
             list.dedup();
             list.pop_if(|last| *last == GAP);
         }
+        self.records = self.records + new.len() - old.len();
         for &term in &new {
             self.edit(term, |postings| postings.insert(document));
         }

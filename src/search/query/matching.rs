@@ -137,11 +137,11 @@ impl<'q> Matcher<'q> {
                 self.word(fields, term).inspect(|_| matched.expansions = first..self.expansions.len())?
             }
             Node::Tags(field, tags) => self.tags(*field, tags)?,
-            Node::Range(field, min, max) => self.bitmap(columns[*field].numbers.between(*min, *max).collect())?,
+            Node::Range(field, min, max) => self.bitmap(columns[*field].numbers.between(*min, *max))?,
             Node::Circle(field, center, radius) => self.circle(*field, *center, Shape::Circle(*radius))?,
             Node::Within(within) => {
                 let found = self.nearest(within, self.scope)?;
-                self.bitmap(found.iter().map(|near| near.1).collect())?
+                self.bitmap(found.iter().map(|near| near.1))?
             }
         };
         self.budget.spend(1 + matched.documents.serialized_size() / 64)?;
@@ -158,9 +158,17 @@ impl<'q> Matcher<'q> {
         Ok(matched)
     }
 
-    fn bitmap(&self, mut documents: Vec<u32>) -> Result<RoaringBitmap> {
-        documents.sort_unstable();
-        self.budget.spend(documents.len()).map(|()| documents.into_iter().collect())
+    fn bitmap(&self, unsorted: impl Iterator<Item = u32>) -> Result<RoaringBitmap> {
+        let mut documents =
+            unsorted.map(|document| self.budget.spend(1).map(|()| document)).collect::<Result<Vec<u32>>>()?;
+        let bytes = documents.iter().max().map_or(0, |&last| last as usize / 8 + 1);
+        if documents.len() < 64.max(bytes / 16) {
+            documents.sort_unstable();
+            return Ok(documents.into_iter().collect());
+        }
+        let mut bits = vec![0; bytes];
+        documents.iter().for_each(|&document| bits[document as usize / 8] |= 1 << (document % 8));
+        Ok(RoaringBitmap::from_lsb0_bytes(0, &bits))
     }
 
     fn tags(&self, field: usize, tags: &[Term]) -> Result<RoaringBitmap> {
@@ -198,12 +206,12 @@ impl<'q> Matcher<'q> {
         let (numbers, mut documents) = (&self.index.columns[field].numbers, Vec::new());
         let is_inside = |&score: &f64| circle.distance_within(center, point_of(score), Functions::Portable).is_some();
         for (min, end) in circle.boxes(center, Functions::Portable).into_iter().map(|it| it.scores()) {
-            for document in self.bitmap(numbers.between(ordinal(min), ordinal(end) - 1).collect())? {
+            for document in self.bitmap(numbers.between(ordinal(min), ordinal(end) - 1))? {
                 self.budget.spend(1)?;
                 documents.extend(numbers.of_documents.get(document).iter().any(is_inside).then_some(document));
             }
         }
-        self.bitmap(documents)
+        self.bitmap(documents.into_iter())
     }
 
     /// The nearest documents in order. Ties go by key.

@@ -3,6 +3,7 @@
 //! In dialect 2, `-`, `~` and a field's name apply to one word, and `|` binds less tightly than a space. In dialect 1 they apply to
 //! a run of words, and `|` binds more tightly. A clause of stop words is `None`, and is left out.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::clauses::{NEEDS_INDEX_EMPTY, affix, circle, slop};
@@ -24,7 +25,7 @@ pub(in crate::search) struct Options<'q> {
     is_verbatim: bool,
     keeps_stop_words: bool,
     proximity: Proximity,
-    fields: Option<&'q [&'q [u8]]>,
+    fields: Option<BTreeSet<&'q [u8]>>,
     filters: Vec<Node>,
 }
 
@@ -53,7 +54,7 @@ impl<'q> Options<'q> {
             "NOSTOPWORDS" => self.keeps_stop_words = true,
             "SLOP" => self.proximity.slop = slop(args)?,
             "INORDER" => self.proximity.is_ordered = true,
-            "INFIELDS" => self.fields = Some(args.counted(word)?.0),
+            "INFIELDS" => self.fields = Some(args.counted(word)?.0.iter().copied().collect()),
             "PARAMS" => {
                 let mut pairs = args.counted(word)?;
                 while let Some(name) = pairs.next() {
@@ -70,7 +71,7 @@ impl<'q> Options<'q> {
     pub(in crate::search) fn parse(&self, index: &Definition, text: &[u8]) -> Result<Query> {
         let is_searched = |&field: &usize| {
             let field = &index.fields[field];
-            field.kind == Kind::Text && self.fields.is_none_or(|names| names.contains(&&field.name[..]))
+            field.kind == Kind::Text && self.fields.as_ref().is_none_or(|names| names.contains(&&field.name[..]))
         };
         let mut parser = Parser { index, options: self, scanner: Scanner::new(text, &self.parameters) };
         let fields = (0..index.fields.len()).filter(is_searched).collect();
@@ -182,6 +183,7 @@ impl Parser<'_> {
             (self.index, self.is_first_dialect(), self.scanner.rest, Vec::new());
         let scanner = &mut self.scanner;
         loop {
+            scanner.enter().map(|()| scanner.leave())?;
             let field = if is_lenient { index.field(&scanner.word()?) } else { Some(scanner.field(index)?) };
             named.extend(field.filter(|field| !named.contains(field)));
             if !scanner.accept_attached("|") {

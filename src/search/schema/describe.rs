@@ -16,6 +16,12 @@ pub(crate) struct Summary {
     /// Those among them that expire.
     pub(crate) expiring: u64,
     pub(crate) terms: u64,
+    /// Pairs of a document and a term or a number.
+    pub(crate) records: u64,
+    /// The words of all texts.
+    pub(crate) words: u64,
+    pub(crate) document_bytes: u64,
+    pub(crate) key_table_bytes: u64,
     pub(crate) bytes: u64,
     pub(crate) vector_bytes: u64,
     /// Vectors that queries scan because they are not in their graph yet.
@@ -35,6 +41,10 @@ impl std::iter::Sum for Summary {
             documents: sum.documents + one.documents,
             expiring: sum.expiring + one.expiring,
             terms: sum.terms + one.terms,
+            records: sum.records + one.records,
+            words: sum.words + one.words,
+            document_bytes: sum.document_bytes + one.document_bytes,
+            key_table_bytes: sum.key_table_bytes + one.key_table_bytes,
             bytes: sum.bytes + one.bytes,
             vector_bytes: sum.vector_bytes + one.vector_bytes,
             unlinked: sum.unlinked + one.unlinked,
@@ -112,6 +122,8 @@ fn attribute(field: &Field, protocol: Protocol) -> Item<'_> {
 impl Definition {
     pub(crate) fn describe(&self, summary: &Summary, reply: &mut Reply<'_>) {
         let megabytes = |bytes: u64| Item::Number(bytes as f64 / f64::from(1 << 20));
+        let mean = |sum: u64, count: u64| Item::Number(sum as f64 / count.max(1) as f64);
+        let inverted_bytes = summary.bytes - summary.vector_bytes - summary.document_bytes;
         let mut definition = vec![
             ("key_type", word(if self.is_json { "JSON" } else { "HASH" })),
             ("prefixes", Item::List(self.prefixes.iter().map(|it| Item::Text(it)).collect())),
@@ -134,9 +146,17 @@ impl Definition {
             ("num_docs", Item::Integer(summary.documents)),
             ("max_doc_id", Item::Integer(summary.documents)),
             ("num_terms", Item::Integer(summary.terms)),
-            ("inverted_sz_mb", megabytes(summary.bytes - summary.vector_bytes)),
+            ("num_records", Item::Integer(summary.records)),
+            ("inverted_sz_mb", megabytes(inverted_bytes)),
             ("vector_index_sz_mb", megabytes(summary.vector_bytes)),
+            ("offset_vectors_sz_mb", megabytes(summary.words * size_of::<u32>() as u64)),
+            ("doc_table_size_mb", megabytes(summary.document_bytes)),
+            ("key_table_size_mb", megabytes(summary.key_table_bytes)),
             ("total_index_memory_sz_mb", megabytes(summary.bytes)),
+            ("records_per_doc_avg", mean(summary.records, summary.documents)),
+            ("bytes_per_record_avg", mean(inverted_bytes, summary.records)),
+            ("offsets_per_term_avg", mean(summary.words, summary.records)),
+            ("offset_bits_per_record_avg", mean(summary.words * u64::from(u32::BITS), summary.records)),
             ("hash_indexing_failures", Item::Integer(summary.failures)),
             ("indexing", Item::Integer((summary.unread > 0.0).into())),
             ("percent_indexed", Item::Number(1.0 - summary.unread)),

@@ -41,6 +41,8 @@ impl Vectors {
     #[inline]
     fn distances<'v>(&'v self, vector: &'v Vector, nodes: &'v [u32]) -> impl Iterator<Item = Near> {
         nodes.iter().enumerate().map(move |(at, &node)| {
+            nodes.get(at + 8).inspect(|&&later| prefetch(&self.nodes[later]));
+            nodes.get(at + 4).inspect(|&&later| prefetch(&self.nodes[later].vector.bytes[0]));
             if let Some(&next) = nodes.get(at + 1) {
                 let lines = self.nodes[next].vector.bytes.iter().step_by(CACHE_LINE_BYTES);
                 lines.take(PREFETCHED_LINES_MAX).for_each(prefetch);
@@ -114,6 +116,7 @@ impl Vectors {
                 nodes.dedup();
                 nodes
             }
+            (None, None) if !self.options.has_graph => self.unlinked.iter().collect(),
             (None, _) => (0..self.nodes.end()).filter(passes).collect(),
         };
         let (mut found, mut radius) = (walked.unwrap_or_default(), target.radius);

@@ -294,7 +294,9 @@ impl Migration {
         let replies = match place {
             Place::Shard(target, _) => execute_batch(&self.server, target, &mut batch, &mailbox, options).await,
             Place::Driver(_) => {
-                Single { is_redirected: false, batch, watches, mailbox, options }.at_driver(&self.server).await
+                Single { is_redirected: false, batch, watches, mailbox, options, caller: None }
+                    .at_driver(&self.server)
+                    .await
             }
         };
         match replies.outcome {

@@ -17,6 +17,7 @@ use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
 use crate::server::dispatch::driven::Single;
 use crate::server::dispatch::request::Request;
 use crate::server::dispatch::transaction::{Block, Exec, Queued};
+use crate::server::search::Caller;
 use crate::shard::{ExecuteOptions, Replies};
 
 /// Who hears the replies of a transaction.
@@ -171,8 +172,9 @@ impl Connection {
         let drops_indexes = steps.any(|step| server.drops_indexes((step.spec, step.db, &step.borrowed())));
         let mailbox = self.session.client.mailbox.sibling();
         let options = ExecuteOptions { policy, ..self.session.options() };
+        let caller = shard.is_none().then(|| Caller::of(&self.session));
         let (single, may_transact) = (
-            Single { batch, watches, mailbox, options, is_redirected: server.redirects(&self.session) },
+            Single { batch, watches, mailbox, options, is_redirected: server.redirects(&self.session), caller },
             server.may_transact(&self.session),
         );
         let executing = Box::pin(async move {

@@ -18,6 +18,7 @@ use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::script::{Invocation, Source, as_sent};
 use crate::server::Server;
+use crate::server::search::Caller;
 use crate::shard::locks::Client;
 use crate::shard::{Mailbox, Replies, Request};
 use crate::stats::counters::Tally;
@@ -61,6 +62,7 @@ pub(super) struct Member {
     pub(super) client: Client,
     /// See [`Job::is_redirected`].
     pub(super) is_redirected: bool,
+    pub(super) caller: Option<Arc<Caller>>,
     /// No attempt but the first begins later.
     pub(super) deadline: Instant,
     /// For `math.random`: a script draws the same numbers in each run, and so finds the same keys.
@@ -81,7 +83,7 @@ pub(super) struct Member {
 impl Member {
     /// The members of a job, and where their replies arrive.
     pub(super) fn all_of(server: &Server, job: Job) -> (Vec<Self>, Vec<oneshot::Receiver<Vec<u8>>>) {
-        let Job { requests, mut watches, mailbox, options, is_redirected } = job;
+        let Job { requests, mut watches, mailbox, options, is_redirected, caller } = job;
         let replies_max_bytes = server.limits.replies_max_bytes.load(Relaxed);
         let client = Client::new(options.protocol, options.touch, mailbox.tracker(), replies_max_bytes);
         let deadline = clock::instant() + LOCK_WAIT_MAX;
@@ -124,6 +126,7 @@ impl Member {
                 is_divisible: are_divisible,
                 client,
                 is_redirected,
+                caller: caller.clone(),
                 deadline,
                 seed,
                 migrated: (server.cluster.is_some() && Level::LONG_TRANSACTIONS.is_in_force()).then(Vec::new),
@@ -160,7 +163,11 @@ impl Member {
         bytes
     }
 
-    pub(super) fn refuse(self, server: &Server, text: &str) {
+    pub(super) fn refuse(mut self, server: &Server, text: &str) {
+        if let Some(caller) = self.caller.as_ref().filter(|_| text == super::UNBUILT) {
+            caller.has_met_build.store(true, Relaxed);
+            self.is_counted = false;
+        }
         let counters = &server.counters.cross_shard;
         counters.limit_failures.fetch_add(u64::from(names_limit(text)), Relaxed);
         self.answer(server, error_reply(text).into());

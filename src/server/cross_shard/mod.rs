@@ -72,7 +72,11 @@ const CONTENTION_LASTS: Duration = Duration::from_millis(250);
 const FINISH_MAX: Duration = Duration::from_secs(1);
 const FINISH_POLL: Duration = Duration::from_millis(5);
 
+/// The refusal of a request that searches an index before it is built.
+pub(in crate::server) const UNBUILT: &str = "LOADING the index is still being built; nothing was written";
+
 /// A client's watch at one shard.
+#[derive(Clone)]
 pub(in crate::server) struct Watched {
     pub(in crate::server) shard: ShardId,
     pub(in crate::server) watch: WatchId,
@@ -89,6 +93,8 @@ pub(in crate::server) struct Job {
     pub(in crate::server) options: ExecuteOptions,
     /// The client sees a member of a Redis Cluster, which has only the slots that this node leads.
     pub(in crate::server) is_redirected: bool,
+    /// For the searches of a block.
+    pub caller: Option<Arc<super::search::Caller>>,
 }
 
 /// What a process keeps for the transactions that it drives.

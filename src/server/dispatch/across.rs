@@ -1,10 +1,12 @@
 //! Routes the commands with keys in several slots, for clients that may cross shards.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::SmallVec;
 
 use super::dispatcher::{Dispatcher, Outcome, full};
+use super::driven::Single;
 use super::pending::{DRIVER, Routed};
 use super::request::Request;
 use crate::clock::Tick;
@@ -14,8 +16,11 @@ use crate::command::{CommandError, CommandOutcome, CommandSpec, Growth, Handler,
 use crate::level::Level;
 use crate::resp::ReplyBuffer;
 use crate::server::connection::session::Session;
-use crate::shard::{Together, Write, is_heavy};
+use crate::server::replies::LateReply;
+use crate::server::search::Caller;
+use crate::shard::{CommandBatch, Space, Together, Write, is_heavy, sees_elements};
 use crate::types::ReadPolicy;
+use crate::types::slot::slot_of;
 
 /// The positions of the shards that a command names keys of, or of all if it is about all keys. The table must not be empty.
 pub(super) fn positions_of(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> SmallVec<[usize; 4]> {
@@ -45,12 +50,30 @@ impl Dispatcher<'_> {
         by_key && self.crosses_shards(request.session)
     }
 
+    /// Whether a command could get an element of a pending push before a client that waits for several slots. Only the leader knows
+    /// of those. Elsewhere only pops count, because a trim behind a push is too common to pay for a second batch.
+    pub(super) fn may_overtake_waiter(&self, request: &Request<'_>, position: usize) -> bool {
+        let Request { spec, args, .. } = *request;
+        let is_contested = || match self.router.target(position).serving() {
+            Some(shard) => shard.events.blocked().has_claim_on(spec, request.session.db, args),
+            None => spec.name.contains("POP") || spec.name == "LMOVE",
+        };
+        sees_elements(spec)
+            && self.server.keeps_order(request.session)
+            && is_contested()
+            && keys_of(spec, args)
+                .unwrap_or_default()
+                .iter()
+                .any(|&(at, _)| request.batches.pushed.contains(&slot_of(args[at])))
+    }
+
     /// Whether a command about all keys runs as a transaction. A flush concerns all shards, whoever sends it.
     #[cold]
     pub(super) fn locks_all_slots(&self, request: &Request<'_>, policy: ReadPolicy) -> bool {
         let spec = request.spec;
-        // Locks would use up the reserve, and there are few transactions to divide.
-        if !spec.is_swap() && self.router.shards().any(|shard| shard.space.is_full()) {
+        // Repeated KEYS would use up the reserve, and a flush must work without it. Only deletions are left to divide.
+        let lacks_room = |space: &Space| space.is_full() && !(spec.is_flush() && space.takes_locks());
+        if !spec.is_swap() && self.router.shards().any(|shard| lacks_room(&shard.space)) {
             return false;
         }
         let is_wanted = spec.is_swap() || (spec.name == "KEYS" && policy != ReadPolicy::Stale);
@@ -65,7 +88,9 @@ impl Dispatcher<'_> {
         const KEYS_MAX: usize = 1024;
         const REPLIES_MAX_BYTES: usize = 1 << 20;
         let (spec, args, router) = (request.spec, request.args, self.router);
-        if args.len() > KEYS_MAX {
+        let is_claimed =
+            || router.shards().any(|shard| shard.events.blocked().has_claim_on(spec, request.session.db, args));
+        if args.len() > KEYS_MAX || (sees_elements(spec) && is_claimed()) {
             return None;
         }
         self.release();
@@ -134,14 +159,9 @@ impl Dispatcher<'_> {
         if self.server.pause_concerns(spec) {
             return if request.batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
         }
-        if let Some(error) = self.refusal_across(request.as_write()) {
-            return self.reject_write(request, &error);
-        }
         let policy = self.policy(request);
-        if self.server.redirects(request.session)
-            && let Some(error) = self.redirection(request.session, policy, spec, args)
-        {
-            return self.refuse_in_turn(request, &error);
+        if let Some(refused) = self.refuse_for_driver(request, policy) {
+            return refused;
         }
         self.begin(request);
         self.release();
@@ -154,6 +174,37 @@ impl Dispatcher<'_> {
             return Outcome::Submit;
         }
         full(request.batches)
+    }
+
+    /// Gives the driver a prepared script that may search. It goes alone, so that it can be retried.
+    pub(super) fn drive_search(&mut self, request: &mut Request<'_>) -> Outcome {
+        if !request.batches.is_empty() {
+            return Outcome::FlushFirst;
+        }
+        if let Some(refused) = self.refuse_for_driver(request, self.policy(request)) {
+            return refused;
+        }
+        self.begin(request);
+        self.release();
+        let (server, session, mut batch) = (Arc::clone(self.server), &*request.session, CommandBatch::default());
+        batch.push(request.spec, session.db, request.args);
+        let (mailbox, options, caller) =
+            (session.client.mailbox.sibling(), session.options(), Some(Caller::of(session)));
+        let single =
+            Single { batch, watches: Vec::new(), mailbox, options, is_redirected: server.redirects(session), caller };
+        Outcome::Wait(Box::pin(async move {
+            let replies = single.at_driver(&server).await;
+            LateReply { is_error: replies.outcome.error().is_some(), bytes: replies.bytes.into_vec() }
+        }))
+    }
+
+    fn refuse_for_driver(&self, request: &mut Request<'_>, policy: ReadPolicy) -> Option<Outcome> {
+        if let Some(error) = self.refusal_across(request.as_write()) {
+            return Some(self.reject_write(request, &error));
+        }
+        let redirection = || self.redirection(request.session, policy, request.spec, request.args);
+        let error = self.server.redirects(request.session).then(redirection)??;
+        Some(self.refuse_in_turn(request, &error))
     }
 
     /// Why this node or one of a write's shards refuses it now, if any does.

@@ -143,8 +143,14 @@ impl AllKeys {
         let reply = if is_locked {
             let (mut batch, options) = (CommandBatch::default(), ExecuteOptions { count: true, ..self.options });
             batch.push(spec, self.db, args);
-            let flush =
-                Single { batch, watches: Vec::new(), mailbox: self.mailbox.sibling(), options, is_redirected: false };
+            let flush = Single {
+                batch,
+                watches: Vec::new(),
+                mailbox: self.mailbox.sibling(),
+                options,
+                is_redirected: false,
+                caller: None,
+            };
             let replies = flush.at_driver(&self.server).await;
             LateReply { is_error: replies.outcome.error().is_some(), bytes: replies.bytes.into_vec() }
         } else {

@@ -24,6 +24,11 @@ impl Server {
         self.routing.has_transactions.load(Relaxed) && Level::TRANSACTIONS.is_in_force()
     }
 
+    /// Whether blocks and scripts can include searches.
+    pub(in crate::server) fn drives_searches(&self) -> bool {
+        self.has_transactions() && Level::SEARCH.is_in_force()
+    }
+
     /// Whether the driver may execute a client's requests. It may have to although one shard had all slots when they came.
     #[inline]
     pub(in crate::server) fn may_transact(&self, session: &Session) -> bool {

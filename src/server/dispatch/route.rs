@@ -117,6 +117,9 @@ impl Dispatcher<'_> {
         if request.batches.exclude(routed.position, spec.flags.has(Flags::SCRIPT)) {
             return Outcome::FlushFirst;
         }
+        if !request.batches.pushed.is_empty() && self.may_overtake_waiter(request, routed.position) {
+            return Outcome::FlushFirst;
+        }
         if spec.waits.is_some()
             && let Some(waiting) = Waiting::of(spec, args)
         {
@@ -373,8 +376,14 @@ impl Dispatcher<'_> {
         let (mailbox, options) = (request.session.client.mailbox.sibling(), request.session.options());
         let mut batch = CommandBatch::default();
         batch.push_write(spec, request.session.db, args);
-        let single =
-            Single { batch, watches: Vec::new(), mailbox, options, is_redirected: server.redirects(request.session) };
+        let single = Single {
+            batch,
+            watches: Vec::new(),
+            mailbox,
+            options,
+            is_redirected: server.redirects(request.session),
+            caller: None,
+        };
         let may_transact = server.may_transact(request.session);
         let pending = Box::pin(async move {
             let replies = single.at_shard(&server, router.target(position), may_transact).await;

@@ -35,6 +35,8 @@ pub(super) struct Prepared {
     program: Arc<Program>,
     invocation: Vec<u8>,
     is_undoable: bool,
+    /// It has to run in the driver of transactions.
+    pub(super) may_search: bool,
 }
 
 impl Prepared {
@@ -96,7 +98,13 @@ impl Dispatcher<'_> {
                     args: &args,
                     out: request.out,
                 };
-                let outcome = if prepared.is_undoable { self.route_undoable(&mut call) } else { self.route(&mut call) };
+                let outcome = if prepared.may_search {
+                    self.drive_search(&mut call)
+                } else if prepared.is_undoable {
+                    self.route_undoable(&mut call)
+                } else {
+                    self.route(&mut call)
+                };
                 request.session.client.note_command(spec);
                 outcome
             }
@@ -162,6 +170,15 @@ impl Server {
             self.known_scripts().libraries.function(name).cloned().ok_or(NO_FUNCTION)
         } else {
             self.script_named(name).ok_or(NO_SCRIPT)
+        }
+    }
+
+    /// Whether a queued command is a script that may search.
+    pub(super) fn may_search(&self, queued: &Queued) -> bool {
+        queued.spec.flags.has(Flags::SCRIPT) && {
+            let args = queued.borrowed();
+            self.program(Kind::of(queued.spec), args[1])
+                .is_ok_and(|program| program.source.usage().may_search(&args[3..]))
         }
     }
 
@@ -254,7 +271,8 @@ impl Server {
             tracker: session.script_tracker().filter(|_| !(program.keeps_to_declared_keys && names_are_plain)),
         };
         let spec = if is_read_only { kind.read_only().spec() } else { spec };
-        Ok(Prepared { spec, invocation: invocation.encode(), program, is_undoable })
+        let may_search = program.source.usage().may_search(&args[3..]) && self.drives_searches() && !router.is_empty();
+        Ok(Prepared { spec, invocation: invocation.encode(), program, is_undoable, may_search })
     }
 
     /// Whether a script that declares writes, or a FUNCTION that adds libraries, is refused in a transaction for lack of memory.

@@ -9,7 +9,7 @@
 //! before the first read or write of the transaction before the block, all others after it. When keys are watched the
 //! block is first, for it decides whether anything is executed. It is also first if only SELECT, PING and ECHO are before it.
 //! PUBLISH and SPUBLISH travel with a block that writes, and are sent where it commits. Otherwise they follow the block.
-//! MEMORY USAGE is one of the reads. Scripts and functions are looked up as if SCRIPT and FUNCTION had run in their turn.
+//! MEMORY USAGE and searches are among the reads. Scripts and functions are looked up as if SCRIPT and FUNCTION had run in their turn.
 //! SELECT decides the database of what follows it, as if all were executed in order.
 //!
 //! If no one shard has all its keys, watched ones included, the block goes to the driver of transactions instead. For a client
@@ -18,6 +18,8 @@
 
 mod plan;
 mod watch;
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::dispatcher::{Dispatcher, Outcome, Timed, full};
 use super::pending::DRIVER;
@@ -44,7 +46,9 @@ const DISCARD_ALONE: CommandError = CommandError::Static("ERR DISCARD without MU
 const ABORTED: CommandError = CommandError::Static("EXECABORT Transaction discarded because of previous errors.");
 const NO_SWAP: CommandError = CommandError::Static("ERR SWAPDB is not allowed in a transaction with several shards");
 const WRITE_AFTER_SEARCH: CommandError =
-    CommandError::Static("ERR a write after a search or FT.DROPINDEX is not supported inside a transaction");
+    CommandError::Static("ERR inside a transaction, no write can follow FT.DROPINDEX or a search that is not isolated");
+const LATE_SCRIPT: CommandError =
+    CommandError::Static("ERR inside a transaction, a script cannot search after a flush or a late change of indexes");
 const TOO_LARGE: CommandError = CommandError::Static("ERR the transaction is too large");
 
 /// Whether a command is executed although a transaction is open.
@@ -118,9 +122,16 @@ impl Dispatcher<'_> {
             if matches!(spec.handler, Handler::Server(ServerCommand::Select)) {
                 transaction.selected = selected(args, self.server.shared().databases).or(transaction.selected);
             }
-            transaction.has_searched |= spec.group == Group::Search
-                && !spec.name.ends_with("LIST")
-                && (!spec.is_write() || spec.name.starts_with("FT.DROP"));
+            let spec = if spec.group == Group::Search || spec.is_about_all_keys() {
+                transaction.place_search(
+                    spec,
+                    request.session.db,
+                    self.server.drives_searches(),
+                    !request.session.watches.lock().is_empty(),
+                )
+            } else {
+                spec
+            };
             transaction.commands.push(Queued::new(spec, args));
             request.session.note_transaction();
         }
@@ -138,6 +149,11 @@ impl Dispatcher<'_> {
             && request.session.transaction.as_ref().is_some_and(|it| it.has_searched)
         {
             return Some(WRITE_AFTER_SEARCH);
+        }
+        if request.session.transaction.as_ref().is_some_and(|it| it.changes_indexes)
+            && self.server.may_search(&Queued::new(spec, args))
+        {
+            return Some(LATE_SCRIPT);
         }
         if self.server.lacks_memory_in_transaction(spec, args) {
             return Some(CommandError::Static(OUT_OF_MEMORY));
@@ -209,6 +225,9 @@ impl Dispatcher<'_> {
         let crosses_shards = self.crosses_shards(request.session);
         if let Some(transaction) = &mut request.session.transaction {
             transaction.include_memory_usage(crosses_shards || self.router.is_undivided());
+            if request.session.client.watched_keys.load(Relaxed) == 0 {
+                transaction.exclude_lone_search();
+            }
         }
         let Some(transaction) = &request.session.transaction else { return Outcome::Done };
         let mut concerned = transaction.commands.iter().filter(|queued| self.server.pause_concerns(queued.spec));
@@ -240,8 +259,9 @@ impl Dispatcher<'_> {
             DRIVER => request.batches.exclude_driver(),
             position => has_scripts || request.batches.exclude(position, false) || request.batches.exclude_writes(),
         };
+        let may_search = || transaction.commands.iter().any(|queued| self.server.may_search(queued));
         if !request.batches.is_empty()
-            && (!joins || is_excluded || request.batches.heavy() >= request.session.batch_heavy_max)
+            && (!joins || may_search() || is_excluded || request.batches.heavy() >= request.session.batch_heavy_max)
         {
             return Outcome::FlushFirst;
         }
@@ -254,12 +274,15 @@ impl Dispatcher<'_> {
         let started = clock::instant();
         let Some(mut transaction) = request.session.take_transaction() else { return Outcome::Done };
         self.release();
-        let _scripts = self.server.prepare_scripts(self.router, request.session, &mut transaction);
+        let scripts = self.server.prepare_scripts(self.router, request.session, &mut transaction);
         let leaves =
             |queued: &Queued| queued.spec.flags.has(Flags::SCRIPT) && Habit::of(&queued.borrowed()) == Habit::Leaves;
         if has_scripts && transaction.commands.iter().any(leaves) {
             (plan.position, plan.watch) = (DRIVER, None);
             joins = plan.may_join();
+        }
+        if scripts.iter().any(|script| script.may_search) {
+            (plan.position, plan.watch, joins) = (DRIVER, None, false);
         }
         if joins {
             let mut databases = plan.databases.iter();

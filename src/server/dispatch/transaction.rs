@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use crate::cluster::node::ask;
 use crate::cluster::node::router::Args;
-use crate::command::{CommandSpec, Handler, ServerCommand, database, keys_of};
+use crate::command::{CommandSpec, Group, Handler, ServerCommand, database, find, keys_of};
 use crate::level::Level;
 use crate::script::Source;
 use crate::server::Server;
@@ -54,11 +54,51 @@ pub struct Transaction {
     pub(super) aborted: bool,
     /// The database of the next command, if a SELECT is queued.
     pub(super) selected: Option<Db>,
-    /// A command reads a search index. That happens outside of the block, so it could see later writes.
+    /// Indexes change behind the block, so later searches have to follow it too.
+    pub(super) changes_indexes: bool,
+    /// A command reads an index outside of the block, so it could see later writes.
     pub(super) has_searched: bool,
 }
 
 impl Transaction {
+    /// The variant to queue for an `FT.*` command or one about all keys.
+    #[cold]
+    pub(super) fn place_search(
+        &mut self,
+        spec: &'static CommandSpec,
+        db: Db,
+        may_join: bool,
+        has_watches: bool,
+    ) -> &'static CommandSpec {
+        if spec.group != Group::Search {
+            self.changes_indexes |= spec.is_write() && (spec.name != "FLUSHDB" || self.selected.unwrap_or(db) == Db(0));
+        } else if spec.is_write() {
+            let follows_block = has_watches
+                || self.commands.iter().any(|it| {
+                    it.spec.is_message()
+                        || !matches!(it.spec.handler, Handler::Server(command) if command != ServerCommand::Memory)
+                });
+            self.changes_indexes |= follows_block;
+            self.has_searched |= follows_block && spec.name.starts_with("FT.DROP");
+        } else if spec.name.ends_with("LIST") {
+            return spec;
+        } else if may_join && !self.changes_indexes {
+            return spec.in_transaction();
+        } else {
+            self.has_searched = true;
+        }
+        spec
+    }
+
+    /// A search by itself needs no locks.
+    pub(super) fn exclude_lone_search(&mut self) {
+        if let [only] = &mut self.commands[..]
+            && only.spec.is_driven_search()
+        {
+            only.spec = find(only.spec.name.as_bytes()).expect("it is in the table");
+        }
+    }
+
     /// Makes MEMORY USAGE one of the reads, where the block can have its key. Otherwise the block cannot change that key either.
     pub(super) fn include_memory_usage(&mut self, may_have_any_key: bool) {
         let is_memory = |queued: &Queued| matches!(queued.spec.handler, Handler::Server(ServerCommand::Memory));

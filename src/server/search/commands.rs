@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
+use super::caller::Caller;
 use super::cursors::CursorRequest;
 use super::fan_out::FanOut;
 use super::messages::Message;
-use crate::acl::{Context, Denial, User};
+use crate::acl::{Context, Denial};
 use crate::command::{CommandError, CommandSpec, find};
 use crate::limits::FORWARD_TIMEOUT;
 use crate::resp::{Protocol, Reply, ReplyReader};
@@ -16,11 +16,10 @@ use crate::search::{
     Arguments, Budget, Definition, Part, Request, Result, SearchError, Statistics, TIME_DEFAULT, invalid, quoted,
 };
 use crate::server::Server;
-use crate::server::connection::clients::Client;
 use crate::server::connection::session::Session;
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::replies::{LateReply, Pending, lossy};
-use crate::shard::search::{KEYS_PER_ANSWER, Output, Task};
+use crate::shard::search::{KEYS_PER_ANSWER, Output, Task, Uncommitted};
 use crate::shard::{CommandBatch, ExecuteOptions};
 use crate::types::{Db, NodeId};
 use crate::{clock, runtime};
@@ -32,14 +31,21 @@ const QUICK_BYTES_MAX: usize = 64 << 10;
 const DELETED_PER_BATCH: usize = 1000;
 
 /// A command in progress.
-struct Command {
+pub(in crate::server) struct Command {
     server: Arc<Server>,
     spec: &'static CommandSpec,
     /// The name is the declared one.
     args: Vec<Vec<u8>>,
-    client: Arc<Client>,
-    user: Arc<User>,
+    caller: Arc<Caller>,
     options: ExecuteOptions,
+}
+
+impl Caller {
+    pub(in crate::server) fn of(session: &Session) -> Arc<Self> {
+        let (client, user) = (Arc::clone(&session.client), Arc::clone(&session.user));
+        let context = if session.is_in_exec { Context::Multi } else { Context::TopLevel };
+        Arc::new(Self { client, user, context, has_met_build: false.into() })
+    }
 }
 
 pub(in crate::server) fn execute(
@@ -55,14 +61,8 @@ pub(in crate::server) fn execute(
         return Err(CommandError::Static("ERR indexes belong to database 0; select it to change them"));
     }
     spec.is_write().then(|| server.refusal_without_keys(spec, None)).flatten().map_or(Ok(()), Err)?;
-    let command = Command {
-        server: Arc::clone(server),
-        spec,
-        args: [spec.name.as_bytes()].iter().chain(&args[1..]).map(|arg| arg.to_vec()).collect(),
-        client: Arc::clone(&session.client),
-        user: Arc::clone(&session.user),
-        options: ExecuteOptions { policy: session.read_policy.unwrap_or(server.read_policy()), ..session.options() },
-    };
+    let options = ExecuteOptions { policy: session.read_policy.unwrap_or(server.read_policy()), ..session.options() };
+    let command = Command::new(Arc::clone(server), (spec, args), Caller::of(session), options);
     // It goes on if its client leaves, because it may hold locks.
     let (server, protocol, running) =
         (Arc::clone(server), session.protocol, runtime::spawn(async move { command.run().await }));
@@ -84,24 +84,45 @@ fn words(outputs: Vec<Output>) -> BTreeSet<Vec<u8>> {
 }
 
 impl Command {
-    async fn run(&self) -> Result<Vec<u8>> {
-        let args = Vec::from_iter(self.args.iter().map(Vec::as_slice));
+    pub(in crate::server) fn new(
+        server: Arc<Server>,
+        (spec, args): (&'static CommandSpec, &[&[u8]]),
+        caller: Arc<Caller>,
+        options: ExecuteOptions,
+    ) -> Self {
+        let args = [spec.name.as_bytes()].iter().chain(&args[1..]).map(|arg| arg.to_vec()).collect();
+        Self { server, spec, args, caller, options }
+    }
+
+    /// Executes a command that reads the documents of an index.
+    pub(in crate::server) async fn read(
+        &self,
+        index: &Definition,
+        uncommitted: Option<&Uncommitted>,
+    ) -> Result<Vec<u8>> {
+        let fan_out = FanOut { uncommitted, ..self.fan_out(index) };
         match self.spec.name {
-            "FT.SEARCH" | "FT.AGGREGATE" => self.search(&args).await,
-            "FT.CURSOR" => self.cursor(Arguments(&args[1..])).await,
             "FT.INFO" => {
-                let index = self.index(args[1]).await?;
-                let outputs =
-                    self.fan_out(&index, TIME_DEFAULT).round(&Arc::new(Task::Summary), false).await?.into_iter();
+                let outputs = fan_out.round(&Arc::new(Task::Summary), false).await?.into_iter();
                 let summary =
                     outputs.filter_map(|it| if let Output::Summary(summary) = it { Some(summary) } else { None }).sum();
                 Ok(self.reply(|reply| index.describe(&summary, reply)))
             }
             "FT.TAGVALS" => {
-                let index = self.index(args[1]).await?;
-                let tags = words(self.fan_out(&index, TIME_DEFAULT).consistently(Task::Tags(args[2].to_vec())).await?);
+                let tags = words(fan_out.consistently(Task::Tags(self.args[2].clone())).await?);
                 Ok(self.set(tags.iter().map(Vec::as_slice).collect()))
             }
+            _ => self.search(fan_out).await,
+        }
+    }
+
+    pub(in crate::server) async fn run(&self) -> Result<Vec<u8>> {
+        let args = Vec::from_iter(self.args.iter().map(Vec::as_slice));
+        match self.spec.name {
+            "FT.SEARCH" | "FT.AGGREGATE" | "FT.INFO" | "FT.TAGVALS" => {
+                self.read(&*self.index(args[1]).await?, None).await
+            }
+            "FT.CURSOR" => self.cursor(Arguments(&args[1..])).await,
             "FT._LIST" => {
                 let catalog = self.server.catalog();
                 Ok(self.set(catalog.indexes().filter(|it| self.check(it, false).is_ok()).map(|it| it.name()).collect()))
@@ -135,18 +156,19 @@ impl Command {
 
     fn check(&self, index: &Definition, writes: bool) -> std::result::Result<(), Denial> {
         let args = Vec::from_iter(self.args.iter().take(2).map(Vec::as_slice));
-        self.user.permissions().check_prefixes(self.spec, &args, &index.prefixes, writes)
+        self.caller.user.permissions().check_prefixes(self.spec, &args, &index.prefixes, writes)
     }
 
     fn authorize(&self, index: &Definition, writes: bool) -> Result<()> {
         self.check(index, writes).map_err(|denial| {
-            self.server.log_denial(&self.client, self.user.name(), &denial, Context::TopLevel);
-            SearchError::Unavailable(denial.error(self.user.name()))
+            let Caller { client, user, context, .. } = &*self.caller;
+            self.server.log_denial(client, user.name(), &denial, *context);
+            SearchError::Unavailable(denial.error(user.name()))
         })
     }
 
     /// An index that the user may read.
-    async fn index(&self, name: &[u8]) -> Result<Arc<Definition>> {
+    pub(in crate::server) async fn index(&self, name: &[u8]) -> Result<Arc<Definition>> {
         let index = match self.server.catalog().find(name) {
             Ok(index) => Arc::clone(index),
             Err(_) => Arc::clone(self.server.current_catalog().await?.find(name)?),
@@ -154,15 +176,17 @@ impl Command {
         self.authorize(&index, false).map(|()| index)
     }
 
-    fn fan_out<'f>(&'f self, index: &'f Definition, timeout: Duration) -> FanOut<'f> {
-        FanOut { server: &self.server, index, policy: self.options.policy, deadline: clock::instant() + timeout }
+    fn fan_out<'f>(&'f self, index: &'f Definition) -> FanOut<'f> {
+        let deadline = clock::instant() + TIME_DEFAULT;
+        FanOut { server: &self.server, index, policy: self.options.policy, deadline, uncommitted: None }
     }
 
-    async fn search(&self, args: &[&[u8]]) -> Result<Vec<u8>> {
-        let (index, is_long) =
-            (self.index(args[1]).await?, args.iter().map(|it| it.len()).sum::<usize>() > QUICK_BYTES_MAX);
-        let request = aside(is_long, || Request::parse(&index, args))?;
-        let (fan_out, mut statistics) = (self.fan_out(&index, request.timeout), None::<Statistics>);
+    async fn search(&self, fan_out: FanOut<'_>) -> Result<Vec<u8>> {
+        let (index, args) = (fan_out.index, Vec::from_iter(self.args.iter().map(Vec::as_slice)));
+        let is_long = args.iter().map(|it| it.len()).sum::<usize>() > QUICK_BYTES_MAX;
+        let request = aside(is_long, || Request::parse(index, &args))?;
+        let (fan_out, mut statistics) =
+            (FanOut { deadline: clock::instant() + request.timeout, ..fan_out }, None::<Statistics>);
         if request.needs_statistics() && fan_out.is_divided() {
             for output in fan_out.round(&Arc::new(Task::Statistics(self.args.clone())), false).await? {
                 if let Output::Statistics(own) = output {
@@ -178,7 +202,7 @@ impl Command {
             let Some(options) = request.cursor else { return Ok(self.reply(|reply| results.write(usize::MAX, reply))) };
             let (node, mut cursors) = (self.server.cluster.as_ref(), self.server.search.cursors.lock());
             let id = cursors.open(node.map_or(NodeId(0), |node| node.number), index.id, results, options)?;
-            cursors.serve(self.cursor_request(&index, id))
+            cursors.serve(self.cursor_request(index, id))
         })
     }
 
@@ -226,12 +250,12 @@ impl Command {
         self.authorize(&index, true)?;
         let unlink = find(b"UNLINK").expect("it is in the table");
         loop {
-            let keys = words(self.fan_out(&index, TIME_DEFAULT).round(&Arc::new(Task::Keys), false).await?);
+            let keys = words(self.fan_out(&index).round(&Arc::new(Task::Keys), false).await?);
             let (router, mut by_shard) = (self.server.router(), BTreeMap::<usize, Vec<&[u8]>>::new());
             keys.iter().for_each(|key| by_shard.entry(router.position_of_key(key)).or_default().push(key));
             for (position, keys) in by_shard {
                 for keys in keys.chunks(DELETED_PER_BATCH) {
-                    let (mut batch, mailbox) = (CommandBatch::default(), self.client.mailbox.sibling());
+                    let (mut batch, mailbox) = (CommandBatch::default(), self.caller.client.mailbox.sibling());
                     keys.iter().for_each(|key| batch.push_write(unlink, Db(0), &[b"UNLINK", key]));
                     let replies =
                         execute_batch(&self.server, router.target(position), &mut batch, &mailbox, self.options).await;

@@ -12,11 +12,13 @@ use crate::clock;
 use crate::cluster::node::errors::{NO_LEADER, STILL_MIGRATING};
 use crate::cluster::node::router::Target;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
-use crate::search::{Definition, Result, SearchError, quoted};
+use crate::runtime::block_in_place;
+use crate::search::{Budget, Definition, Result, SearchError, quoted};
 use crate::server::Server;
 use crate::shard::Moved;
 use crate::shard::locks::SLOTS_LOCKED;
-use crate::shard::search::{Answer, Output, Question, Task};
+use crate::shard::search::{Answer, Output, Question, Task, Uncommitted};
+use crate::types::slot::slot_of;
 use crate::types::{NodeId, ReadPolicy, SlotSet};
 
 /// After so many rounds with changed stamps, the slots are locked.
@@ -33,18 +35,23 @@ pub(super) struct FanOut<'f> {
     pub(super) index: &'f Definition,
     pub(super) policy: ReadPolicy,
     pub(super) deadline: Instant,
+    /// The writes of the transaction that searches, if any does. It has locked all slots.
+    pub(super) uncommitted: Option<&'f Uncommitted>,
 }
 
 impl FanOut<'_> {
-    /// Whether more than one shard may have keys of the index.
+    /// Whether there may be several parts.
     pub(super) fn is_divided(&self) -> bool {
-        !self.server.router().is_undivided() && self.index.slots().len() > 1
+        self.uncommitted.is_some() || (!self.server.router().is_undivided() && self.index.slots().len() > 1)
     }
 
     /// Outputs that show each transaction whole or not at all.
     pub(super) async fn consistently(&self, task: Task) -> Result<Vec<Output>> {
         let (task, server) = (Arc::new(task), self.server);
-        let checks = server.has_transactions() && !server.splits_commands() && self.policy != ReadPolicy::Stale;
+        let checks = self.uncommitted.is_none()
+            && server.has_transactions()
+            && !server.splits_commands()
+            && self.policy != ReadPolicy::Stale;
         for _ in 0..UNLOCKED_ROUNDS_MAX {
             let outputs = self.round(&task, checks).await?;
             if !outputs.iter().any(|output| matches!(output, Output::Skipped)) {
@@ -71,6 +78,9 @@ impl FanOut<'_> {
             let question = Arc::new(Question {
                 shard,
                 expected_stamp: (checks && scope != slots).then(|| known.get(&shard).copied().unwrap_or(0)),
+                written: self
+                    .uncommitted
+                    .map(|it| it.keys().filter(|key| scope.contains(slot_of(key))).cloned().collect()),
                 scope,
                 index: (id, self.index.version()),
                 timeout: self.deadline.saturating_duration_since(clock::instant()),
@@ -90,7 +100,8 @@ impl FanOut<'_> {
             }
         };
         let parts = self.server.each_slot_once(slots.clone(), part).await.into_iter();
-        parts.map(|(_, output)| output.unwrap_or_else(|| Err(unavailable(STILL_MIGRATING)))).collect()
+        let own = self.uncommitted.map(|it| block_in_place(|| it.run(task, &Budget::until(self.deadline))));
+        parts.map(|(_, output)| output.unwrap_or_else(|| Err(unavailable(STILL_MIGRATING)))).chain(own).collect()
     }
 
     /// Asks this node's replica if it may answer, and otherwise whoever leads.

@@ -2,13 +2,14 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `commands.rs` | the `FT.*` commands, and their permissions |
+//! | `commands.rs`, `caller.rs` | the `FT.*` commands, and their permissions |
 //! | `definitions.rs` | the catalog in the metadata |
 //! | `fan_out.rs` | asks all shards, so that each key counts once and no transaction shows in part |
 //! | `messages.rs` | what nodes ask each other |
 //! | `cursors.rs` | the rows of aggregations that clients have yet to read |
 //! | `figures.rs` | INFO and the metrics |
 
+mod caller;
 mod commands;
 mod cursors;
 mod definitions;
@@ -22,7 +23,8 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::{Mutex, RwLock};
 
-pub(super) use commands::execute;
+pub(super) use caller::Caller;
+pub(super) use commands::{Command as SearchCommand, execute};
 pub(super) use definitions::follow_forever;
 pub(super) use messages::serve;
 

@@ -46,6 +46,7 @@ impl<'p> Execution<'_, 'p> {
                     Err(error) => failure = Some(error),
                 }
             }
+            self.shard.events.invalidations().begin_batch(batch.mailbox.tracker());
             let mut replies = batch.mailbox.take_buffer();
             replies.open().reserve(batch.ops * TYPICAL_REPLY_BYTES);
             let mut ends = Vec::new();

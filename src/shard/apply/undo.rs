@@ -96,7 +96,10 @@ impl<'p> Execution<'_, 'p> {
     pub(super) fn publish(&mut self, spec: &'static CommandSpec, args: &[&[u8]]) {
         match &mut self.undo {
             Some(undo) => undo.held.push(Held::Message(step_of(spec, args))),
-            None => self.shard.events.publish_for_script(spec, args),
+            None => {
+                self.shard.events.invalidations().report_before_message();
+                self.shard.events.publish_for_script(spec, args);
+            }
         }
     }
 
@@ -145,7 +148,7 @@ impl<'p> Execution<'_, 'p> {
         for held in &undo.held {
             match held {
                 Held::Event(event) => self.shard.events.notify_all(self.shared.events, std::slice::from_ref(event)),
-                Held::Message(step) => self.shard.events.publish_for_script(step.spec, &step.borrowed()),
+                Held::Message(step) => self.publish(step.spec, &step.borrowed()),
             }
         }
         let Some(batch) = batch else { return };

@@ -4,8 +4,8 @@
 //! The keys of a command batch are reported together, before its client gets the replies.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
 
@@ -22,17 +22,30 @@ pub(in crate::shard) struct Invalidations {
     /// The changes of the current entry are reported. A client that begins to track meanwhile reads behind the entry.
     is_on: AtomicBool,
     changed: Mutex<Vec<Vec<u8>>>,
+    /// The tracker of the current batch.
+    writer: AtomicU64,
 }
 
 impl Invalidations {
     pub(in crate::shard) fn new(pubsub: Arc<PubSub>) -> Self {
-        Self { pubsub, is_on: AtomicBool::new(false), changed: Mutex::default() }
+        Self { pubsub, is_on: AtomicBool::new(false), changed: Mutex::default(), writer: TrackerId::NONE.0.into() }
     }
 
     /// Decides whether the changes of an entry are reported. To be called with the store locked.
     #[inline]
     pub(in crate::shard) fn begin_entry(&self, is_leader: impl FnOnce() -> bool) {
+        self.begin_batch(TrackerId::NONE);
         self.is_on.store(self.pubsub.tracking.is_wanted() && is_leader(), Relaxed);
+    }
+
+    #[inline]
+    pub(in crate::shard) fn begin_batch(&self, writer: TrackerId) {
+        self.writer.store(writer.0, Relaxed);
+    }
+
+    /// Reports the current batch's keys so far. The receivers of a message must not find older values in their caches.
+    pub(in crate::shard) fn report_before_message(&self) {
+        self.report(TrackerId(self.writer.load(Relaxed)));
     }
 
     /// Reports the keys that have changed since the last call.

@@ -46,6 +46,12 @@ impl<'a> Command<'a> {
 }
 
 impl Work {
+    /// Whether it may change a key of database 0 that `matters`.
+    pub(in crate::shard) fn writes_to(&self, matters: impl Fn(&[u8]) -> bool) -> bool {
+        let mut written = self.operations.iter().map(Operation::written_keys);
+        written.any(|keys| keys.is_none_or(|keys| keys.iter().any(|(db, key)| *db == Db(0) && matters(key))))
+    }
+
     /// Whether it has a flush or a swap.
     pub(in crate::shard) fn replaces_databases(&self) -> bool {
         self.operations.iter().any(|operation| match operation {
@@ -57,17 +63,17 @@ impl Work {
     }
 }
 
-impl super::step::Work {
-    /// Whether it may change a key of database 0 that `matters`.
-    pub(in crate::shard) fn writes_to(&self, matters: impl Fn(&[u8]) -> bool) -> bool {
-        let is_meant = |db, key: &[u8]| db == Db(0) && matters(key);
-        self.operations.iter().any(|operation| match operation {
-            Operation::Command { db, args } => Command::parse(*db, args).filter(Command::is_write).is_some_and(|it| {
-                it.spec.is_about_all_keys() || it.keys(u16::MAX).iter().any(|(db, key)| is_meant(*db, key))
-            }),
-            Operation::Put { db, key, .. } => is_meant(*db, key),
-            Operation::EndArrivals => false,
-        })
+impl Operation {
+    /// The keys that it may change; `None` for a flush or a swap.
+    pub fn written_keys(&self) -> Option<Vec<(Db, &[u8])>> {
+        match self {
+            Self::Command { db, args } => match Command::parse(*db, args).filter(Command::is_write) {
+                Some(write) => (!write.spec.is_about_all_keys()).then(|| write.keys(u16::MAX)),
+                None => Some(Vec::new()),
+            },
+            Self::Put { db, key, .. } => Some(vec![(*db, key)]),
+            Self::EndArrivals => Some(Vec::new()),
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! If the keys on all shards were unchanged and unlocked after the last of them was read, they all had those values at that moment,
 //! and no transaction on them was half committed. Shards read at times of their own, so all judge expiry by the latest of those.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::actions::{Setting, Trial};
@@ -13,6 +14,7 @@ use crate::clock;
 use crate::command::Group;
 use crate::level::Level;
 use crate::limits::LOCK_WAIT_MAX;
+use crate::shard::events::blocked_clients::yielding::Contested;
 use crate::shard::events::key_events::is_there;
 use crate::shard::{Shard, WatchId};
 use crate::stats::planted::Bug;
@@ -58,7 +60,7 @@ impl Shard {
     }
 
     pub(super) async fn observe(
-        &self,
+        self: &Arc<Self>,
         watch: Option<WatchId>,
         client: Client,
         max_bytes: u64,
@@ -67,6 +69,9 @@ impl Shard {
         let shared = self.shared();
         let Some(keys) = keys_read(actions, shared.databases) else { return Response::refused(INVALID) };
         let slots: Vec<Slot> = keys.iter().map(|(_, key)| slot_of(key)).collect();
+        if self.events.blocked().has_claims() {
+            Box::pin(Contested(keys.iter().map(|(db, key)| (*db, key.to_vec())).collect()).outwait(self)).await;
+        }
         let (until, mut ticket) = (clock::instant() + LOCK_WAIT_MAX, None);
         loop {
             let term = self.leadership().borrow().term;

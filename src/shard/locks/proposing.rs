@@ -275,7 +275,7 @@ impl StepAdmission<'_> {
             if let Operation::Command { db, args } = operation
                 && let Some(command) = Command::parse(*db, args)
             {
-                contested.add(self.shard, command.spec, *db, &command.args);
+                contested.add(self.shard, (command.spec, *db, &command.args), true);
             }
         }
         contested

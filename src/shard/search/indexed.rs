@@ -1,6 +1,7 @@
 //! One index of a replica, and the changes that it lacks.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
@@ -77,6 +78,8 @@ pub(super) struct Indexed {
     pub(super) entrance: Mutex<()>,
     /// Bounds the threads of its queries.
     pub(super) threads: Arc<Semaphore>,
+    /// Whether its last query was.
+    pub(super) was_quick: AtomicBool,
 }
 
 impl Backlog {
@@ -175,6 +178,7 @@ impl Indexed {
             backlog: backlog.into(),
             entrance: Mutex::default(),
             threads,
+            was_quick: false.into(),
         }
     }
 

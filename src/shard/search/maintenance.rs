@@ -74,6 +74,8 @@ async fn maintain(shard: &Arc<Shard>) {
         let turn = move || -> Result<bool> {
             let all = own.search.watcher.all();
             while !own.lifecycle.is_out_of_service() && pass(&own, &all)? {
+                // On a busy machine, a thread that serves requests may be waiting for this core.
+                std::thread::yield_now();
                 if begun.elapsed() >= TURN {
                     return Ok(true);
                 }
@@ -93,7 +95,10 @@ async fn maintain(shard: &Arc<Shard>) {
         }
     };
     tracing::error!(shard = shard.id.0, error, "updating the search indexes failed; retrying");
-    tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+    let failed = clock::instant();
+    while failed.elapsed() < PAUSE_AFTER_FAILURE && !shard.lifecycle.is_stopped() {
+        tokio::time::sleep(LOCK_WAIT).await;
+    }
 }
 
 /// Takes a step for each index. Returns whether more is left than the writes of this moment, which the next tick collects.

@@ -7,6 +7,7 @@
 //! | `walk.rs` | finds the keys of whole slots |
 //! | `view.rs`, `records.rs` | read documents, as they are or as they were at a query's snapshot |
 //! | `query.rs` | runs one part of a query |
+//! | `uncommitted.rs` | indexes a transaction's own writes |
 //! | `maintenance.rs`, `files.rs` | the background work, and the files of graphs |
 //!
 //! # Invariants
@@ -19,6 +20,7 @@ mod maintenance;
 mod query;
 mod records;
 mod table;
+mod uncommitted;
 mod view;
 mod walk;
 
@@ -29,6 +31,7 @@ use std::time::Duration;
 
 pub(super) use maintenance::{close, start_if_due};
 pub(crate) use query::{Answer, KEYS_PER_ANSWER, Output, Question, Task};
+pub(crate) use uncommitted::Uncommitted;
 
 use super::locks::Work;
 use super::{CommandBatch, Shard, Space};
@@ -41,6 +44,8 @@ use table::Watcher;
 
 /// The longest delay of a write to an index that is behind.
 const DELAY_MAX: Duration = Duration::from_millis(250);
+/// Scanning so many vectors costs about as much as a walk through a graph.
+const UNLINKED_MAX: u64 = 2000;
 const DELAY_POLL: Duration = Duration::from_millis(2);
 
 pub(crate) struct Indexes {
@@ -85,6 +90,12 @@ impl Indexes {
     /// Of all indexes, as the last work on each has left it.
     pub(crate) fn summary(&self) -> Summary {
         self.watcher.all().iter().map(|indexed| self.watcher.summary(indexed)).sum()
+    }
+
+    /// The indexes that answer at about their full speed.
+    pub(crate) fn built_count(&self) -> usize {
+        let summaries = self.watcher.all().into_iter().map(|indexed| self.watcher.summary(&indexed));
+        summaries.filter(|it| it.unread == 0.0 && it.unlinked <= UNLINKED_MAX.max(it.documents / 10)).count()
     }
 
     pub(crate) fn summary_of(&self, index: &Definition) -> Option<Summary> {

@@ -64,7 +64,11 @@ impl Source for View<'_> {
     fn read(&self, keys: &[&[u8]], fields: Option<&[&[u8]]>, visit: &mut Visit<'_>) -> Result<()> {
         let mut next = 0;
         while next < keys.len() {
-            let locked = self.store.is_none().then(|| self.shard.store.read());
+            let locked = match (&self.store, self.deadline) {
+                (Some(_), _) => None,
+                (None, Some(deadline)) => Some(self.shard.store.try_read_until(deadline).ok_or(SearchError::TimedOut)?),
+                (None, None) => Some(self.shard.store.read()),
+            };
             let store = locked.as_ref().or(self.store.as_ref()).filter(|_| !self.shard.lifecycle.is_out_of_service());
             let (store, begun) = (store.ok_or(SearchError::Outdated)?, clock::instant());
             if self.deadline.is_some_and(|deadline| begun >= deadline) {

@@ -144,6 +144,11 @@ impl Space {
         (!self.refuses_growth() && self.log.admit(bytes)) || (may_use_reserve() && self.log.fits_reserve(bytes))
     }
 
+    /// Whether the reserve has ample room for locks on all slots.
+    pub fn takes_locks(&self) -> bool {
+        self.takes_deletions() && self.log.fits_reserve(1 << 20)
+    }
+
     /// Whether deletions can be logged: those of clients, expiry and eviction.
     pub(in crate::shard) fn takes_deletions(&self) -> bool {
         self.log.is_stalled().is_none() && self.log.reserve().covers_deletions()

@@ -14,6 +14,7 @@ from recording import POLICIES
 from .appends import Appends
 from .bank import Bank
 from .history import to_elle
+from .ledger import Ledger
 from .load import Load, Workload
 from .queues import Jobs, Sleepers, Tokens
 from .registers import Registers
@@ -56,7 +57,7 @@ def plan(seed: int) -> Plan:
 
 
 def all_workloads(seed: int) -> list[Workload]:
-    return [kind(f"round-{seed}") for kind in (Appends, Registers, Bank, Tokens, Jobs, Sleepers)]
+    return [kind(f"round-{seed}") for kind in (Appends, Registers, Bank, Ledger, Tokens, Jobs, Sleepers)]
 
 
 def finish(load: Load, directory: Path) -> None:

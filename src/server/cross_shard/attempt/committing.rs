@@ -85,6 +85,7 @@ impl Attempt {
             proposal.slots.insert(shard, held.slots.clone());
         }
         let shards: Vec<(ShardId, Basis)> = proposal.slots.keys().map(|&shard| (shard, self.basis(shard))).collect();
+        let cached = self.cached_keys(&proposal);
         let mut votes = self.prepare(&shards, &mut proposal).await;
         if let Some(replies) = votes.committed.take() {
             self.note_commit();
@@ -94,10 +95,15 @@ impl Attempt {
         let time = self.await_decision(&shards, votes).await?;
         FailPoint::DriverAllPrepared.reach();
         self.note_commit();
-        // Invalidations come from the execution, and a receiver must get them first.
-        if !self.routes.server.pubsub.tracking.is_wanted() {
-            self.publish(&std::mem::take(&mut proposal.messages)).await;
+        let tracking = &self.routes.server.pubsub.tracking;
+        match cached.as_deref() {
+            Some([]) => {}
+            Some(keys) => {
+                tracking.invalidate(proposal.client.tracker(), &Vec::from_iter(keys.iter().map(Vec::as_slice)))
+            }
+            None => tracking.invalidate_all(),
         }
+        self.publish(&proposal.messages).await;
         let mut calls = Vec::with_capacity(shards.len());
         for &(shard, _) in &shards {
             let steps = vec![Step::Commit { id: self.id, time }];
@@ -106,7 +112,6 @@ impl Attempt {
         }
         let server = &self.routes.server;
         if !proposal.needs_replies
-            && proposal.messages.is_empty()
             && extra_time.is_zero()
             && let Some(permit) = server.driver.early_replies.permit(server)
         {
@@ -114,9 +119,18 @@ impl Attempt {
             self.deferred = Some((calls, permit));
             return Ok(ShardReplies::new());
         }
-        let replies = self.send_commits(calls).await;
-        self.publish(&proposal.messages).await;
-        Ok(replies)
+        Ok(self.send_commits(calls).await)
+    }
+
+    /// The keys to invalidate ahead of the messages; `None` for all. The shards do that only when they execute the writes.
+    fn cached_keys(&self, proposal: &Proposal) -> Option<Vec<Vec<u8>>> {
+        let (server, mut keys) = (&self.routes.server, Vec::new());
+        if !proposal.messages.is_empty() && server.pubsub.tracking.is_wanted() {
+            for operation in proposal.operations.values().flatten() {
+                keys.extend(operation.written_keys()?.into_iter().map(|(_, key)| key.to_vec()));
+            }
+        }
+        Some(keys)
     }
 
     /// Has the shards execute a transaction that was answered early. Unless it `is_awaited`, that shares their next entries.

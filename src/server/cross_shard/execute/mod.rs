@@ -7,6 +7,7 @@
 //! | intersections, differences, stored ranges | `narrowing.rs` | as the next, on the elements that matter |
 //! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
 //! | about all keys | `all_keys.rs` | the shards' stores, corrected by `overlay.rs` |
+//! | searches | `search.rs` | the shards' indexes, and one of the written keys |
 //! | scripts and functions | `script.rs` | each of their commands as above |
 
 mod all_keys;
@@ -17,6 +18,7 @@ mod parts;
 mod plan;
 mod recipes;
 mod script;
+mod search;
 mod whole;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +32,10 @@ use crate::clock;
 use crate::command::{CommandSpec, Flags, Shared};
 use crate::resp::{Protocol, Reply};
 use crate::server::Server;
+use crate::server::search::Caller;
 use crate::shard::Step;
 use crate::shard::locks::{Action, Client, Event, Operation};
+use crate::shard::search::Uncommitted;
 use crate::types::rng::Rng;
 use crate::types::{Db, Slot};
 use calls::Calls;
@@ -67,6 +71,8 @@ pub(super) struct Scene {
     shared: Shared,
     /// Who gets the replies of the current command.
     client: Client,
+    /// Who has sent the current request, if that may search.
+    caller: Option<Arc<Caller>>,
     /// Gives each script its seed.
     seeds: Rng,
     results: Results,
@@ -81,6 +87,8 @@ pub(super) struct Scene {
     /// Replacements and removals that the shards have not tried. Each goes ahead of the next action on its key.
     noted: BTreeMap<Key, Action>,
     overlay: Overlay,
+    /// For each version of an index that was searched, the number of writes before that, and their documents.
+    uncommitted: BTreeMap<(u64, usize), (usize, Uncommitted)>,
     fetched_bytes: u64,
     written_bytes: u64,
 }
@@ -93,6 +101,7 @@ impl Scene {
             server,
             access,
             client: Client::default(),
+            caller: None,
             results: Results::default(),
             unchanged: watched,
             declared: None,
@@ -100,6 +109,7 @@ impl Scene {
             has_replaced_databases: false,
             noted: BTreeMap::new(),
             overlay: Overlay::default(),
+            uncommitted: BTreeMap::new(),
             fetched_bytes: 0,
             written_bytes: 0,
         }
@@ -116,6 +126,7 @@ impl Scene {
             whole::RENAMED_COPY_MAX_BYTES.max(self.access.max_bytes() / 2)
         };
         self.renamed_copy_max_bytes = member.migrated.as_ref().map(|_| copy_max_bytes);
+        self.caller.clone_from(&member.caller);
         self.access.begin_request();
         self.set_client(client);
         let mut out = Vec::new();
@@ -173,6 +184,7 @@ impl Scene {
             Plan::ReadGroup => Box::pin(self.read_group(command)).await,
             Plan::SetDocuments => Box::pin(self.set_documents(command)).await,
             Plan::Whole => Box::pin(self.on_narrowed_values(command)).await,
+            Plan::AllKeys if command.0.is_driven_search() => self.search(command).await,
             Plan::AllKeys => Box::pin(self.about_all_keys(command)).await,
         }
     }

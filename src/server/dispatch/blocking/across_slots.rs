@@ -16,7 +16,7 @@ use super::queues::Place;
 use super::{Blocking, End};
 use crate::clock;
 use crate::cluster::node::errors;
-use crate::command::{CommandOutcome, Waiting, keys_of};
+use crate::command::{CommandOutcome, Group, Waiting, keys_of};
 use crate::runtime;
 use crate::server::cross_shard::Job;
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Timed};
@@ -139,7 +139,8 @@ impl Blocking {
         seen: Option<usize>,
     ) -> Result<Survey, &'static str> {
         let (mut survey, mut next, count) = (Survey::default(), 0, seen.unwrap_or(command.key_count()));
-        let turn = turn_of(&self.server, self.spec, place.order, None);
+        // A stream's reader may ask for its own history, which nobody competes for.
+        let turn = turn_of(&self.server, place.order, None).filter(|_| self.spec.group != Group::Stream);
         while next < count {
             if command.is_divisible && survey.ready.is_some() {
                 break;
@@ -219,8 +220,9 @@ impl Blocking {
             }
         }
         let requests = vec![shard::Request { steps: vec![step], is_transaction: false }];
-        let mut replies =
-            server.transact(Job { requests, watches: Vec::new(), mailbox, options, is_redirected: false }).await;
+        let mut replies = server
+            .transact(Job { requests, watches: Vec::new(), mailbox, options, is_redirected: false, caller: None })
+            .await;
         if replies.bytes.is_cut() {
             replies = Replies::error(errors::REPLIES_OVER_LIMIT, 1, options.protocol);
         }

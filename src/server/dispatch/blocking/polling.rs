@@ -8,7 +8,7 @@ use crate::clock;
 use crate::cluster::forwarding::remote_probe;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::errors;
-use crate::command::{CommandSpec, Group};
+use crate::command::Group;
 use crate::level::Level;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::server::Server;
@@ -24,10 +24,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// That time grows by this for each queue of the node, which bounds the rate of all probes.
 const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);
 
-/// The turn of a client that came at `order`. Readers of streams have none.
-pub(super) fn turn_of(server: &Server, spec: &CommandSpec, order: u64, claim: Option<u64>) -> Option<Turn> {
+/// The turn of a client that came at `order`.
+pub(super) fn turn_of(server: &Server, order: u64, claim: Option<u64>) -> Option<Turn> {
     let node = server.cluster.as_ref().map_or(0, |node| node.number.0);
-    (spec.group != Group::Stream && Level::ORDER.is_in_force()).then_some(Turn { node, order, claim })
+    Level::ORDER.is_in_force().then_some(Turn { node, order, claim })
 }
 
 /// Sends a probe to the leader that owns a slot. The error is the text for a client.
@@ -74,10 +74,11 @@ pub(in crate::server) async fn probe_owner(
 pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
     let (db, args) = (topic.name.0, topic.name.1.clone());
     let probe = Probe { db, args, is_first: false, wait_ms: PROBE_WAIT_MAX.as_millis() as u64 };
-    let claim = Some(clock::entropy());
+    let (claim, competes) = (Some(clock::entropy()), topic.spec.group != Group::Stream || probe.group().is_some());
+    let turn_at = |order| turn_of(&server, order, claim).filter(|_| competes);
     while let Some(order) = server.wait_queues.first_waiter(&topic) {
         let asked = clock::instant();
-        let found = match probe_owner(&server, topic.slot, &probe, turn_of(&server, topic.spec, order, claim)).await {
+        let found = match probe_owner(&server, topic.slot, &probe, turn_at(order)).await {
             Ok(Finding::Elements(elements)) => Some((elements, Turn::NOBODY)),
             Ok(Finding::Granted(elements, before)) => Some((elements, before)),
             _ => None,
@@ -94,7 +95,7 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
             let _ = tokio::time::timeout(PATIENCE, settled.notified()).await;
         }
     }
-    if let Some(turn) = turn_of(&server, topic.spec, Turn::NOBODY, claim) {
+    if let Some(turn) = turn_at(Turn::NOBODY) {
         // If this is lost, the claim expires.
         let _ = probe_owner(&server, topic.slot, &probe, Some(turn)).await;
     }

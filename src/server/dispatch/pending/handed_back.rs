@@ -75,7 +75,14 @@ impl PendingBatches {
         let (mailbox, options) = (how.mailbox.sibling(), ExecuteOptions { policy, ..how.options });
         mailbox.limit_replies(self.replies_max_bytes);
         how.server
-            .transact(Job { requests, watches: Vec::new(), mailbox, options, is_redirected: how.is_redirected })
+            .transact(Job {
+                requests,
+                watches: Vec::new(),
+                mailbox,
+                options,
+                is_redirected: how.is_redirected,
+                caller: None,
+            })
             .await
     }
 }

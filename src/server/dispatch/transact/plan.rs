@@ -48,7 +48,7 @@ fn reads_and_writes(transaction: &Transaction) -> impl Iterator<Item = &Queued> 
 
 impl Dispatcher<'_> {
     pub(super) fn plan(&self, session: &Session, transaction: &Transaction) -> Result<Plan, CommandError> {
-        let mut db = session.db;
+        let (mut db, mut searches) = (session.db, false);
         let (mut databases, mut mixed, mut writes) = (Vec::with_capacity(transaction.commands.len()), false, false);
         for queued @ Queued { spec, .. } in &transaction.commands {
             match spec.handler {
@@ -64,6 +64,8 @@ impl Dispatcher<'_> {
                     (writes, mixed) = (true, true)
                 }
                 Handler::Write(_) => writes = true,
+                // Only a block that goes by itself carries its user.
+                Handler::Read(_) if spec.is_driven_search() => (searches, mixed) = (true, true),
                 Handler::Read(_) => {}
             }
             databases.push(db);
@@ -77,7 +79,7 @@ impl Dispatcher<'_> {
             let position = self.place_in_one_slot(transaction, &list)?;
             let is_wide = self.server.crosses_own_shards(session)
                 && reads_and_writes(transaction).any(|it| it.spec.is_about_all_keys());
-            if is_wide { DRIVER } else { position }
+            if is_wide || searches { DRIVER } else { position }
         };
         if self.router.is_empty() && !databases.is_empty() {
             return Err(CommandError::Static(NO_SHARDS));
@@ -85,13 +87,10 @@ impl Dispatcher<'_> {
         let watch = list.shards.last().filter(|_| position != DRIVER).map(|of| (of.shard, of.watch));
         // Watches at two shards that may be one shard's transaction have a migration between them.
         let lost = list.lost || (position != DRIVER && list.shards.len() > 1);
-        // A message must not pass a command of its transaction that changes who gets it, nor the invalidations.
+        // A message must not pass a command of its transaction that changes who gets it.
         let may_be_passed = |queued: &Queued| queued.spec.is_message() || queued.spec.group != Group::Pubsub;
-        let has_messages = mixed
-            && writes
-            && !self.server.pubsub.tracking.is_wanted()
-            && Level::ORDER.is_in_force()
-            && transaction.commands.iter().all(may_be_passed);
+        let has_messages =
+            mixed && writes && Level::ORDER.is_in_force() && transaction.commands.iter().all(may_be_passed);
         Ok(Plan { has_messages, position, databases, mixed, writes, watch, watches: !list.is_empty(), lost })
     }
 

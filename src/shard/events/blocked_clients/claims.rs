@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::BlockedClients;
+use super::{BlockedClient, BlockedClients, Stage, may_claim};
 use crate::clock;
 use crate::codec::{Decode, Encode};
 use crate::shard::Shard;
@@ -46,9 +46,13 @@ impl Turn {
     }
 }
 
+/// What clients compete for: a key with a type and, for a stream, a consumer group.
+pub(super) type Wanted<'w> = (Db, &'w [u8], Kind, Option<&'w [u8]>);
+
 struct Claim {
     turn: Turn,
     kind: Kind,
+    group: Option<Vec<u8>>,
     until: Instant,
 }
 
@@ -57,15 +61,26 @@ struct Claim {
 pub(super) struct Claims(BTreeMap<(Db, Vec<u8>), Vec<Claim>>);
 
 impl Claims {
-    /// The type that the first claim on a key waits for.
+    /// The type that the first claim on a list or a sorted set waits for.
     pub(super) fn kind(&self, db: Db, key: &[u8]) -> Option<Kind> {
-        Some(self.0.get(&(db, key.to_vec()))?.first()?.kind)
+        Some(self.0.get(&(db, key.to_vec()))?.iter().find(|claim| claim.group.is_none())?.kind)
+    }
+
+    /// Whether a consumer in its place has to leave the next entry of a stream to an earlier one of its group.
+    pub(super) fn precede_consumer(&self, db: Db, key: &[u8], order: u64, client: &BlockedClient) -> bool {
+        client.group.is_some()
+            && client.stage == Stage::Idle
+            && order > self.first((db, key, Kind::Stream, client.group.as_deref()), None)
+            && !client.reads.as_ref().is_some_and(may_claim)
     }
 
     /// The earliest place that is claimed, not counting one node.
-    pub(super) fn first(&self, (db, key, kind): (Db, &[u8], Kind), except: Option<u64>) -> u64 {
+    pub(super) fn first(&self, (db, key, kind, group): Wanted<'_>, except: Option<u64>) -> u64 {
         let claims = if self.0.is_empty() { None } else { self.0.get(&(db, key.to_vec())) };
-        let rivals = claims.into_iter().flatten().filter(|it| it.kind == kind && Some(it.turn.node) != except);
+        let rivals = claims
+            .into_iter()
+            .flatten()
+            .filter(|it| it.kind == kind && it.group.as_deref() == group && Some(it.turn.node) != except);
         rivals.map(|claim| claim.turn.order).min().unwrap_or(Turn::NOBODY)
     }
 }
@@ -77,9 +92,10 @@ impl BlockedClients {
     }
 
     /// The earliest place of those who wait for a key, not counting one node's claims.
-    pub(super) fn first_rival(&self, at @ (db, key, kind): (Db, &[u8], Kind), node: u64) -> u64 {
+    pub(super) fn first_rival(&self, at @ (db, key, kind, group): Wanted<'_>, node: u64) -> u64 {
         let state = self.state.lock();
-        let first = state.keys.get(db, key).into_iter().flatten().find(|order| state.clients[order].kind == kind);
+        let competes = |client: &BlockedClient| client.kind == kind && client.group.as_deref() == group;
+        let first = state.keys.get(db, key).into_iter().flatten().find(|order| competes(&state.clients[order]));
         state.claims.first(at, Some(node)).min(first.copied().unwrap_or(Turn::NOBODY))
     }
 
@@ -96,13 +112,13 @@ impl BlockedClients {
 }
 
 /// Makes, moves or withdraws a claim. Its node must renew it soon after `until`.
-pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind): (Db, &[u8], Kind), turn: Turn, until: Instant) {
+pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind, group): Wanted<'_>, turn: Turn, until: Instant) {
     let (blocked, at) = (&shard.events.blocked, (db, key.to_vec()));
     let mut state = blocked.state.lock();
     let claims = state.claims.0.entry(at.clone()).or_default();
     let before = claims.extract_if(.., |it| it.turn.claim == turn.claim).next();
     if turn.order != Turn::NOBODY {
-        claims.push(Claim { turn, kind, until: until + PATIENCE });
+        claims.push(Claim { turn, kind, group: group.map(<[u8]>::to_vec), until: until + PATIENCE });
     }
     blocked.has_claims.store(true, Relaxed);
     drop(state);

@@ -187,10 +187,13 @@ impl State {
             let mut by_group: BTreeMap<Option<Vec<u8>>, usize> = BTreeMap::new();
             for order in keys.get(db, &key).into_iter().flatten() {
                 let Some(client) = clients.get_mut(order) else { continue };
-                if client.stage != Stage::Idle || client.has_own_task(shard) {
+                if client.stage != Stage::Idle
+                    || client.has_own_task(shard)
+                    || claims.precede_consumer(db, &key, *order, client)
+                {
                     continue;
                 }
-                if *order > claims.first((db, &key, client.kind), None) {
+                if *order > claims.first((db, &key, client.kind, None), None) {
                     break;
                 }
                 let count = by_group.entry(client.group.clone()).or_default();

@@ -151,6 +151,14 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
 }
 
 impl Probe {
+    /// The consumer group of a long poll for new entries. Pending ones, which CLAIM takes too, differ by consumer.
+    pub fn group(&self) -> Option<&[u8]> {
+        match &self.args[..] {
+            [name, _block, _, _, group, _consumer, _streams, _key, _id] if name == b"XREADGROUP" => Some(group),
+            _ => None,
+        }
+    }
+
     /// Answers the probe at a replica of its shard. With a `turn`, it finds elements only after those who came earlier. The
     /// future may be dropped at any time.
     pub async fn answer(&self, shard: &Arc<Shard>, turn: Option<Turn>) -> Probed {
@@ -163,7 +171,7 @@ impl Probe {
         // It begins before the store is read, so no change is missed.
         let _subscription =
             (self.wait_ms > 0 || turn.is_some()).then(|| shard.events.probes.subscribe(step.db, &key, &changed));
-        let (at, mut ticket, mut behind_since) = ((step.db, key.as_slice(), kind), None, None);
+        let (at, mut ticket, mut behind_since) = ((step.db, key.as_slice(), kind, self.group()), None, None);
         let claimant = turn.filter(|turn| turn.claim.is_some() && shard.is_leader());
         if let Some(turn) = claimant {
             claim(shard, at, turn, until);

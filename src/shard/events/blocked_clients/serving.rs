@@ -67,7 +67,7 @@ impl Shard {
             let mut groups: BTreeSet<Vec<u8>> = served.filter_map(|client| client.group.clone()).collect();
             // Clients that already wait come before a new one. Readers of streams take nothing from each other.
             let takes = left > 0 && kind.is_some_and(|kind| kind != Kind::Stream);
-            let claimed = kind.map_or(u64::MAX, |kind| claims.first((*db, key, kind), None));
+            let claimed = kind.map_or(u64::MAX, |kind| claims.first((*db, key, kind, None), None));
             let first = only.filter(|_| !takes).unwrap_or(0);
             for order in orders.range(first..=only.unwrap_or(u64::MAX)) {
                 if left == 0 && busy_left == 0 {
@@ -79,7 +79,8 @@ impl Shard {
                     client.again = true;
                     continue;
                 }
-                if *order > claimed && kind == Some(client.kind) && !client.is_leaving {
+                let is_behind = *order > claimed || claims.precede_consumer(*db, key, *order, client);
+                if is_behind && kind == Some(client.kind) && !client.is_leaving {
                     continue;
                 }
                 // The next of a group is looked at when the one before it is done.

@@ -17,21 +17,28 @@ use crate::types::Db;
 /// Whether a command may read or take the elements of a list or a sorted set. Blocking commands wait for their turn anyway.
 #[inline]
 pub fn sees_elements(spec: &CommandSpec) -> bool {
-    matches!(spec.group, Group::List | Group::SortedSet)
-        && spec.waits.is_none()
-        && !matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD")
+    match spec.group {
+        Group::List | Group::SortedSet => spec.waits.is_none() && !matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD"),
+        Group::Generic => !spec.keys.is_empty(),
+        _ => false,
+    }
 }
 
-fn yields(spec: &CommandSpec) -> bool {
-    sees_elements(spec) || spec.flags.has(Flags::SCRIPT)
+/// In a transaction, blocking commands do not wait.
+fn yields(spec: &CommandSpec, is_in_transaction: bool) -> bool {
+    sees_elements(spec) || spec.flags.has(Flags::SCRIPT) || (is_in_transaction && spec.waits.is_some())
 }
 
 impl BlockedClients {
     /// Whether a batch may meet an element that is claimed.
     #[inline]
     pub fn may_be_overtaken_by(&self, batch: &CommandBatch) -> bool {
+        let mut has_transaction = false;
         self.has_claims()
-            && batch.ops.iter().any(|op| matches!(op, Op::Write { spec } | Op::Read { spec, .. } if yields(spec)))
+            && batch.ops.iter().any(|op| {
+                has_transaction |= matches!(op, Op::Transaction { .. });
+                matches!(op, Op::Write { spec } | Op::Read { spec, .. } if yields(spec, has_transaction))
+            })
     }
 
     /// Whether a client that waits for several slots has claimed a key of a command.
@@ -47,14 +54,26 @@ impl BlockedClients {
 
 /// The claimed keys that some commands name.
 #[derive(Default)]
-pub(in crate::shard) struct Contested(BTreeSet<(Db, Vec<u8>)>);
+pub(in crate::shard) struct Contested(pub(in crate::shard) BTreeSet<(Db, Vec<u8>)>);
 
 impl Contested {
-    pub(in crate::shard) fn add(&mut self, shard: &Shard, spec: &CommandSpec, db: Db, args: &[&[u8]]) {
-        if yields(spec) {
+    pub(in crate::shard) fn add(
+        &mut self,
+        shard: &Shard,
+        (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
+        is_in_transaction: bool,
+    ) {
+        if yields(spec, is_in_transaction) {
             let keys = keys_of(spec, args).unwrap_or_default().into_iter().map(|(at, _)| args[at]);
             self.0.extend(keys.filter(|key| shard.events.blocked.is_claimed(db, key)).map(|key| (db, key.to_vec())));
         }
+    }
+
+    /// Waits until the earlier clients have had their turn.
+    pub(in crate::shard) async fn outwait(self, shard: &Arc<Shard>) {
+        let (turn, probes) = (Turn::behind_all(), self.probes(shard, true).await);
+        let waits = Vec::from_iter(probes.iter().map(|probe| probe.answer(shard, Some(turn))));
+        futures_util::future::join_all(waits).await;
     }
 
     /// For each key that may have an element, a probe that is answered once the earlier clients have had their turn.
@@ -77,11 +96,12 @@ impl Contested {
 
 /// Waits until those who have claimed the keys of a batch have had their turn.
 pub(in crate::shard) async fn yield_to_claims(shard: &Arc<Shard>, batch: &CommandBatch) {
-    let (turn, mut contested) = (Turn::behind_all(), Contested::default());
-    for step in batch.requests().into_iter().flat_map(|request| request.steps) {
-        contested.add(shard, step.spec, step.db, &step.borrowed());
+    let mut contested = Contested::default();
+    for request in batch.requests() {
+        request
+            .steps
+            .iter()
+            .for_each(|step| contested.add(shard, (step.spec, step.db, &step.borrowed()), request.is_transaction));
     }
-    let probes = contested.probes(shard, true).await;
-    let waits = Vec::from_iter(probes.iter().map(|probe| probe.answer(shard, Some(turn))));
-    futures_util::future::join_all(waits).await;
+    contested.outwait(shard).await;
 }
