@@ -243,6 +243,12 @@ bench-features: setup build ## scripts, transactions, PUBLISH and tracking besid
 bench-extensions: setup $(if $(KVORUM_BIN),,build) ## JSON and Bloom filters beside Kvrocks, and large values beside small ones; writes benches/extensions/RESULTS.md
 	benches/extensions/run.py $(ARGS)
 
+.PHONY: bench-search
+bench-search: setup $(if $(KVORUM_BIN),,build) ## search on real embeddings beside Redis's VSIM, faiss and Kvrocks; writes benches/search/RESULTS.md
+	python3 -m venv $(CACHE)/search-bench
+	$(CACHE)/search-bench/bin/pip install --quiet --requirement benches/search/requirements.txt
+	OPENBLAS_NUM_THREADS=1 $(CACHE)/search-bench/bin/python benches/search/run.py $(ARGS)
+
 .PHONY: bench-transactions
 bench-transactions: setup build ## transactions across shards against their targets; writes benches/transactions/RESULTS.md
 	cargo build --release --locked --example load

@@ -128,7 +128,7 @@ class Bench:
         return Contender(name, [self.stack.enter_context(self.server(name, settings))])
 
     def cluster(self, shards: int | str, nodes: int = NODES) -> Cluster:
-        cluster = Cluster(self.new_directory(self.stack), nodes=nodes, shards=shards)
+        cluster = Cluster(self.new_directory(self.stack), nodes=nodes, shards=shards, replicas=min(nodes, NODES))
         self.stack.push(cluster)
         cluster.start().wait_leaders_at_home()
         return cluster

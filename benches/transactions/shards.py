@@ -2,14 +2,16 @@
 """Prints what eight shards cost a program that is written for one server: the order of pipelines, and a script's calls."""
 
 import argparse
+import select
 import sys
 import time
+from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
 HERE = Path(__file__).resolve().parent
 sys.path[:1] = [str(HERE.parent), str(HERE.parents[1] / "scripts")]
-from harness import Server, cache_dir, leader_ports, machine, wait_until
+from harness import Client, Server, cache_dir, leader_ports, machine, wait_until
 
 from compare import workload
 from compare.contenders import Bench, Contender
@@ -17,6 +19,7 @@ from compare.contenders import Bench, Contender
 KEYS = 100_000
 REQUESTS = {"SET": 200_000, "GET": 400_000}
 CALLS = 200_000
+JOBS = 1000
 SCRIPT = f"for n = 1, {CALLS // 2} do redis.call('HSET', 'job:' .. n, 'n', n) redis.call('HGET', 'job:' .. n, 'n') end"
 
 
@@ -43,6 +46,25 @@ def cpu_us_per_call(nodes: list[Server]) -> float:
     return float(sum(node.cpu_seconds() for node in nodes) - before) / CALLS * 1e6
 
 
+def cpu_us_per_job(nodes: list[Server], wanted: int) -> float:
+    """Thirty idle workers wait for three queues, and all jobs come through one of those."""
+    queues = ["queue:critical", "queue:low"]
+    queues.insert(wanted, "queue:default")
+    pop = Client.encode(["BRPOP", *queues, 0])
+    with ExitStack() as stack, nodes[0].client() as producer:
+        workers = {it.socket: it for it in (stack.enter_context(node.client()) for node in nodes * 10)}
+        for worker in workers.values():
+            worker.send(pop)
+        time.sleep(1)
+        before = sum(node.cpu_seconds() for node in nodes)
+        for job in range(JOBS):
+            producer.call("LPUSH", "queue:default", job)
+            [ready] = select.select(workers, [], [], 30)[0]
+            assert workers[ready].read() == [b"queue:default", b"%d" % job]
+            workers[ready].send(pop)
+        return float(sum(node.cpu_seconds() for node in nodes) - before) / JOBS * 1e6
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
@@ -58,6 +80,7 @@ def main() -> None:
         eight[0].call("CONFIG", "SET", "cluster-balance", "off")
         cluster = Contender("kvorum", eight)
         pipelines(cluster, "on all nodes", rounds)
+        jobs = [(cpu_us_per_job(eight, 0), cpu_us_per_job(eight, 1)) for _ in range(rounds)]
         eight[0].call("CONFIG", "SET", "cluster-balance", "auto", "cluster-balance-half-life", 2000)
 
         def leaders_have_followed() -> bool:
@@ -69,6 +92,8 @@ def main() -> None:
         costs = [(cpu_us_per_call(one), cpu_us_per_call(eight)) for _ in range(rounds)]
     alone, sharded = map(median, zip(*costs, strict=True))
     print(f"\nIn a script of {CALLS:,} HSET and HGET calls, each takes {alone:.1f} µs of CPU on one shard and {sharded:.1f} µs on eight.")
+    first, second = map(median, zip(*jobs, strict=True))
+    print(f"\nWith 30 workers that wait for three queues, a job takes {first:.0f} µs of CPU in the first and {second:.0f} µs in the second.")
 
 
 if __name__ == "__main__":
