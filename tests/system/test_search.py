@@ -318,3 +318,11 @@ def test_an_embedding_in_json_is_packed(server):
     node.call("JSON.SET", "d", "$.v[0]", "null")
     assert node.call("MEMORY", "USAGE", "d") > 6000
     assert json.loads(node.call("JSON.GET", "d", ".v")) == [None, *numbers[1:]]
+
+
+def test_tfidf_counts_the_wildcard_as_one_word(server):
+    node = server()
+    create(node)
+    node.call("HSET", "d:1", "t", "red red")
+    node.call("HSET", "d:2", "n", 1)
+    assert node.call("FT.SEARCH", "i", "*", "SCORER", "TFIDF", "WITHSCORES", "NOCONTENT") == [2, b"d:2", b"1", b"d:1", b"0.5"]

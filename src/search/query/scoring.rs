@@ -121,7 +121,7 @@ impl<'s> Scoring<'s> {
             Scorer::TfIdf => self.spread(document, &hits) * self.highest_frequency(document),
             Scorer::TfIdfByLength => self.spread(document, &hits) * length,
         };
-        Ok(if sum > 0.0 { index.definition.score * sum / divisor } else { 0.0 })
+        Ok(if sum > 0.0 { index.definition.score * sum / if divisor > 0.0 { divisor } else { 1.0 } } else { 0.0 })
     }
 
     fn sum(&self, matched: &Matched<'_>, document: u32, length: f64, hits: &[Hit]) -> f64 {
@@ -141,6 +141,8 @@ impl<'s> Scoring<'s> {
         let children = matched.children.iter().filter(|child| child.documents.contains(document));
         let parts = terms.chain(children.map(|child| self.sum(child, document, length, hits)));
         match matched.node {
+            // As in Redis, `*` counts as a word that each document has once.
+            Node::All => 1.0,
             Node::Weighted(_, weight) => weight * parts.sum::<f64>(),
             Node::Or(_) | Node::Word(..) if self.scorer == Scorer::DisMax => parts.fold(0.0, f64::max),
             _ => parts.sum(),

@@ -13,7 +13,7 @@ use super::budget::TIME_DEFAULT;
 use super::error::{Result, invalid, quoted, unsupported};
 use super::query::parser::Options;
 use super::query::scoring::{SCORERS, Scorer};
-use super::query::syntax::Query;
+use super::query::syntax::{Node, Query};
 use super::schema::definition::Definition;
 use super::schema::field::{Flag, Kind, RESULTS_MAX};
 use super::text::{LANGUAGES, Language};
@@ -116,7 +116,11 @@ impl Request {
     /// Whether its scores depend on the other documents.
     pub(crate) fn needs_statistics(&self) -> bool {
         let has_scores = self.pipeline.columns.0.iter().any(|column| column.1 == Origin::Score);
-        has_scores && self.scorer != Scorer::DocumentScore && self.query.root.has_words()
+        let scores_all = matches!(
+            (&self.query.root, &self.query.nearest, self.scorer),
+            (Node::All, None, Scorer::TfIdf | Scorer::TfIdfByLength)
+        );
+        has_scores && self.scorer != Scorer::DocumentScore && (scores_all || self.query.root.has_words())
     }
 
     /// The steps that shards take, and the others. No shard knows whether its nearest documents are the nearest of all.

@@ -11,10 +11,11 @@ use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 use super::indexed::{Backlog, Contents, Indexed, Snapshot};
 use super::records::{self, Image};
 use crate::clock;
+use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::search::{Definition, Index, Result, SearchError, Source, Visit};
 use crate::shard::Shard;
 use crate::storage::store::Store;
-use crate::types::{SlotSet, UnixMs};
+use crate::types::{Db, SlotSet, UnixMs};
 
 /// The store's lock is released after so much work.
 const BATCH_TIME_MAX: Duration = Duration::from_micros(200);
@@ -77,6 +78,9 @@ impl Source for View<'_> {
             let (mut batch, mut bytes) = (Vec::new(), 0);
             while batch.is_empty() || (next < keys.len() && bytes < BATCH_MAX_BYTES && begun.elapsed() < BATCH_TIME_MAX)
             {
+                if next.is_multiple_of(LOOK_AHEAD_COMMANDS_MAX) {
+                    store.prefetch_all(Db(0), keys[next..].iter().copied().take(LOOK_AHEAD_COMMANDS_MAX));
+                }
                 let record = match self.image(keys[next]) {
                     Some(Image::Kept(record)) => record,
                     Some(Image::Lost) => return Err(SearchError::Outdated),
