@@ -46,7 +46,7 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(normalized.select(&root, &mut Budget::with_steps(STEPS)), selected);
 
     let (Ok(selected), Ok(located)) = (selected, path.locate(&root, &mut Budget::with_steps(STEPS))) else { return };
-    assert!(located.iter().map(|at| root.descendant(at)).eq(selected.iter().map(|value| Some(value.as_ref()))));
+    assert!(located.iter().map(|at| root.descendant(at)).eq(selected.iter().cloned().map(Some)));
     if !path.is_root() {
         document.remove(located);
         check_round_trips(&document);
