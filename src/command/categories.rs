@@ -26,8 +26,8 @@ pub static CATEGORIES: LazyLock<Vec<Category>> = LazyLock::new(|| {
 
 static BUILT_IN: &[Category] = &[
     category("@keyspace", |_, flags| flags.has(Flags::KEYSPACE)),
-    category("@read", |spec, flags| flags.has(Flags::READONLY) && !runs_script(spec)),
-    category("@write", |spec, flags| flags.has(Flags::WRITE) && !runs_script(spec)),
+    category("@read", |spec, flags| flags.has(Flags::READONLY) && is_data_access(spec)),
+    category("@write", |spec, flags| flags.has(Flags::WRITE) && is_data_access(spec)),
     category("@set", |spec, _| spec.group == Group::Set || is_sort(spec)),
     category("@sortedset", |spec, _| spec.group == Group::SortedSet || is_sort(spec)),
     category("@list", |spec, _| spec.group == Group::List || is_sort(spec)),
@@ -58,9 +58,12 @@ fn is_scripting(spec: &CommandSpec) -> bool {
     spec.group == Group::Scripting
 }
 
-/// The permission to read or to write does not include scripts.
-fn runs_script(spec: &CommandSpec) -> bool {
-    spec.flags.has(Flags::SCRIPT)
+/// As in Redis, the permission to read or to write includes neither scripts nor the management of indexes, except for
+/// dropping one, which can delete keys.
+fn is_data_access(spec: &CommandSpec) -> bool {
+    let manages_indexes =
+        matches!(spec.name, "FT._LIST" | "FT.ALTER" | "FT.CREATE" | "FT.INFO") || spec.name.starts_with("FT.ALIAS");
+    !spec.flags.has(Flags::SCRIPT) && !manages_indexes
 }
 
 impl Category {

@@ -195,6 +195,19 @@ def test_a_user_needs_access_to_all_keys_of_an_index(server):
         assert found(client) == ["d:1"]
 
 
+def test_a_user_who_may_read_and_write_can_search_but_not_manage_indexes(server):
+    node = server()
+    create(node)
+    node.call("ACL", "SETUSER", "u", "on", "nopass", "+@read", "+@write", "-@dangerous", "~*")
+    with node.client() as client:
+        client.call("AUTH", "u", "")
+        client.call("HSET", "d:1", "n", 1)
+        assert found(client) == ["d:1"]
+        for request in ["FT.INFO i", "FT._LIST", "FT.CREATE j SCHEMA a TAG", "FT.ALIASADD a i", "FT.DROPINDEX i"]:
+            with pytest.raises(ReplyError, match="NOPERM"):
+                client.call(*request.split())
+
+
 def test_a_client_of_another_database_cannot_delete_the_documents(server):
     node = server()
     create(node)
