@@ -8,7 +8,7 @@ use kvorum::storage::digest::digest_value;
 use kvorum::storage::extension::ExtensionObject;
 use kvorum::storage::store::{Fork, Store};
 use kvorum::storage::{EncodingSettings, EngineKind, Expiry, KeyspaceRules, Object, rdb};
-use kvorum::types::bloom::{Filter, ItemHash, Parameters};
+use kvorum::types::bloom::{Filter, Parameters};
 use kvorum::types::extension::{Extension, Head, RdbField};
 use kvorum::types::json::Document;
 use kvorum::types::{EXTENSIONS, SlotSet};
@@ -44,10 +44,12 @@ fn create(store: &mut Store, capacity: u64) {
 /// Adds items to the filter, one edit for each, and gives the document a string of `bytes`.
 fn change(store: &mut Store, items: std::ops::Range<u32>, bytes: usize) {
     let engine = store.engine_mut(DB, KEYS[0]);
-    for item in items.map(|item| ItemHash::of(&item.to_le_bytes())) {
+    for item in items {
         let edited = engine.edit_extension(at(KEYS[0]), Filter::IDENTITY.id, NOW, &mut |head, pages| {
-            let probe = (head as &mut dyn Any).downcast_mut::<Filter>().unwrap().admit(item).unwrap();
-            pages.edit(probe.page(), &mut |page| probe.set_in(page)).unwrap();
+            let filter = (head as &mut dyn Any).downcast_mut::<Filter>().unwrap();
+            for probe in filter.admit(filter.hash(&item.to_le_bytes())).unwrap() {
+                pages.edit(probe.page(), &mut |page| probe.set_in(page)).unwrap();
+            }
             true
         });
         edited.unwrap();
