@@ -53,7 +53,8 @@ class Ledger(Workload):
             # With this policy, each node answers from its own replicas.
             own = Session([node], session.chance)
             try:
-                own.call("CLIENT", "READ-POLICY", "follower")
+                if len(session.nodes) > 1:
+                    own.call("CLIENT", "READ-POLICY", "follower")
                 before, fresh, after = (self.search(own, index) for index in (self.prefix, rebuilt, self.prefix))
             finally:
                 own.close()
