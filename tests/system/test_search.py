@@ -339,3 +339,18 @@ def test_tfidf_counts_the_wildcard_as_one_word(server):
     node.call("HSET", "d:1", "t", "red red")
     node.call("HSET", "d:2", "n", 1)
     assert node.call("FT.SEARCH", "i", "*", "SCORER", "TFIDF", "WITHSCORES", "NOCONTENT") == [2, b"d:2", b"1", b"d:1", b"0.5"]
+
+
+def test_optional_and_weighted_filters_rank_their_matches(server):
+    node = server({"shards": 4})
+    create(node)
+    for number, tags in enumerate(["a", "b", "a,b"]):
+        node.call("HSET", f"d:{number}", "g", tags, "n", number, "t", "red")
+    for query, order in {
+        "red ~@g:{b}": "120",
+        "(@g:{a})=>{$weight:0.5} | @g:{b}": "210",
+        "@g:{a} ~@n:[2 2]": "20",
+        "~(@g:{a} | @g:{b})": "201",
+        "(red @g:{b}) | @g:{a}": "120",
+    }.items():
+        assert node.call("FT.SEARCH", "i", query, "NOCONTENT", "DIALECT", 2)[1:] == [f"d:{it}".encode() for it in order], query

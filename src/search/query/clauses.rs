@@ -204,7 +204,11 @@ impl Scanner<'_> {
             }
             Ok(())
         })?;
-        Ok(if let Some(weight) = weight { node.map(|node| Node::Weighted(Box::new(node), weight)) } else { node })
+        Ok(if let Some(weight) = weight {
+            node.map(|node| Node::Weighted(Box::new(node.scored()), weight))
+        } else {
+            node
+        })
     }
 }
 

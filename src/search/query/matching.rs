@@ -21,7 +21,7 @@ const GAP_POSITIONS: usize = 100;
 /// What is kept for each term of a word, besides its name.
 const EXPANSION_BYTES: usize = 160;
 
-/// The matches of a node, and of those in it that have words.
+/// The matches of a node, and of those in it that have scores.
 pub(in crate::search) struct Matched<'q> {
     pub(super) node: &'q Node,
     pub(in crate::search) documents: RoaringBitmap,
@@ -116,7 +116,7 @@ impl<'q> Matcher<'q> {
         let mut matched = Matched { node, documents: RoaringBitmap::new(), children: Vec::new(), expansions: 0..0 };
         let mut child = |node: &'q Node| -> Result<RoaringBitmap> {
             let child = self.find(node)?;
-            if child.expansions.is_empty() && child.children.is_empty() {
+            if child.expansions.is_empty() && child.children.is_empty() && !matches!(node, Node::Counted(_)) {
                 return Ok(child.documents);
             }
             self.budget.keep(size_of_val(&child) + child.documents.serialized_size())?;
@@ -127,7 +127,7 @@ impl<'q> Matcher<'q> {
                 nodes[1..].iter().try_fold(child(&nodes[0])?, |all, it| child(it).map(|it| all & it))?
             }
             Node::Or(nodes) => nodes.iter().try_fold(RoaringBitmap::new(), |all, it| child(it).map(|it| all | it))?,
-            Node::Weighted(node, _) => child(node)?,
+            Node::Weighted(node, _) | Node::Counted(node) => child(node)?,
             Node::Optional(node) => child(node).map(|_| live.clone())?,
             Node::Not(node) => live - self.find(node)?.documents,
             Node::All => live.clone(),

@@ -129,6 +129,9 @@ impl Parser<'_> {
         loop {
             nodes.extend(if self.is_first_dialect() { self.clause(fields) } else { self.intersection(fields) }?);
             if self.is_at_clause() || !self.scanner.accept("|") {
+                if nodes.iter().any(Node::has_scores) && !nodes.iter().any(Node::has_words) {
+                    nodes = nodes.into_iter().map(Node::scored).collect();
+                }
                 return Ok(joined(nodes, Node::Or));
             }
         }
@@ -150,7 +153,7 @@ impl Parser<'_> {
         let node = if self.scanner.accept("-") {
             self.clause(fields)?.map(|node| Node::Not(Box::new(node)))
         } else if self.scanner.accept("~") {
-            self.clause(fields)?.map(|node| Node::Optional(Box::new(node)))
+            self.clause(fields)?.map(|node| Node::Optional(Box::new(node.scored())))
         } else if self.scanner.accept("(") {
             let node = self.expression(fields)?;
             self.scanner.expect(")")?;

@@ -142,7 +142,7 @@ impl<'s> Scoring<'s> {
         let parts = terms.chain(children.map(|child| self.sum(child, document, length, hits)));
         match matched.node {
             // As in Redis, `*` counts as a word that each document has once.
-            Node::All => 1.0,
+            Node::All | Node::Counted(_) => 1.0,
             Node::Weighted(_, weight) => weight * parts.sum::<f64>(),
             Node::Or(_) | Node::Word(..) if self.scorer == Scorer::DisMax => parts.fold(0.0, f64::max),
             _ => parts.sum(),

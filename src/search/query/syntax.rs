@@ -52,6 +52,8 @@ pub(in crate::search) enum Node {
     /// Matches everything, and adds to the score.
     Optional(Box<Node>),
     Weighted(Box<Node>, f64),
+    /// Has no words, and adds 1 to the score.
+    Counted(Box<Node>),
 }
 
 impl Node {
@@ -60,7 +62,7 @@ impl Node {
         visit(self);
         match self {
             Self::And(nodes, _) | Self::Or(nodes) => nodes.iter().for_each(|node| node.for_each(visit)),
-            Self::Optional(node) | Self::Weighted(node, _) => node.for_each(visit),
+            Self::Optional(node) | Self::Weighted(node, _) | Self::Counted(node) => node.for_each(visit),
             _ => {}
         }
     }
@@ -70,6 +72,23 @@ impl Node {
         let mut has_words = false;
         self.for_each(&mut |node| has_words |= matches!(node, Self::Word(..)));
         has_words
+    }
+
+    /// Whether its matches can differ in their scores.
+    pub(in crate::search) fn has_scores(&self) -> bool {
+        let mut has_scores = false;
+        self.for_each(&mut |node| has_scores |= matches!(node, Self::Word(..) | Self::Counted(_)));
+        has_scores
+    }
+
+    /// The same as a clause that adds to the score.
+    pub(super) fn scored(self) -> Self {
+        match self {
+            _ if self.has_scores() => self,
+            Self::Not(_) => self,
+            Self::Or(nodes) => Self::Or(nodes.into_iter().map(Self::scored).collect()),
+            _ => Self::Counted(Box::new(self)),
+        }
     }
 }
 

@@ -120,7 +120,7 @@ impl Request {
             (&self.query.root, &self.query.nearest, self.scorer),
             (Node::All, None, Scorer::TfIdf | Scorer::TfIdfByLength)
         );
-        has_scores && self.scorer != Scorer::DocumentScore && (scores_all || self.query.root.has_words())
+        has_scores && self.scorer != Scorer::DocumentScore && (scores_all || self.query.root.has_scores())
     }
 
     /// The steps that shards take, and the others. No shard knows whether its nearest documents are the nearest of all.
