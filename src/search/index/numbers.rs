@@ -17,7 +17,7 @@ pub(in crate::search) struct Numbers {
 impl Numbers {
     pub(super) fn set(&mut self, document: u32, new: &[f64]) {
         if new != self.of_documents.get(document) {
-            for old in self.of_documents.replace(document, new) {
+            for &old in self.of_documents.replace(document, new).iter() {
                 self.sorted.remove(&(ordinal(old), document));
             }
             self.sorted.extend(new.iter().map(|&number| (ordinal(number), document)));

@@ -1,7 +1,6 @@
 //! Containers for things that are known by small numbers.
 
 use roaring::RoaringBitmap;
-use smallvec::SmallVec;
 
 /// Gives out the lowest free number, so that it can shrink from the end.
 #[derive(Default)]
@@ -64,10 +63,33 @@ impl<T> std::ops::IndexMut<u32> for Slab<T> {
     }
 }
 
+/// It is no larger than a boxed slice.
+pub(in crate::search) enum List<T> {
+    One(T),
+    Other(Box<[T]>),
+}
+
+impl<T> Default for List<T> {
+    fn default() -> Self {
+        Self::Other(Box::default())
+    }
+}
+
+impl<T> std::ops::Deref for List<T> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        match self {
+            Self::One(only) => std::slice::from_ref(only),
+            Self::Other(all) => all,
+        }
+    }
+}
+
 /// A list for each document. Most have one element.
 #[derive(Default)]
 pub(in crate::search) struct Lists<T> {
-    lists: Vec<SmallVec<[T; 1]>>,
+    lists: Vec<List<T>>,
     pub(in crate::search) bytes: usize,
 }
 
@@ -76,12 +98,13 @@ impl<T: Copy> Lists<T> {
         self.lists.get(document as usize).map_or(&[], |list| list)
     }
 
-    pub(in crate::search) fn replace(&mut self, document: u32, new: &[T]) -> SmallVec<[T; 1]> {
+    pub(in crate::search) fn replace(&mut self, document: u32, new: &[T]) -> List<T> {
         if new.is_empty() && self.get(document).is_empty() {
-            return SmallVec::new();
+            return List::default();
         }
         extend_to(&mut self.lists, document as usize + 1);
-        let old = std::mem::replace(&mut self.lists[document as usize], SmallVec::from_slice(new));
+        let list = if let &[only] = new { List::One(only) } else { List::Other(new.into()) };
+        let old = std::mem::replace(&mut self.lists[document as usize], list);
         let bytes = |list: &[T]| if list.is_empty() { 0 } else { size_of_val(&old) + size_of_val(&list[1..]) };
         self.bytes = self.bytes + bytes(new) - bytes(&old);
         old

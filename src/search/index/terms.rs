@@ -67,7 +67,7 @@ impl Terms {
         if new == self.of_documents.get(document) {
             return;
         }
-        let mut old = self.of_documents.replace(document, &new).into_vec();
+        let mut old = self.of_documents.replace(document, &new).to_vec();
         for list in [&mut old, &mut new] {
             list.sort_unstable();
             list.dedup();

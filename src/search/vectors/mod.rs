@@ -62,7 +62,7 @@ impl Vectors {
                 self.unlinked.insert(node);
             }
         }
-        for node in self.of_documents.replace(document, &new).into_iter().filter(|it| new.binary_search(it).is_err()) {
+        for &node in self.of_documents.replace(document, &new).iter().filter(|it| new.binary_search(it).is_err()) {
             self.nodes[node].documents.remove(document);
             if self.nodes[node].is_alive() {
                 continue;

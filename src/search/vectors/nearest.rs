@@ -18,6 +18,8 @@ const CANDIDATES_MIN: usize = 48;
 const CACHE_LINE_BYTES: usize = 64;
 /// The processor fetches the rest of a long vector by itself.
 const PREFETCHED_LINES_MAX: usize = 32;
+/// Vectors are scattered over the heap, so that each can be freed. Fetching one takes as long as comparing so many.
+const PREFETCHED_AHEAD: usize = 3;
 
 /// What a query looks for.
 #[derive(Clone, Debug)]
@@ -37,13 +39,15 @@ impl Vectors {
         Near(self.options.space.distance(vector, &self.nodes[node].vector), node)
     }
 
-    /// The distances of some nodes. Each vector is fetched while the one before it is compared.
+    /// The distances of some nodes. Each vector is fetched while those before it are compared.
     #[inline]
     fn distances<'v>(&'v self, vector: &'v Vector, nodes: &'v [u32]) -> impl Iterator<Item = Near> {
         nodes.iter().enumerate().map(move |(at, &node)| {
             nodes.get(at + 8).inspect(|&&later| prefetch(&self.nodes[later]));
             nodes.get(at + 4).inspect(|&&later| prefetch(&self.nodes[later].vector.bytes[0]));
-            if let Some(&next) = nodes.get(at + 1) {
+            for &next in
+                nodes.iter().take(at + 1 + PREFETCHED_AHEAD).skip(if at == 0 { 1 } else { at + PREFETCHED_AHEAD })
+            {
                 let lines = self.nodes[next].vector.bytes.iter().step_by(CACHE_LINE_BYTES);
                 lines.take(PREFETCHED_LINES_MAX).for_each(prefetch);
             }
