@@ -194,3 +194,16 @@ def test_the_longest_waiting_consumer_of_a_group_is_served_first(sharded):
             assert client.read() == entry
             while others:
                 assert others.pop().read() == entry
+
+
+@pytest.mark.quiet
+def test_a_consumer_that_arrives_does_not_overtake_one_that_waits(sharded):
+    late = ("xreadgroup", "COUNT", 1, "GROUP", "g", "late", "BLOCK", 20, "STREAMS")
+    with ExitStack() as stack:
+        producers = [stack.enter_context(node.client()) for node in sharded[1:]]
+        producers[0].pipeline([("XGROUP", "CREATE", key, "g", "$", "MKSTREAM") for key in "ab"])
+        for producer, streams in zip(producers * 4, ["ab>>", "a>"] * 6, strict=True):
+            client = block(sharded[0], stack, "XREADGROUP GROUP g first BLOCK 0 STREAMS a b > >")
+            added, taken = producer.pipeline([("XADD", "a", "*", "f", 1), (*late, *streams)])
+            assert taken is None
+            assert client.read() == [[b"a", [[added, [b"f", b"1"]]]]]

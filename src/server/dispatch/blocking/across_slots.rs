@@ -139,8 +139,7 @@ impl Blocking {
         seen: Option<usize>,
     ) -> Result<Survey, &'static str> {
         let (mut survey, mut next, count) = (Survey::default(), 0, seen.unwrap_or(command.key_count()));
-        // A stream's reader may ask for its own history, which nobody competes for.
-        let turn = turn_of(&self.server, place.order, None).filter(|_| self.spec.group != Group::Stream);
+        let turn = turn_of(&self.server, place.order, None);
         while next < count {
             if command.is_divisible && survey.ready.is_some() {
                 break;
@@ -150,6 +149,7 @@ impl Blocking {
             next = positions.end;
             let probing = positions.clone().map(|position| {
                 let (slot, probe) = (command.slot(position), command.probe(position, is_first));
+                let turn = turn.filter(|_| self.spec.group != Group::Stream || probe.group().is_some());
                 async move { probe_owner(&self.server, slot, &probe, turn).await }
             });
             let findings = join_all(probing).await;

@@ -151,12 +151,18 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
 }
 
 impl Probe {
-    /// The consumer group of a long poll for new entries. Pending ones, which CLAIM takes too, differ by consumer.
+    /// The consumer group of a read of new entries. Pending ones, which CLAIM takes too, differ by consumer.
     pub fn group(&self) -> Option<&[u8]> {
-        match &self.args[..] {
-            [name, _block, _, _, group, _consumer, _streams, _key, _id] if name == b"XREADGROUP" => Some(group),
-            _ => None,
+        let [_name, options @ .., _streams, _key, id] = &self.args[..] else { return None };
+        let (mut options, mut group) = (options.iter(), None);
+        while let Some(word) = options.next().filter(|_| id == b">") {
+            match &word.to_ascii_uppercase()[..] {
+                b"GROUP" => (group, _) = (options.next(), options.next()),
+                b"CLAIM" => return None,
+                _ => {}
+            }
         }
+        group.map(Vec::as_slice)
     }
 
     /// Answers the probe at a replica of its shard. With a `turn`, it finds elements only after those who came earlier. The

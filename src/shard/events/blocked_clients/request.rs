@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use tokio::sync::{Notify, watch};
 
+use super::yielding::yield_to_consumers;
 use super::{BlockedClient, Stage, may_claim};
 use crate::clock;
 use crate::command::error::CROSS_SLOT;
@@ -138,6 +139,9 @@ impl Shard {
         call_off: &CallOff,
         reply_max_bytes: usize,
     ) -> Blocked {
+        if order.is_none() && self.events.blocked.has_claims() {
+            Box::pin(yield_to_consumers(self, batch)).await;
+        }
         let mut request = BlockingRequest { shard: self, batch, options, deadline, order, call_off, reply_max_bytes };
         loop {
             if let Some(blocked) = request.wait_once().await {

@@ -105,3 +105,22 @@ pub(in crate::shard) async fn yield_to_claims(shard: &Arc<Shard>, batch: &Comman
     }
     contested.outwait(shard).await;
 }
+
+/// The same for a blocking XREADGROUP, which runs once before it takes its place.
+pub(super) async fn yield_to_consumers(shard: &Arc<Shard>, batch: &CommandBatch) {
+    for step in
+        batch.requests().into_iter().flat_map(|request| request.steps).filter(|it| it.spec.group == Group::Stream)
+    {
+        let keys = keys_of(step.spec, &step.borrowed()).unwrap_or_default();
+        let (options, streams) = step.args.split_at(keys.first().map_or(0, |key| key.0));
+        for (key, id) in streams[..keys.len()].iter().zip(&streams[keys.len()..]) {
+            let args = [options, &[key.clone(), id.clone()]].concat();
+            let probe = Probe { db: step.db, args, is_first: true, wait_ms: 0 };
+            let first =
+                shard.events.blocked.state.lock().claims.first((step.db, key, Kind::Stream, probe.group()), None);
+            if first != Turn::NOBODY {
+                probe.answer(shard, Some(Turn::behind_all())).await;
+            }
+        }
+    }
+}
