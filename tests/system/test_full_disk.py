@@ -7,6 +7,7 @@ import shutil
 
 import pytest
 from harness import ReplyError, info, wait_until
+from test_order import transactions
 
 VALUE_BYTES = 50_000
 
@@ -263,6 +264,10 @@ def test_only_small_deletions_use_the_reserve(server, small_disk):
     ]:
         assert "MISCONF" in str(answer(node, *request)), request[:2]
     assert node.call("DEL", "c", "d") == 2
+    with node.client() as client:
+        before = transactions(client)
+        assert client.pipeline([("FLUSHALL",), ("DBSIZE",)]) == ["OK", 0]
+        assert transactions(client) == before + 1
 
 
 @pytest.mark.root

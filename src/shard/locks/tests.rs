@@ -75,7 +75,9 @@ fn start(shard: &Arc<Shard>, command: &str) -> JoinHandle<String> {
 }
 
 async fn take(shard: &Arc<Shard>, step: Step) -> (Answer, Vec<Vec<u8>>) {
-    let call = Steps { steps: vec![step], wait_ms: 20_000, ..Steps::default() };
+    // A `Commit` would spend this time waiting to share an entry.
+    let wait_ms = if matches!(step, Step::Commit { .. }) { 0 } else { 20_000 };
+    let call = Steps { steps: vec![step], wait_ms, ..Steps::default() };
     match shard.participate(Call::Steps(call)).await {
         Response::Stepped { answers, replies, .. } => (answers[0], replies),
         other => panic!("{other:?}"),

@@ -493,7 +493,7 @@ fn chunks_of_version_1_are_loaded() {
     for kind in EngineKind::ALL {
         let (slots, mut source, mut target) = (SlotSet::all(), Replica::new(kind), Replica::new(kind));
         source.write(|engine| write_values(engine, Db(0), "", 3, 2));
-        let path = format!("{}/tests/fixtures/slots-v1-{kind}.bin", env!("CARGO_MANIFEST_DIR"));
+        let path = format!("tests/fixtures/slots-v1-{kind}.bin");
         if std::env::var_os("KEEP_FIXTURE").is_some() {
             std::fs::write(&path, source.chunks(&slots).concat()).unwrap();
         }
