@@ -12,6 +12,22 @@ SINTER few list
 SINTERCARD 2 set few LIMIT 1
 SINTERSTORE out set few set
 SDIFF few set set2
+SDIFF set set2
+SDIFF set few set2 absent
+SDIFF set zset
+SDIFF set list
+SINTER set set2 list
+SDIFFSTORE out set set
+SDIFFSTORE out set {{set}}rest set2
+SINTER set2 {{set}}rest
+SINTERSTORE out set {{set}}rest
+SINTERCARD 2 set set2
+SINTERCARD 2 set set2 LIMIT 700
+SINTERCARD 2 set set2 LIMIT -1
+ZINTERCARD 3 zset geo set2 LIMIT 0
+ZINTERSTORE out 3 zset geo {{set}}rest WEIGHTS 0.1 0.7 1e-3
+ZDIFF 2 zset set2 WITHSCORES
+ZDIFFSTORE out 2 geo zset
 SDIFFSTORE out few set
 ZINTER 3 zset few set WEIGHTS 0.1 0.7 1e-3 WITHSCORES
 ZINTERCARD 2 zset few
@@ -37,6 +53,7 @@ READS = {"set": ["SORT", "ALPHA"], "zset": ["ZRANGE", 0, -1, "WITHSCORES"], "lis
 def fill(client):
     client.call("SADD", "set", *MEMBERS)
     client.call("SADD", "set2", *MEMBERS[2:])
+    client.call("SADD", "{set}rest", *MEMBERS[:9], *(member.upper() for member in MEMBERS))
     client.call("RPUSH", "list", *MEMBERS)
     client.call("HSET", "other", *(word for at, member in enumerate(MEMBERS) for word in (member, at)))
     client.call("ZADD", "zset", *(word for at, member in enumerate(MEMBERS) for word in (at / 7, member)))
@@ -62,6 +79,13 @@ def test_a_small_result_copies_no_large_key(server, engine, protocol):
         for command in COMMANDS:
             for tag in "abcd":
                 assert result(client, command, tag) == result(redis, command, tag), command
+
+
+def test_a_block_sifts_the_sets_that_it_has_changed(server, engine):
+    block = [("SADD", "a", *range(3000, 9000)), ("SREM", "b", 7), ("SINTERCARD", 2, "a", "b"), ("SDIFF", "a", "b")]
+    with server({"shards": 4}, engine).client() as client:
+        client.pipeline([("SADD", "a", *range(3000)), ("SADD", "b", *range(9100))])
+        assert client.pipeline([("MULTI",), *block, ("EXEC",)])[-1] == [6000, 1, 8999, [b"7"]]
 
 
 def test_json_mset_edits_documents_in_place_or_not_at_all(server):
