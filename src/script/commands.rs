@@ -331,15 +331,17 @@ impl<'c> Commands<'c> {
     }
 
     fn answer(&mut self, command: ServerCommand, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-        let Environment { db, now, shared, .. } = &mut self.environment;
+        let Environment { db, now, micros, level, shared, .. } = &mut self.environment;
         match (command, &args[1..]) {
             (ServerCommand::Ping, []) => reply.simple("PONG"),
             (ServerCommand::Ping | ServerCommand::Echo, [text]) => reply.bulk(text),
             (ServerCommand::Ping, _) => return Err(arity_error("ping")),
             (ServerCommand::Time, _) => {
+                let added = if *level >= Level::SCRIPT_MICROSECONDS { micros.cast_signed() } else { 0 };
+                let micros = now.0 % 1000 * 1000 + added;
                 reply.array(2);
-                reply.bulk_display(now.0 / 1000);
-                reply.bulk_display(now.0 % 1000 * 1000);
+                reply.bulk_display(now.0 / 1000 + micros / 1_000_000);
+                reply.bulk_display(micros % 1_000_000);
             }
             (ServerCommand::Info, names) => server_commands::info(self.invocation.info, names, reply)?,
             (ServerCommand::Pubsub, _) => server_commands::pubsub(self.invocation.subscriptions, args, reply)?,

@@ -67,6 +67,8 @@ pub struct Environment<'e> {
     pub db: Db,
     /// The time, which does not advance.
     pub now: UnixMs,
+    /// What TIME adds to it; see [`Microseconds`](crate::script::Microseconds).
+    pub micros: u64,
     /// The seed of `math.random`.
     pub seed: u64,
     /// Decides prices and the interpreter's behaviour. Commands of a later feature level are unknown.

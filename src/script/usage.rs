@@ -12,6 +12,7 @@ const EVERYTHING: &[u8] = b"everything";
 /// A text that names more sections gets all.
 const SECTIONS_MAX: usize = 32;
 const SEARCHES: [&str; 6] = ["ft._list", "ft.aggregate", "ft.aliaslist", "ft.info", "ft.search", "ft.tagvals"];
+const FLUSHES: [&str; 2] = ["flushall", "flushdb"];
 
 /// What a text may need of the server.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -20,6 +21,7 @@ pub struct Usage {
     sections: BTreeSet<Vec<u8>>,
     names_pubsub: bool,
     names_search: bool,
+    names_flush: bool,
     /// It calls commands whose names are not literals.
     has_variable_commands: bool,
     /// It may call PUBLISH or SPUBLISH.
@@ -57,14 +59,14 @@ impl Usage {
         let may_publish = has_variable_commands || memmem::find(&text, b"publish").is_some();
         let counts_receivers =
             uses(&text, "publish").chain(uses(&text, "spublish")).any(|(before, _)| !is_statement(before));
-        let names_all_keys = ["keys", "scan", "dbsize", "randomkey", "flushdb", "flushall"]
-            .iter()
-            .any(|name| uses(&text, name).next().is_some());
-        let names_search = SEARCHES.iter().any(|name| uses(&text, name).next().is_some());
+        let names = |commands: &[&str]| commands.iter().any(|name| uses(&text, name).next().is_some());
+        let (names_search, names_flush) = (names(&SEARCHES), names(&FLUSHES));
+        let names_all_keys = names_flush || names(&["keys", "scan", "dbsize", "randomkey"]);
         Self {
             sections,
             names_pubsub,
             names_search,
+            names_flush,
             has_variable_commands,
             may_publish,
             counts_receivers,
@@ -94,6 +96,11 @@ impl Usage {
     /// Whether a call with these keys and arguments may call `FT.*`.
     pub fn may_search(&self, values: &[&[u8]]) -> bool {
         self.names_search || SEARCHES.iter().any(|name| self.is_passed(values, name.as_bytes()))
+    }
+
+    /// The same for FLUSHALL and FLUSHDB.
+    pub fn may_flush(&self, values: &[&[u8]]) -> bool {
+        self.names_flush || FLUSHES.iter().any(|name| self.is_passed(values, name.as_bytes()))
     }
 
     fn is_passed(&self, values: &[&[u8]], command: &[u8]) -> bool {

@@ -78,7 +78,8 @@ pub struct Header {
     pub level: Level,
     /// The time at which all commands of the entry happen.
     pub now: UnixMs,
-    /// Seed of the entry's random numbers.
+    /// Seed of the entry's random numbers. Since level 6, a script's TIME is `now` plus as many microseconds as its low 16 bits and
+    /// the number of writes before the script add up to.
     pub seed: u64,
     /// Which process proposed the entry: a random number drawn at its start.
     pub origin: u64,

@@ -97,3 +97,14 @@ def test_a_block_that_waits_for_a_build_takes_effect_once(server):
         while isinstance(reply := block(client, ("INCR", "runs"), (*ALL, "LIMIT", 0, 0)), ReplyError):
             assert str(reply).startswith("LOADING")
         assert reply == [1, [10_000]]
+
+
+def test_a_flush_in_a_script_drops_the_indexes(server, sharded):
+    for node in server(), sharded[0]:
+        with node.client() as client:
+            for flush in ("EVAL", CALL, 0, "FLUSHDB"), ("EVAL", "return redis.call('flushall')", 0):
+                create(client)
+                client.call("EVAL", "redis.pcall('flushall', 'x') redis.call('select', 1) redis.call('flushdb')", 0)
+                assert client.pipeline([("FT._LIST",), flush, ("FT._LIST",)]) == [[b"i"], "OK", []]
+                create(client)
+                assert (block(client, flush, ("SET", "k", 1)), client.call("FT._LIST")) == (["OK", "OK"], [])

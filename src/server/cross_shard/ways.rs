@@ -224,7 +224,7 @@ impl Transaction<'_> {
 
     /// A trial yields the replies, and the shards execute its writes.
     async fn commit_tried(&mut self, attempt: &mut Attempt) -> Result<Vec<Answered>, Failure> {
-        let Ran { answers, results } = self.run_within_locks(attempt).await?;
+        let Ran { mut answers, results } = self.run_within_locks(attempt).await?;
         FailPoint::DriverTried.reach();
         let max_bytes = attempt.routes.limits().1;
         if results.writes.iter().map(|(_, operation)| operation.bytes() as u64).sum::<u64>() > max_bytes {
@@ -242,6 +242,11 @@ impl Transaction<'_> {
         }
         attempt.commit(proposal).await?;
         results.calls.report(self.server);
+        if let Some(last) = answers.last_mut().filter(|_| results.drops_indexes)
+            && let Err(error) = Box::pin(self.server.drop_all_indexes()).await
+        {
+            last.reply = error_reply(&error.to_string());
+        }
         Ok(answers)
     }
 

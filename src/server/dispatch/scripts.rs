@@ -227,8 +227,9 @@ impl Server {
             Company::Alone => !is_read_only,
             Company::Block => spec.is_write(),
         };
-        // With one shard it has all slots, but in the log it can write to only one engine.
+        // With one shard it has all slots, but in the log it can write to only one engine, and cannot drop search indexes.
         let may_leave = !router.is_undivided()
+            || (is_logged && program.source.usage().may_flush(&args[3..]) && !self.catalog().is_empty())
             || (self.has_several_engines()
                 && is_logged
                 && !(program.keeps_to_declared_keys && names_are_plain)

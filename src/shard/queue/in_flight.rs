@@ -40,7 +40,7 @@ impl Queue {
         Some(self.close(entry, header, term))
     }
 
-    pub(super) fn close(&self, entry: Waiting, (sequence, now, seed): (u64, UnixMs, u64), term: u64) -> Vec<u8> {
+    pub(super) fn close(&self, entry: Waiting, (sequence, now, mut seed): (u64, UnixMs, u64), term: u64) -> Vec<u8> {
         let Waiting { mut log, sweeps, must_sync, mut proposal, .. } = entry;
         let sources = proposal.batches.iter().flat_map(|batch| &batch.sources);
         let new = sources.filter(|source| !self.texts.lock().will_have(&source.id));
@@ -53,6 +53,7 @@ impl Queue {
         }
         let level = Level::in_force();
         if level >= Level::INTEGRITY && proposal.batches.iter().any(|batch| !batch.sources.is_empty()) {
+            seed = seed & !0xffff | u64::from(self.microseconds.reserve(now, proposal.ops.len()));
             let full = self.settings.lock().full_keyspaces.encode();
             if !full.is_empty() {
                 insert_settings(&mut log, FULL_KEYSPACES, [&full[..]].into_iter());
@@ -82,6 +83,11 @@ impl Queue {
         proposal.moments.closed = Some(clock::instant());
         self.under_way.lock().push_back(proposal);
         log
+    }
+
+    /// Reserves a microsecond for a script that runs outside of the log.
+    pub(crate) fn next_microsecond(&self, now: UnixMs) -> u64 {
+        self.microseconds.reserve(now, 1).into()
     }
 
     /// Has events published when the entry is applied that was closed last. To be called before that is proposed.

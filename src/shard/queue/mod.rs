@@ -34,6 +34,7 @@ use super::{Needs, Refusal};
 use crate::clock;
 use crate::limits::{ENTRY_TARGET_BYTES, EXPIRE_SWEEP_MAX, EXPIRE_SWEEP_MAX_KEYS, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::resp::Protocol;
+use crate::script::Microseconds;
 use crate::script::Source;
 use crate::types::UnixMs;
 use command_batch::{CommandBatch, Op};
@@ -102,6 +103,7 @@ pub(super) fn completion() -> (Done, impl Future<Output = bool>) {
 
 /// The queue of one shard.
 pub(crate) struct Queue {
+    microseconds: Microseconds,
     /// Entries of other processes have another origin.
     origin: u64,
     /// Every entry has a fence: there are other replicas, which may lead.
@@ -148,6 +150,7 @@ impl Queue {
             waiting: Mutex::default(),
             last_sizes: Mutex::default(),
             deciding: Mutex::default(),
+            microseconds: Microseconds::default(),
             under_way: Mutex::default(),
             in_flight: AtomicUsize::new(0),
             sweep_max_keys: AtomicU32::new(EXPIRE_SWEEP_MAX_KEYS),

@@ -144,6 +144,7 @@ impl Shard {
         let environment = Environment {
             db: context.db,
             now: context.now,
+            micros: self.queue.next_microsecond(context.now),
             seed: seed(),
             level: context.level,
             shared: *context.shared,

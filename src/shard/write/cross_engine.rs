@@ -406,8 +406,15 @@ impl<'a> ScratchRun<'a> {
             _ if spec.flags.has(Flags::SCRIPT) => {
                 let mut rng = Rng::new(seed);
                 let full_keyspaces = &shard.counters.budget.full_keyspaces();
-                let environment =
-                    Environment { db, now, seed: rng.next_u64(), level: Level::in_force(), shared, full_keyspaces };
+                let environment = Environment {
+                    db,
+                    now,
+                    micros: shard.queue.next_microsecond(now),
+                    seed: rng.next_u64(),
+                    level: Level::in_force(),
+                    shared,
+                    full_keyspaces,
+                };
                 let mut growth = ScriptGrowth::new(args, &environment);
                 let (how, may_leave) = ((environment, Occasion::DryRun), is_undoable(spec, args));
                 let ran = shard.run_script(args, how, reply, &mut |spec, db, args, reply| {

@@ -61,6 +61,8 @@ pub(super) struct Results {
     pub messages: Vec<Step>,
     /// Redis would refuse one of the writes above `maxmemory`.
     pub needs_memory: bool,
+    /// A script of the last request has flushed the database of the search indexes.
+    pub drops_indexes: bool,
     /// The commands of scripts, for the statistics and MONITOR.
     pub calls: Calls,
 }
@@ -76,6 +78,7 @@ pub(super) struct Scene {
     caller: Option<Arc<Caller>>,
     /// Gives each script its seed.
     seeds: Rng,
+    scripts_begun: usize,
     results: Results,
     /// The watched keys that have not changed.
     unchanged: BTreeSet<Key>,
@@ -103,6 +106,7 @@ impl Scene {
             access,
             client: Client::default(),
             caller: None,
+            scripts_begun: 0,
             results: Results::default(),
             unchanged: watched,
             declared: None,

@@ -81,9 +81,13 @@ impl Scene {
         let unbounded = Invocation { may_cross_slots: true, ..invocation }.encode();
         let args = [request, &[unbounded.as_slice()]].concat();
         let full_keyspaces = self.server.counters.budget.full_keyspaces();
+        self.scripts_begun += 1;
+        let now = self.access.time();
+        let micros = self.access.lessons.micros.entry((now, self.scripts_begun));
         let environment = Environment {
             db,
-            now: self.access.time(),
+            now,
+            micros: (*micros.or_insert_with(|| self.server.driver.microseconds.reserve(now, 1))).into(),
             seed: self.seeds.next_u64(),
             level: Level::in_force().max(Level::TRANSACTIONS),
             shared: self.shared,
@@ -206,6 +210,7 @@ impl Host for Run<'_> {
         let result = self.runtime.block_on(self.scene.follow(plan, command));
         self.command_ns = begun.elapsed().as_nanos() as u64;
         let bytes = result.map_err(|stop| self.abort(stop))?;
+        self.scene.results.drops_indexes |= self.scene.server.drops_indexes(command) && !super::is_error(&bytes);
         reply.raw(&bytes);
         Ok(match ReplyReader::new(&bytes).error() {
             Some(text) => CommandOutcome::Failed(CommandError::Text(String::from_utf8_lossy(text).into_owned())),

@@ -94,6 +94,7 @@ impl Dataset {
         let environment = Environment {
             db: self.db,
             now: clock::now(),
+            micros: 0,
             seed: 0,
             level: Level::newest(),
             shared: self.shared,
