@@ -67,7 +67,7 @@ pub struct Environment<'e> {
     pub db: Db,
     /// The time, which does not advance.
     pub now: UnixMs,
-    /// What TIME adds to it; see [`Microseconds`](crate::script::Microseconds).
+    /// What TIME adds to it, so that scripts of one millisecond differ.
     pub micros: u64,
     /// The seed of `math.random`.
     pub seed: u64,

@@ -24,7 +24,6 @@ mod libraries;
 mod memory;
 mod server_commands;
 mod source;
-mod time;
 mod usage;
 mod vm;
 
@@ -37,5 +36,4 @@ pub use interpreter::run;
 pub use invocation::{Budget, Invocation, Kind, as_sent};
 pub use server_commands::{Channels, Subscriptions};
 pub use source::{Sha1, Source, SourceId};
-pub use time::Microseconds;
 pub use usage::Usage;

@@ -78,8 +78,7 @@ pub struct Header {
     pub level: Level,
     /// The time at which all commands of the entry happen.
     pub now: UnixMs,
-    /// Seed of the entry's random numbers. Since level 6, a script's TIME is `now` plus as many microseconds as its low 16 bits and
-    /// the number of writes before the script add up to.
+    /// Seed of the entry's random numbers. Since level 6, its low 16 bits are also the microseconds from which scripts count.
     pub seed: u64,
     /// Which process proposed the entry: a random number drawn at its start.
     pub origin: u64,

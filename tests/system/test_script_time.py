@@ -1,6 +1,7 @@
 """Scripts use TIME as a unique, rising value."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 SCRIPT = """local t = redis.call('TIME')
 for _, key in ipairs(KEYS) do redis.call('RPUSH', key, t[1] .. string.format('%06d', t[2])) end"""
@@ -27,3 +28,31 @@ def test_a_replay_has_the_same_times(server):
         times = client.call("LRANGE", "a", 0, -1)
     node.kill()
     assert node.start().call("LRANGE", "a", 0, -1) == times
+
+
+def test_scripts_on_one_and_on_several_shards_share_no_time(server):
+    node = server({"shards": 4})
+
+    def run(keys):
+        with node.client() as client:
+            for _ in range(200):
+                client.call("EVAL", SCRIPT, len(keys), *keys)
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(run, ["a", "a", "ab"]))
+    times = node.call("LRANGE", "a", 0, -1)
+    assert (len(times), times) == (600, sorted(set(times)))
+
+
+def test_time_does_not_go_back_between_reads_and_writes(server):
+    calls = [("EVAL", f"redis.call('{name}', KEYS[1]) return redis.call('TIME')", 1, "a") for name in ("INCR", "GET")]
+    with server().client() as client:
+        times = [tuple(map(int, it)) for it in client.pipeline(calls * 20)]
+    assert times == sorted(times)
+
+
+def test_a_block_across_engines_names_a_key_after_the_time(server, tmp_path):
+    (config := tmp_path / "two.toml").write_text('[[keyspace]]\nname = "disk"\nprefix = "d:"\nengine = "lsm"\n')
+    call = ("EVAL", SCRIPT + " return redis.call('INCR', t[1] .. t[2])", 2, "a", "d:a")
+    with server({"config": config}).client() as client:
+        assert client.pipeline([("MULTI",), call, call, ("INCR", "z"), ("EXEC",)])[-1] == [1, 1, 1]

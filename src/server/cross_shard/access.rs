@@ -61,8 +61,6 @@ pub(super) struct Lessons {
     pub(super) needs_overlay: bool,
     /// A part of a JSON.MSET has failed, so the other parts must not count.
     pub(super) copies_documents: bool,
-    /// The microseconds of each script, by the transaction's time and the script's position. A rerun must make the same calls.
-    pub(super) micros: BTreeMap<(UnixMs, usize), u16>,
     /// The members for which a run has had time.
     pub(super) members_max: Option<usize>,
 }

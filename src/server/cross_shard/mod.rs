@@ -58,7 +58,6 @@ use parking_lot::Mutex;
 pub(in crate::server) use settling::settle_forever;
 
 use crate::clock;
-use crate::script::Microseconds;
 use crate::shard::locks::TransactionId;
 use crate::shard::{ExecuteOptions, Mailbox, Request, WatchId};
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
@@ -109,7 +108,6 @@ pub(in crate::server) struct Driver {
     contended: Mutex<Option<(Instant, SlotSet)>>,
     gathering: gathering::Gathering,
     renewals: Renewals,
-    microseconds: Microseconds,
     is_ending: AtomicBool,
     pub(in crate::server) early_replies: EarlyReplies,
 }
@@ -124,7 +122,6 @@ impl Default for Driver {
             contended: Mutex::default(),
             gathering: gathering::Gathering::default(),
             renewals: Renewals::default(),
-            microseconds: Microseconds::default(),
             is_ending: AtomicBool::default(),
             early_replies: EarlyReplies::default(),
         }

@@ -240,6 +240,9 @@ impl Transaction<'_> {
         for (slot, event) in results.events {
             proposal.events.entry(attempt.routes.shard_of(slot)).or_default().push(event);
         }
+        if let Some(at) = results.not_before.filter(|&at| at > clock::instant()) {
+            tokio::time::sleep_until(at.into()).await;
+        }
         attempt.commit(proposal).await?;
         results.calls.report(self.server);
         if let Some(last) = answers.last_mut().filter(|_| results.drops_indexes)

@@ -75,7 +75,7 @@ impl Execution<'_, '_> {
         let environment = Environment {
             db,
             now,
-            micros: u64::from(self.header.seed as u16) + self.ordinal - 1,
+            micros: shard.queue.microseconds_of_write(now, seed),
             seed: rng.next_u64(),
             level,
             shared: self.shared,

@@ -53,7 +53,7 @@ impl Queue {
         }
         let level = Level::in_force();
         if level >= Level::INTEGRITY && proposal.batches.iter().any(|batch| !batch.sources.is_empty()) {
-            seed = seed & !0xffff | u64::from(self.microseconds.reserve(now, proposal.ops.len()));
+            seed = self.reserve_microseconds(now, seed, proposal.ops.len());
             let full = self.settings.lock().full_keyspaces.encode();
             if !full.is_empty() {
                 insert_settings(&mut log, FULL_KEYSPACES, [&full[..]].into_iter());
@@ -83,11 +83,6 @@ impl Queue {
         proposal.moments.closed = Some(clock::instant());
         self.under_way.lock().push_back(proposal);
         log
-    }
-
-    /// Reserves a microsecond for a script that runs outside of the log.
-    pub(crate) fn next_microsecond(&self, now: UnixMs) -> u64 {
-        self.microseconds.reserve(now, 1).into()
     }
 
     /// Has events published when the entry is applied that was closed last. To be called before that is proposed.

@@ -10,6 +10,7 @@ mod deciding;
 mod in_flight;
 mod lock_steps;
 pub(super) mod mailbox;
+mod microseconds;
 mod proposal;
 pub(super) mod replies;
 mod settings;
@@ -34,7 +35,6 @@ use super::{Needs, Refusal};
 use crate::clock;
 use crate::limits::{ENTRY_TARGET_BYTES, EXPIRE_SWEEP_MAX, EXPIRE_SWEEP_MAX_KEYS, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::resp::Protocol;
-use crate::script::Microseconds;
 use crate::script::Source;
 use crate::types::UnixMs;
 use command_batch::{CommandBatch, Op};
@@ -103,7 +103,7 @@ pub(super) fn completion() -> (Done, impl Future<Output = bool>) {
 
 /// The queue of one shard.
 pub(crate) struct Queue {
-    microseconds: Microseconds,
+    microseconds: microseconds::Microseconds,
     /// Entries of other processes have another origin.
     origin: u64,
     /// Every entry has a fence: there are other replicas, which may lead.
@@ -150,7 +150,7 @@ impl Queue {
             waiting: Mutex::default(),
             last_sizes: Mutex::default(),
             deciding: Mutex::default(),
-            microseconds: Microseconds::default(),
+            microseconds: microseconds::Microseconds::default(),
             under_way: Mutex::default(),
             in_flight: AtomicUsize::new(0),
             sweep_max_keys: AtomicU32::new(EXPIRE_SWEEP_MAX_KEYS),

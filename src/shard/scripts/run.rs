@@ -144,7 +144,7 @@ impl Shard {
         let environment = Environment {
             db: context.db,
             now: context.now,
-            micros: self.queue.next_microsecond(context.now),
+            micros: self.queue.microseconds_of_read(context.now),
             seed: seed(),
             level: context.level,
             shared: *context.shared,

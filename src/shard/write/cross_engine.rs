@@ -22,7 +22,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 
 use super::deciding::Header;
-use super::proposer::{self, Proposer, clock_seed};
+use super::proposer::{self, Proposer};
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{
@@ -250,7 +250,7 @@ impl DryRun<'_> {
             for key in named.chain(asked.iter().cloned()) {
                 scene.load(key).map_err(|error| stops(fails(error)))?;
             }
-            let seed = clock_seed(now, seed.wrapping_add(position as u64));
+            let seed = seed.wrapping_add((position as u64) << 32);
             let is_transaction = transaction.is_some();
             // What a handler leaves behind when it panics is on the scratch store only.
             let executed = catch_unwind(AssertUnwindSafe(|| {
@@ -335,7 +335,8 @@ impl Proposer {
         while !waiting.is_empty() {
             let Plan { effects, replies, dirty, notifications, messages } = {
                 let store = shard.store.read();
-                DryRun { shard, store: &store, now: header.1, seed: header.2, term }.run(waiting.make_contiguous())
+                let seed = shard.queue.reserve_microseconds(header.1, header.2, waiting[0].steps.len());
+                DryRun { shard, store: &store, now: header.1, seed, term }.run(waiting.make_contiguous())
             };
             let answers = waiting.drain(..replies.len()).map(|commands| commands.submitted).zip(replies);
             if effects.is_empty() {
@@ -409,7 +410,7 @@ impl<'a> ScratchRun<'a> {
                 let environment = Environment {
                     db,
                     now,
-                    micros: shard.queue.next_microsecond(now),
+                    micros: shard.queue.microseconds_of_write(now, seed),
                     seed: rng.next_u64(),
                     level: Level::in_force(),
                     shared,

@@ -167,7 +167,7 @@ async fn gather(shard: &Shard, expected: usize) {
 }
 
 /// Seeds differ between entries; that they can be guessed does no harm.
-pub(super) fn clock_seed(now: UnixMs, sequence: u64) -> u64 {
+fn clock_seed(now: UnixMs, sequence: u64) -> u64 {
     now.0.unsigned_abs().rotate_left(32) ^ sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 

@@ -25,6 +25,7 @@ mod whole;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
 use super::access::{Access, Stop};
 use super::failure::too_large;
@@ -63,6 +64,8 @@ pub(super) struct Results {
     pub needs_memory: bool,
     /// A script of the last request has flushed the database of the search indexes.
     pub drops_indexes: bool,
+    /// When the replies of TIME have passed, so that the next script on these keys gets a later one.
+    pub not_before: Option<Instant>,
     /// The commands of scripts, for the statistics and MONITOR.
     pub calls: Calls,
 }
@@ -78,7 +81,8 @@ pub(super) struct Scene {
     caller: Option<Arc<Caller>>,
     /// Gives each script its seed.
     seeds: Rng,
-    scripts_begun: usize,
+    begun: Instant,
+    scripts_begun: u64,
     results: Results,
     /// The watched keys that have not changed.
     unchanged: BTreeSet<Key>,
@@ -106,6 +110,7 @@ impl Scene {
             access,
             client: Client::default(),
             caller: None,
+            begun: clock::instant(),
             scripts_begun: 0,
             results: Results::default(),
             unchanged: watched,

@@ -36,6 +36,9 @@ const SHOWN_MAX: usize = 128;
 /// Most scripts that run at a time. Each has a thread and an interpreter.
 const THREADS_MAX: usize = 32;
 
+/// Where TIME begins within the transaction's millisecond. The shards' own scripts count from 0.
+const FIRST_MICROSECOND: u64 = 900;
+
 /// Reads whose replies change with the time alone.
 const TELL_TIME: [&str; 4] = ["TTL", "PTTL", "XINFO", "XPENDING"];
 
@@ -82,12 +85,10 @@ impl Scene {
         let args = [request, &[unbounded.as_slice()]].concat();
         let full_keyspaces = self.server.counters.budget.full_keyspaces();
         self.scripts_begun += 1;
-        let now = self.access.time();
-        let micros = self.access.lessons.micros.entry((now, self.scripts_begun));
         let environment = Environment {
             db,
-            now,
-            micros: (*micros.or_insert_with(|| self.server.driver.microseconds.reserve(now, 1))).into(),
+            now: self.access.time(),
+            micros: FIRST_MICROSECOND + self.scripts_begun,
             seed: self.seeds.next_u64(),
             level: Level::in_force().max(Level::TRANSACTIONS),
             shared: self.shared,
@@ -231,6 +232,10 @@ impl Host for Run<'_> {
     }
 
     fn note(&mut self, event: Event<'_>) {
+        if matches!(event, Event::Executed(spec, ..) if spec.name == "TIME") {
+            let ahead = Duration::from_millis((FIRST_MICROSECOND + self.scene.scripts_begun) / 1000 + 1);
+            self.scene.results.not_before = Some(self.scene.begun + ahead);
+        }
         let nanos = std::mem::take(&mut self.command_ns);
         self.scene.results.calls.note(&self.scene.server, event, nanos);
     }
