@@ -19,6 +19,10 @@ def test_a_pause_holds_the_clients_of_every_node(cluster):
             client.send(Client.encode(write))
         assert select.select([client.socket for client in clients], [], [], 1)[0] == []
         assert last.call("DBSIZE") == 0
+        with last.client() as reader:
+            for keys in *"abcd", "abcd":
+                script = ("EVAL", "#!lua flags=no-writes\nreturn redis.call('EXISTS', unpack(KEYS))", len(keys), *keys)
+                assert reader.pipeline([("MULTI",), script, script, ("EXEC",)])[-1] == [0, 0]
         assert last.call("CLIENT", "UNPAUSE") == "OK"
         assert [client.read() for client in clients] == ["OK"] * 4
 

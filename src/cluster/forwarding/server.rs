@@ -36,7 +36,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 shard.scripts.keep_sources(&batch);
             }
             let writes = !batch.is_read_only();
-            while writes && node.pauses.lasted_ms().is_some() && shard.is_leader() {
+            while writes && node.pauses.lasted_ms().is_some() && shard.is_leader() && batch.may_change_data() {
                 if node.is_ending() {
                     return Ok(answer(Executed::NotLeader(None)));
                 }

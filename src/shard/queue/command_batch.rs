@@ -103,6 +103,15 @@ impl CommandBatch {
         self.log.is_empty()
     }
 
+    /// Whether it has other writes than scripts that only read, which a block logs too.
+    pub fn may_change_data(&self) -> bool {
+        let is_plain_write = |op: &Op| matches!(op, Op::Write { spec } if !spec.flags.has(Flags::SCRIPT));
+        self.ops.iter().any(is_plain_write)
+            || self.requests().iter().flat_map(|request| &request.steps).any(|step| {
+                step.spec.is_write() && Invocation::split(&step.borrowed()).is_none_or(|it| !it.0.is_read_only)
+            })
+    }
+
     /// Whether its commands take about as long whatever their keys hold.
     pub fn is_short(&self) -> bool {
         self.ops.iter().all(|op| match op {
