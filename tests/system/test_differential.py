@@ -22,4 +22,4 @@ def test_standalone_replies_match(peer):
 def test_replies_of_six_nodes_match():
     seed = seed_of("differential")
     engine = Random(seed).choice(ENGINES)
-    run_program(RUN, "--cluster", *WIDE, "--peer", "redis8", "--engines", engine, "--commands", 2500, "--seed", seed)
+    run_program(RUN, "--cluster", *WIDE, "--peer", "redis8", "--engines", engine, "--commands", 5000, "--seed", seed)
