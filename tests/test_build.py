@@ -16,6 +16,11 @@ import libraries
 
 # At low priority, a command may get little of the CPU for most of a run.
 pytestmark = pytest.mark.timeout(5400)
+# The Rust tests that compute much and wait for nothing.
+COMPUTING = (
+    "(test(/^(storage|types|cluster::metadata::ring|shard::slots::model)::/) - test(/^storage::rows::/))"
+    " | binary(engine_conformance) | binary(faults) | binary(walks)"
+)
 
 
 @pytest.mark.builds("server")
@@ -46,10 +51,12 @@ def test_rust_tests_compile(rust_test_binary):
 
 
 @pytest.mark.needs
-def test_rust_tests_pass(rust_tests, summary):
+@pytest.mark.parametrize("part", ["timed", pytest.param("computing", marks=pytest.mark.low_priority)])
+def test_rust_tests_pass(rust_tests, summary, part):
+    chosen = COMPUTING if part == "computing" else f"not ({COMPUTING})"
     # Given the binaries, nextest does not wait for cargo's lock.
-    output = run_program("cargo", "nextest", "run", "--binaries-metadata", rust_tests)
-    summary += [f"Rust tests: {line}" for line in re.findall(r"Summary \[.*\] (.*)", output)]
+    output = run_program("cargo", "nextest", "run", "--binaries-metadata", rust_tests, "-E", chosen, low_priority=part == "computing")
+    summary += [f"Rust tests, {part}: {line}" for line in re.findall(r"Summary \[.*\] (.*?)(?:, \d+ skipped)?$", output, re.MULTILINE)]
 
 
 @pytest.mark.low_priority
