@@ -112,7 +112,6 @@ def test_keys_of_one_shard_are_not_copied(server, engine):
     node = server({"shards": 4, "cross-shard-max-bytes": "1mb"}, engine)
     with node.client() as client:
         client.call("RPUSH", "{a}new", *[b"x" * 1000] * 3000)
-        client.call("SAVE")
         block = [("RENAME", "{a}new", "{a}live"), ("RPUSH", "{a}live", "y"), ("MOVE", "{a}live", 1), ("DEL", *"abcd")]
         assert client.pipeline([("MULTI",), *block, ("EXEC",)])[-1] == ["OK", 3001, 1, 0]
     node.kill()

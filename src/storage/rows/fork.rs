@@ -25,9 +25,15 @@ impl RowEngine {
         Self { borrowed, next_version: FIRST_VERSION, encoding: self.encoding.clone(), ..empty }
     }
 
-    /// Copies a key of another engine, due or not. It reads no element from the files.
-    pub(in crate::storage) fn include(&mut self, real: &Self, from: Address<'_>, at: Address<'_>) -> StorageResult<()> {
-        let Some(row) = real.read_key(&real.reads(), from, |meta| Ok(meta.encode()))? else { return Ok(()) };
+    /// Copies a key of another engine, due or not. It reads no element from the files. Returns the bytes of the elements that are
+    /// not in the files yet, which it has copied.
+    pub(in crate::storage) fn include(
+        &mut self,
+        real: &Self,
+        from: Address<'_>,
+        at: Address<'_>,
+    ) -> StorageResult<usize> {
+        let Some(row) = real.read_key(&real.reads(), from, |meta| Ok(meta.encode()))? else { return Ok(0) };
         let meta = Meta::decode(&row)?;
         let known = Known::of(&meta)?;
         let mut versions: Vec<u64> = known.collection.iter().map(|(version, _)| *version).collect();
@@ -36,6 +42,7 @@ impl RowEngine {
         if versions.iter().any(|&version| self.borrowed.has(version)) {
             return Err(outdated());
         }
+        let bytes_before = self.overlay_bytes();
         for version in versions {
             self.borrowed.add(version, real.lender.lend(&real.files));
             self.heads.copy_from(&real.heads, version);
@@ -43,8 +50,8 @@ impl RowEngine {
                 self.overlay.copy_from(&real.overlay, &RowRange::with_prefix(prefix));
             }
         }
-        let old = self.known(at)?;
-        self.replace(at, old, Some(&meta))
+        let (old, copied_bytes) = (self.known(at)?, self.overlay_bytes().saturating_sub(bytes_before));
+        self.replace(at, old, Some(&meta)).map(|()| copied_bytes)
     }
 
     /// Approximate bytes of the overlay.

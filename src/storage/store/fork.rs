@@ -21,7 +21,7 @@ pub struct Fork {
     origins: BTreeMap<Db, Option<Db>>,
     /// Bytes of the included keys' names.
     name_bytes: usize,
-    /// Bytes that the large values of the hash engine had when they were included.
+    /// Bytes that large values had in memory when they were included.
     shared_bytes: usize,
 }
 
@@ -58,7 +58,8 @@ impl Fork {
         } else {
             let rows = if kind == EngineKind::Lsm { &real.lsm } else { &real.btree };
             let rows = rows.as_ref().expect("rules name only open engines");
-            self.store.slot_of_engine(kind).get_or_insert_with(|| rows.fork()).include(rows, from, at)?;
+            self.shared_bytes +=
+                self.store.slot_of_engine(kind).get_or_insert_with(|| rows.fork()).include(rows, from, at)?;
         }
         self.included.entry(db).or_default().insert(key.to_vec());
         self.name_bytes += key.len();
@@ -99,10 +100,10 @@ impl Fork {
         &mut self.store
     }
 
-    /// Approximate bytes of its own keys and rows. A large value of the hash engine counts only with what it has grown by, so
+    /// Approximate bytes of its own keys and rows. A large value counts only with what it has grown by, so
     /// that a limit on this figure does not limit the size of values.
     pub fn bytes(&self) -> usize {
         let rows: usize = self.store.lsm.iter().chain(&self.store.btree).map(RowEngine::overlay_bytes).sum();
-        self.name_bytes + rows + self.store.hash.data_bytes().saturating_sub(self.shared_bytes)
+        self.name_bytes + (rows + self.store.hash.data_bytes()).saturating_sub(self.shared_bytes)
     }
 }

@@ -148,15 +148,7 @@ fn a_fork_answers_as_the_real_store_and_leaves_it_alone() {
 #[test]
 fn a_fork_includes_a_key_once_and_counts_what_is_written() {
     for kind in EngineKind::ALL {
-        let (mut real, at) = (Replica::new(kind), Address::new(Db(0), b"{a}hash0"));
-        // A fork copies the rows of a batch that is still being written.
-        for _ in 0..3000 {
-            if real.store.btree.as_ref().is_none_or(|engine| engine.overlay_bytes() == 0) {
-                break;
-            }
-            std::thread::sleep(std::time::Duration::from_millis(10));
-            real.store.retry().unwrap();
-        }
+        let (real, at) = (Replica::new(kind), Address::new(Db(0), b"{a}hash0"));
         let mut fork = Fork::new(&real.store);
         fork.include(&real.store, at.db, at.key).unwrap();
         assert!(fork.bytes() < 1000, "{kind}: {}", fork.bytes());
