@@ -47,7 +47,7 @@ RELEASES := 12815b5 e482f425
 # The release of feature level 4, whose B+ tree has no checksums.
 RELEASE_BIN := $(CACHE)/releases/12815b5/kvorum
 PYTEST := $(CACHE)/python-tools/bin/pytest
-# Most tests wait more than they compute, but seven workers keep two cores busy, and more only slow each other down.
+# Most tests wait more than they compute, but seven workers keep two cores busy.
 # tests/scheduling.py decides how many of them run a test.
 WORKERS ?= $(if $(filter 1 2,$(shell nproc)),7,8)
 QUEUE := $(PYTEST) --numprocesses $(WORKERS)

@@ -1,4 +1,4 @@
-"""A write fails a WATCH as it does in Redis, even if it has no effect; docs/compatibility.md has the exceptions."""
+"""A write fails a WATCH as it does in Redis, even if it has no effect; the docs list the exceptions."""
 
 import pytest
 
