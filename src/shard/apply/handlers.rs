@@ -187,7 +187,7 @@ impl Execution<'_, '_> {
         if let Some(waiters) = &mut self.waiters {
             waiters.note_change(changed());
         }
-        let before = self.shard.events.before_write(self.store, self.header.now, changed);
+        let before = self.shard.events.before_write(self.store, self.header.now, spec, changed);
         let mut context = WriteContext::new(self.store, db, self.header.now, self.header.level, &self.shared, &mut rng);
         (context.first_argument, context.scope) = (self.commands.first_argument(), self.scope.as_ref());
         context.store.begin_command();
@@ -233,11 +233,11 @@ impl Execution<'_, '_> {
         if let Some(undo) = &mut self.undo {
             undo.dirty += dirty;
             let (store, now) = (&*self.store, self.header.now);
-            let changed = before.into_iter().filter(|key| dirty > 0 && key.is_changed(store, now, only.as_deref()));
-            undo.changed.extend(changed.map(|key| (key.db, key.key)));
+            let before = before.into_iter().filter(|_| dirty > 0);
+            undo.changed.extend(before.filter_map(|key| key.change(store, now, only.as_deref())));
         } else if dirty > 0 {
             self.dirty += dirty;
-            self.shard.events.after_write(self.store, self.header.now, &before, only.as_deref());
+            self.shard.events.after_write(self.store, self.header.now, before, only.as_deref());
         }
         conclude(result, found_nothing, reply, start)
     }

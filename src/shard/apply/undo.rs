@@ -15,7 +15,7 @@ use crate::command::events::{EventFilter, Notification};
 use crate::command::{CommandError, CommandOutcome, CommandSpec};
 use crate::level::Level;
 use crate::shard::Shard;
-use crate::shard::events::key_events::KeyEvent;
+use crate::shard::events::key_events::KeyChange;
 use crate::shard::log_entry::Marker;
 use crate::shard::queue::command_batch::Step;
 use crate::shard::queue::submitted::Submitted;
@@ -57,7 +57,7 @@ pub(super) struct Undo {
     look_ups: (u64, u64),
     pub(super) dirty: u64,
     /// The changed keys that somebody watches, waits for or caches.
-    pub(super) changed: Vec<(Db, Vec<u8>)>,
+    pub(super) changed: Vec<KeyChange>,
     /// Its writes to slots that are being copied.
     pub(super) capture: Option<Box<Capture>>,
     held: Vec<Held>,
@@ -142,8 +142,8 @@ impl<'p> Execution<'_, 'p> {
         if let Some(staged) = undo.capture {
             self.shard.slots.with_capture(|capture| capture.append(*staged));
         }
-        for (db, key) in &undo.changed {
-            self.shard.events.tell(KeyEvent::Changed(*db, key));
+        for change in &undo.changed {
+            self.shard.events.tell(change.event());
         }
         for held in &undo.held {
             match held {

@@ -288,9 +288,10 @@ impl KeySubscriber for BlockedClients {
     fn hear(&self, event: KeyEvent<'_>) {
         match event {
             // A client that reads a stream in a group is answered when the stream has expired.
-            KeyEvent::Changed(db, key) | KeyEvent::Expired(db, key) | KeyEvent::Evicted(db, key) => {
-                self.note_change(db, key)
-            }
+            KeyEvent::Changed(db, key)
+            | KeyEvent::StreamMetadata(db, key)
+            | KeyEvent::Expired(db, key)
+            | KeyEvent::Evicted(db, key) => self.note_change(db, key),
             KeyEvent::Given(slots) => self.note_given(slots),
             // Clients wait at the leader, and a leader restores no snapshot.
             KeyEvent::Restored => {}

@@ -111,6 +111,7 @@ impl KeySubscriber for Invalidations {
             KeyEvent::Changed(_, key) | KeyEvent::Expired(_, key) | KeyEvent::Evicted(_, key) => {
                 self.changed.lock().push(key.to_vec())
             }
+            KeyEvent::StreamMetadata(..) => {}
             KeyEvent::Given(_) | KeyEvent::Restored => self.pubsub.tracking.invalidate_all(),
         }
     }

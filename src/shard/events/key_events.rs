@@ -8,7 +8,7 @@
 //! As in Redis, a write that changed something counts for all keys that its declaration says it changes. There are two
 //! exceptions. A key that was not there before and is not there now has not changed. And a command may name the only key
 //! that it changed (`only_changed` in [`WriteContext`](crate::command::WriteContext)): a pop of the first of several keys
-//! does so, and SMOVE of a member that the destination has.
+//! does so, and SMOVE of a member that the destination has. A change of a stream's groups or settings is an event of its own.
 //!
 //! # Subscribers
 //! A subscriber implements [`KeySubscriber`] and has its place in [`Events::subscribers`]. While nobody wants any key, a
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use super::Events;
-use crate::command::{Access, CommandSpec, Databases, keys_of};
+use crate::command::{Access, CommandSpec, Databases, Group, keys_of};
 use crate::storage::Address;
 use crate::storage::store::Store;
 use crate::types::{Db, SlotSet, UnixMs};
@@ -29,6 +29,8 @@ use crate::types::{Db, SlotSet, UnixMs};
 pub(in crate::shard) enum KeyEvent<'k> {
     /// The key was changed, or removed by somebody.
     Changed(Db, &'k [u8]),
+    /// A stream has the same entries, but other groups or settings. As in Redis, WATCH and client tracking ignore that.
+    StreamMetadata(Db, &'k [u8]),
     /// The key was removed because it had expired.
     Expired(Db, &'k [u8]),
     /// The key was removed to free memory.
@@ -56,21 +58,54 @@ pub(in crate::shard) trait KeySubscriber {
 
 /// A key that a write may change, as it was before the write.
 pub(in crate::shard) struct KeyBefore {
-    pub(super) was_there: bool,
-    pub(in crate::shard) db: Db,
-    pub(in crate::shard) key: Vec<u8>,
+    was_there: bool,
+    /// The length of a stream, if the write cannot add entries.
+    stream_length: Option<u64>,
+    db: Db,
+    key: Vec<u8>,
 }
 
 impl KeyBefore {
     /// Looks at a key before the write.
-    pub(in crate::shard) fn new(store: &Store, now: UnixMs, db: Db, key: Vec<u8>) -> Self {
-        Self { was_there: is_there(store, now, db, &key), db, key }
+    pub(in crate::shard) fn new(store: &Store, now: UnixMs, spec: &CommandSpec, db: Db, key: Vec<u8>) -> Self {
+        let stream_length = may_keep_entries(spec).then(|| stream_length(store, now, db, &key)).flatten();
+        Self { was_there: is_there(store, now, db, &key), stream_length, db, key }
     }
 
-    /// Whether a write that did change something counts for this key. `only` is the key that it names as the only one.
-    pub(in crate::shard) fn is_changed(&self, store: &Store, now: UnixMs, only: Option<&[u8]>) -> bool {
-        only.is_none_or(|only| only == self.key) && (self.was_there || is_there(store, now, self.db, &self.key))
+    /// What a write that did change something means for this key. `only` is the key that it names as the only one.
+    pub(in crate::shard) fn change(self, store: &Store, now: UnixMs, only: Option<&[u8]>) -> Option<KeyChange> {
+        let Self { was_there, stream_length: length, db, key } = self;
+        let is_changed = only.is_none_or(|only| only == key) && (was_there || is_there(store, now, db, &key));
+        let is_metadata = length.is_some() && length == stream_length(store, now, db, &key);
+        is_changed.then_some(KeyChange { db, key, is_metadata })
     }
+}
+
+/// A key that a write has changed.
+pub(in crate::shard) struct KeyChange {
+    pub(in crate::shard) db: Db,
+    pub(in crate::shard) key: Vec<u8>,
+    /// See [`KeyEvent::StreamMetadata`].
+    pub(in crate::shard) is_metadata: bool,
+}
+
+impl KeyChange {
+    pub(in crate::shard) fn event(&self) -> KeyEvent<'_> {
+        if self.is_metadata {
+            KeyEvent::StreamMetadata(self.db, &self.key)
+        } else {
+            KeyEvent::Changed(self.db, &self.key)
+        }
+    }
+}
+
+/// Whether a write may change nothing but the metadata of streams.
+pub(in crate::shard) fn may_keep_entries(spec: &CommandSpec) -> bool {
+    spec.group == Group::Stream && spec.name != "XADD"
+}
+
+fn stream_length(store: &Store, now: UnixMs, db: Db, key: &[u8]) -> Option<u64> {
+    Some(store.engine(db, key).stream(Address::new(db, key), now).ok()??.head().len)
 }
 
 /// The keys that a command reads or writes, each once.
@@ -107,14 +142,15 @@ impl Events {
         &self,
         store: &Store,
         now: UnixMs,
+        spec: &CommandSpec,
         changed: impl FnOnce() -> ChangedKeys<'k>,
     ) -> Vec<KeyBefore> {
         let is_any_wanted = self.subscribers().iter().any(|subscriber| subscriber.any());
-        if is_any_wanted { self.keys_before(store, now, changed()) } else { Vec::new() }
+        if is_any_wanted { self.keys_before(store, now, spec, changed()) } else { Vec::new() }
     }
 
     #[cold]
-    fn keys_before(&self, store: &Store, now: UnixMs, changed: ChangedKeys<'_>) -> Vec<KeyBefore> {
+    fn keys_before(&self, store: &Store, now: UnixMs, spec: &CommandSpec, changed: ChangedKeys<'_>) -> Vec<KeyBefore> {
         let keys = match changed {
             ChangedKeys::Keys(keys) => {
                 let is_wanted = |db, key| self.subscribers().iter().any(|subscriber| subscriber.has(db, key));
@@ -124,7 +160,7 @@ impl Events {
             ChangedKeys::Databases(databases) => self.wanted_keys(&|db| databases.contains(&db)),
             ChangedKeys::All => self.wanted_keys(&|_| true),
         };
-        let before: Vec<_> = keys.into_iter().map(|(db, key)| KeyBefore::new(store, now, db, key)).collect();
+        let before: Vec<_> = keys.into_iter().map(|(db, key)| KeyBefore::new(store, now, spec, db, key)).collect();
         before.iter().for_each(|it| self.invalidations.note_expired(store, now, it.db, &it.key));
         before
     }
@@ -140,16 +176,22 @@ impl Events {
     /// Tells the subscribers which keys were changed by a write that did change something. `only` is the key that the write
     /// names as the only one.
     #[inline]
-    pub(in crate::shard) fn after_write(&self, store: &Store, now: UnixMs, before: &[KeyBefore], only: Option<&[u8]>) {
+    pub(in crate::shard) fn after_write(
+        &self,
+        store: &Store,
+        now: UnixMs,
+        before: Vec<KeyBefore>,
+        only: Option<&[u8]>,
+    ) {
         if !before.is_empty() {
             self.tell_changed(store, now, before, only);
         }
     }
 
     #[cold]
-    fn tell_changed(&self, store: &Store, now: UnixMs, before: &[KeyBefore], only: Option<&[u8]>) {
-        for changed in before.iter().filter(|key| key.is_changed(store, now, only)) {
-            self.tell(KeyEvent::Changed(changed.db, &changed.key));
+    fn tell_changed(&self, store: &Store, now: UnixMs, before: Vec<KeyBefore>, only: Option<&[u8]>) {
+        for change in before.into_iter().filter_map(|key| key.change(store, now, only)) {
+            self.tell(change.event());
         }
     }
 }

@@ -64,6 +64,7 @@ struct Watch {
     /// The term in which this replica led when the watch began.
     term: u64,
     changed: bool,
+    has_new_metadata: bool,
     /// The keys, and whether each was there.
     keys: Vec<(Db, Vec<u8>, bool)>,
     /// What they take.
@@ -112,7 +113,8 @@ impl Watches {
         let number = match to {
             None => {
                 *last_number += 1;
-                let watch = Watch { term, changed: false, keys: Vec::new(), bytes: 0, until: None };
+                let watch =
+                    Watch { term, changed: false, has_new_metadata: false, keys: Vec::new(), bytes: 0, until: None };
                 watches.insert(*last_number, watch);
                 self.count.store(watches.len(), Ordering::Relaxed);
                 *last_number
@@ -177,6 +179,19 @@ impl Watches {
         });
     }
 
+    fn touch_metadata(&self, db: Db, key: &[u8]) {
+        let mut state = self.state.lock();
+        let State { watches, keys, .. } = &mut *state;
+        for number in keys.get(db, key).into_iter().flatten() {
+            watches.entry(*number).and_modify(|watch| watch.has_new_metadata = true);
+        }
+    }
+
+    /// Whether the metadata of a stream has changed. The watch still holds, but what was read under it is outdated.
+    pub(in crate::shard) fn has_new_metadata(&self, id: WatchId) -> bool {
+        self.state.lock().watches.get(&id.number).is_none_or(|watch| watch.has_new_metadata)
+    }
+
     /// Marks the watches of keys in slots: another shard will change them.
     fn touch_slots(&self, slots: &SlotSet) {
         for watch in self.state.lock().watches.values_mut() {
@@ -233,6 +248,7 @@ impl KeySubscriber for Watches {
     fn hear(&self, event: KeyEvent<'_>) {
         match event {
             KeyEvent::Changed(db, key) | KeyEvent::Evicted(db, key) => self.touch(db, key),
+            KeyEvent::StreamMetadata(db, key) => self.touch_metadata(db, key),
             // `holds` sees that a key is gone. A key that had expired before it was watched does not count.
             KeyEvent::Expired(..) => {}
             KeyEvent::Given(slots) => self.touch_slots(slots),

@@ -15,7 +15,7 @@ use crate::resp::{Reply, ReplyBuffer};
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
 use crate::shard::apply::outcome::{LEFT_OUT, conclude};
-use crate::shard::events::key_events::is_there;
+use crate::shard::events::key_events::{KeyBefore, is_there, may_keep_entries};
 use crate::shard::events::notifications::{AbsentKeys, misses_of_read};
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::stats::counters::Tally;
@@ -253,6 +253,8 @@ impl Trial {
             }
         }
         let has_removed = !notifications.is_empty();
+        let look = |&(db, key): &(Db, &[u8])| KeyBefore::new(store, time, spec, db, key.to_vec());
+        let streams = may_keep_entries(spec).then(|| Vec::from_iter(keys.iter().map(look)));
         let mut context = WriteContext::new(store, command.db, time, level(), &shared, &mut rng);
         context.store.begin_command();
         let absent = AbsentKeys::before(&context, spec, args);
@@ -268,6 +270,8 @@ impl Trial {
                 || notifications.iter().any(|notification| notification.class == EventClass::Expired));
         let has_changed = context.dirty > 0 || has_removed;
         let must_prepare = has_changed || (has_succeeded && has_uncounted_change);
+        let is_metadata = |key: KeyBefore| key.change(context.store, time, None).is_some_and(|it| it.is_metadata);
+        let has_changed = has_changed && !streams.is_some_and(|keys| keys.into_iter().all(is_metadata));
         match Replacement::of((spec, command.db, args), shared.databases).filter(|_| has_succeeded) {
             Some(Replacement::Flush(numbers)) => numbers.for_each(|number| fork.note_flush(Db(number))),
             Some(Replacement::Swap(a, b)) => fork.note_swap(a, b),

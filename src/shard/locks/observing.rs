@@ -120,8 +120,9 @@ impl Shard {
             || self.counters.planted.has(Bug::ValidateIgnoresLocks)
             || self.events.watches().slots(watch).into_iter().all(|slot| store.serves(slot));
         let time = self.time.of_read(asked_at).max(time);
-        let is_valid =
-            is_unlocked && self.events.watches().holds(watch, term, |db, key| is_there(&store, time, db, key));
+        let is_valid = is_unlocked
+            && !self.events.watches().has_new_metadata(watch)
+            && self.events.watches().holds(watch, term, |db, key| is_there(&store, time, db, key));
         drop(store);
         self.events.unwatch(watch);
         Response::Validated(is_valid)

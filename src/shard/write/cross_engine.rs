@@ -437,7 +437,9 @@ impl<'a> ScratchRun<'a> {
             Handler::Write(handler) => {
                 let mut before = Vec::new();
                 if let ChangedKeys::Keys(keys) = changed_keys(spec, db, shared.databases, args) {
-                    before.extend(keys.iter().map(|&(db, key)| KeyBefore::new(self.scratch, now, db, key.to_vec())));
+                    before.extend(
+                        keys.iter().map(|&(db, key)| KeyBefore::new(self.scratch, now, spec, db, key.to_vec())),
+                    );
                 }
                 let mut rng = Rng::new(seed);
                 let mut context = WriteContext::new(self.scratch, db, now, Level::in_force(), &shared, &mut rng);
@@ -447,8 +449,9 @@ impl<'a> ScratchRun<'a> {
                     self.changes.notifications.extend(absent.events(&context, result.is_ok()));
                 }
                 let WriteContext { dirty, only_changed, found_nothing, .. } = context;
-                before.retain(|key| dirty > 0 && key.is_changed(self.scratch, now, only_changed.as_deref()));
-                self.changes.keys.extend(before.into_iter().map(|changed| (changed.db, changed.key)));
+                let changes =
+                    before.into_iter().filter_map(|key| key.change(self.scratch, now, only_changed.as_deref()));
+                self.changes.keys.extend(changes.filter(|_| dirty > 0).map(|change| (change.db, change.key)));
                 self.changes.count += dirty;
                 conclude(result, found_nothing, reply, start)?
             }

@@ -115,7 +115,10 @@ impl KeySubscriber for Probes {
 
     fn hear(&self, event: KeyEvent<'_>) {
         match event {
-            KeyEvent::Changed(db, key) | KeyEvent::Expired(db, key) | KeyEvent::Evicted(db, key) => self.wake(db, key),
+            KeyEvent::Changed(db, key)
+            | KeyEvent::StreamMetadata(db, key)
+            | KeyEvent::Expired(db, key)
+            | KeyEvent::Evicted(db, key) => self.wake(db, key),
             KeyEvent::Given(_) | KeyEvent::Restored => {
                 self.keys_of(&|_| true).iter().for_each(|(db, key)| self.wake(*db, key));
             }
