@@ -101,6 +101,7 @@ impl ClusterNode {
         crate::cluster::relay::replication::serve(self);
         ask::serve(self);
         scripts::serve(self);
+        crate::cluster::relay::awaited::serve(self);
         catch_up::serve(self, server.clone());
         crate::cluster::relay::pauses::serve(self, server.clone());
         crate::cluster::relay::clients::serve(self, server.clone());

@@ -92,6 +92,8 @@ pub struct Counters {
     pub migrations: MigrationStats,
     /// Transactions across shards.
     pub cross_shard: CrossShard,
+    /// Where clients wait for keys in several slots.
+    pub awaited: super::awaited::AwaitedSlots,
     /// What `DEBUG PLANT` has planted.
     pub planted: PlantedBugs,
     /// The background scrub.
@@ -171,6 +173,7 @@ impl Default for Counters {
             import: ImportHold::default(),
             migrations: MigrationStats::default(),
             cross_shard: CrossShard::default(),
+            awaited: Default::default(),
             planted: PlantedBugs::default(),
             scrub: Default::default(),
             track_latency: AtomicBool::new(true),

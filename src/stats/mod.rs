@@ -4,6 +4,7 @@
 //! Shards and the server also meet here about the memory budget, long scripts and a live import.
 
 pub mod address_space;
+pub mod awaited;
 pub mod budget;
 pub mod command_log;
 pub mod common_prefixes;

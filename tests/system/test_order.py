@@ -128,9 +128,40 @@ def test_nothing_gets_an_element_before_a_client_that_waits_for_several_slots(sh
         for waiting, reply in [("BLPOP b a 0", [b"a", b"x"]), ("BLMOVE a d LEFT LEFT 0", b"x")]:
             for at, (commands, expected) in enumerate(rivals):
                 waiter = block(sharded[at % 4], stack, waiting)
-                # The PING ends the batch of the push.
-                assert producer.pipeline([("RPUSH", "a", "x"), ("PING",), *commands])[-1] == expected, commands
+                assert producer.pipeline([("RPUSH", "a", "x"), *commands])[-1] == expected, commands
                 assert waiter.read() == reply
+
+
+@pytest.mark.quiet
+def test_any_push_on_any_node_serves_the_waiter_before_its_pipeline_goes_on(sharded):
+    pushes = [
+        [("LPUSH", "a", "x"), *(("INCR", key) for key in KEYS)],
+        [("MULTI",), ("RPUSH", "a", "x"), ("EXEC",)],
+        [("EVAL", "redis.call('RPUSH', KEYS[1], 'x')", 1, "a")],
+        [("RPUSH", "{a}new", "x"), ("RENAME", "{a}new", "a")],
+        [("RPUSH", "{a}new", "x"), ("RPOPLPUSH", "{a}new", "a")],
+    ]
+    rivals = [("DEL", "a"), ("LTRIM", "a", 1, 0), ("RENAME", "a", "c"), ("PEXPIREAT", "a", 1)]
+    with ExitStack() as stack:
+        for first, node in enumerate(sharded):
+            producer = stack.enter_context(node.client())
+            for at, commands in enumerate(pushes, first):
+                waiter = block(sharded[0], stack, "BLPOP b a 0")
+                producer.pipeline([*commands, rivals[at % len(rivals)]])
+                assert waiter.read() == [b"a", b"x"]
+
+
+@pytest.mark.quiet
+def test_nothing_gets_an_entry_before_a_consumer_that_waits_for_several_slots(sharded):
+    rivals = ["XREADGROUP GROUP g late STREAMS a >", "XREADGROUP GROUP g late STREAMS a b > >", "XTRIM a MAXLEN 0", "DEL a"]
+    with ExitStack() as stack:
+        for node in sharded[1:]:
+            producer = stack.enter_context(node.client())
+            producer.pipeline([("XGROUP", "CREATE", key, "g", "$", "MKSTREAM") for key in "ab"])
+            for rival in rivals:
+                waiter = block(sharded[0], stack, "XREADGROUP GROUP g first BLOCK 0 STREAMS a b > >")
+                added, _ = producer.pipeline([("XADD", "a", "*", "f", 1), rival.split()])
+                assert waiter.read() == [[b"a", [[added, [b"f", b"1"]]]]], rival
 
 
 def test_the_messages_of_scripts_on_different_shards_keep_their_order(sharded):

@@ -6,10 +6,12 @@
 //! | `invalidations` | changed keys that clients may have cached |
 //! | `scripts` | SCRIPT KILL |
 //! | `clients` | CLIENT LIST, KILL and UNBLOCK, MONITOR, cached scripts |
+//! | `awaited` | the slots in which clients wait for keys of several slots |
 //! | `pauses` | CLIENT PAUSE and UNPAUSE |
 //! | `replication` | the hold of a live import, and the counts of WAIT |
 //! | `evictor` | offers of keys to evict |
 
+pub mod awaited;
 pub mod clients;
 pub mod evictor;
 pub(super) mod invalidations;

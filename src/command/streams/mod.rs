@@ -22,7 +22,7 @@ mod table;
 mod wait;
 
 pub(in crate::command) use args::reply_whole;
-pub use read::asks_to_wait;
 pub(in crate::command) use read::block_ms;
+pub use read::{asks_to_claim, asks_to_wait, consumer_group};
 pub(in crate::command) use table::COMMANDS;
 pub use wait::{StreamWait, has_news, has_work, stream_wait};

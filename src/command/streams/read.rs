@@ -144,6 +144,16 @@ pub fn asks_to_wait(args: &[&[u8]], level: Level) -> bool {
     ReadArgs::parse(args, UnixMs(0), level).is_ok_and(|read| read.block_ms.is_some())
 }
 
+/// Whether a command is a valid XREADGROUP with `CLAIM`.
+pub fn asks_to_claim(args: &[&[u8]]) -> bool {
+    ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).is_ok_and(|read| read.claim_ms.is_some())
+}
+
+/// The group of a valid XREADGROUP; `None` for any other command.
+pub fn consumer_group(args: &[&[u8]]) -> Option<Vec<u8>> {
+    Some(ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).ok()?.group?.0.to_vec())
+}
+
 /// The error of more keys than ids.
 fn unbalanced(groups: bool, level: Level) -> CommandError {
     let (name, ids) = match (level >= Level::REDIS_8, groups) {

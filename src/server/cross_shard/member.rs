@@ -11,7 +11,7 @@ use super::failure::{REPLY_LOST, UNDECIDED, names_limit};
 use super::groups::Size;
 use super::{Job, Watched};
 use crate::clock;
-use crate::command::{Flags, keys_of};
+use crate::command::{Flags, Waiting, keys_of};
 use crate::level::Level;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::pubsub::TrackerId;
@@ -20,7 +20,7 @@ use crate::script::{Invocation, Source, as_sent};
 use crate::server::Server;
 use crate::server::search::Caller;
 use crate::shard::locks::Client;
-use crate::shard::{Mailbox, Replies, Request};
+use crate::shard::{Mailbox, Replies, Request, Step};
 use crate::stats::counters::Tally;
 use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
@@ -87,7 +87,8 @@ impl Member {
         let replies_max_bytes = server.limits.replies_max_bytes.load(Relaxed);
         let client = Client::new(options.protocol, options.touch, mailbox.tracker(), replies_max_bytes);
         let deadline = clock::instant() + LOCK_WAIT_MAX;
-        let is_blocked = |request: &Request| !request.is_transaction && request.steps[0].spec.waits.is_some();
+        let waits = |step: &Step| step.spec.waits.is_some() && Waiting::of(step.spec, &step.borrowed()).is_some();
+        let is_blocked = |request: &Request| !request.is_transaction && waits(&request.steps[0]);
         let yields = Level::ORDER.is_in_force() && !requests.iter().any(is_blocked);
         let member_of = |request: Request| {
             let watches = std::mem::take(&mut watches);

@@ -23,7 +23,6 @@ use crate::server::Server;
 use crate::server::dispatch::blocking::polling::probe_owner;
 use crate::shard::{self, Probe};
 use crate::types::Slot;
-use crate::types::slot::slot_of;
 
 /// A member with less time left fails together with the one whose time is up.
 const TIME_LEFT_MIN: Duration = Duration::from_millis(100);
@@ -100,7 +99,8 @@ async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member
 async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, probes: Vec<Probe>) {
     let turn = Some(shard::Turn::behind_all());
     members.iter_mut().for_each(|member| (member.yields, member.gathering) = (false, None));
-    let waits = Vec::from_iter(probes.iter().map(|probe| probe_owner(&server, slot_of(&probe.args[1]), probe, turn)));
+    let waits =
+        Vec::from_iter(probes.iter().filter_map(|probe| Some(probe_owner(&server, probe.slot()?, probe, turn))));
     // A shard that cannot answer will fail the transaction too.
     drop(futures_util::future::join_all(waits).await);
     renew_deadlines(&mut members);

@@ -20,7 +20,6 @@ use crate::server::replies::LateReply;
 use crate::server::search::Caller;
 use crate::shard::{CommandBatch, Space, Together, Write, is_heavy, sees_elements};
 use crate::types::ReadPolicy;
-use crate::types::slot::slot_of;
 
 /// The positions of the shards that a command names keys of, or of all if it is about all keys. The table must not be empty.
 pub(super) fn positions_of(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> SmallVec<[usize; 4]> {
@@ -48,23 +47,6 @@ impl Dispatcher<'_> {
     pub(super) fn is_atomic(&self, request: &Request<'_>, policy: ReadPolicy) -> bool {
         let by_key = !request.spec.keys.is_empty() && policy != ReadPolicy::Stale && !self.server.splits_commands();
         by_key && self.crosses_shards(request.session)
-    }
-
-    /// Whether a command could get an element of a pending push before a client that waits for several slots. Only the leader knows
-    /// of those. Elsewhere only pops count, because a trim behind a push is too common to pay for a second batch.
-    pub(super) fn may_overtake_waiter(&self, request: &Request<'_>, position: usize) -> bool {
-        let Request { spec, args, .. } = *request;
-        let is_contested = || match self.router.target(position).serving() {
-            Some(shard) => shard.events.blocked().has_claim_on(spec, request.session.db, args),
-            None => spec.name.contains("POP") || spec.name == "LMOVE",
-        };
-        sees_elements(spec)
-            && self.server.keeps_order(request.session)
-            && is_contested()
-            && keys_of(spec, args)
-                .unwrap_or_default()
-                .iter()
-                .any(|&(at, _)| request.batches.pushed.contains(&slot_of(args[at])))
     }
 
     /// Whether a command about all keys runs as a transaction. A flush concerns all shards, whoever sends it.

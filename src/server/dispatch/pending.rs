@@ -14,6 +14,7 @@ mod handed_back;
 mod part;
 mod publisher;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use smallvec::SmallVec;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::merge::{Part, error_of_write, merge};
 use crate::cluster::node::router::{Args, Router, Split};
-use crate::command::{CommandSpec, Flags, Handler};
+use crate::command::{CommandSpec, Handler};
 use crate::limits::{BATCHES_KEPT_MAX, OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::Server;
@@ -105,8 +106,8 @@ pub struct PendingBatches {
     /// No more writes may be added.
     holds_writes: bool,
     were_many_driven: bool,
-    /// The slots of pushes, where they are known.
-    pub(super) pushed: Vec<Slot>,
+    /// The [awaited slots](crate::stats::awaited) that may get elements.
+    pub(super) pushed: BTreeSet<Slot>,
     /// Who has sent the connection's last messages.
     pub last_publisher: LastPublisher,
 }
@@ -240,9 +241,6 @@ impl PendingBatches {
         self.add(index, spec, db, args);
         if let Some(slot) = slot {
             self.parts[index].batch.note_slot(slot);
-            if (spec.flags.has(Flags::PUSHES) || spec.name == "ZADD") && self.pushed.last() != Some(&slot) {
-                self.pushed.push(slot);
-            }
         }
         if self.active > 1 || !self.order.is_empty() {
             self.order.push(Item::ShardBatch(index));
@@ -482,7 +480,9 @@ impl PendingBatches {
         self.parts.truncate(BATCHES_KEPT_MAX);
         self.held = ReplyBuffer::default();
         (self.only, self.scripts_at, self.holds_writes) = (None, None, false);
-        self.pushed.clear();
+        if !self.pushed.is_empty() {
+            self.pushed.clear();
+        }
         self.order.clear();
         self.routes.clear();
         self.order.shrink_to(REPLY_ORDER_KEPT_MAX);

@@ -34,6 +34,9 @@ impl Dispatcher<'_> {
         if let Handler::Server(command) = spec.handler {
             return self.route_to_server(request, command);
         }
+        if self.may_overtake_waiter(request) {
+            return Outcome::FlushFirst;
+        }
         let writes = matches!(spec.handler, Handler::Write(_));
         let policy = if writes { ReadPolicy::Lease } else { self.policy(request) };
         let redirects = self.server.redirects(request.session);
@@ -115,9 +118,6 @@ impl Dispatcher<'_> {
             return self.to_driver(request);
         }
         if request.batches.exclude(routed.position, spec.flags.has(Flags::SCRIPT)) {
-            return Outcome::FlushFirst;
-        }
-        if !request.batches.pushed.is_empty() && self.may_overtake_waiter(request, routed.position) {
             return Outcome::FlushFirst;
         }
         if spec.waits.is_some()

@@ -116,7 +116,7 @@ impl Dispatcher<'_> {
     fn route_undoable(&mut self, request: &mut Request<'_>) -> Outcome {
         let habit = Habit::of(request.args);
         if habit == Habit::Leaves && !self.router.is_undivided() {
-            return self.to_driver(request);
+            return if self.may_overtake_waiter(request) { Outcome::FlushFirst } else { self.to_driver(request) };
         }
         let commands = request.batches.len();
         // The count may be that of an earlier batch.

@@ -222,6 +222,9 @@ impl Dispatcher<'_> {
     /// `EXEC`
     fn exec(&mut self, request: &mut Request<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
+        if self.may_overtake_waiter(request) {
+            return Outcome::FlushFirst;
+        }
         let crosses_shards = self.crosses_shards(request.session);
         if let Some(transaction) = &mut request.session.transaction {
             transaction.include_memory_usage(crosses_shards || self.router.is_undivided());

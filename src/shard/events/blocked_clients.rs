@@ -301,5 +301,5 @@ impl KeySubscriber for BlockedClients {
 
 /// Whether a read of streams may have the option CLAIM.
 fn may_claim(step: &Step) -> bool {
-    step.args.iter().any(|arg| arg.eq_ignore_ascii_case(b"CLAIM"))
+    crate::command::streams::asks_to_claim(&step.borrowed())
 }

@@ -7,26 +7,11 @@ use super::parts::{Part, kind_of};
 use super::plan::{Direct, key_positions};
 use super::whole::Ran;
 use super::{Command, Scene, failed, is_error};
+use crate::command::streams::consumer_group;
 use crate::command::{KeySpec, find};
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::access::Stop;
 use crate::storage::{Address, Kind, Object};
-
-/// The group that an XREADGROUP names. `options` are the arguments between its name and its keys.
-fn group_of<'a>(mut options: &[&'a [u8]]) -> Option<&'a [u8]> {
-    let mut group = None;
-    while let Some(word) = options.first() {
-        let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-        let operands = if is("GROUP") {
-            group = options.get(1).copied();
-            2
-        } else {
-            usize::from(is("COUNT") || is("BLOCK") || is("CLAIM"))
-        };
-        options = options.get(1 + operands..).unwrap_or_default();
-    }
-    group
-}
 
 impl Scene {
     /// LMOVE and its like, between two keys.
@@ -131,7 +116,7 @@ impl Scene {
     pub(super) async fn read_group(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let (_, db, args) = command;
         let keys = key_positions(command);
-        let (Some(direct), Some(group)) = (Direct::by_stream(command), group_of(&args[1..keys[0]])) else {
+        let (Some(direct), Some(group)) = (Direct::by_stream(command), &consumer_group(args)) else {
             return self.reply_without_keys(command);
         };
         let mut probes = Vec::with_capacity(2 * keys.len());

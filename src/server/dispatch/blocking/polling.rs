@@ -8,6 +8,7 @@ use crate::clock;
 use crate::cluster::forwarding::remote_probe;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::errors;
+use crate::cluster::relay::awaited;
 use crate::command::Group;
 use crate::level::Level;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
@@ -69,6 +70,14 @@ pub(in crate::server) async fn probe_owner(
     }
 }
 
+fn note_awaited(server: &Server, slot: Slot) {
+    let (slots, now) = (&server.counters.awaited, clock::now());
+    if slots.is_due(slot, now) {
+        slots.note(slot, now);
+        server.cluster.iter().for_each(|node| awaited::announce(node, slot));
+    }
+}
+
 /// Serves the queue of a topic until nobody waits in it. The last probe outlasts its clients, so those that repeat a short
 /// timeout find it still there.
 pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
@@ -77,6 +86,9 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
     let (claim, competes) = (Some(clock::entropy()), topic.spec.group != Group::Stream || probe.group().is_some());
     let turn_at = |order| turn_of(&server, order, claim).filter(|_| competes);
     while let Some(order) = server.wait_queues.first_waiter(&topic) {
+        if turn_at(order).is_some() {
+            note_awaited(&server, topic.slot);
+        }
         let asked = clock::instant();
         let found = match probe_owner(&server, topic.slot, &probe, turn_at(order)).await {
             Ok(Finding::Elements(elements)) => Some((elements, Turn::NOBODY)),

@@ -61,9 +61,9 @@ struct Claim {
 pub(super) struct Claims(BTreeMap<(Db, Vec<u8>), Vec<Claim>>);
 
 impl Claims {
-    /// The type that the first claim on a list or a sorted set waits for.
-    pub(super) fn kind(&self, db: Db, key: &[u8]) -> Option<Kind> {
-        Some(self.0.get(&(db, key.to_vec()))?.iter().find(|claim| claim.group.is_none())?.kind)
+    /// The type and the consumer group of each claim on a key.
+    pub(super) fn on(&self, db: Db, key: &[u8]) -> impl Iterator<Item = (Kind, Option<&[u8]>)> {
+        self.0.get(&(db, key.to_vec())).into_iter().flatten().map(|claim| (claim.kind, claim.group.as_deref()))
     }
 
     /// Whether a consumer in its place has to leave the next entry of a stream to an earlier one of its group.

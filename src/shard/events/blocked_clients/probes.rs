@@ -16,7 +16,7 @@ use super::may_claim;
 use super::serving::available;
 use crate::clock;
 use crate::codec::{Decode, Encode};
-use crate::command::streams::{has_work, stream_wait};
+use crate::command::streams::{consumer_group, has_work, stream_wait};
 use crate::command::{Waiting, find};
 use crate::limits::LOCK_WAIT_MAX;
 use crate::raft::Role;
@@ -28,7 +28,7 @@ use crate::shard::{SentTo, Shard};
 use crate::storage::Kind;
 use crate::storage::store::Store;
 use crate::types::slot::slot_of;
-use crate::types::{Db, NodeId};
+use crate::types::{Db, NodeId, Slot};
 
 /// The longest wait of a probe.
 pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -155,17 +155,15 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
 
 impl Probe {
     /// The consumer group of a read of new entries. Pending ones, which CLAIM takes too, differ by consumer.
-    pub fn group(&self) -> Option<&[u8]> {
-        let [_name, options @ .., _streams, _key, id] = &self.args[..] else { return None };
-        let (mut options, mut group) = (options.iter(), None);
-        while let Some(word) = options.next().filter(|_| id == b">") {
-            match &word.to_ascii_uppercase()[..] {
-                b"GROUP" => (group, _) = (options.next(), options.next()),
-                b"CLAIM" => return None,
-                _ => {}
-            }
-        }
-        group.map(Vec::as_slice)
+    pub fn group(&self) -> Option<Vec<u8>> {
+        let (step, ..) =
+            parse(self).filter(|(step, ..)| step.args.last().is_some_and(|id| id == b">") && !may_claim(step))?;
+        consumer_group(&step.borrowed())
+    }
+
+    /// The slot of its key.
+    pub fn slot(&self) -> Option<Slot> {
+        parse(self).map(|(_, key, _)| slot_of(&key))
     }
 
     /// Answers the probe at a replica of its shard. With a `turn`, it finds elements only after those who came earlier. The
@@ -180,7 +178,8 @@ impl Probe {
         // It begins before the store is read, so no change is missed.
         let _subscription =
             (self.wait_ms > 0 || turn.is_some()).then(|| shard.events.probes.subscribe(step.db, &key, &changed));
-        let (at, mut ticket, mut behind_since) = ((step.db, key.as_slice(), kind, self.group()), None, None);
+        let group = if kind == Kind::Stream { self.group() } else { None };
+        let (at, mut ticket, mut behind_since) = ((step.db, key.as_slice(), kind, group.as_deref()), None, None);
         let claimant = turn.filter(|turn| turn.claim.is_some() && shard.is_leader());
         if let Some(turn) = claimant {
             claim(shard, at, turn, until);

@@ -10,8 +10,8 @@ use super::yielding::yield_to_consumers;
 use super::{BlockedClient, Stage, may_claim};
 use crate::clock;
 use crate::command::error::CROSS_SLOT;
-use crate::command::streams::stream_wait;
-use crate::command::{CommandOutcome, Flags, Waiting};
+use crate::command::streams::{consumer_group, stream_wait};
+use crate::command::{CommandOutcome, Waiting};
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX};
 use crate::raft::{Leadership, Role};
 use crate::resp::{Protocol, ReplyBuffer};
@@ -215,7 +215,7 @@ impl<'a> BlockingRequest<'a> {
             // It went while nobody knew whether this replica leads.
             return Some(Blocked::Unserved(Unserved::Cancelled));
         }
-        let makes_consumer = self.order.is_none() && group_of(&step).is_some();
+        let makes_consumer = self.order.is_none() && consumer_group(&step.borrowed()).is_some();
         let (place, stage) = match self.block(step, waiting, keys) {
             Ok(entered) => entered,
             Err(blocked) => return Some(blocked),
@@ -259,7 +259,7 @@ impl<'a> BlockingRequest<'a> {
         mailbox.limit_replies(self.reply_max_bytes);
         let is_read = self.batch.is_read_only();
         let (wake, given) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let group = group_of(&step);
+        let group = consumer_group(&step.borrowed());
         let mut is_prepared = true;
         // No entry is applied between the look at the keys and the entering.
         let store = shard.replica();
@@ -441,11 +441,4 @@ fn batch_of(step: &Step) -> CommandBatch {
     let mut batch = CommandBatch::default();
     batch.push(step.spec, step.db, &step.borrowed());
     batch
-}
-
-/// The consumer group of a write that waits for a stream.
-fn group_of(step: &Step) -> Option<Vec<u8>> {
-    let at = step.args.iter().position(|arg| arg.eq_ignore_ascii_case(b"group"));
-    let consumes = step.spec.flags.has(Flags::WRITE) && step.spec.waits.is_some_and(|waits| waits.kind == Kind::Stream);
-    at.filter(|_| consumes).and_then(|at| step.args.get(at + 1)).cloned()
 }

@@ -1,6 +1,6 @@
 //! Commands let a client that has [claimed](super::claims) an element pop it before they look at its key.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::BlockedClients;
@@ -8,17 +8,19 @@ use super::claims::Turn;
 use super::probes::Probe;
 use super::serving::available;
 use crate::clock;
-use crate::command::{CommandSpec, Flags, Group, keys_of};
+use crate::command::streams::has_work;
+use crate::command::{CommandSpec, Flags, Group, Waiting, keys_of};
 use crate::shard::Shard;
 use crate::shard::queue::command_batch::{CommandBatch, Op};
 use crate::storage::Kind;
 use crate::types::Db;
 
-/// Whether a command may read or take the elements of a list or a sorted set. Blocking commands wait for their turn anyway.
+/// Whether a command may read or take the elements that a blocked client would take. Blocking pops wait for their turn anyway.
 #[inline]
 pub fn sees_elements(spec: &CommandSpec) -> bool {
     match spec.group {
         Group::List | Group::SortedSet => spec.waits.is_none() && !matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD"),
+        Group::Stream => matches!(spec.name, "XREADGROUP" | "XDEL" | "XDELEX" | "XTRIM" | "XPENDING" | "XINFO"),
         Group::Generic => !spec.keys.is_empty(),
         _ => false,
     }
@@ -48,7 +50,7 @@ impl BlockedClients {
     }
 
     fn is_claimed(&self, db: Db, key: &[u8]) -> bool {
-        self.has_claims() && self.state.lock().claims.kind(db, key).is_some()
+        self.has_claims() && self.state.lock().claims.on(db, key).next().is_some()
     }
 }
 
@@ -63,7 +65,7 @@ impl Contested {
         (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
         is_in_transaction: bool,
     ) {
-        if yields(spec, is_in_transaction) {
+        if yields(spec, is_in_transaction) && (is_in_transaction || Waiting::of(spec, args).is_none()) {
             let keys = keys_of(spec, args).unwrap_or_default().into_iter().map(|(at, _)| args[at]);
             self.0.extend(keys.filter(|key| shard.events.blocked.is_claimed(db, key)).map(|key| (db, key.to_vec())));
         }
@@ -82,16 +84,36 @@ impl Contested {
             return Vec::new();
         }
         let (shared, store) = (shard.shared(), shard.wait_for_read().await);
-        let probe = |(db, key): (Db, Vec<u8>)| {
-            let kind = shard.events.blocked.state.lock().claims.kind(db, &key)?;
+        let mut probes = Vec::new();
+        for (db, key) in self.0 {
             let mut context = shard.read_context(&store, &shared, db, clock::now());
             context.touch = false;
-            let may_have = available(&context, &key).0 == Some(kind) || (may_be_prepared && store.has_locks());
-            let name = if kind == Kind::List { "BLPOP" } else { "BZPOPMIN" };
-            may_have.then(|| Probe { db, args: vec![name.into(), key, "0".into()], is_first: false, wait_ms: 0 })
-        };
-        self.0.into_iter().filter_map(probe).collect()
+            let state = shard.events.blocked.state.lock();
+            let commands =
+                BTreeMap::from_iter(state.claims.on(db, &key).map(|(kind, group)| (wait_for(&key, kind, group), kind)));
+            drop(state);
+            for (args, kind) in commands {
+                let has_element = match kind {
+                    Kind::Stream => has_work(&context, &Vec::from_iter(args.iter().map(Vec::as_slice))),
+                    _ => available(&context, &key).0 == Some(kind),
+                };
+                if has_element || (may_be_prepared && store.has_locks()) {
+                    probes.push(Probe { db, args, is_first: false, wait_ms: 0 });
+                }
+            }
+        }
+        probes
     }
+}
+
+/// A blocking command that competes with a claim.
+fn wait_for(key: &[u8], kind: Kind, group: Option<&[u8]>) -> Vec<Vec<u8>> {
+    let args: &[&[u8]] = match (kind, group) {
+        (_, Some(group)) => &[b"XREADGROUP", b"BLOCK", b"0", b"GROUP", group, b"", b"STREAMS", key, b">"],
+        (Kind::List, None) => &[b"BLPOP", key, b"0"],
+        _ => &[b"BZPOPMIN", key, b"0"],
+    };
+    args.iter().map(|arg| arg.to_vec()).collect()
 }
 
 /// Waits until those who have claimed the keys of a batch have had their turn.
@@ -116,8 +138,13 @@ pub(super) async fn yield_to_consumers(shard: &Arc<Shard>, batch: &CommandBatch)
         for (key, id) in streams[..keys.len()].iter().zip(&streams[keys.len()..]) {
             let args = [options, &[key.clone(), id.clone()]].concat();
             let probe = Probe { db: step.db, args, is_first: true, wait_ms: 0 };
-            let first =
-                shard.events.blocked.state.lock().claims.first((step.db, key, Kind::Stream, probe.group()), None);
+            let first = shard
+                .events
+                .blocked
+                .state
+                .lock()
+                .claims
+                .first((step.db, key, Kind::Stream, probe.group().as_deref()), None);
             if first != Turn::NOBODY {
                 probe.answer(shard, Some(Turn::behind_all())).await;
             }

@@ -1,0 +1,40 @@
+//! Tells all nodes the [awaited slots](crate::stats::awaited).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::cluster::node::{ClusterNode, services};
+use crate::types::Slot;
+use crate::{clock, runtime};
+
+/// The slots of this period share a message.
+const GATHERING: Duration = Duration::from_millis(1);
+
+/// Answers the other nodes.
+pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
+    let note = node.handler(|node, _, slots: Vec<u16>| async move {
+        slots.into_iter().for_each(|slot| node.factory.counters.awaited.note(Slot(slot), clock::now()));
+        Ok(())
+    });
+    node.bus.serve(services::AWAITED_SLOTS, note);
+}
+
+/// Announces a slot in the background. A node that misses it gets the next renewal.
+pub fn announce(node: &Arc<ClusterNode>, slot: Slot) {
+    let mut unsent = node.factory.counters.awaited.unsent.lock();
+    unsent.push(slot.0);
+    if unsent.len() == 1 {
+        runtime::spawn(send(Arc::clone(node)));
+    }
+}
+
+async fn send(node: Arc<ClusterNode>) {
+    tokio::time::sleep(GATHERING).await;
+    let slots = std::mem::take(&mut *node.factory.counters.awaited.unsent.lock());
+    let state = node.state().unwrap_or_default();
+    let peers = state.nodes.keys().filter(|&&peer| peer != node.number && !node.is_down(peer));
+    let calls = Vec::from_iter(peers.map(|&peer| node.call::<_, ()>(peer, services::AWAITED_SLOTS, &slots)));
+    drop(join_all(calls).await);
+}
