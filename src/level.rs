@@ -18,7 +18,7 @@
 //! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
 //! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
 //! | 5 | see below |
-//! | 6 | reports name the bugs that `DEBUG PLANT` has planted, and count error replies; backups have one writer (`backup/writer` in the metadata), numbered chains, kept marks and encryption; exact JSON arithmetic above 2^63; requests are undone across engines; SWAPDB, flushes and key ranges in transactions, whose drivers renew their locks; CLIENT PAUSE reaches all nodes; shards on demand, `cluster/client-node` and the service `REQUESTS`; a write removes a hash without live fields; invocations and feeds name a script's tracker; cluster-wide settings can be unset; `hash-tag-prefixes` in handshakes and images, and suggestions for it in reports; prepared commands with several keys; forwarded blocks carry their messages; counts of subscribers among messages and in invocations; the services `CLIENTS`, `KEY_TURN` and `AWAITED_SLOTS`; short SCAN cursors; LTRIM and HGETEX without effect count for WATCH as in Redis; lower charges for repetitions in JSON filters; transactions yield to blocked clients; search; Bloom filters in Valkey's layout; JSON.DEBUG MEMORY of packed arrays; microseconds in a script's TIME |
+//! | 6 | reports name the bugs that `DEBUG PLANT` has planted, and count error replies; backups have one writer (`backup/writer` in the metadata), numbered chains, kept marks and encryption; exact JSON arithmetic above 2^63; requests are undone across engines; SWAPDB, flushes and key ranges in transactions, whose drivers renew their locks; CLIENT PAUSE reaches all nodes; shards on demand, `cluster/client-node` and the service `REQUESTS`; a write removes a hash without live fields; invocations and feeds name a script's tracker; cluster-wide settings can be unset; `hash-tag-prefixes` in handshakes and images, and suggestions for it in reports; prepared commands with several keys; forwarded blocks carry their messages; counts of subscribers among messages and in invocations; the services `CLIENTS`, `KEY_TURN` and `AWAITED_SLOTS`; short SCAN cursors; LTRIM and HGETEX without effect count for WATCH as in Redis; lower charges for repetitions in JSON filters; transactions yield to blocked clients; search; Bloom filters in Valkey's layout; JSON.DEBUG MEMORY of packed arrays; microseconds in a script's TIME; fields in the events of transactions |
 //!
 //! Level 5 brought:
 //!
@@ -125,6 +125,8 @@ impl Level {
     pub const PACKED_ARRAYS: Self = Self(6);
     /// Bloom filters can have Valkey's layout.
     pub const VALKEY_FILTERS: Self = Self(6);
+    /// Keyspace notifications name the fields of hashes, and have Redis 8's classes.
+    pub const SUBKEY_EVENTS: Self = Self(6);
 
     /// CLUSTER ADOPT and ACCEPT-LOSS; CLUSTER UNSET, by which settings leave the metadata.
     pub const RECOVERY_COMMANDS: Self = Self(6);

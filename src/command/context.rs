@@ -319,6 +319,20 @@ impl<'a> WriteContext<'a> {
     #[inline]
     pub fn notify_removal(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
         self.notify(class, name, key);
+        self.notify_if_emptied(key);
+    }
+
+    /// Names an event of a hash's field.
+    #[inline]
+    pub fn notify_field(&mut self, name: &'static str, key: &[u8], field: &[u8]) {
+        if self.shared.events.is_on() {
+            Notification::add_field(&mut self.notifications, self.shared.events, (name, self.db, key), field);
+        }
+    }
+
+    /// Names `del` if a collection that the command has changed is gone.
+    #[inline]
+    pub fn notify_if_emptied(&mut self, key: &[u8]) {
         if self.shared.events.has(EventClass::Generic) && matches!(self.meta(key), Ok(None)) {
             self.notify(EventClass::Generic, "del", key);
         }

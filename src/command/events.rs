@@ -22,26 +22,52 @@ pub enum EventClass {
     Evicted = b'e',
     KeyMiss = b'm',
     New = b'n',
+    Overwritten = b'o',
+    TypeChanged = b'c',
+}
+
+/// A kind of channel. Its value is its letter in `notify-keyspace-events`.
+#[derive(Clone, Copy)]
+#[repr(u8)]
+#[expect(missing_docs, reason = "Redis's own names")]
+pub enum EventChannel {
+    Keyspace = b'K',
+    Keyevent = b'E',
+    Subkeyspace = b'S',
+    Subkeyevent = b'T',
+    SubkeyspaceItem = b'I',
+    SubkeyspaceEvent = b'V',
 }
 
 /// The value of `notify-keyspace-events`: the classes of events that are published, and the kinds of channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EventFilter(u16);
+pub struct EventFilter(u32);
 
 impl EventFilter {
     /// Nothing is published.
     pub const OFF: Self = Self(0);
 
     #[inline]
-    fn bit(letter: u8) -> u16 {
-        b"KEg$lshztxemnd".iter().position(|&known| known == letter).map_or(0, |position| 1 << position)
+    fn bit(letter: u8) -> u32 {
+        b"KEg$lshztxemndocSTIV".iter().position(|&known| known == letter).map_or(0, |position| 1 << position)
+    }
+
+    #[inline]
+    fn subkey_bits() -> u32 {
+        Self::bit(b'S') | Self::bit(b'T') | Self::bit(b'I') | Self::bit(b'V')
     }
 
     /// Reads the setting. Without a class or without a kind of channel, the filter is [off](Self::OFF).
     pub fn parse(letters: &str) -> Self {
         let bits = letters.replace('A', "g$lshztxed").bytes().fold(0, |bits, letter| bits | Self::bit(letter));
-        let channels = Self::bit(b'K') | Self::bit(b'E');
+        let channels = Self::bit(b'K') | Self::bit(b'E') | Self::subkey_bits();
         if bits & channels == 0 || bits & !channels == 0 { Self::OFF } else { Self(bits) }
+    }
+
+    /// The classes and the kinds of channel of both.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
     }
 
     /// Is true if any event is published.
@@ -56,14 +82,15 @@ impl EventFilter {
         self.is_on() && self.0 & Self::bit(class as u8) != 0
     }
 
-    /// Is true if events go to the channel of their key.
-    pub fn has_keyspace_channels(self) -> bool {
-        self.0 & Self::bit(b'K') != 0
+    /// Is true if events go to a kind of channel.
+    pub fn has_channel(self, channel: EventChannel) -> bool {
+        self.0 & Self::bit(channel as u8) != 0
     }
 
-    /// Is true if events go to the channel of their name.
-    pub fn has_keyevent_channels(self) -> bool {
-        self.0 & Self::bit(b'E') != 0
+    /// Is true if the events of hashes must name their fields.
+    #[inline]
+    pub fn names_fields(self) -> bool {
+        self.has(EventClass::Hash) && self.0 & Self::subkey_bits() != 0
     }
 }
 
@@ -78,12 +105,24 @@ pub struct Notification {
     pub db: Db,
     /// The key.
     pub key: Vec<u8>,
+    /// The fields of a hash, if the filter [names them](EventFilter::names_fields).
+    pub fields: Vec<Vec<u8>>,
 }
 
 impl Notification {
     /// An event of a key.
     pub fn new(class: EventClass, name: &'static str, db: Db, key: &[u8]) -> Self {
-        Self { class, name, db, key: key.to_vec() }
+        Self { class, name, db, key: key.to_vec(), fields: Vec::new() }
+    }
+
+    /// Appends an event of a hash's field. Consecutive ones of the same name and key become one.
+    pub fn add_field(events: &mut Vec<Self>, filter: EventFilter, event: (&'static str, Db, &[u8]), field: &[u8]) {
+        if events.last().is_none_or(|last| (last.name, last.db, &last.key[..]) != event) {
+            events.push(Self::new(EventClass::Hash, event.0, event.1, event.2));
+        }
+        if let Some(last) = events.last_mut().filter(|_| filter.names_fields()) {
+            last.fields.push(field.to_vec());
+        }
     }
 }
 
@@ -93,11 +132,11 @@ mod tests {
 
     #[test]
     fn a_filter_needs_a_class_and_a_kind_of_channel() {
-        for letters in ["", "KE", "Amn"] {
+        for letters in ["", "KESTIV", "Amnoc"] {
             assert_eq!(EventFilter::parse(letters), EventFilter::OFF, "{letters}");
         }
         let all = EventFilter::parse("AK");
-        assert!(all.has_keyspace_channels() && !all.has_keyevent_channels());
+        assert!(all.has_channel(EventChannel::Keyspace) && !all.has_channel(EventChannel::Keyevent));
         assert!(all.has(EventClass::Evicted) && !all.has(EventClass::New) && !all.has(EventClass::KeyMiss));
     }
 }

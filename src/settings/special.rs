@@ -193,12 +193,12 @@ pub(super) fn parse_output_buffer_limits(canonical: &str) -> OutputBufferLimits 
 }
 
 /// Classes that `A` stands for, in the order Redis reports them, then the others.
-const EVENT_CLASSES: (&str, &str) = ("g$lshzxetd", "nKEm");
+const EVENT_CLASSES: (&str, &str) = ("g$lshzxetd", "anocKEmSTIV");
 
 pub(super) fn keyspace_events(_current: &str, asked: &str) -> Result<String, String> {
     let (all, others) = EVENT_CLASSES;
     if asked.chars().any(|class| class != 'A' && !all.contains(class) && !others.contains(class)) {
-        return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned());
+        return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.".to_owned());
     }
     let has = |class: &char| asked.contains(*class);
     let mut canonical = match asked.contains('A') || all.chars().all(|class| has(&class)) {
@@ -206,7 +206,8 @@ pub(super) fn keyspace_events(_current: &str, asked: &str) -> Result<String, Str
         false => all.chars().filter(has).collect(),
     };
     canonical.extend(others.chars().filter(has));
-    Ok(canonical)
+    // `A` includes `a`, the class of arrays. It is implied without it too, because there are none.
+    Ok(canonical.replace("Aa", "A"))
 }
 
 pub(super) fn percentiles(_current: &str, asked: &str) -> Result<String, String> {

@@ -499,10 +499,10 @@ with_ignored_settings! {
         StreamIdmpMaxsize: "stream-idmp-maxsize", Kind::Int { min: 1, max: 10_000 }, "100", RUNTIME;
     }
     Other {
-        /// Keyspace notifications to publish. `K` and `E` select the channels, and the other letters the event classes.
+        /// Keyspace notifications to publish. `KESTIV` select the channels, and the other letters the event classes.
         /// Empty disables notifications.
         NotifyKeyspaceEvents: "notify-keyspace-events",
-            one(special::keyspace_events, "any of the letters Ag$lshzxeKEtmdn"), "", CLUSTER_WIDE;
+            one(special::keyspace_events, "any of the letters Ag$lshzxeKEtmdnocaSTIV"), "", CLUSTER_WIDE;
         /// Run in the background, detached from the terminal.
         Daemonize: "daemonize", Kind::Bool, "no", START;
         /// File that holds the process ID while the server runs. A relative path is resolved against `dir`.

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use super::apply::outcome::conclude;
-use super::events::notifications::{AbsentKeys, misses_of_read};
+use super::events::notifications::{PriorKeys, misses_of_read};
 use crate::command::events::{EventFilter, Notification};
 use crate::command::{CommandError, CommandSpec, Handler, ReadContext, Shared, WriteContext};
 use crate::level::Level;
@@ -24,7 +24,7 @@ pub struct Scratch {
 impl Scratch {
     /// An empty store.
     pub fn new(encoding: &EncodingSettings, now: UnixMs, shared: Shared) -> Self {
-        let shared = Shared { one_shard: true, events: EventFilter::parse("KAmn"), ..shared };
+        let shared = Shared { one_shard: true, events: EventFilter::parse("KAmn").union(shared.events), ..shared };
         Self { store: Store::scratch(encoding), now, shared }
     }
 
@@ -67,9 +67,9 @@ impl Scratch {
             Handler::Write(handler) => {
                 let mut rng = Rng::new(0);
                 let mut context = WriteContext::new(&mut self.store, db, now, level, &self.shared, &mut rng);
-                let absent = AbsentKeys::before(&context, spec, args);
+                let prior = PriorKeys::before(&context, spec, args);
                 let result = handler(&mut context, args, reply);
-                let events = absent.map(|absent| absent.events(&context, result.is_ok())).unwrap_or_default();
+                let events = prior.map(|prior| prior.events(&context, result.is_ok())).unwrap_or_default();
                 (result, events)
             }
             Handler::Read(handler) => {

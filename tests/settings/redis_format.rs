@@ -104,10 +104,10 @@ fn comments_after_the_config_flag_are_toml_under_any_name() {
 }
 
 #[test]
-fn event_classes_that_publish_nothing_are_named() {
-    let settings = Files::new("notify-keyspace-events KEAoc").load();
-    assert_eq!(settings.get(Setting::NotifyKeyspaceEvents), "AKE");
-    assert_eq!(settings.ignored_at_start(), ["'oc' in notify-keyspace-events (publishes nothing)"]);
+fn the_event_flags_of_redis_8_are_kept() {
+    let settings = Files::new("notify-keyspace-events KEAocaSTIV").load();
+    assert_eq!(settings.get(Setting::NotifyKeyspaceEvents), "AocKESTIV");
+    assert!(settings.ignored_at_start().is_empty());
 }
 
 #[test]

@@ -37,6 +37,8 @@ const WITH_TRANSACTIONS: [Setting; 4] =
 const WITH_DEMAND: [Setting; 3] = [Setting::ClusterShardMaxBytes, Setting::OrderedPipelines, Setting::ClusterIdentity];
 /// The highest `cross-shard-max-ms` that nodes of level 5 accept.
 const LEVEL_5_CROSS_SHARD_MAX_MS: u64 = 600_000;
+/// The letters of `notify-keyspace-events` that nodes of level 5 refuse.
+const LEVEL_6_EVENT_FLAGS: [char; 7] = ['a', 'o', 'c', 'S', 'T', 'I', 'V'];
 
 impl ClusterNode {
     /// Checks that all nodes can share a setting with the value that it has here.
@@ -46,8 +48,10 @@ impl ClusterNode {
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
         let is_too_long =
             setting == Setting::CrossShardMaxMs && self.factory.settings.unsigned(setting) > LEVEL_5_CROSS_SHARD_MAX_MS;
+        let has_new_flags = setting == Setting::NotifyKeyspaceEvents
+            && self.factory.settings.string(setting).contains(LEVEL_6_EVENT_FLAGS);
         if self.state().is_none_or(|state| state.level < Level::DEMAND)
-            && (WITH_DEMAND.contains(&setting) || is_too_long)
+            && (WITH_DEMAND.contains(&setting) || is_too_long || has_new_flags)
         {
             return Err(SharedError::SettingNeedsLevel(Level::DEMAND));
         }

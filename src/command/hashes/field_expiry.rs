@@ -3,7 +3,6 @@
 use super::field_args;
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER};
-use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::{HashRead, StorageResult};
 use crate::types::UnixMs;
@@ -132,7 +131,7 @@ fn expire(
         reply.integer(done);
     }
     if ctx.dirty > 0 {
-        notify_expiry(ctx, args[1], Some(time));
+        ctx.notify_if_emptied(args[1]);
     }
     Ok(())
 }
@@ -146,7 +145,7 @@ pub(super) fn field_expiry(ctx: &WriteContext<'_>, key: &[u8], field: &[u8]) -> 
 }
 
 /// Gives a field that is there an expiry or takes it away; removes the field if its time has come already. Counts the
-/// change.
+/// change, and names its event unless that is `hpersist`.
 pub(super) fn set_or_remove(
     ctx: &mut WriteContext<'_>,
     key: &[u8],
@@ -157,19 +156,14 @@ pub(super) fn set_or_remove(
     ctx.dirty += 1;
     if expires_at.is_some_and(|time| time <= now) {
         ctx.engine_mut(at).hash_remove(at, &[field], now)?;
+        ctx.notify_field("hdel", key, field);
         return Ok(DELETED);
     }
     ctx.engine_mut(at).set_field_expiry(at, field, expires_at, now)?;
-    Ok(DONE)
-}
-
-/// Names the event of fields that [`set_or_remove`] has changed.
-pub(super) fn notify_expiry(ctx: &mut WriteContext<'_>, key: &[u8], expires_at: Option<UnixMs>) {
-    match expires_at {
-        None => ctx.notify(EventClass::Hash, "hpersist", key),
-        Some(time) if time <= ctx.now => ctx.notify_removal(EventClass::Hash, "hdel", key),
-        Some(_) => ctx.notify(EventClass::Hash, "hexpire", key),
+    if expires_at.is_some() {
+        ctx.notify_field("hexpire", key, field);
     }
+    Ok(DONE)
 }
 
 /// `HPERSIST key FIELDS numfields field [field ...]`
@@ -186,11 +180,12 @@ pub(super) fn hpersist(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
                 let (at, now) = (ctx.at(args[1]), ctx.now);
                 ctx.engine_mut(at).set_field_expiry(at, field, None, now)?;
                 changed = true;
+                ctx.notify_field("hpersist", args[1], field);
                 DONE
             }
         });
     }
-    ctx.changed(u64::from(changed), EventClass::Hash, "hpersist", args[1]);
+    ctx.dirty += u64::from(changed);
     Ok(())
 }
 

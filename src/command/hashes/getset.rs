@@ -1,11 +1,10 @@
 //! `HGETDEL`, `HGETEX` and `HSETEX`: values and their expiries in one command.
 
 use super::field_args::{FieldExpiry, ValueArgs};
-use super::field_expiry::{NOT_POSITIVE, field_expiry, notify_expiry, parse_fields, set_or_remove};
+use super::field_expiry::{NOT_POSITIVE, field_expiry, parse_fields, set_or_remove};
 use super::write::encode_for_pairs;
 use crate::command::context::WriteContext;
 use crate::command::error::CommandResult;
-use crate::command::events::EventClass;
 use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::StorageResult;
@@ -38,10 +37,11 @@ pub(super) fn hgetdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
             let (at, now) = (ctx.at(args[1]), ctx.now);
             ctx.engine_mut(at).hash_remove(at, &[field], now)?;
             ctx.dirty += 1;
+            ctx.notify_field("hdel", args[1], field);
         }
     }
     if ctx.dirty > 0 {
-        ctx.notify_removal(EventClass::Hash, "hdel", args[1]);
+        ctx.notify_if_emptied(args[1]);
     }
     Ok(())
 }
@@ -62,14 +62,18 @@ pub(super) fn hgetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         }
         let there = reply_value(ctx, args[1], field, reply)?;
         if let Some(expires_at) = change.filter(|_| there) {
-            is_changed = is_changed || expires_at.is_some() || field_expiry(ctx, args[1], field)? != Some(None);
+            let persists = expires_at.is_none() && field_expiry(ctx, args[1], field)? != Some(None);
+            if persists {
+                ctx.notify_field("hpersist", args[1], field);
+            }
+            is_changed |= persists || expires_at.is_some();
             if is_changed || ctx.level < Level::NO_OP_WRITES {
                 set_or_remove(ctx, args[1], field, expires_at)?;
             }
         }
     }
     if is_changed {
-        notify_expiry(ctx, args[1], change.flatten());
+        ctx.notify_if_emptied(args[1]);
     }
     Ok(())
 }
@@ -99,12 +103,12 @@ pub(super) fn hsetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         Some(FieldExpiry::Keep | FieldExpiry::At(_)) => ctx.engine_mut(at).hash_update(at, &pairs, now)?,
     };
     encode_for_pairs(ctx, args[1], pairs.len())?;
-    ctx.notify(EventClass::Hash, "hset", args[1]);
+    pairs.iter().for_each(|(field, _)| ctx.notify_field("hset", args[1], field));
     if let Some(FieldExpiry::At(time)) = options.expiry {
         for (field, _) in &pairs {
             set_or_remove(ctx, args[1], field, Some(time))?;
         }
-        notify_expiry(ctx, args[1], Some(time));
+        ctx.notify_if_emptied(args[1]);
     }
     ctx.dirty = dirty;
     reply.integer(1);

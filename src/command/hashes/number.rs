@@ -3,7 +3,6 @@
 use super::write::update_field;
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NOT_FLOAT, NOT_INTEGER};
-use crate::command::events::EventClass;
 use crate::command::strings::{NOT_FINITE, OVERFLOW};
 use crate::resp::Reply;
 use crate::types::decimal::LongDouble;
@@ -16,7 +15,7 @@ pub(super) fn hincrby(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
     let old = field(ctx, args[1], args[2], 0, |value| parse_i64(value).ok_or(VALUE))?;
     let new = old.checked_add(increment).ok_or(OVERFLOW)?;
     update_field(ctx, args[1], args[2], itoa::Buffer::new().format(new).as_bytes())?;
-    ctx.notify(EventClass::Hash, "hincrby", args[1]);
+    ctx.notify_field("hincrby", args[1], args[2]);
     reply.integer(new);
     Ok(())
 }
@@ -36,7 +35,7 @@ pub(super) fn hincrbyfloat(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &m
     }
     let text = new.to_human_string();
     update_field(ctx, args[1], args[2], text.as_bytes())?;
-    ctx.notify(EventClass::Hash, "hincrbyfloat", args[1]);
+    ctx.notify_field("hincrbyfloat", args[1], args[2]);
     reply.bulk(text.as_bytes());
     Ok(())
 }

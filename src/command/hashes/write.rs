@@ -1,5 +1,7 @@
 //! Setting and removing fields.
 
+use std::collections::BTreeSet;
+
 use smallvec::SmallVec;
 
 use crate::command::context::WriteContext;
@@ -33,7 +35,8 @@ fn set_pairs(ctx: &mut WriteContext<'_>, args: &[&[u8]], name: &str) -> Result<u
     let (at, now) = (ctx.at(args[1]), ctx.now);
     let added = ctx.engine_mut(at).hash_set(at, &pairs, now)?;
     encode_for_pairs(ctx, args[1], pairs.len())?;
-    ctx.changed(pairs.len() as u64, EventClass::Hash, "hset", args[1]);
+    ctx.dirty += pairs.len() as u64;
+    pairs.iter().for_each(|(field, _)| ctx.notify_field("hset", args[1], field));
     Ok(added)
 }
 
@@ -50,7 +53,8 @@ pub(super) fn encode_for_pairs(ctx: &mut WriteContext<'_>, key: &[u8], pairs: us
 pub(super) fn set_field(ctx: &mut WriteContext<'_>, key: &[u8], field: &[u8], value: &[u8]) -> StorageResult<()> {
     let (at, now) = (ctx.at(key), ctx.now);
     ctx.engine_mut(at).hash_set(at, &[(field, value)], now)?;
-    ctx.changed(1, EventClass::Hash, "hset", key);
+    ctx.dirty += 1;
+    ctx.notify_field("hset", key, field);
     Ok(())
 }
 
@@ -78,8 +82,21 @@ pub(super) fn hsetnx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
 /// `HDEL key field [field ...]`
 pub(super) fn hdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (at, now) = (ctx.at(args[1]), ctx.now);
+    let present = ctx.shared.events.names_fields().then(|| present_fields(ctx, args[1], &args[2..]));
     let removed = ctx.engine_mut(at).hash_remove(at, &args[2..], now)?;
     ctx.removed(removed as u64, EventClass::Hash, "hdel", args[1]);
+    if let (Some(fields), Some(event)) = (present, ctx.notifications.first_mut()) {
+        event.fields = fields;
+    }
     reply_len(removed, reply);
     Ok(())
+}
+
+/// Those of some fields that exist, each once. Only the leader asks, so an error must not fail the command.
+#[cold]
+fn present_fields(ctx: &WriteContext<'_>, key: &[u8], fields: &[&[u8]]) -> Vec<Vec<u8>> {
+    let Ok(Some(hash)) = ctx.hash(key) else { return Vec::new() };
+    let mut seen = BTreeSet::new();
+    let present = fields.iter().filter(|&&field| matches!(hash.field_expiry(field), Ok(Some(_))) && seen.insert(field));
+    present.map(|field| field.to_vec()).collect()
 }

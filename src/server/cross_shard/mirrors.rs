@@ -78,8 +78,10 @@ impl Mirrors {
             return None;
         };
         let notifications = ran.ok().filter(|_| !buffer.is_cut())?;
-        let has_changed = notifications.iter().any(|it| it.class != EventClass::KeyMiss);
+        let mut changes = notifications.iter().filter(|it| it.class != EventClass::KeyMiss).peekable();
+        let must_prepare = changes.peek().is_some();
+        let has_changed = changes.any(|it| !it.name.starts_with("xgroup-") && it.name != "xsetid");
         let events = Event::all_of(self.events, notifications);
-        Some(Outcome::Replied { reply: buffer.into_vec(), has_changed, must_prepare: has_changed, events })
+        Some(Outcome::Replied { reply: buffer.into_vec(), has_changed, must_prepare, events })
     }
 }

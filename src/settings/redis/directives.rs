@@ -33,8 +33,6 @@ const BUNDLED_MODULES: [(&str, &[&str]); 7] = [
 /// How the settings of those modules begin.
 const MODULE_PREFIXES: [&str; 10] =
     ["search-", "ts-", "bf-", "cf-", "search.", "json.", "rejson.", "bf.", "lua.", "redisgears_2."];
-/// The letters of Redis 8.8's `notify-keyspace-events` for which kvorum publishes nothing.
-const SILENT_EVENT_CLASSES: &str = "aocSTIV";
 
 /// A `rename-command` line.
 #[derive(Clone, Debug)]
@@ -141,13 +139,6 @@ impl Loader {
         }
         if setting == Setting::Dir && self.settings.is_redis_format && !text.is_empty() {
             text = self.change_directory(&text, &place)?;
-        }
-        if setting == Setting::NotifyKeyspaceEvents && self.settings.is_redis_format {
-            let silent: String = SILENT_EVENT_CLASSES.chars().filter(|&class| text.contains(class)).collect();
-            if !silent.is_empty() {
-                text.retain(|class| !silent.contains(class));
-                self.settings.ignored.insert(format!("'{silent}' in {name} (publishes nothing)"));
-            }
         }
         self.configure(name, &text, place)?;
         if setting == Setting::Save {

@@ -5,7 +5,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use super::outcome::{LEFT_OUT, STOPPED_UNKNOWN, conclude, fail};
 use super::undo::announce;
 use super::{Execution, guard};
-use crate::command::events::{EventClass, Notification};
 use crate::command::{
     CommandError, CommandOutcome, CommandSpec, Databases, Flags, Handler, ReadContext, WriteContext, find,
 };
@@ -13,7 +12,7 @@ use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::script::{Abort, Environment};
 use crate::shard::events::key_events::{changed_keys, used_keys};
-use crate::shard::events::notifications::AbsentKeys;
+use crate::shard::events::notifications::{PriorKeys, of_expired_hash};
 use crate::shard::events::propagation;
 use crate::shard::log_entry::Header;
 use crate::shard::moving::KEYS_ARE_MOVING;
@@ -151,7 +150,7 @@ impl Execution<'_, '_> {
         let Header { now, level, .. } = self.header;
         for (db, key) in keys {
             if level >= Level::EXPIRED_HASHES && self.store.is_expired_hash(Address::new(db, key), now)? {
-                let event = Notification::new(EventClass::Hash, "hexpired", db, key);
+                let event = of_expired_hash(self.store, self.shared.events, Address::new(db, key));
                 announce(&mut self.undo, self.shard, self.shared.events, vec![event]);
                 let (del, mut unread) = (find(b"DEL").expect("the table has DEL"), Vec::new());
                 self.call_handler(part, del, db, &[b"DEL", key], 0, &mut Reply::new(&mut unread, Protocol::Resp2))?;
@@ -191,7 +190,7 @@ impl Execution<'_, '_> {
         let mut context = WriteContext::new(self.store, db, self.header.now, self.header.level, &self.shared, &mut rng);
         (context.first_argument, context.scope) = (self.commands.first_argument(), self.scope.as_ref());
         context.store.begin_command();
-        let absent = AbsentKeys::before(&context, spec, args);
+        let prior = PriorKeys::before(&context, spec, args);
         if let Some(effects) = &mut self.effects {
             propagation::before(effects, &mut context, spec, args)?;
         }
@@ -210,8 +209,8 @@ impl Execution<'_, '_> {
             }
             return Err(self.shard.recovery.note_panic(self.index, part, Some(spec), args));
         };
-        if let Some(absent) = absent {
-            announce(&mut self.undo, self.shard, self.shared.events, absent.events(&context, result.is_ok()));
+        if let Some(prior) = prior {
+            announce(&mut self.undo, self.shard, self.shared.events, prior.events(&context, result.is_ok()));
         }
         if let Some(effects) = &mut self.effects
             && result.is_ok()

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::Execution;
 use crate::clock;
-use crate::command::events::EventClass;
+use crate::command::events::{EventClass, Notification};
 use crate::level::Level;
 use crate::limits::EXPIRE_SWEEP_MAX_KEYS;
 use crate::shard::events::key_events::KeyEvent;
@@ -12,7 +12,7 @@ use crate::shard::log_entry::Record;
 use crate::shard::recovery::panics::Part;
 use crate::shard::slots::{Capture, MigrationId};
 use crate::storage::{Address, EngineKind, Object, StorageError, StorageResult};
-use crate::types::{Db, UnixMs};
+use crate::types::UnixMs;
 
 impl Execution<'_, '_> {
     /// Executes a record that is not a client's command.
@@ -110,15 +110,15 @@ impl Execution<'_, '_> {
                 }
                 shard.events.notify(filter, EventClass::Expired, "expired", db, key);
             })?;
-            let mut hashes: Vec<(Db, Vec<u8>)> = Vec::new();
+            let mut hashes = Vec::new();
             let fields = engine.expire_fields_due(until, limit, &mut |db, key, field| {
                 propagate(db, &[b"HDEL", key, field]);
                 if is_captured {
                     shard.slots.with_capture(|capture| capture.remove_field(db, key, field));
                 }
                 shard.events.tell(KeyEvent::Changed(db, key));
-                if filter.is_on() && hashes.last().is_none_or(|last| last.0 != db || last.1 != key) {
-                    hashes.push((db, key.to_vec()));
+                if filter.is_on() {
+                    Notification::add_field(&mut hashes, filter, ("hexpired", db, key), field);
                 }
             })?;
             shard.events.notify_expired_fields(filter, engine, &hashes);

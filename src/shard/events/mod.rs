@@ -1,6 +1,7 @@
 //! The subscribers to changes: watches, blocked clients, client caches, keyspace notifications and Redis replicas.
 
 pub(super) mod blocked_clients;
+pub(super) mod channels;
 pub(super) mod feed;
 mod invalidations;
 mod json_effects;

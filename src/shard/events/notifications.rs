@@ -4,39 +4,42 @@
 //! [`EventFilter::OFF`]. So nobody hears an event twice, and nobody hears of a write that is not committed. The events are
 //! lost if the proposer ends before it has applied the entry.
 //!
-//! Handlers name most events. Three follow from a look at the declared keys before the write:
+//! Handlers name most events. These follow from a look at the declared keys before the write:
 //!
 //! | event | the key before the write |
 //! |---|---|
 //! | `expired` | had expired and was not swept yet; the write has removed or replaced it |
 //! | `keymiss` | was absent, and the write reads it |
 //! | `new` | was absent, and the handler names an event of it |
+//! | `overwritten`, `type_changed` | was there, and the handler's event replaces the whole value |
 //!
 //! Nothing here changes the store, and an error of an engine counts as an absent key. So replicas agree whatever their filters are.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Events;
+use super::channels::publish;
 use super::key_events::{ChangedKeys, changed_keys, is_there};
 use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{Access, CommandSpec, ReadContext, WriteContext, keys_of};
-use crate::pubsub::PubSub;
 use crate::storage::store::Store;
-use crate::storage::{Address, Engine, KeyMeta};
+use crate::storage::{Address, Engine, KeyMeta, Kind};
 use crate::types::{Db, UnixMs};
 
-/// The keys of a write that were absent before it.
+/// The keys of a write as they were before it.
 #[derive(Default)]
-pub(in crate::shard) struct AbsentKeys<'k> {
-    /// Those that the write may create.
+pub(in crate::shard) struct PriorKeys<'k> {
+    /// The absent ones that the write may create.
     written: BTreeSet<(Db, &'k [u8])>,
     /// Those of them that wait for the sweep, with their expiries.
     expired: BTreeMap<(Db, &'k [u8]), UnixMs>,
-    /// Those that the write reads.
+    /// The types of those that the write may replace, if that is published.
+    kinds: Option<BTreeMap<(Db, &'k [u8]), Kind>>,
+    /// The absent ones that the write reads.
     missed: Vec<Notification>,
 }
 
-impl<'k> AbsentKeys<'k> {
+impl<'k> PriorKeys<'k> {
     /// Looks at the keys of a write that is about to run, if notifications are on.
     #[inline]
     pub(in crate::shard) fn before(
@@ -50,24 +53,30 @@ impl<'k> AbsentKeys<'k> {
     #[cold]
     fn look(context: &WriteContext<'_>, spec: &CommandSpec, args: &[&'k [u8]]) -> Self {
         let (store, now, filter) = (&*context.store, context.now, context.shared.events);
-        let mut absent = Self::default();
+        let mut prior = Self::default();
         if filter.has(EventClass::KeyMiss) {
             let keys = keys_of(spec, args).unwrap_or_default().into_iter();
             let read = keys.filter(|(_, access)| matches!(access, Access::Read | Access::ReadInsert));
-            absent.missed = misses(store, now, context.db, read.map(|(index, _)| args[index]));
+            prior.missed = misses(store, now, context.db, read.map(|(index, _)| args[index]));
         }
-        if (filter.has(EventClass::New) || filter.has(EventClass::Expired))
+        prior.kinds = (filter.has(EventClass::Overwritten) || filter.has(EventClass::TypeChanged)).then(BTreeMap::new);
+        if (prior.kinds.is_some() || filter.has(EventClass::New) || filter.has(EventClass::Expired))
             && let ChangedKeys::Keys(keys) = changed_keys(spec, context.db, context.shared.databases, args)
         {
             for (db, key) in keys {
                 if let Some(meta) = stored(store.engine(db, key), db, key) {
-                    let Some(expired_at) = meta.expires_at.filter(|&at| at < now) else { continue };
-                    absent.expired.insert((db, key), expired_at);
+                    let Some(expired_at) = meta.expires_at.filter(|&at| at < now) else {
+                        if let Some(kinds) = &mut prior.kinds {
+                            kinds.insert((db, key), meta.kind);
+                        }
+                        continue;
+                    };
+                    prior.expired.insert((db, key), expired_at);
                 }
-                absent.written.insert((db, key));
+                prior.written.insert((db, key));
             }
         }
-        absent
+        prior
     }
 
     /// All events of the write, in order. A write that failed has no events of its own.
@@ -84,15 +93,42 @@ impl<'k> AbsentKeys<'k> {
         }
         events.extend_from_slice(&self.missed);
         let mut absent = self.written.clone();
+        let (mut kinds, replacing) = (self.kinds.clone(), replacing_event(&context.notifications));
         for event in &context.notifications {
             let creates = event.class != EventClass::KeyMiss && absent.remove(&(event.db, &event.key[..]));
             if creates && event.class != EventClass::New {
                 events.push(Notification::new(EventClass::New, "new", event.db, &event.key));
             }
-            events.push(event.clone());
+            let start = events.len();
+            if let Some(kinds) = kinds.as_mut().filter(|_| Some(event.name) == replacing) {
+                let (db, key) = (event.db, &event.key[..]);
+                let kind = stored(context.store.engine(db, key), db, key).map_or(Kind::String, |meta| meta.kind);
+                if let Some(former) = kinds.insert((db, key), kind) {
+                    events.push(Notification::new(EventClass::Overwritten, "overwritten", db, key));
+                    events.extend(
+                        (former != kind).then(|| Notification::new(EventClass::TypeChanged, "type_changed", db, key)),
+                    );
+                }
+            }
+            events.insert(if TRANSFERS.contains(&event.name) { start } else { events.len() }, event.clone());
         }
         events
     }
+}
+
+/// The events that Redis publishes before `overwritten`. Other replacements come after it.
+const TRANSFERS: [&str; 3] = ["rename_to", "copy_to", "restore"];
+
+/// The name of those events of a command that replace a whole value.
+fn replacing_event(events: &[Notification]) -> Option<&'static str> {
+    if let [Notification { name: "expire", .. }, Notification { name: "set", .. }, ..] = events {
+        // MSETEX names the expiry first.
+        return Some("expire");
+    }
+    events
+        .iter()
+        .map(|event| event.name)
+        .find(|name| *name == "set" || name.ends_with("store") || TRANSFERS.contains(name))
 }
 
 /// Kind and expiry of a key, also of one that has expired and waits for the sweep.
@@ -124,29 +160,32 @@ pub(in crate::shard) fn misses_of_read(
     misses(context.store, context.now, context.db, keys)
 }
 
-/// Publishes an event on the filter's kinds of channel.
-pub(in crate::shard) fn publish(pubsub: &PubSub, filter: EventFilter, name: &str, db: Db, key: &[u8]) {
-    if filter.has_keyspace_channels() {
-        let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
-        pubsub.publish_event(&channel, name.as_bytes());
+/// The event of a hash that has no live field, and is about to be removed.
+pub(in crate::shard) fn of_expired_hash(store: &Store, filter: EventFilter, at: Address<'_>) -> Notification {
+    let mut event = Notification::new(EventClass::Hash, "hexpired", at.db, at.key);
+    if filter.names_fields()
+        && let Ok(Some(hash)) = store.engine(at.db, at.key).hash(at, UnixMs(i64::MIN))
+    {
+        drop(hash.for_each(&mut |field, _| {
+            event.fields.push(field.to_vec());
+            true
+        }));
     }
-    if filter.has_keyevent_channels() {
-        pubsub.publish_event(format!("__keyevent@{}__:{name}", db.0).as_bytes(), key);
-    }
+    event
 }
 
 impl Events {
     /// Publishes an event if the filter has its class.
     pub(in crate::shard) fn notify(&self, filter: EventFilter, class: EventClass, name: &str, db: Db, key: &[u8]) {
         if filter.has(class) {
-            publish(&self.channels, filter, name, db, key);
+            publish(&self.channels, filter, (name, db, key), &[]);
         }
     }
 
     /// Publishes the events whose classes the filter has.
     pub(in crate::shard) fn notify_all(&self, filter: EventFilter, events: &[Notification]) {
-        for event in events {
-            self.notify(filter, event.class, event.name, event.db, &event.key);
+        for event in events.iter().filter(|event| filter.has(event.class)) {
+            publish(&self.channels, filter, (event.name, event.db, &event.key), &event.fields);
         }
     }
 
@@ -162,10 +201,10 @@ impl Events {
         &self,
         filter: EventFilter,
         engine: &dyn Engine,
-        hashes: &[(Db, Vec<u8>)],
+        hashes: &[Notification],
     ) {
-        for (db, key) in hashes {
-            self.notify(filter, EventClass::Hash, "hexpired", *db, key);
+        for event @ Notification { db, key, .. } in hashes {
+            self.notify_all(filter, std::slice::from_ref(event));
             if stored(engine, *db, key).is_none() {
                 self.notify(filter, EventClass::Generic, "del", *db, key);
             }

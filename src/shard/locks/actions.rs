@@ -16,7 +16,7 @@ use crate::runtime::block_in_place;
 use crate::shard::Shard;
 use crate::shard::apply::outcome::{LEFT_OUT, conclude};
 use crate::shard::events::key_events::{KeyBefore, is_there, may_keep_entries};
-use crate::shard::events::notifications::{AbsentKeys, misses_of_read};
+use crate::shard::events::notifications::{PriorKeys, misses_of_read, of_expired_hash};
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::stats::counters::Tally;
 use crate::storage::store::{Fork, Store};
@@ -247,9 +247,9 @@ impl Trial {
         let mut notifications = Vec::new();
         for at in keys.iter().map(|&(db, key)| Address::new(db, key)) {
             if Level::EXPIRED_HASHES.is_in_force() && store.is_expired_hash(at, time).map_err(failed)? {
+                notifications.push(of_expired_hash(store, shared.events, at));
+                notifications.push(Notification::new(EventClass::Generic, "del", at.db, at.key));
                 store.engine_mut(at.db, at.key).remove(at, time).map_err(failed)?;
-                let events = [(EventClass::Hash, "hexpired"), (EventClass::Generic, "del")];
-                notifications.extend(events.map(|(class, name)| Notification::new(class, name, at.db, at.key)));
             }
         }
         let has_removed = !notifications.is_empty();
@@ -257,10 +257,10 @@ impl Trial {
         let streams = may_keep_entries(spec).then(|| Vec::from_iter(keys.iter().map(look)));
         let mut context = WriteContext::new(store, command.db, time, level(), &shared, &mut rng);
         context.store.begin_command();
-        let absent = AbsentKeys::before(&context, spec, args);
+        let prior = PriorKeys::before(&context, spec, args);
         let result = handler(&mut context, args, reply);
         let has_succeeded = result.is_ok();
-        notifications.extend(absent.map(|absent| absent.events(&context, has_succeeded)).unwrap_or_default());
+        notifications.extend(prior.map(|prior| prior.events(&context, has_succeeded)).unwrap_or_default());
         tally.hits += context.hits;
         tally.misses += context.misses;
         conclude(result, false, reply, 0).map_err(failed)?;

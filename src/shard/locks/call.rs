@@ -2,12 +2,11 @@
 //!
 //! These types cross the bus, so new variants go at the end.
 
+pub use super::event::Event;
 use super::step::{Answer, Step, TransactionId};
 use crate::codec::{Decode, Encode};
-use crate::command::events::{EventFilter, Notification};
-use crate::pubsub::{PubSub, TrackerId};
+use crate::pubsub::TrackerId;
 use crate::resp::Protocol;
-use crate::shard::events::notifications;
 use crate::shard::{Probe, WatchId};
 use crate::types::{Db, LogIndex, NodeId, ShardId, Slot, UnixMs};
 
@@ -182,30 +181,6 @@ pub struct Value {
     pub object: Vec<u8>,
     /// Its expiry.
     pub expires_at: Option<UnixMs>,
-}
-
-/// A keyspace notification of a class that is published.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Event {
-    /// Its name, such as `lpush`.
-    pub name: String,
-    /// The database of the key.
-    pub db: Db,
-    /// The key.
-    pub key: Vec<u8>,
-}
-
-impl Event {
-    /// The notifications whose classes a filter has.
-    pub fn all_of(filter: EventFilter, notifications: Vec<Notification>) -> Vec<Self> {
-        let wanted = notifications.into_iter().filter(|notification| filter.has(notification.class));
-        wanted.map(|Notification { name, db, key, .. }| Self { name: name.to_owned(), db, key }).collect()
-    }
-
-    /// Publishes it on the filter's kinds of channel.
-    pub fn publish(&self, pubsub: &PubSub, filter: EventFilter) {
-        notifications::publish(pubsub, filter, &self.name, self.db, &self.key);
-    }
 }
 
 /// What a shard needs to know of a client. The default speaks RESP2, tracks nothing and has no limit.

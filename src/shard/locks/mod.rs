@@ -22,6 +22,7 @@ mod actions;
 mod call;
 mod command;
 mod decision;
+mod event;
 mod line;
 #[cfg(test)]
 mod model;

@@ -36,7 +36,7 @@ use crate::script::{Abort, Environment};
 use crate::shard::apply::guard::NOT_OWNED;
 use crate::shard::apply::outcome::conclude;
 use crate::shard::events::key_events::{ChangedKeys, KeyBefore, changed_keys};
-use crate::shard::events::notifications::{AbsentKeys, misses_of_read};
+use crate::shard::events::notifications::{PriorKeys, misses_of_read};
 use crate::shard::locks::SLOTS_LOCKED;
 use crate::shard::log_entry::Encoder;
 use crate::shard::queue::command_batch::Step;
@@ -443,10 +443,10 @@ impl<'a> ScratchRun<'a> {
                 }
                 let mut rng = Rng::new(seed);
                 let mut context = WriteContext::new(self.scratch, db, now, Level::in_force(), &shared, &mut rng);
-                let absent = AbsentKeys::before(&context, spec, args);
+                let prior = PriorKeys::before(&context, spec, args);
                 let result = handler(&mut context, args, reply);
-                if let Some(absent) = absent {
-                    self.changes.notifications.extend(absent.events(&context, result.is_ok()));
+                if let Some(prior) = prior {
+                    self.changes.notifications.extend(prior.events(&context, result.is_ok()));
                 }
                 let WriteContext { dirty, only_changed, found_nothing, .. } = context;
                 let changes =

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::parts::{Part, checked};
+use super::parts::{Part, checked, kind_of};
 use super::plan::has_patterns;
 use super::{Command, Key, REPLY_TOO_LONG, Scene, failed};
 use crate::command::events::{EventClass, Notification};
@@ -113,11 +113,14 @@ impl Scene {
             let object =
                 source.map(|it| std::mem::replace(&mut it.object, value_of(&Object::String(Vec::new()), None).object));
             match self.run_on_values(command, &values)? {
-                Ok(Complete { ran, mut changes }) => {
+                Ok(Complete { mut ran, mut changes }) => {
                     if let (Some(object), Some(destination)) = (object, changes.values_mut().flatten().next()) {
                         destination.object = object;
                     }
                     self.check_deadline()?;
+                    if self.shared.events.has(EventClass::TypeChanged) {
+                        self.correct_type_change(&mut ran.notifications, &changes).await?;
+                    }
                     for (key, value) in changes {
                         self.replace(key, value)?;
                     }
@@ -133,6 +136,20 @@ impl Scene {
                 Err(asked) => sources = asked,
             }
         }
+    }
+
+    /// Decides `type_changed` by the real values, because the command has seen stand-ins.
+    async fn correct_type_change(&mut self, events: &mut Vec<Notification>, changes: &Values) -> Result<(), Stop> {
+        let Some(at) = events.iter().position(|event| event.class == EventClass::Overwritten) else { return Ok(()) };
+        let key = (events[at].db, events[at].key.clone());
+        let Some(Some(value)) = changes.get(&key) else { return Ok(()) };
+        events.retain(|event| event.class != EventClass::TypeChanged);
+        let former = kind_of(&self.probe(vec![Part::type_of(key.0, &key.1)]).await?[0])?;
+        let kind = block_in_place(|| Object::decode(&value.object).map(|it| it.kind())).map_err(failed)?;
+        if former.is_some_and(|former| former != kind) {
+            events.insert(at + 1, Notification::new(EventClass::TypeChanged, "type_changed", key.0, &key.1));
+        }
+        Ok(())
     }
 
     /// Ends the run if a migration can spare it the copy of a large key.
