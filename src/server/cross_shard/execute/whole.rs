@@ -140,14 +140,22 @@ impl Scene {
 
     /// Decides `type_changed` by the real values, because the command has seen stand-ins.
     async fn correct_type_change(&mut self, events: &mut Vec<Notification>, changes: &Values) -> Result<(), Stop> {
-        let Some(at) = events.iter().position(|event| event.class == EventClass::Overwritten) else { return Ok(()) };
-        let key = (events[at].db, events[at].key.clone());
-        let Some(Some(value)) = changes.get(&key) else { return Ok(()) };
-        events.retain(|event| event.class != EventClass::TypeChanged);
-        let former = kind_of(&self.probe(vec![Part::type_of(key.0, &key.1)]).await?[0])?;
-        let kind = block_in_place(|| Object::decode(&value.object).map(|it| it.kind())).map_err(failed)?;
-        if former.is_some_and(|former| former != kind) {
-            events.insert(at + 1, Notification::new(EventClass::TypeChanged, "type_changed", key.0, &key.1));
+        let overwritten = events.iter().filter(|event| event.class == EventClass::Overwritten);
+        let keys = BTreeSet::from_iter(overwritten.map(|event| (event.db, event.key.clone())));
+        let probes = keys.iter().map(|(db, key)| Part::type_of(*db, key)).collect();
+        let mut retyped = BTreeSet::new();
+        for (key, reply) in keys.into_iter().zip(self.probe(probes).await?) {
+            if let (Some(former), Some(Some(value))) = (kind_of(&reply)?, changes.get(&key)) {
+                let kind = || Object::decode(&value.object).map(|it| it.kind()).map_err(failed);
+                let kind = if value.object.len() > QUICK_BYTES_MAX { block_in_place(kind) } else { kind() }?;
+                retyped.extend((former != kind).then_some(key));
+            }
+        }
+        for event in std::mem::take(events).into_iter().filter(|event| event.class != EventClass::TypeChanged) {
+            let is_retyped = event.class == EventClass::Overwritten && retyped.remove(&(event.db, event.key.clone()));
+            let change =
+                is_retyped.then(|| Notification::new(EventClass::TypeChanged, "type_changed", event.db, &event.key));
+            events.extend(std::iter::once(event).chain(change));
         }
         Ok(())
     }
