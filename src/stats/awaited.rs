@@ -1,7 +1,7 @@
-//! The slots in which a client of any node has recently waited for keys of several slots.
+//! The keys for which a client of any node has recently waited together with keys of other slots.
 //!
 //! Such a client pops after the push is applied, so a pipeline must not follow the push at once. The table only decides the
-//! order: an outdated entry costs a round trip, and a missing one lets the pipeline go first.
+//! order: an outdated or colliding entry costs a round trip, and a missing one lets the pipeline go first.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicI64;
@@ -9,45 +9,56 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 
-use crate::types::{SLOT_COUNT, Slot, UnixMs};
+use crate::codec::{Decode, Encode};
+use crate::types::UnixMs;
+use crate::types::slot::crc16;
 
 const LIFETIME_MS: i64 = 12_000;
 /// The rest of the lifetime outlasts a poll of the key.
 const RENEWAL_MS: i64 = 4_000;
 
-/// Until when each slot counts as awaited.
-#[derive(Default)]
-pub struct AwaitedSlots {
-    latest_ms: AtomicI64,
-    until_ms: OnceLock<Box<[AtomicI64]>>,
-    /// The slots that the other nodes are about to be told.
-    pub unsent: Mutex<Vec<u16>>,
+/// Stands for a key in any database. It crosses the bus.
+#[derive(Clone, Copy, Encode, Decode)]
+pub struct KeyHash(u16);
+
+impl KeyHash {
+    /// Hashes the whole key, also one with a hash tag.
+    pub fn of(key: &[u8]) -> Self {
+        Self(crc16(key))
+    }
 }
 
-impl AwaitedSlots {
-    /// Whether any slot is awaited.
+/// Until when each key counts as awaited.
+#[derive(Default)]
+pub struct AwaitedKeys {
+    latest_ms: AtomicI64,
+    until_ms: OnceLock<Box<[AtomicI64]>>,
+    /// The keys that the other nodes are about to be told.
+    pub unsent: Mutex<Vec<KeyHash>>,
+}
+
+impl AwaitedKeys {
+    /// Whether any key is awaited.
     #[inline]
     pub fn any(&self, now: UnixMs) -> bool {
         now.0 < self.latest_ms.load(Relaxed)
     }
 
-    /// Whether a slot is awaited.
-    pub fn has(&self, slot: Slot, now: UnixMs) -> bool {
-        self.until_ms.get().is_some_and(|all| now.0 < all[usize::from(slot.0)].load(Relaxed))
+    /// Whether a key is awaited.
+    pub fn has(&self, key: KeyHash, now: UnixMs) -> bool {
+        self.until_ms.get().is_some_and(|all| now.0 < all[usize::from(key.0)].load(Relaxed))
     }
 
-    /// Whether a slot in which a client waits must be noted again.
-    pub fn is_due(&self, slot: Slot, now: UnixMs) -> bool {
-        !self.has(slot, UnixMs(now.0 + LIFETIME_MS - RENEWAL_MS))
+    /// Whether a key for which a client waits must be noted again.
+    pub fn is_due(&self, key: KeyHash, now: UnixMs) -> bool {
+        !self.has(key, UnixMs(now.0 + LIFETIME_MS - RENEWAL_MS))
     }
 
-    /// Notes that a client waits in a slot.
-    pub fn note(&self, slot: Slot, now: UnixMs) {
-        let all = self.until_ms.get_or_init(|| (0..SLOT_COUNT).map(|_| AtomicI64::new(0)).collect());
-        if let Some(until_ms) = all.get(usize::from(slot.0)) {
-            until_ms.store(now.0 + LIFETIME_MS, Relaxed);
-            self.latest_ms.fetch_max(now.0 + LIFETIME_MS, Relaxed);
-        }
+    /// Notes that a client waits for a key.
+    pub fn note(&self, key: KeyHash, now: UnixMs) {
+        let all = self.until_ms.get_or_init(|| (0..=u16::MAX).map(|_| AtomicI64::new(0)).collect());
+        all[usize::from(key.0)].store(now.0 + LIFETIME_MS, Relaxed);
+        self.latest_ms.fetch_max(now.0 + LIFETIME_MS, Relaxed);
     }
 }
 
@@ -56,12 +67,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_due_before_it_lapses() {
-        let (awaited, slot) = (AwaitedSlots::default(), Slot(7));
-        let at = |now| (awaited.any(now), awaited.has(slot, now), awaited.is_due(slot, now));
+    fn a_key_is_due_before_it_lapses() {
+        let (awaited, key) = (AwaitedKeys::default(), KeyHash(7));
+        let at = |now| (awaited.any(now), awaited.has(key, now), awaited.is_due(key, now));
         assert_eq!(at(UnixMs(0)), (false, false, true));
-        awaited.note(slot, UnixMs(0));
-        assert!(!awaited.has(Slot(8), UnixMs(1)));
+        awaited.note(key, UnixMs(0));
+        assert!(!awaited.has(KeyHash(8), UnixMs(1)));
         assert_eq!(at(UnixMs(1)), (true, true, false));
         assert_eq!(at(UnixMs(RENEWAL_MS)), (true, true, true));
         assert_eq!(at(UnixMs(LIFETIME_MS)), (false, false, true));

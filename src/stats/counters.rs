@@ -93,7 +93,7 @@ pub struct Counters {
     /// Transactions across shards.
     pub cross_shard: CrossShard,
     /// Where clients wait for keys in several slots.
-    pub awaited: super::awaited::AwaitedSlots,
+    pub awaited: super::awaited::AwaitedKeys,
     /// What `DEBUG PLANT` has planted.
     pub planted: PlantedBugs,
     /// The background scrub.

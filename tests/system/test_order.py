@@ -1,5 +1,6 @@
 """Commands, messages and blocked clients keep their order across shards and nodes."""
 
+import re
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -141,7 +142,7 @@ def test_any_push_on_any_node_serves_the_waiter_before_its_pipeline_goes_on(shar
         [("RPUSH", "{a}new", "x"), ("RENAME", "{a}new", "a")],
         [("RPUSH", "{a}new", "x"), ("RPOPLPUSH", "{a}new", "a")],
     ]
-    rivals = [("DEL", "a"), ("LTRIM", "a", 1, 0), ("RENAME", "a", "c"), ("PEXPIREAT", "a", 1)]
+    rivals = [("DEL", "a"), ("LTRIM", "a", 1, 0), ("RENAME", "a", "c"), ("PEXPIREAT", "a", 1), ("FLUSHDB",)]
     with ExitStack() as stack:
         for first, node in enumerate(sharded):
             producer = stack.enter_context(node.client())
@@ -153,15 +154,42 @@ def test_any_push_on_any_node_serves_the_waiter_before_its_pipeline_goes_on(shar
 
 @pytest.mark.quiet
 def test_nothing_gets_an_entry_before_a_consumer_that_waits_for_several_slots(sharded):
-    rivals = ["XREADGROUP GROUP g late STREAMS a >", "XREADGROUP GROUP g late STREAMS a b > >", "XTRIM a MAXLEN 0", "DEL a"]
+    rivals = [f"XREADGROUP GROUP g late {it}" for it in ("STREAMS a >", "STREAMS a b > >", "BLOCK 1 CLAIM 999999 STREAMS a >")]
+    rivals += ["XGROUP SETID a g $", "XTRIM a MAXLEN 0", "DEL a"]
     with ExitStack() as stack:
-        for node in sharded[1:]:
+        # A PING ends the batch, as if another client came next.
+        for node, between in zip(sharded[1:3], [[], [("PING",)]], strict=True):
             producer = stack.enter_context(node.client())
             producer.pipeline([("XGROUP", "CREATE", key, "g", "$", "MKSTREAM") for key in "ab"])
             for rival in rivals:
                 waiter = block(sharded[0], stack, "XREADGROUP GROUP g first BLOCK 0 STREAMS a b > >")
-                added, _ = producer.pipeline([("XADD", "a", "*", "f", 1), rival.split()])
+                added, *_ = producer.pipeline([("XADD", "a", "*", "f", 1), *between, rival.split()])
                 assert waiter.read() == [[b"a", [[added, [b"f", b"1"]]]]], rival
+
+
+@pytest.mark.quiet
+def test_each_waiter_gets_its_turn_in_one_pipeline(sharded):
+    with ExitStack() as stack, sharded[1].client() as producer:
+        waiters = [block(node, stack, "BLPOP b a 0") for node in [*sharded, sharded[0]]]
+        producer.pipeline([it for number in range(9) for it in [("RPUSH", "a", number), ("SET", "a", 0), ("DEL", "a")]])
+        assert [int(waiter.read()[1]) for waiter in waiters] == list(range(5))
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [[("LPUSH", "a", 1), ("LTRIM", "a", 0, 9)], [("ZINCRBY", "{a}z", 1, "m")], [("EVAL", "redis.call('DEL', KEYS[1])", 1, "a")]],
+    ids=["trims", "same_slot", "no_push"],
+)
+def test_a_waiter_does_not_cost_a_log_entry_for_each_command(server, commands):
+    def entries():
+        return sum(map(int, re.findall(rb"applied=(\d+)", node.call("INFO", "everything"))))
+
+    node = server({"shards": 4})
+    with ExitStack() as stack, node.client() as producer:
+        block(node, stack, "BLPOP b a 0")
+        before = entries()
+        producer.pipeline(commands * 500)
+        assert 0 < entries() - before < 200
 
 
 def test_the_messages_of_scripts_on_different_shards_keep_their_order(sharded):

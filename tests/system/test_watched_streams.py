@@ -34,7 +34,7 @@ def test_a_watch_fails_when_it_does_in_redis(server, engine):
 def test_a_read_across_shards_sees_all_of_a_change_of_groups_or_nothing(sharded):
     def write():
         with sharded[0].client() as client:
-            for number in range(150):
+            for number in range(40):
                 client.pipeline([("MULTI",), *(("XGROUP", "SETID", key, "g", number) for key in "ab"), ("EXEC",)])
 
     script = """

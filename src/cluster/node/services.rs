@@ -92,5 +92,5 @@ pub(in crate::cluster) const REQUESTS: u8 = SERVICE_FIRST_FREE + 123;
 pub(in crate::cluster) const CLIENTS: u8 = SERVICE_FIRST_FREE + 124;
 /// Like [`KEY_PROBE`], with the client's place among those who wait.
 pub(in crate::cluster) const KEY_TURN: u8 = SERVICE_FIRST_FREE + 125;
-/// My clients wait for keys in these slots; see `awaited`.
-pub(in crate::cluster) const AWAITED_SLOTS: u8 = SERVICE_FIRST_FREE + 126;
+/// My clients wait for these keys; see `awaited`.
+pub(in crate::cluster) const AWAITED_KEYS: u8 = SERVICE_FIRST_FREE + 126;

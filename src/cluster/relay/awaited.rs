@@ -1,4 +1,4 @@
-//! Tells all nodes the [awaited slots](crate::stats::awaited).
+//! Tells all nodes the [awaited keys](crate::stats::awaited).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,25 +6,25 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::cluster::node::{ClusterNode, services};
-use crate::types::Slot;
+use crate::stats::awaited::KeyHash;
 use crate::{clock, runtime};
 
-/// The slots of this period share a message.
+/// The keys of this period share a message.
 const GATHERING: Duration = Duration::from_millis(1);
 
 /// Answers the other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
-    let note = node.handler(|node, _, slots: Vec<u16>| async move {
-        slots.into_iter().for_each(|slot| node.factory.counters.awaited.note(Slot(slot), clock::now()));
+    let note = node.handler(|node, _, keys: Vec<KeyHash>| async move {
+        keys.into_iter().for_each(|key| node.factory.counters.awaited.note(key, clock::now()));
         Ok(())
     });
-    node.bus.serve(services::AWAITED_SLOTS, note);
+    node.bus.serve(services::AWAITED_KEYS, note);
 }
 
-/// Announces a slot in the background. A node that misses it gets the next renewal.
-pub fn announce(node: &Arc<ClusterNode>, slot: Slot) {
+/// Announces a key in the background. A node that misses it gets the next renewal.
+pub fn announce(node: &Arc<ClusterNode>, key: KeyHash) {
     let mut unsent = node.factory.counters.awaited.unsent.lock();
-    unsent.push(slot.0);
+    unsent.push(key);
     if unsent.len() == 1 {
         runtime::spawn(send(Arc::clone(node)));
     }
@@ -32,9 +32,9 @@ pub fn announce(node: &Arc<ClusterNode>, slot: Slot) {
 
 async fn send(node: Arc<ClusterNode>) {
     tokio::time::sleep(GATHERING).await;
-    let slots = std::mem::take(&mut *node.factory.counters.awaited.unsent.lock());
+    let keys = std::mem::take(&mut *node.factory.counters.awaited.unsent.lock());
     let state = node.state().unwrap_or_default();
     let peers = state.nodes.keys().filter(|&&peer| peer != node.number && !node.is_down(peer));
-    let calls = Vec::from_iter(peers.map(|&peer| node.call::<_, ()>(peer, services::AWAITED_SLOTS, &slots)));
+    let calls = Vec::from_iter(peers.map(|&peer| node.call::<_, ()>(peer, services::AWAITED_KEYS, &keys)));
     drop(join_all(calls).await);
 }

@@ -6,7 +6,7 @@
 //! | `invalidations` | changed keys that clients may have cached |
 //! | `scripts` | SCRIPT KILL |
 //! | `clients` | CLIENT LIST, KILL and UNBLOCK, MONITOR, cached scripts |
-//! | `awaited` | the slots in which clients wait for keys of several slots |
+//! | `awaited` | the keys of clients that block on several slots |
 //! | `pauses` | CLIENT PAUSE and UNPAUSE |
 //! | `replication` | the hold of a live import, and the counts of WAIT |
 //! | `evictor` | offers of keys to evict |

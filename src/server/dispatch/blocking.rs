@@ -17,7 +17,7 @@
 
 mod across_slots;
 mod command;
-mod pipelines;
+pub(super) mod pipelines;
 pub(in crate::server) mod polling;
 pub(in crate::server) mod queues;
 

@@ -14,7 +14,6 @@ mod handed_back;
 mod part;
 mod publisher;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +26,7 @@ use crate::command::{CommandSpec, Handler};
 use crate::limits::{BATCHES_KEPT_MAX, OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::Server;
+use crate::server::dispatch::blocking::pipelines::Pushes;
 use crate::shard::{ExecuteOptions, Mailbox, wait_done};
 use crate::stats::Counters;
 use crate::types::{Db, ReadPolicy, Slot};
@@ -106,8 +106,7 @@ pub struct PendingBatches {
     /// No more writes may be added.
     holds_writes: bool,
     were_many_driven: bool,
-    /// The [awaited slots](crate::stats::awaited) that may get elements.
-    pub(super) pushed: BTreeSet<Slot>,
+    pub(super) pushes: Option<Box<Pushes>>,
     /// Who has sent the connection's last messages.
     pub last_publisher: LastPublisher,
 }
@@ -363,8 +362,17 @@ impl PendingBatches {
             if handed_back > 0 {
                 Box::pin(self.drive_last(how, handed_back, out)).await;
             }
-            return self.clear();
+        } else {
+            self.execute_several(how, out).await;
         }
+        self.clear();
+        if let Some(pushes) = self.pushes.take() {
+            self.pushes = Box::pin(pushes.outwait(how.server)).await;
+        }
+    }
+
+    /// The same for replies that have more than one source.
+    async fn execute_several(&mut self, how: &How<'_>, out: &mut ReplyBuffer) {
         if !(how.keeps_order && self.can_be_reordered()) {
             self.execute_parts(how, 0..self.active).await;
         } else if self.active <= BATCHES_IN_TURN_MAX && self.parts_in_order().is_sorted() {
@@ -390,7 +398,6 @@ impl PendingBatches {
         } else {
             self.assemble(how.options.protocol, out);
         }
-        self.clear();
     }
 
     /// Whether anybody could tell if the batches were executed concurrently. A split command is alone, and stale reads promise nothing.
@@ -480,9 +487,6 @@ impl PendingBatches {
         self.parts.truncate(BATCHES_KEPT_MAX);
         self.held = ReplyBuffer::default();
         (self.only, self.scripts_at, self.holds_writes) = (None, None, false);
-        if !self.pushed.is_empty() {
-            self.pushed.clear();
-        }
         self.order.clear();
         self.routes.clear();
         self.order.shrink_to(REPLY_ORDER_KEPT_MAX);

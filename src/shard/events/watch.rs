@@ -295,6 +295,16 @@ mod tests {
     }
 
     #[test]
+    fn new_metadata_is_noted_and_hides_no_later_change() {
+        let (watches, id) = watching(&[("a", true)]);
+        assert!(!watches.has_new_metadata(id));
+        watches.hear(KeyEvent::StreamMetadata(Db(0), b"a"));
+        assert!(watches.has_new_metadata(id) && watches.holds(id, 3, THERE));
+        watches.hear(KeyEvent::Changed(Db(0), b"a"));
+        assert!(!watches.holds(id, 3, THERE));
+    }
+
+    #[test]
     fn many_keys_are_cheap() {
         let names: Vec<String> = (0..200_000).map(|number| format!("key:{}", number % 150_000)).collect();
         let watches = Watches::new(7);

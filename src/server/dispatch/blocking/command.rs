@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::queues::Topic;
 use crate::command::{KeySpec, Waiting, keys_of};
 use crate::shard::{Probe, Step};
+use crate::stats::awaited::KeyHash;
 use crate::storage::Kind;
 use crate::types::Slot;
 use crate::types::slot::slot_of;
@@ -80,6 +81,7 @@ impl BlockingCommand {
         let options = if self.kind == Kind::Stream { self.stream_options() } else { Vec::new() };
         let topic = |position: usize| {
             let key = self.step.args[self.keys_at + position].clone();
+            let hash = KeyHash::of(&key);
             let args = match self.kind {
                 Kind::Stream => {
                     let id = self.step.args[self.keys_at + self.key_count + position].clone();
@@ -88,7 +90,7 @@ impl BlockingCommand {
                 Kind::Zset => vec![b"BZPOPMIN".to_vec(), key, b"0".to_vec()],
                 _ => vec![b"BLPOP".to_vec(), key, b"0".to_vec()],
             };
-            Arc::new(Topic { name: Arc::new((db, args)), spec, slot: self.slot(position) })
+            Arc::new(Topic { name: Arc::new((db, args)), spec, slot: self.slot(position), key: hash })
         };
         (0..self.key_count).map(topic).collect()
     }

@@ -1,17 +1,70 @@
-//! Ends a pipeline's batch behind a push for which a client with keys in several slots may wait.
+//! Interrupts a pipeline behind a push, so that a client that blocks on several slots can pop first.
 //!
-//! The leader lets that client pop before the next batch.
+//! Only those who waited at the first interruption get a turn. So the cost follows their number, not the pipeline's length.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+
+use super::polling::probe_owner;
+use crate::clock;
 use crate::command::{Access, CommandSpec, Flags, Group, keys_of};
+use crate::server::Server;
 use crate::server::dispatch::dispatcher::Dispatcher;
 use crate::server::dispatch::request::Request;
-use crate::shard::sees_elements;
+use crate::shard::{Finding, Probe, Turn, arrival_order};
+use crate::stats::awaited::KeyHash;
 use crate::types::slot::slot_of;
+use crate::types::{Db, UnixMs};
+
+/// A request that comes this long after an interruption belongs to another pipeline.
+const GAP_MS: i64 = 5;
+/// After so many interruptions that leave the same waiter first, the pipeline is assumed to bring it nothing.
+const FUTILE_MAX: u8 = 3;
+
+type Key = (Db, Vec<u8>);
+
+/// A pipeline's pushes to [awaited keys](crate::stats::awaited).
+#[derive(Default)]
+pub(in crate::server::dispatch) struct Pushes {
+    /// Those of the pending batches.
+    pending: BTreeSet<Key>,
+    is_interrupted: bool,
+    /// The place of the first interruption among the waiters, and the end of the last.
+    interruptions: Option<(u64, UnixMs)>,
+    /// The place of each key's first waiter, and how often it was found.
+    first_waiters: BTreeMap<Key, (u64, u8)>,
+}
+
+impl Pushes {
+    fn may_serve(&self, key: &Key) -> bool {
+        let known = self.first_waiters.get(key).zip(self.interruptions);
+        known.is_none_or(|(&(first, times), (since, _))| first < since && times < FUTILE_MAX)
+    }
+
+    /// Follows the execution of the batches. If the pipeline was interrupted, it waits for the pops and returns itself.
+    pub(in crate::server::dispatch) async fn outwait(mut self: Box<Self>, server: &Server) -> Option<Box<Self>> {
+        if !std::mem::take(&mut self.is_interrupted) {
+            return None;
+        }
+        let since = self.interruptions.map_or_else(arrival_order, |(since, _)| since);
+        let ask = |(db, key): Key| async move {
+            let found = probe_owner(server, slot_of(&key), &Probe::of_claims(db, &key), Some(Turn::behind_all())).await;
+            ((db, key), if let Ok(Finding::FirstClaim(order)) = found { order } else { Turn::NOBODY })
+        };
+        for (key, first) in join_all(std::mem::take(&mut self.pending).into_iter().map(ask)).await {
+            let known = self.first_waiters.entry(key).or_default();
+            *known = (first, if known.0 == first { known.1 + 1 } else { 1 });
+        }
+        self.interruptions = Some((since, clock::now()));
+        Some(self)
+    }
+}
 
 fn may_add_elements(spec: &CommandSpec) -> bool {
     match spec.group {
         Group::List | Group::SortedSet | Group::Geo | Group::Generic => {
-            spec.flags.has(Flags::DENYOOM) || matches!(spec.name, "RENAME" | "RENAMENX" | "MOVE")
+            spec.flags.has(Flags::DENYOOM) || matches!(spec.name, "RENAME" | "RENAMENX")
         }
         Group::Stream => spec.name == "XADD",
         _ => spec.flags.has(Flags::SCRIPT) && spec.is_write(),
@@ -27,20 +80,23 @@ impl Dispatcher<'_> {
 
     #[inline(never)]
     fn follows_push(&self, request: &mut Request<'_>) -> bool {
-        let (mut follows, mut pushes, pushed) = (false, Vec::new(), &request.batches.pushed);
+        let (db, is_first, pushes) = (request.session.db, request.batches.is_empty(), &mut request.batches.pushes);
+        pushes.take_if(|it| is_first && it.interruptions.is_none_or(|(_, end)| self.now.0 - end.0 >= GAP_MS));
+        let pending = pushes.as_ref().map(|it| &it.pending).filter(|it| !it.is_empty() && !is_first);
+        let (mut follows, mut own) = (false, Vec::new());
         let mut examine = |spec: &CommandSpec, args: &[&[u8]]| {
-            let may_use_any_key = spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys();
-            follows |= may_use_any_key && !pushed.is_empty();
-            let sees = !pushed.is_empty() && (sees_elements(spec) || spec.waits.is_some());
+            follows |= pending.is_some() && (spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys());
+            // A producer's pushes would otherwise go at the pace of its idle workers.
+            let pending = pending.filter(|_| !matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD" | "XADD"));
             let adds = may_add_elements(spec);
-            if !sees && !adds {
+            if pending.is_none() && !adds {
                 return;
             }
             for (at, access) in keys_of(spec, args).unwrap_or_default() {
-                let (slot, is_source) = (slot_of(args[at]), matches!(access, Access::Read | Access::Take));
-                follows |= sees && pushed.contains(&slot);
-                if adds && !is_source && self.server.counters.awaited.has(slot, self.now) {
-                    pushes.push(slot);
+                if self.server.counters.awaited.has(KeyHash::of(args[at]), self.now) {
+                    let key = (db, args[at].to_vec());
+                    follows |= pending.is_some_and(|it| it.contains(&key));
+                    own.extend((adds && !matches!(access, Access::Read | Access::Take)).then_some(key));
                 }
             }
         };
@@ -48,10 +104,12 @@ impl Dispatcher<'_> {
             Some(block) => block.commands.iter().for_each(|queued| examine(queued.spec, &queued.borrowed())),
             None => examine(request.spec, request.args),
         }
-        if follows && !request.batches.is_empty() && self.server.keeps_order(request.session) {
-            return true;
+        if follows || (!own.is_empty() && self.server.keeps_order(request.session)) {
+            let pushes = pushes.get_or_insert_default();
+            pushes.is_interrupted = follows;
+            own.retain(|key| !follows && pushes.may_serve(key));
+            pushes.pending.extend(own);
         }
-        request.batches.pushed.extend(pushes);
-        false
+        follows
     }
 }

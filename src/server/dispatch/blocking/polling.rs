@@ -16,6 +16,7 @@ use crate::server::Server;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::locks::SLOTS_LOCKED;
 use crate::shard::{Finding, Moved, PATIENCE, PROBE_WAIT_MAX, Probe, Probed, SentTo, Turn};
+use crate::stats::awaited::KeyHash;
 use crate::types::Slot;
 
 /// The longest pause between two attempts to find a leader.
@@ -70,11 +71,11 @@ pub(in crate::server) async fn probe_owner(
     }
 }
 
-fn note_awaited(server: &Server, slot: Slot) {
-    let (slots, now) = (&server.counters.awaited, clock::now());
-    if slots.is_due(slot, now) {
-        slots.note(slot, now);
-        server.cluster.iter().for_each(|node| awaited::announce(node, slot));
+fn note_awaited(server: &Server, key: KeyHash) {
+    let (keys, now) = (&server.counters.awaited, clock::now());
+    if keys.is_due(key, now) {
+        keys.note(key, now);
+        server.cluster.iter().for_each(|node| awaited::announce(node, key));
     }
 }
 
@@ -87,7 +88,7 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
     let turn_at = |order| turn_of(&server, order, claim).filter(|_| competes);
     while let Some(order) = server.wait_queues.first_waiter(&topic) {
         if turn_at(order).is_some() {
-            note_awaited(&server, topic.slot);
+            note_awaited(&server, topic.key);
         }
         let asked = clock::instant();
         let found = match probe_owner(&server, topic.slot, &probe, turn_at(order)).await {

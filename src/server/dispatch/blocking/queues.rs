@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::command::CommandSpec;
 use crate::shard::{PATIENCE, Turn, arrival_order};
+use crate::stats::awaited::KeyHash;
 use crate::types::{Db, Slot};
 
 /// What clients wait for at one key.
@@ -24,6 +25,7 @@ pub(super) struct Topic {
     pub(super) name: Name,
     pub(super) spec: &'static CommandSpec,
     pub(super) slot: Slot,
+    pub(super) key: KeyHash,
 }
 
 type Name = Arc<(Db, Vec<Vec<u8>>)>;

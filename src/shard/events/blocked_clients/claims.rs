@@ -66,6 +66,17 @@ impl Claims {
         self.0.get(&(db, key.to_vec())).into_iter().flatten().map(|claim| (claim.kind, claim.group.as_deref()))
     }
 
+    /// The earliest place that is claimed on a key, for any type or group.
+    pub(super) fn earliest(&self, db: Db, key: &[u8]) -> u64 {
+        self.0
+            .get(&(db, key.to_vec()))
+            .into_iter()
+            .flatten()
+            .map(|claim| claim.turn.order)
+            .min()
+            .unwrap_or(Turn::NOBODY)
+    }
+
     /// Whether a consumer in its place has to leave the next entry of a stream to an earlier one of its group.
     pub(super) fn precede_consumer(&self, db: Db, key: &[u8], order: u64, client: &BlockedClient) -> bool {
         client.group.is_some()

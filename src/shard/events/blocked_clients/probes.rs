@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use super::claims::{PATIENCE, Turn, claim};
 use super::may_claim;
 use super::serving::available;
+use super::yielding::Contested;
 use crate::clock;
 use crate::codec::{Decode, Encode};
 use crate::command::streams::{consumer_group, has_work, stream_wait};
@@ -40,7 +41,7 @@ const RECHECK: Duration = Duration::from_millis(100);
 pub struct Probe {
     /// The database.
     pub db: Db,
-    /// A blocking command that waits for one key.
+    /// A blocking command that waits for one key, or [just a key](Self::of_claims).
     pub args: Vec<Vec<u8>>,
     /// The client does not wait yet: wrong arguments and a value of another type are errors, and `$` is resolved.
     pub is_first: bool,
@@ -61,6 +62,8 @@ pub enum Finding {
     Error,
     /// The answer to a claim: so many elements, for the node's clients that came before this place.
     Granted(usize, u64),
+    /// The answer to [`Probe::of_claims`]: the earliest place that is still claimed.
+    FirstClaim(u64),
 }
 
 /// The answer to a [`Probe`].
@@ -154,6 +157,11 @@ fn parse(probe: &Probe) -> Option<(Step, Vec<u8>, Kind)> {
 }
 
 impl Probe {
+    /// Since level 6: a probe that lets the claimants of a key take what it has.
+    pub fn of_claims(db: Db, key: &[u8]) -> Self {
+        Self { db, args: vec![key.to_vec()], is_first: false, wait_ms: 0 }
+    }
+
     /// The consumer group of a read of new entries. Pending ones, which CLAIM takes too, differ by consumer.
     pub fn group(&self) -> Option<Vec<u8>> {
         let (step, ..) =
@@ -169,6 +177,16 @@ impl Probe {
     /// Answers the probe at a replica of its shard. With a `turn`, it finds elements only after those who came earlier. The
     /// future may be dropped at any time.
     pub async fn answer(&self, shard: &Arc<Shard>, turn: Option<Turn>) -> Probed {
+        let [key] = &self.args[..] else { return self.find(shard, turn).await };
+        if !shard.is_leader() {
+            return Probed::NotLeader(shard.leader());
+        }
+        Contested([(self.db, key.clone())].into()).outwait(shard).await;
+        Probed::Found(Finding::FirstClaim(shard.events.blocked.state.lock().claims.earliest(self.db, key)))
+    }
+
+    /// Answers a probe that has a command.
+    pub(super) async fn find(&self, shard: &Arc<Shard>, turn: Option<Turn>) -> Probed {
         let Some((step, key, kind)) = parse(self) else { return Probed::Found(Finding::Error) };
         if self.is_first && kind != Kind::Stream && shard.wrong_arguments(&step, Protocol::Resp2).is_some() {
             return Probed::Found(Finding::Error);

@@ -8,7 +8,7 @@ use super::claims::Turn;
 use super::probes::Probe;
 use super::serving::available;
 use crate::clock;
-use crate::command::streams::has_work;
+use crate::command::streams::{consumer_group, has_work};
 use crate::command::{CommandSpec, Flags, Group, Waiting, keys_of};
 use crate::shard::Shard;
 use crate::shard::queue::command_batch::{CommandBatch, Op};
@@ -20,7 +20,9 @@ use crate::types::Db;
 pub fn sees_elements(spec: &CommandSpec) -> bool {
     match spec.group {
         Group::List | Group::SortedSet => spec.waits.is_none() && !matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD"),
-        Group::Stream => matches!(spec.name, "XREADGROUP" | "XDEL" | "XDELEX" | "XTRIM" | "XPENDING" | "XINFO"),
+        Group::Stream => {
+            matches!(spec.name, "XREADGROUP" | "XGROUP" | "XDEL" | "XDELEX" | "XTRIM" | "XPENDING" | "XINFO")
+        }
         Group::Generic => !spec.keys.is_empty(),
         _ => false,
     }
@@ -74,7 +76,7 @@ impl Contested {
     /// Waits until the earlier clients have had their turn.
     pub(in crate::shard) async fn outwait(self, shard: &Arc<Shard>) {
         let (turn, probes) = (Turn::behind_all(), self.probes(shard, true).await);
-        let waits = Vec::from_iter(probes.iter().map(|probe| probe.answer(shard, Some(turn))));
+        let waits = Vec::from_iter(probes.iter().map(|probe| probe.find(shard, Some(turn))));
         futures_util::future::join_all(waits).await;
     }
 
@@ -130,24 +132,14 @@ pub(in crate::shard) async fn yield_to_claims(shard: &Arc<Shard>, batch: &Comman
 
 /// The same for a blocking XREADGROUP, which runs once before it takes its place.
 pub(super) async fn yield_to_consumers(shard: &Arc<Shard>, batch: &CommandBatch) {
-    for step in
-        batch.requests().into_iter().flat_map(|request| request.steps).filter(|it| it.spec.group == Group::Stream)
-    {
-        let keys = keys_of(step.spec, &step.borrowed()).unwrap_or_default();
-        let (options, streams) = step.args.split_at(keys.first().map_or(0, |key| key.0));
-        for (key, id) in streams[..keys.len()].iter().zip(&streams[keys.len()..]) {
-            let args = [options, &[key.clone(), id.clone()]].concat();
-            let probe = Probe { db: step.db, args, is_first: true, wait_ms: 0 };
-            let first = shard
-                .events
-                .blocked
-                .state
-                .lock()
-                .claims
-                .first((step.db, key, Kind::Stream, probe.group().as_deref()), None);
-            if first != Turn::NOBODY {
-                probe.answer(shard, Some(Turn::behind_all())).await;
-            }
+    let Some(step) = batch.single() else { return };
+    let (db, args) = (step.db, step.borrowed());
+    let Some(group) = consumer_group(&args) else { return };
+    for (at, _) in keys_of(step.spec, &args).unwrap_or_default() {
+        let first = shard.events.blocked.state.lock().claims.first((db, args[at], Kind::Stream, Some(&group)), None);
+        if first != Turn::NOBODY {
+            let probe = Probe { db, args: wait_for(args[at], Kind::Stream, Some(&group)), is_first: false, wait_ms: 0 };
+            probe.find(shard, Some(Turn::behind_all())).await;
         }
     }
 }
