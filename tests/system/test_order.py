@@ -12,6 +12,10 @@ from harness import ReplyError, info, wait_until
 KEYS = [f"key{number}" for number in range(8)]
 
 
+def entries(node):
+    return sum(map(int, re.findall(rb"applied=(\d+)", node.call("INFO", "everything"))))
+
+
 def transactions(client):
     stats = info(client, "stats")
     return int(stats["cross_shard_direct"]) + int(stats["cross_shard_locked"])
@@ -181,15 +185,23 @@ def test_each_waiter_gets_its_turn_in_one_pipeline(sharded):
     ids=["trims", "same_slot", "no_push"],
 )
 def test_a_waiter_does_not_cost_a_log_entry_for_each_command(server, commands):
-    def entries():
-        return sum(map(int, re.findall(rb"applied=(\d+)", node.call("INFO", "everything"))))
-
     node = server({"shards": 4})
     with ExitStack() as stack, node.client() as producer:
         block(node, stack, "BLPOP b a 0")
-        before = entries()
+        before = entries(node)
         producer.pipeline(commands * 500)
-        assert 0 < entries() - before < 200
+        assert 0 < entries(node) - before < 200
+
+
+def test_a_block_that_publishes_serves_its_waiter_in_the_same_entry(server):
+    node = server({"shards": 1})
+    with ExitStack() as stack, node.client() as producer:
+        waiter = block(node, stack, "BLPOP a 0")
+        before = entries(node)
+        assert producer.pipeline([("MULTI",), ("RPUSH", "a", 1), ("PUBLISH", "news", 1), ("EXEC",)])[-1] == [1, 0]
+        assert waiter.read() == [b"a", b"1"]
+        wait_until("the entry is counted", lambda: entries(node) > before)
+        assert entries(node) == before + 1
 
 
 def test_the_messages_of_scripts_on_different_shards_keep_their_order(sharded):

@@ -83,7 +83,7 @@ impl CommandBatch {
     }
 
     /// Says that commands of the same transaction that are not the shard's affair come behind the batch. Clients that wait for
-    /// what it pushes are served when it is applied, not with it.
+    /// what it pushes are served when it is applied, not with it, unless it carries the transaction's messages.
     pub fn be_part(&mut self) {
         self.is_part = true;
     }
@@ -120,11 +120,14 @@ impl CommandBatch {
         })
     }
 
+    /// Whether it is a part that carries its transaction's PUBLISH or SPUBLISH.
+    pub(super) fn has_message(&self) -> bool {
+        self.is_part && self.ops.iter().any(|op| matches!(op, Op::Read { spec, .. } if spec.is_message()))
+    }
+
     /// Whether one of its scripts may publish a message.
     pub fn may_publish(&self) -> bool {
-        let has_message =
-            self.is_part && self.ops.iter().any(|op| matches!(op, Op::Read { spec, .. } if spec.is_message()));
-        has_message || (!self.is_read_only() && self.sources.values().any(|source| source.usage().may_publish))
+        self.has_message() || (!self.is_read_only() && self.sources.values().any(|source| source.usage().may_publish))
     }
 
     /// Whether a command may need more memory: such are refused when there is too little.

@@ -49,7 +49,7 @@ impl Submitted {
             ops: batch.ops.len(),
             sources: batch.sources.values().cloned().collect(),
             is_guarded: false,
-            is_part: batch.is_part,
+            is_part: batch.is_part && !batch.has_message(),
             markers: if batch.may_be_handed_back() { batch.markers() } else { Vec::new() },
             replies: batch.len(),
             is_answered: Cell::new(false),
