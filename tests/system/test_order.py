@@ -174,9 +174,9 @@ def test_nothing_gets_an_entry_before_a_consumer_that_waits_for_several_slots(sh
 @pytest.mark.quiet
 def test_each_waiter_gets_its_turn_in_one_pipeline(sharded):
     with ExitStack() as stack, sharded[1].client() as producer:
-        waiters = [block(node, stack, "BLPOP b a 0") for node in [*sharded, sharded[0]]]
+        waiters = [block(node, stack, command) for command in ("BLPOP a 0", "BLPOP b a 0") for node in sharded]
         producer.pipeline([it for number in range(9) for it in [("RPUSH", "a", number), ("SET", "a", 0), ("DEL", "a")]])
-        assert [int(waiter.read()[1]) for waiter in waiters] == list(range(5))
+        assert [int(waiter.read()[1]) for waiter in waiters] == list(range(8))
 
 
 @pytest.mark.parametrize(
@@ -191,6 +191,15 @@ def test_a_waiter_does_not_cost_a_log_entry_for_each_command(server, commands):
         before = entries(node)
         producer.pipeline(commands * 500)
         assert 0 < entries(node) - before < 200
+
+
+def test_a_worker_that_blocks_again_does_not_pace_a_long_pipeline(server):
+    node = server({"shards": 4})
+    with ExitStack() as stack, node.client() as producer:
+        for _ in range(8):
+            block(node, stack, "BLPOP b a 0").send(b"BLPOP b a 0\r\n" * 200)
+        replies = producer.pipeline([("RPUSH", "a", "x" * 4000), ("DEL", "a")] * 200)
+        assert 100 < sum(replies[1::2]) < 200
 
 
 def test_a_block_that_publishes_serves_its_waiter_in_the_same_entry(server):

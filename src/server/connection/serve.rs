@@ -141,7 +141,12 @@ impl Connection {
             turn_began = self.may_keep_turn(&step).then(|| turn_began.unwrap_or_else(clock::instant));
             let done = match step {
                 Step::Drained => match self.flush() {
-                    Ok(()) => self.wait().await,
+                    Ok(()) => {
+                        if self.input.is_empty() {
+                            self.batches.end_pipeline();
+                        }
+                        self.wait().await
+                    }
                     gone => gone,
                 },
                 Step::Submit => self.finish_batches().await,

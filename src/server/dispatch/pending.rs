@@ -118,6 +118,12 @@ impl PendingBatches {
         self.replies_max_bytes = bytes;
     }
 
+    /// Notes that all requests so far have been executed.
+    #[inline]
+    pub fn end_pipeline(&mut self) {
+        self.pushes = None;
+    }
+
     /// Whether there is nothing to submit.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -366,8 +372,8 @@ impl PendingBatches {
             self.execute_several(how, out).await;
         }
         self.clear();
-        if let Some(pushes) = self.pushes.take() {
-            self.pushes = Box::pin(pushes.outwait(how.server)).await;
+        if let Some(pushes) = &mut self.pushes {
+            Box::pin(pushes.outwait(how.server)).await;
         }
     }
 

@@ -155,7 +155,7 @@ impl Blocking {
             let findings = join_all(probing).await;
             for (position, finding) in positions.zip(findings) {
                 match finding? {
-                    Finding::Nothing | Finding::FirstClaim(_) => {}
+                    Finding::Nothing | Finding::FirstWaiter(_) => {}
                     Finding::NothingAfter(id) => survey.has_resolved |= command.resolve(position, id),
                     Finding::Error => survey.ready = survey.ready.or(Some((position, false))),
                     Finding::Elements(elements) | Finding::Granted(elements, _) => {

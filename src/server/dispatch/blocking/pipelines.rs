@@ -1,26 +1,25 @@
 //! Interrupts a pipeline behind a push, so that a client that blocks on several slots can pop first.
 //!
-//! Only those who waited at the first interruption get a turn. So the cost follows their number, not the pipeline's length.
+//! Only those who waited at the first interruption get a turn. So the cost follows their number and that of the keys, not the pipeline's length.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 
 use super::polling::probe_owner;
-use crate::clock;
 use crate::command::{Access, CommandSpec, Flags, Group, keys_of};
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::Dispatcher;
 use crate::server::dispatch::request::Request;
 use crate::shard::{Finding, Probe, Turn, arrival_order};
 use crate::stats::awaited::KeyHash;
+use crate::types::Db;
 use crate::types::slot::slot_of;
-use crate::types::{Db, UnixMs};
 
-/// A request that comes this long after an interruption belongs to another pipeline.
-const GAP_MS: i64 = 5;
 /// After so many interruptions that leave the same waiter first, the pipeline is assumed to bring it nothing.
 const FUTILE_MAX: u8 = 3;
+/// Bounds the memory of a pipeline that never ends.
+const KEYS_MAX: usize = 1024;
 
 type Key = (Db, Vec<u8>);
 
@@ -30,34 +29,35 @@ pub(in crate::server::dispatch) struct Pushes {
     /// Those of the pending batches.
     pending: BTreeSet<Key>,
     is_interrupted: bool,
-    /// The place of the first interruption among the waiters, and the end of the last.
-    interruptions: Option<(u64, UnixMs)>,
+    /// The place of the first interruption among the waiters.
+    since: Option<u64>,
     /// The place of each key's first waiter, and how often it was found.
     first_waiters: BTreeMap<Key, (u64, u8)>,
 }
 
 impl Pushes {
     fn may_serve(&self, key: &Key) -> bool {
-        let known = self.first_waiters.get(key).zip(self.interruptions);
-        known.is_none_or(|(&(first, times), (since, _))| first < since && times < FUTILE_MAX)
+        let known = self.first_waiters.get(key).zip(self.since);
+        known.is_none_or(|(&(first, times), since)| first < since && times < FUTILE_MAX)
     }
 
-    /// Follows the execution of the batches. If the pipeline was interrupted, it waits for the pops and returns itself.
-    pub(in crate::server::dispatch) async fn outwait(mut self: Box<Self>, server: &Server) -> Option<Box<Self>> {
+    /// Follows the execution of the batches. If the pipeline was interrupted, it waits for the pops.
+    pub(in crate::server::dispatch) async fn outwait(&mut self, server: &Server) {
         if !std::mem::take(&mut self.is_interrupted) {
-            return None;
+            return self.pending.clear();
         }
-        let since = self.interruptions.map_or_else(arrival_order, |(since, _)| since);
+        if self.first_waiters.len() >= KEYS_MAX {
+            (self.first_waiters, self.since) = Default::default();
+        }
+        self.since.get_or_insert_with(arrival_order);
         let ask = |(db, key): Key| async move {
             let found = probe_owner(server, slot_of(&key), &Probe::of_claims(db, &key), Some(Turn::behind_all())).await;
-            ((db, key), if let Ok(Finding::FirstClaim(order)) = found { order } else { Turn::NOBODY })
+            ((db, key), if let Ok(Finding::FirstWaiter(order)) = found { order } else { Turn::NOBODY })
         };
         for (key, first) in join_all(std::mem::take(&mut self.pending).into_iter().map(ask)).await {
             let known = self.first_waiters.entry(key).or_default();
             *known = (first, if known.0 == first { known.1 + 1 } else { 1 });
         }
-        self.interruptions = Some((since, clock::now()));
-        Some(self)
     }
 }
 
@@ -81,7 +81,6 @@ impl Dispatcher<'_> {
     #[inline(never)]
     fn follows_push(&self, request: &mut Request<'_>) -> bool {
         let (db, is_first, pushes) = (request.session.db, request.batches.is_empty(), &mut request.batches.pushes);
-        pushes.take_if(|it| is_first && it.interruptions.is_none_or(|(_, end)| self.now.0 - end.0 >= GAP_MS));
         let pending = pushes.as_ref().map(|it| &it.pending).filter(|it| !it.is_empty() && !is_first);
         let (mut follows, mut own) = (false, Vec::new());
         let mut examine = |spec: &CommandSpec, args: &[&[u8]]| {

@@ -66,17 +66,6 @@ impl Claims {
         self.0.get(&(db, key.to_vec())).into_iter().flatten().map(|claim| (claim.kind, claim.group.as_deref()))
     }
 
-    /// The earliest place that is claimed on a key, for any type or group.
-    pub(super) fn earliest(&self, db: Db, key: &[u8]) -> u64 {
-        self.0
-            .get(&(db, key.to_vec()))
-            .into_iter()
-            .flatten()
-            .map(|claim| claim.turn.order)
-            .min()
-            .unwrap_or(Turn::NOBODY)
-    }
-
     /// Whether a consumer in its place has to leave the next entry of a stream to an earlier one of its group.
     pub(super) fn precede_consumer(&self, db: Db, key: &[u8], order: u64, client: &BlockedClient) -> bool {
         client.group.is_some()
@@ -108,6 +97,14 @@ impl BlockedClients {
         let competes = |client: &BlockedClient| client.kind == kind && client.group.as_deref() == group;
         let first = state.keys.get(db, key).into_iter().flatten().find(|order| competes(&state.clients[order]));
         state.claims.first(at, Some(node)).min(first.copied().unwrap_or(Turn::NOBODY))
+    }
+
+    /// The earliest place of all who wait to take from a key, for any type or group. Without a claim, none needs a pause.
+    pub(super) fn first_waiter(&self, db: Db, key: &[u8]) -> u64 {
+        let state = self.state.lock();
+        let claimed = state.claims.0.get(&(db, key.to_vec())).into_iter().flatten().map(|claim| claim.turn.order).min();
+        let own = state.keys.get(db, key).into_iter().flatten().find(|order| !state.clients[order].is_read);
+        claimed.map_or(Turn::NOBODY, |claimed| own.map_or(claimed, |&own| own.min(claimed)))
     }
 
     /// Removes the claims of silent nodes. Returns their keys.

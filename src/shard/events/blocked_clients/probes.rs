@@ -62,8 +62,8 @@ pub enum Finding {
     Error,
     /// The answer to a claim: so many elements, for the node's clients that came before this place.
     Granted(usize, u64),
-    /// The answer to [`Probe::of_claims`]: the earliest place that is still claimed.
-    FirstClaim(u64),
+    /// The answer to [`Probe::of_claims`]: the earliest place of those who still wait.
+    FirstWaiter(u64),
 }
 
 /// The answer to a [`Probe`].
@@ -182,7 +182,7 @@ impl Probe {
             return Probed::NotLeader(shard.leader());
         }
         Contested([(self.db, key.clone())].into()).outwait(shard).await;
-        Probed::Found(Finding::FirstClaim(shard.events.blocked.state.lock().claims.earliest(self.db, key)))
+        Probed::Found(Finding::FirstWaiter(shard.events.blocked.first_waiter(self.db, key)))
     }
 
     /// Answers a probe that has a command.
