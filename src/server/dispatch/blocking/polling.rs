@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::queues::Topic;
+use super::queues::{OVERDUE, Topic};
 use crate::clock;
 use crate::cluster::forwarding::remote_probe;
 use crate::cluster::forwarding::reroute::Hints;
@@ -83,13 +83,15 @@ fn note_awaited(server: &Server, key: KeyHash) {
 /// timeout find it still there.
 pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
     let (db, args) = (topic.name.0, topic.name.1.clone());
-    let probe = Probe { db, args, is_first: false, wait_ms: PROBE_WAIT_MAX.as_millis() as u64 };
+    let mut probe = Probe { db, args, is_first: false, wait_ms: 0 };
     let (claim, competes) = (Some(clock::entropy()), topic.spec.group != Group::Stream || probe.group().is_some());
     let turn_at = |order| turn_of(&server, order, claim).filter(|_| competes);
     while let Some(order) = server.wait_queues.first_waiter(&topic) {
         if turn_at(order).is_some() {
             note_awaited(&server, topic.key);
         }
+        // A client that arrives during this probe inherits its place.
+        probe.wait_ms = if order == OVERDUE { POLL_INTERVAL } else { PROBE_WAIT_MAX }.as_millis() as u64;
         let asked = clock::instant();
         let found = match probe_owner(&server, topic.slot, &probe, turn_at(order)).await {
             Ok(Finding::Elements(elements)) => Some((elements, Turn::NOBODY)),

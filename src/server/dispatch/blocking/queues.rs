@@ -19,6 +19,9 @@ use crate::shard::{PATIENCE, Turn, arrival_order};
 use crate::stats::awaited::KeyHash;
 use crate::types::{Db, Slot};
 
+/// The place of clients whose attempts take too long.
+pub(super) const OVERDUE: u64 = Turn::NOBODY - 1;
+
 /// What clients wait for at one key.
 pub(super) struct Topic {
     /// The database, and a blocking command that waits for just that. It is the same for all clients that compete.
@@ -102,7 +105,7 @@ impl WaitQueues {
         let queue = queues.get_mut(&topic.name)?;
         let first = queue.waiters.iter().copied().find(|order| !members[order].is_overdue(now));
         // Overdue clients keep their poller, but stand behind everybody.
-        let first = first.or(queue.waiters.first().map(|_| Turn::NOBODY - 1));
+        let first = first.or(queue.waiters.first().map(|_| OVERDUE));
         queue.has_poller = first.is_some();
         if queue.members.is_empty() {
             state.queues.remove(&topic.name);
