@@ -106,6 +106,13 @@ impl Facts {
         &self.survey.reports
     }
 
+    /// The nodes with a replica of a shard. The reports can show a voter that the metadata, which is older, does not.
+    pub(super) fn replicas(&self, shard: ShardId) -> Vec<NodeId> {
+        let holders = self.state.holders(shard);
+        let newer = self.voters[&shard].iter().filter(|it| !holders.contains(it) && self.state.nodes.contains_key(it));
+        holders.iter().chain(newer).copied().collect()
+    }
+
     /// The voters by group, without the new shards: they have no data yet, and are not expected to have a leader.
     pub(super) fn groups_in_use(&self) -> impl Iterator<Item = (&ShardId, &BTreeSet<NodeId>)> {
         self.voters.iter().filter(|(group, _)| !self.state.sharding.coming.contains(group))

@@ -107,6 +107,6 @@ fn shard(facts: &Facts, id: ShardId) -> Value {
         "last_log": leading.map_or(0, |replica| replica.last_log),
         "bytes": reports.bytes(id),
         "moving": facts.state.moves.contains_key(&id),
-        "replicas": Value::from_iter(facts.state.holders(id).into_iter().map(replica)),
+        "replicas": Value::from_iter(facts.replicas(id).into_iter().map(replica)),
     })
 }

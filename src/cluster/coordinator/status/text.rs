@@ -122,6 +122,12 @@ fn shard_row(facts: &Facts, shard: ShardId) -> [String; 6] {
         leading.map_or(0, |replica| replica.term).to_string(),
         leading.map_or(0, |replica| replica.keys).to_string(),
         leader.map_or_else(|| "NONE".to_owned(), |node| state.address(node)),
-        state.holders(shard).into_iter().filter(|node| Some(*node) != leader).map(other).collect::<Vec<_>>().join(", "),
+        facts
+            .replicas(shard)
+            .into_iter()
+            .filter(|node| Some(*node) != leader)
+            .map(other)
+            .collect::<Vec<_>>()
+            .join(", "),
     ]
 }
