@@ -85,7 +85,7 @@ class Report:
         if report.when == "teardown" or report.failed:
             self.ended.add(report.nodeid)
         if report.failed:
-            self.config.get_terminal_writer().line(f"\nfailed: {report.nodeid}")
+            self.config.get_terminal_writer().line(f"\nfailed: {report.nodeid}\n{report.longreprtext[-2000:]}")
 
     def pytest_terminal_summary(self, terminalreporter):
         if self.lines:

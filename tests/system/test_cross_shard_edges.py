@@ -175,7 +175,7 @@ def test_time_stands_still_in_a_script_that_only_reads(server):
     before, after = node.call("EVAL_RO", twice("redis.call('PTTL', KEYS[1])"), len(KEYS), *KEYS)
     assert before == after
     for _ in range(5):
-        node.call("HSETEX", KEYS[0], "PXAT", int(time.time() * 1000) + 200, "FIELDS", 1, "field", 1)
+        node.call("HSETEX", KEYS[0], "PX", 200, "FIELDS", 1, "field", 1)
         while (seen := node.call("EVAL_RO", twice("redis.call('HEXISTS', KEYS[1], 'field')"), len(KEYS), *KEYS)) == [1, 1]:
             pass
         assert seen == [0, 0]

@@ -1,23 +1,28 @@
 """Scripts use TIME as a unique, rising value."""
 
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 SCRIPT = """local t = redis.call('TIME')
 for _, key in ipairs(KEYS) do redis.call('RPUSH', key, t[1] .. string.format('%06d', t[2])) end"""
 
 
+def expiry_time(node):
+    """In seconds. After a step of the machine's clock, it differs from that for minutes."""
+    node.call("SET", "clock", 1, "EX", 1000)
+    return node.call("PEXPIRETIME", "clock") / 1000 - 1000
+
+
 def test_each_script_has_a_later_time_than_the_one_before(sharded):
     for keys in ["a"], ["b", "c", "d"]:
         call = ("EVAL", SCRIPT, len(keys), *keys)
         with sharded[0].client() as client:
-            begun = time.time()
+            begun = expiry_time(sharded[0])
             for size in [1] * 50 + [1500]:
                 client.pipeline([call] * size)
             times = [int(it) for it in client.call("LRANGE", keys[0], 0, -1)]
         assert len(times) == 1550
         assert times == sorted(set(times))
-        assert begun - 1 < times[0] / 1e6 < times[-1] / 1e6 < time.time() + 1
+        assert begun - 1 < times[0] / 1e6 < times[-1] / 1e6 < expiry_time(sharded[0]) + 1
 
 
 def test_a_replay_has_the_same_times(server):
