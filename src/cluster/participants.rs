@@ -66,6 +66,7 @@ fn is_repeatable(call: &Call) -> bool {
         | Call::Observe { .. }
         | Call::Validate { .. }
         | Call::Forget { .. }
+        | Call::Awaited(_)
         | Call::Renew { .. } => true,
     }
 }

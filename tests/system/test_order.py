@@ -145,6 +145,7 @@ def test_any_push_on_any_node_serves_the_waiter_before_its_pipeline_goes_on(shar
         [("EVAL", "redis.call('RPUSH', KEYS[1], 'x')", 1, "a")],
         [("RPUSH", "{a}new", "x"), ("RENAME", "{a}new", "a")],
         [("RPUSH", "{a}new", "x"), ("RPOPLPUSH", "{a}new", "a")],
+        [("SELECT", 1), ("RPUSH", "a", "x"), ("MOVE", "a", 0), ("SELECT", 0)],
     ]
     rivals = [("DEL", "a"), ("LTRIM", "a", 1, 0), ("RENAME", "a", "c"), ("PEXPIREAT", "a", 1), ("FLUSHDB",)]
     with ExitStack() as stack:

@@ -8,7 +8,7 @@ use crate::command::{CommandSpec, Databases, Flags, Shards, keys_of};
 use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::shard::locks::Operation;
-use crate::shard::{Request, Step};
+use crate::shard::{Request, Step, adds_elements};
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
@@ -61,7 +61,16 @@ pub(super) struct Division {
 impl Division {
     /// Adds a request whose commands are all [divisible](is_divisible).
     pub(super) fn add(&mut self, request: &Request, shard_of: &impl Fn(Slot) -> ShardId) -> Assembly {
-        let commands = request.steps.iter().map(|step| self.add_command(step, shard_of)).collect();
+        let commands = Vec::from_iter(request.steps.iter().map(|step| self.add_command(step, shard_of)));
+        let may_serve =
+            |step: &Step| (adds_elements(step.spec) || step.spec.name == "SWAPDB") && Level::ORDER.is_in_force();
+        let pushes = request.steps.iter().zip(&commands).filter(|(step, _)| may_serve(step));
+        for (shard, _) in pushes.flat_map(|(_, command)| &command.parts) {
+            let operations = self.operations.entry(*shard).or_default();
+            if operations.last() != Some(&Operation::EndRequest) {
+                operations.push(Operation::EndRequest);
+            }
+        }
         Assembly { commands, is_transaction: request.is_transaction }
     }
 

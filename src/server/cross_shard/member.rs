@@ -9,6 +9,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use super::division::is_divisible;
 use super::failure::{REPLY_LOST, UNDECIDED, names_limit};
 use super::groups::Size;
+use super::overtaking::DEFERRALS_MAX;
 use super::{Job, Watched};
 use crate::clock;
 use crate::command::{Flags, Waiting, keys_of};
@@ -71,6 +72,8 @@ pub(super) struct Member {
     pub(super) migrated: Option<Vec<Slot>>,
     /// Whether it has yet to let blocked clients go first. It is the same for all members of a job.
     pub(super) yields: bool,
+    /// How often it may still be [put off](super::overtaking) to a later transaction.
+    pub(super) deferrals_left: u8,
     /// Holds back the next [gathering](super::gathering) of pipelines.
     pub(super) gathering: Option<OwnedMutexGuard<()>>,
     mailbox: Arc<Mailbox>,
@@ -132,6 +135,7 @@ impl Member {
                 seed,
                 migrated: (server.cluster.is_some() && Level::LONG_TRANSACTIONS.is_in_force()).then(Vec::new),
                 yields,
+                deferrals_left: if Level::ORDER.is_in_force() { DEFERRALS_MAX } else { 0 },
                 gathering: None,
                 mailbox: Arc::clone(&mailbox),
                 is_counted: options.count,

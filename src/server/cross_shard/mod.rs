@@ -38,6 +38,7 @@ mod groups;
 mod job;
 mod member;
 mod mirrors;
+mod overtaking;
 mod predictions;
 mod renewing;
 mod routes;

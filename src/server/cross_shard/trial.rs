@@ -43,7 +43,11 @@ pub(super) async fn run(
             break;
         }
         let holds = keys.as_ref().is_some_and(|keys| keys.iter().all(|key| scene.is_unchanged(key)));
-        let reply = if holds { scene.run(member).await } else { Ok(member.nil()) };
+        let reply = if holds {
+            scene.run(member, (members.len() > 1).then_some(answers.len())).await
+        } else {
+            Ok(member.nil())
+        };
         match reply {
             Ok(reply) => answers.push(Answered { reply, took: begun.elapsed() }),
             Err(why) => {

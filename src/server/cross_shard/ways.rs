@@ -224,7 +224,12 @@ impl Transaction<'_> {
 
     /// A trial yields the replies, and the shards execute its writes.
     async fn commit_tried(&mut self, attempt: &mut Attempt) -> Result<Vec<Answered>, Failure> {
-        let Ran { mut answers, results } = self.run_within_locks(attempt).await?;
+        let Ran { mut answers, results } = loop {
+            let ran = self.run_within_locks(attempt).await?;
+            let Some(position) = ran.results.overtaking.first(attempt).await else { break ran };
+            self.lessons.members_max = Some(position);
+            self.batch[position..].iter_mut().for_each(|it| it.deferrals_left = it.deferrals_left.saturating_sub(1));
+        };
         FailPoint::DriverTried.reach();
         let max_bytes = attempt.routes.limits().1;
         if results.writes.iter().map(|(_, operation)| operation.bytes() as u64).sum::<u64>() > max_bytes {

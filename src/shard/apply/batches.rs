@@ -1,7 +1,6 @@
 //! Executes the batches of an entry whose clients wait on this node, and delivers their replies.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::Waker;
 
 use super::Execution;
 use super::commands::Commands;
@@ -22,8 +21,8 @@ const TYPICAL_REPLY_BYTES: usize = 8;
 
 impl<'p> Execution<'_, 'p> {
     /// Executes an entry whose clients wait on this node.
-    pub(super) fn run_proposal(&mut self, proposal: &mut Proposal, wakers: &mut Vec<Waker>) -> StorageResult<()> {
-        let Proposal { batches, ops, local, answers, notifications, messages, step, offers, .. } = proposal;
+    pub(super) fn run_proposal(&mut self, proposal: &mut Proposal) -> StorageResult<()> {
+        let Proposal { batches, ops, local, answers, notifications, messages, step, .. } = proposal;
         let mut local = Commands::new(Records::over(local), 0);
         let (mut args, mut local_args) = (Vec::new(), Vec::new());
         let mut ops = ops.iter();
@@ -40,7 +39,7 @@ impl<'p> Execution<'_, 'p> {
                         if self.store.has_locks() {
                             batch.mailbox.note_lock();
                         }
-                        wakers.extend(batch.give_back());
+                        self.wakers.extend(batch.give_back());
                         continue;
                     }
                     Err(error) => failure = Some(error),
@@ -88,7 +87,7 @@ impl<'p> Execution<'_, 'p> {
                 if is_undone {
                     let skipped = next.into_iter().chain(own.by_ref());
                     failure = self.hand_back(skipped, &mut local, &mut args, &mut local_args).err();
-                    failure = failure.or_else(|| self.serve_behind(batch, offers, wakers).err());
+                    failure = failure.or_else(|| self.serve_behind(batch).err());
                     replies.take_back(start, was_cut);
                     batch.mailbox.hand_back(batch.replies - answered);
                     outcome = CommandOutcome::Done;
@@ -105,7 +104,7 @@ impl<'p> Execution<'_, 'p> {
                     outcome = fail(CommandError::Static(stopped_by(error)), &mut replies.reply(batch.protocol), start);
                 } else {
                     self.send_effects();
-                    if let Err(error) = self.serve_behind(batch, offers, wakers) {
+                    if let Err(error) = self.serve_behind(batch) {
                         failure = Some(error);
                     }
                 }
@@ -119,7 +118,7 @@ impl<'p> Execution<'_, 'p> {
             self.count_changes();
             batch.mailbox.note_work(self.begun - begun);
             self.shard.events.invalidations().report(batch.mailbox.tracker());
-            wakers.extend(batch.deliver(replies, outcome));
+            self.wakers.extend(batch.deliver(replies, outcome));
         }
         let result = match failure {
             Some(error) => Err(error),
@@ -139,7 +138,7 @@ impl<'p> Execution<'_, 'p> {
                 replies = Replies::error(stopped_by(error), 1, batch.protocol);
             }
             batch.mailbox.put_ends(replies.ends);
-            wakers.extend(batch.deliver(replies.bytes, replies.outcome));
+            self.wakers.extend(batch.deliver(replies.bytes, replies.outcome));
         }
         result
     }

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 
 use super::guard::{NOT_OWNED, owns_keys};
 use super::outcome::LEFT_OUT;
@@ -17,6 +17,7 @@ use crate::level::Level;
 use crate::limits::{BULK_MAX_BYTES_MAX, LOOK_AHEAD_COMMANDS_MAX, SHORT_WRITE_MAX_BYTES};
 use crate::pubsub::TrackerId;
 use crate::resp::{Reply, ReplyBuffer};
+use crate::shard::ChangedKeys;
 use crate::shard::locks::{Answer, Client, Command, Operation, PendingSteps, Step, TransactionId, Work};
 use crate::shard::log_entry::{Header, Record};
 use crate::shard::queue::Settings;
@@ -39,7 +40,7 @@ fn too_new(detail: String) -> StorageError {
 fn look_ups(operations: &[Operation]) -> SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> {
     let keys = operations.iter().take(LOOK_AHEAD_COMMANDS_MAX).filter_map(|operation| match operation {
         Operation::Command { db, args } => Some(LookUp { at: Address::new(*db, args.get(1)?), member: None }),
-        Operation::Put { .. } | Operation::EndArrivals => None,
+        Operation::Put { .. } | Operation::EndArrivals | Operation::EndRequest => None,
     });
     keys.collect()
 }
@@ -55,6 +56,7 @@ impl Execution<'_, '_> {
             let is_forget = matches!(step, Step::Forget { .. });
             let takes_effect = matches!(step, Step::Commit { .. } | Step::Release { .. });
             let (answer, committed) = self.shard.apply_lock_step(self.store, step, self.header.now);
+            let has_committed = committed.is_some();
             if let Some((work, time)) = committed {
                 let mut commit = |this: &mut Self| this.commit(id, &work, time, call.as_mut());
                 if work.bytes() > SHORT_WRITE_MAX_BYTES { self.aside(commit) } else { commit(self) }?;
@@ -67,6 +69,9 @@ impl Execution<'_, '_> {
                     self.shard.publish_events(&std::mem::take(&mut call.events));
                 }
                 call.answers.push(answer);
+            }
+            if has_committed && self.is_commit_awaited() {
+                self.serve_behind_operations(TrackerId::NONE)?;
             }
         }
         self.executed_calls.extend(call);
@@ -91,7 +96,10 @@ impl Execution<'_, '_> {
         let as_tried = Shared { events: EventFilter::OFF, bulk_max_bytes: BULK_MAX_BYTES_MAX, ..shared };
         self.set_context(at_its_time, if work.answers { shared } else { as_tried });
         self.shard.search.set_is_committing(true);
-        let result = self.operate_all(work, client, call.filter(|_| work.answers).map(|call| &mut call.replies));
+        self.is_committing = true;
+        let replies = call.filter(|_| work.answers).map(|call| &mut call.replies);
+        let result = self.operate_all(work, header, client, replies);
+        self.is_committing = false;
         self.shard.search.set_is_committing(false);
         self.set_context(header, shared);
         result?;
@@ -121,6 +129,7 @@ impl Execution<'_, '_> {
     fn operate_all(
         &mut self,
         work: &Work,
+        of_entry: Header,
         client: Client,
         mut replies: Option<&mut Vec<Vec<u8>>>,
     ) -> StorageResult<()> {
@@ -129,6 +138,13 @@ impl Execution<'_, '_> {
         for (position, operation) in work.operations.iter().enumerate() {
             if position.is_multiple_of(LOOK_AHEAD_COMMANDS_MAX) {
                 self.store.prefetch(&look_ups(&work.operations[position..]));
+            }
+            if *operation == Operation::EndRequest && self.is_commit_awaited() {
+                // A client's other keys may be unlocked, and have been read after the transaction's time.
+                let of_commit = self.header;
+                self.set_context(of_entry, self.shared);
+                self.serve_behind_operations(client.tracker())?;
+                self.set_context(of_commit, self.shared);
             }
             buffer.take_back(0, false);
             buffer.limit(if replies.is_some() { client.room_behind(reply_bytes) } else { UNREAD_REPLY_MAX_BYTES });
@@ -167,6 +183,7 @@ impl Execution<'_, '_> {
                     self.read(spec, *db, args, client.touch(), reply)?;
                 }
             }
+            Operation::EndRequest => {}
             Operation::EndArrivals => self.shard.slots.decline_arrivals(self.store),
             Operation::Put { key, .. } if !self.store.owns(slot_of(key)) => {
                 reply.error(NOT_OWNED);
@@ -175,6 +192,9 @@ impl Execution<'_, '_> {
                 self.part = part;
                 self.internal(Record::Put { db: *db, key, expires_at: *expires_at, object })?;
                 self.part = Part::Other;
+                if let Some(waiters) = self.waiters.as_mut().filter(|_| self.header.level >= Level::ORDER) {
+                    waiters.note_change(ChangedKeys::Keys(smallvec![(*db, &key[..])]));
+                }
                 self.shard.stats.dirty.fetch_add(1, Ordering::Relaxed);
                 reply.ok();
             }

@@ -29,7 +29,7 @@ use super::fault_injection::PlantedPanic;
 use super::locks::PendingSteps;
 use super::log_entry::{Header, Marker, Record, Records, fence_of};
 use super::queue::waits::Moments;
-use super::queue::{Proposal, Settings};
+use super::queue::{Offer, Proposal, Settings};
 use super::recovery::panics::Part;
 use super::slots::Answer;
 use super::write::proposer;
@@ -169,6 +169,7 @@ fn execute(
     store.set_encoding(&settings.encoding);
     store.hash_engine_mut().set_clock(header.now);
     shard.events.invalidations().begin_entry(|| shard.group.get().is_some() && shard.is_leader());
+    let offers = proposal.as_mut().map(|own| std::mem::take(&mut own.offers)).unwrap_or_default();
     let mut execution = Execution {
         shard,
         store: &mut store,
@@ -194,13 +195,16 @@ fn execute(
         dirty: 0,
         effects: shard.events.feeds().any().then(Effects::default),
         waiters: None,
+        offers: &offers,
+        wakers,
+        is_committing: false,
         undo: None,
         pacing,
     };
     let executed = catch_unwind(AssertUnwindSafe(|| {
         execution.waiters = Waiters::decode(&settings.waiters)?;
-        let result = match proposal {
-            Some(proposal) => execution.run_proposal(proposal, wakers),
+        let result = match &mut proposal {
+            Some(proposal) => execution.run_proposal(proposal),
             None => execution.replay(),
         };
         execution.tally.flush(&shard.counters);
@@ -211,6 +215,9 @@ fn execute(
     }));
     let result = executed.unwrap_or_else(|_| Err(shard.recovery.note_panic(index, execution.part, None, &[])));
     let executed_calls = std::mem::take(&mut execution.executed_calls);
+    if let Some(own) = proposal {
+        own.offers = offers;
+    }
     if result.is_ok() {
         if shard.counters.budget.is_active() {
             shard.space.report(&store);
@@ -280,6 +287,12 @@ pub(super) struct Execution<'a, 'p> {
     effects: Option<Effects>,
     /// The blocked clients that it may serve.
     waiters: Option<Box<Waiters<'p>>>,
+    /// Where their replies go. Only the leader has these.
+    offers: &'a [Offer],
+    /// The clients to wake once the store is unlocked.
+    wakers: &'a mut Vec<Waker>,
+    /// A commit is being executed, whose effects must reach Redis replicas together.
+    is_committing: bool,
     /// The request that is being executed, if it may be undone.
     undo: Option<Undo>,
     /// `None` unless it runs on raft's thread.
@@ -355,7 +368,7 @@ impl<'p> Execution<'_, 'p> {
                             self.keep(None);
                         }
                     }
-                    self.serve_waiters(&[], &mut Vec::new())?;
+                    self.serve_waiters()?;
                 }
                 Record::Guard(guard) => _ = self.pass(guard, &mut args)?,
                 other => self.internal(other)?,
@@ -382,7 +395,9 @@ impl<'p> Execution<'_, 'p> {
 
     #[inline]
     fn send_effects(&mut self) {
-        if let Some(effects) = &mut self.effects {
+        if let Some(effects) = &mut self.effects
+            && !self.is_committing
+        {
             self.shard.events.feeds().send(effects);
         }
     }

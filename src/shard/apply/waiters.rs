@@ -1,20 +1,22 @@
 //! The state machine serves blocked clients right behind the request that has made their key ready.
 //!
 //! From level 5 on, an entry carries the commands of the clients that it may serve, and the writes behind which to look at them.
+//! From level 6 on, it also looks at them behind a commit, and between the requests of one.
 //! Which clients are served depends only on the entry and the store. A key counts as changed by the declaration of a write, not
 //! by its result: in a replay, an engine that is ahead gives other results.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::task::Waker;
 
 use super::outcome::{LEFT_OUT, fail};
 use super::{Execution, UNREAD_REPLY_MAX_BYTES};
+use crate::clock::Tick;
 use crate::command::streams::has_news;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, ReadContext, Waiting, find};
+use crate::level::Level;
+use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::shard::events::key_events::{ChangedKeys, KeySubscriber};
 use crate::shard::log_entry::{Record, decode_waiters};
-use crate::shard::queue::Offer;
 use crate::shard::queue::submitted::Submitted;
 use crate::shard::recovery::panics::Part;
 use crate::shard::serves_keys;
@@ -115,38 +117,41 @@ impl<'p> Waiters<'p> {
 impl<'p> Execution<'_, 'p> {
     /// On the leader, serves whoever the last request of a batch has something for.
     #[inline(always)]
-    pub(super) fn serve_behind(
-        &mut self,
-        batch: &Submitted,
-        offers: &[Offer],
-        wakers: &mut Vec<Waker>,
-    ) -> StorageResult<()> {
+    pub(super) fn serve_behind(&mut self, batch: &Submitted) -> StorageResult<()> {
         if self.waiters.is_none() && !self.shard.events.blocked().any() {
             return Ok(());
         }
         self.shard.events.invalidations().report(batch.mailbox.tracker());
-        self.serve_waiters(offers, wakers)?;
-        if batch.is_part { Ok(()) } else { self.serve_readers(wakers) }
+        self.serve_waiters()?;
+        if batch.is_part { Ok(()) } else { self.serve_readers() }
     }
 
-    /// Executes the commands of the entry's waiters whose keys are ready. Only the leader has `offers`, to answer them.
+    /// Whether a commit may have something for a blocked client.
+    pub(super) fn is_commit_awaited(&self) -> bool {
+        self.header.level >= Level::ORDER && (self.waiters.is_some() || self.shard.events.blocked().any())
+    }
+
+    /// On every replica, serves whoever the operations of a commit so far have something for.
+    pub(super) fn serve_behind_operations(&mut self, writer: TrackerId) -> StorageResult<()> {
+        self.shard.events.invalidations().report(writer);
+        self.begun = Tick::now();
+        self.waiters.iter_mut().for_each(|waiters| waiters.is_due = true);
+        self.serve_waiters()?;
+        if self.shard.queue.is_own(&self.header) { self.serve_readers() } else { Ok(()) }
+    }
+
+    /// Executes the commands of the entry's waiters whose keys are ready.
     #[inline]
-    pub(super) fn serve_waiters(&mut self, offers: &[Offer], wakers: &mut Vec<Waker>) -> StorageResult<()> {
+    pub(super) fn serve_waiters(&mut self) -> StorageResult<()> {
         if self.waiters.as_mut().is_some_and(|waiters| std::mem::take(&mut waiters.is_due)) {
             while let Some((at, positions)) = self.waiters.as_mut().and_then(|waiters| waiters.next_changed()) {
-                self.serve_key(at, &positions, offers, wakers)?;
+                self.serve_key(at, &positions)?;
             }
         }
         Ok(())
     }
 
-    fn serve_key(
-        &mut self,
-        at: Address<'p>,
-        positions: &[usize],
-        offers: &[Offer],
-        wakers: &mut Vec<Waker>,
-    ) -> StorageResult<()> {
+    fn serve_key(&mut self, at: Address<'p>, positions: &[usize]) -> StorageResult<()> {
         let (mut kind, mut drained_groups) = (self.kind_of(at)?, BTreeSet::new());
         for &position in positions {
             let may_be_ready = |waiter: &&Waiter<'_>| match waiter.kind {
@@ -165,8 +170,8 @@ impl<'p> Execution<'_, 'p> {
                 drained_groups.insert(waiter.group.map(<[u8]>::to_vec));
                 continue;
             }
-            let client = offers.get(position).map(|offer| &offer.submitted);
-            if self.execute_waiter(Part::Waiter(position), &waiter, at.db, client, wakers)?
+            let client = self.offers.get(position).map(|offer| &offer.submitted);
+            if self.execute_waiter(Part::Waiter(position), &waiter, at.db, client)?
                 && let Some(waiters) = &mut self.waiters
             {
                 waiters.all[position] = None;
@@ -199,7 +204,6 @@ impl<'p> Execution<'_, 'p> {
         Waiter { spec, args, .. }: &Waiter<'_>,
         db: Db,
         client: Option<&Submitted>,
-        wakers: &mut Vec<Waker>,
     ) -> StorageResult<bool> {
         let mut replies = client.map(|client| client.mailbox.take_buffer()).unwrap_or_default();
         if client.is_none() {
@@ -220,18 +224,18 @@ impl<'p> Execution<'_, 'p> {
             self.send_effects();
             self.shard.events.invalidations().report(client.mailbox.tracker());
             if is_served {
-                wakers.extend(self.answer_blocked(client, (spec, args), replies, outcome));
+                self.answer_blocked(client, (spec, args), replies, outcome);
             }
         }
         Ok(is_served)
     }
 
-    fn serve_readers(&mut self, wakers: &mut Vec<Waker>) -> StorageResult<()> {
+    fn serve_readers(&mut self) -> StorageResult<()> {
         let readers = self.shard.events.blocked().take_ready_readers(|db| self.context(db));
         for (step, client) in readers {
             let (args, mut replies) = (step.borrowed(), client.mailbox.take_buffer());
             let outcome = self.read(step.spec, step.db, &args, client.touch, &mut replies.reply(client.protocol))?;
-            wakers.extend(self.answer_blocked(&client, (step.spec, &args), replies, outcome));
+            self.answer_blocked(&client, (step.spec, &args), replies, outcome);
         }
         Ok(())
     }
@@ -243,13 +247,13 @@ impl<'p> Execution<'_, 'p> {
         (spec, args): (&'static CommandSpec, &[&[u8]]),
         replies: ReplyBuffer,
         outcome: CommandOutcome,
-    ) -> Option<Waker> {
+    ) {
         let (nanos, counters) = (self.end_command(), &self.shard.counters);
         self.tally.note(counters, (spec, args), nanos, &outcome, || client.mailbox.origin());
         counters.load.observe(spec, args, nanos, || true);
         if counters.traffic.is_watched() {
             counters.traffic.note(spec, args, nanos, replies.len(), || client.mailbox.origin());
         }
-        client.deliver(replies, outcome)
+        self.wakers.extend(client.deliver(replies, outcome));
     }
 }

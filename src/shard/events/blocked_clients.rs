@@ -28,7 +28,7 @@
 //! waiting: then its keys are looked at once more.
 
 pub(in crate::shard) mod claims;
-mod offers;
+pub(in crate::shard) mod offers;
 pub(in crate::shard) mod probes;
 mod readers;
 mod request;

@@ -68,6 +68,8 @@ pub enum Call {
     },
     /// Since level 6: like `Steps`, but a `Prepare` that would overtake blocked clients gets [`Response::Claimed`].
     YieldingSteps(Steps),
+    /// To the leader, since level 6: for which of some keys clients are blocked there. Responds with [`Response::Awaited`].
+    Awaited(Vec<(Db, Vec<u8>)>),
 }
 
 impl From<Step> for Call {
@@ -279,6 +281,8 @@ pub enum Response {
     Occupied,
     /// Blocked clients are about to pop from some keys. The probes wait for that.
     Claimed(Vec<Probe>),
+    /// The keys that have blocked clients.
+    Awaited(Vec<(Db, Vec<u8>)>),
 }
 
 impl Response {

@@ -2,8 +2,8 @@
 
 use super::step::{Operation, Step, Work};
 use crate::command::{CommandSpec, Flags, Handler, Shards, find};
-use crate::shard::Shard;
 use crate::shard::events::key_events::used_keys;
+use crate::shard::{Shard, pushed_keys};
 use crate::types::Db;
 
 /// The answer to a call that no driver should make.
@@ -58,7 +58,7 @@ impl Work {
             Operation::Command { args, .. } => {
                 args.first().and_then(|name| find(name)).is_some_and(CommandSpec::is_about_all_keys)
             }
-            Operation::Put { .. } | Operation::EndArrivals => false,
+            Operation::Put { .. } | Operation::EndArrivals | Operation::EndRequest => false,
         })
     }
 }
@@ -72,7 +72,18 @@ impl Operation {
                 None => Some(Vec::new()),
             },
             Self::Put { db, key, .. } => Some(vec![(*db, key)]),
-            Self::EndArrivals => Some(Vec::new()),
+            Self::EndArrivals | Self::EndRequest => Some(Vec::new()),
+        }
+    }
+
+    /// The keys to which it may add elements.
+    pub fn pushed_keys(&self) -> Vec<(Db, &[u8])> {
+        match self {
+            Self::Command { db, args } => {
+                Command::parse(*db, args).map(|it| pushed_keys(it.spec, *db, &it.args)).unwrap_or_default()
+            }
+            Self::Put { db, key, .. } => vec![(*db, key)],
+            Self::EndArrivals | Self::EndRequest => Vec::new(),
         }
     }
 }
@@ -83,6 +94,7 @@ impl Step {
         let writes = |operation: &Operation| match operation {
             Operation::Command { db, args } => Command::parse(*db, args).is_none_or(|command| command.is_write()),
             Operation::Put { .. } | Operation::EndArrivals => true,
+            Operation::EndRequest => false,
         };
         matches!(self, Self::Prepare { work, .. } if work.operations.iter().any(writes))
     }

@@ -54,6 +54,7 @@ pub use state::{Applied, Locks, Phase, Transaction};
 pub use step::{Answer, Basis, Operation, Step, TransactionId, Work};
 
 use super::Shard;
+use super::events::key_events::KeySubscriber;
 use crate::clock;
 use crate::limits::{DRIVER_SILENCE_MAX, LOCK_WAIT_MAX};
 use crate::stats::planted::Bug;
@@ -215,7 +216,11 @@ impl Shard {
                 self.locks.renew(id);
                 Response::Queued
             }
-            Call::Forget { .. } | Call::Renew { .. } => self.not_leading(),
+            Call::Awaited(mut keys) if self.is_leader() => {
+                keys.retain(|(db, key)| self.events.blocked().has(*db, key));
+                Response::Awaited(keys)
+            }
+            Call::Forget { .. } | Call::Renew { .. } | Call::Awaited(_) => self.not_leading(),
         }
     }
 

@@ -5,6 +5,7 @@ use tokio::sync::oneshot;
 use super::call::{Client, Event, Response};
 use super::line::Ticket;
 use super::step::Answer;
+use crate::shard::events::blocked_clients::offers::Supplies;
 use crate::types::LogIndex;
 
 /// What the leader keeps of a call outside of the log. Dropped without an answer, it tells its caller that the outcome is unknown.
@@ -13,6 +14,7 @@ pub(in crate::shard) struct PendingSteps {
     pub(in crate::shard) events: Vec<Event>,
     pub(in crate::shard) answers: Vec<Answer>,
     pub(in crate::shard) replies: Vec<Vec<u8>>,
+    pub(in crate::shard) supplies: Supplies,
     /// Reserves the slots until they are locked, even if the caller is gone.
     _ticket: Option<Ticket>,
     caller: oneshot::Sender<Response>,
@@ -22,10 +24,11 @@ impl PendingSteps {
     pub(super) fn new(
         client: Client,
         events: Vec<Event>,
+        supplies: Supplies,
         ticket: Option<Ticket>,
     ) -> (Self, oneshot::Receiver<Response>) {
         let (caller, response) = oneshot::channel();
-        (Self { client, events, answers: Vec::new(), replies: Vec::new(), _ticket: ticket, caller }, response)
+        (Self { client, events, answers: Vec::new(), replies: Vec::new(), supplies, _ticket: ticket, caller }, response)
     }
 
     /// Says that the steps are applied, in this entry.

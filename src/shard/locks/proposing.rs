@@ -16,6 +16,7 @@ use crate::command::{Flags, find};
 use crate::fail_point::FailPoint;
 use crate::limits::{FLUSH_BY_KEY_MAX_KEYS, LOCK_STEPS_MAX_BYTES, PROPOSAL_QUEUE_MAX_BYTES};
 use crate::runtime::block_in_place;
+use crate::shard::events::blocked_clients::offers::Supplies;
 use crate::shard::events::blocked_clients::yielding::Contested;
 use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::moving::KEYS_ARE_MOVING;
@@ -97,6 +98,21 @@ async fn make_way_for_flush(shard: &Shard, steps: &mut [Step]) -> bool {
     !store.has_given()
 }
 
+/// What the commit among some steps may bring blocked clients.
+fn supplies_of(shard: &Shard, steps: &[Step]) -> Supplies {
+    if !shard.events.blocked().any() || shard.counters.planted.has(Bug::NoWakeAfterUnlock) {
+        return Supplies::default();
+    }
+    match steps {
+        [Step::Prepare { work, .. }, Step::Commit { .. }] => Supplies::of_work(shard, work),
+        [Step::Commit { id, .. }] => shard
+            .locks
+            .with_locks(|locks| locks.get(*id).map(|it| Supplies::of_work(shard, &it.work)))
+            .unwrap_or_default(),
+        _ => Supplies::default(),
+    }
+}
+
 /// Wakes the proposer when it is dropped.
 struct Due<'a>(&'a Shard);
 
@@ -157,7 +173,7 @@ impl Steps {
             other => matches!(other, Step::Commit { .. } | Step::Settle { .. }),
         });
         let points: Vec<Option<FailPoint>> = steps.iter().map(fail_point).collect();
-        let (pending, response) = PendingSteps::new(client, events, ticket);
+        let (pending, response) = PendingSteps::new(client, events, supplies_of(shard, &steps), ticket);
         shard.queue.submit_lock_steps(&encoded, not_before(&steps), must_sync, pending);
         let may_wait = wait_ms > 0 && matches!(steps[..], [Step::Commit { .. }]);
         drop((steps, encoded));
@@ -256,6 +272,7 @@ impl StepAdmission<'_> {
                         && keys.iter().all(|(_, key)| slots.contains(slot_of(key)))
                 }
                 Operation::EndArrivals => true,
+                Operation::EndRequest => work.answers,
                 Operation::Put { db, key, object, .. } => {
                     demand.add(admission, (find(b"SET")?, *db, &[b"SET", key, object]));
                     slots.contains(slot_of(key)) && Object::decode(object).is_ok()

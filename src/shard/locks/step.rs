@@ -66,6 +66,8 @@ pub enum Operation {
     /// Since level 6: ends the migrations to this shard, so that a large flush can drop whole databases. The leader adds it,
     /// and it has no reply.
     EndArrivals,
+    /// Since level 6: ends a request that may have pushed, so blocked clients are served here. Its reply is empty.
+    EndRequest,
 }
 
 impl Operation {
@@ -74,7 +76,7 @@ impl Operation {
         match self {
             Self::Command { args, .. } => args.iter().map(Vec::len).sum(),
             Self::Put { key, object, .. } => key.len() + object.len(),
-            Self::EndArrivals => 0,
+            Self::EndArrivals | Self::EndRequest => 0,
         }
     }
 }

@@ -30,6 +30,7 @@ use std::time::Instant;
 use super::access::{Access, Stop};
 use super::failure::too_large;
 use super::member::Member;
+use super::overtaking::Overtaking;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, Shared};
 use crate::resp::{Protocol, Reply};
@@ -68,6 +69,8 @@ pub(super) struct Results {
     pub not_before: Option<Instant>,
     /// The commands of scripts, for the statistics and MONITOR.
     pub calls: Calls,
+    /// The requests that use a key after another's push.
+    pub overtaking: Overtaking,
 }
 
 /// The keys as one run of a transaction sees them. After an error, nothing of it counts.
@@ -125,8 +128,8 @@ impl Scene {
         }
     }
 
-    /// Executes a request and answers its reply. Later requests see its writes.
-    pub(super) async fn run(&mut self, member: &Member) -> Result<Vec<u8>, Stop> {
+    /// Executes a request and answers its reply. Later requests see its writes. It has a `position` if there are several.
+    pub(super) async fn run(&mut self, member: &Member, position: Option<usize>) -> Result<Vec<u8>, Stop> {
         let (request, client) = (&member.request, member.client);
         (self.seeds, self.declared) = (Rng::new(member.seed), member.is_redirected.then(|| member.slots.clone()));
         // A migration fails the watches of its slot.
@@ -168,6 +171,9 @@ impl Scene {
         self.run_direct(waiting, &mut out).await?;
         self.check_reply(&out)?;
         self.results.needs_memory |= may_add_data && self.results.writes.len() > writes_before;
+        if let Some(position) = position.filter(|_| member.deferrals_left > 0) {
+            self.results.overtaking.end_request(position, &self.results.writes[writes_before..]);
+        }
         Ok(out)
     }
 
@@ -195,7 +201,10 @@ impl Scene {
             Plan::SetDocuments => Box::pin(self.set_documents(command)).await,
             Plan::Whole => Box::pin(self.on_narrowed_values(command)).await,
             Plan::AllKeys if command.0.is_driven_search() => self.search(command).await,
-            Plan::AllKeys => Box::pin(self.about_all_keys(command)).await,
+            Plan::AllKeys => {
+                self.results.overtaking.note_use_of_all_keys();
+                Box::pin(self.about_all_keys(command)).await
+            }
         }
     }
 

@@ -189,6 +189,7 @@ impl Scene {
                 (Action::Command { db, args: args.clone() }, Operation::Command { db, args })
             }
         };
+        self.results.overtaking.note_use(&(db, key.clone()));
         self.noted.insert((db, key.clone()), action);
         self.add_write(slot_of(&key), vec![(db, key)], operation, true)
     }
@@ -223,6 +224,7 @@ impl Scene {
                 return Err(Stop::NeedsLocks);
             }
             for key in keys {
+                self.results.overtaking.note_use(&key);
                 let (key_slot, noted) = (slot_of(&key.1), self.noted.remove(&key));
                 if key_slot != slot {
                     self.access.note_slot(key_slot);

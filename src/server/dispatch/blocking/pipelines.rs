@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 
 use super::polling::probe_owner;
-use crate::command::{Access, CommandSpec, Flags, Group, keys_of};
+use crate::command::{CommandSpec, Flags, keys_of};
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::Dispatcher;
 use crate::server::dispatch::request::Request;
-use crate::shard::{Finding, Probe, Turn, arrival_order};
+use crate::shard::{Finding, Probe, Turn, arrival_order, pushed_keys};
 use crate::stats::awaited::KeyHash;
 use crate::types::Db;
 use crate::types::slot::slot_of;
@@ -61,16 +61,6 @@ impl Pushes {
     }
 }
 
-fn may_add_elements(spec: &CommandSpec) -> bool {
-    match spec.group {
-        Group::List | Group::SortedSet | Group::Geo | Group::Generic => {
-            spec.flags.has(Flags::DENYOOM) || matches!(spec.name, "RENAME" | "RENAMENX")
-        }
-        Group::Stream => spec.name == "XADD",
-        _ => spec.flags.has(Flags::SCRIPT) && spec.is_write(),
-    }
-}
-
 impl Dispatcher<'_> {
     /// Whether a command, or the block of an EXEC, must wait for the pending batches. If not, its own pushes are noted.
     #[inline]
@@ -87,17 +77,13 @@ impl Dispatcher<'_> {
             follows |= pending.is_some() && (spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys());
             // A producer's pushes would otherwise go at the pace of its idle workers.
             let pending = pending.filter(|_| !matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD" | "XADD"));
-            let adds = may_add_elements(spec);
-            if pending.is_none() && !adds {
-                return;
+            let is_awaited = |key: &[u8]| self.server.counters.awaited.has(KeyHash::of(key), self.now);
+            if let Some(pending) = pending {
+                let mut keys = keys_of(spec, args).unwrap_or_default().into_iter().map(|(at, _)| args[at]);
+                follows |= keys.any(|key| is_awaited(key) && pending.contains(&(db, key.to_vec())));
             }
-            for (at, access) in keys_of(spec, args).unwrap_or_default() {
-                if self.server.counters.awaited.has(KeyHash::of(args[at]), self.now) {
-                    let key = (db, args[at].to_vec());
-                    follows |= pending.is_some_and(|it| it.contains(&key));
-                    own.extend((adds && !matches!(access, Access::Read | Access::Take)).then_some(key));
-                }
-            }
+            let pushed = pushed_keys(spec, db, args).into_iter().filter(|(_, key)| is_awaited(key));
+            own.extend(pushed.map(|(db, key)| (db, key.to_vec())));
         };
         match &request.session.transaction {
             Some(block) => block.commands.iter().for_each(|queued| examine(queued.spec, &queued.borrowed())),

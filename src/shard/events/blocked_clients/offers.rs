@@ -14,6 +14,7 @@ use crate::level::Level;
 use crate::limits::ENTRY_TARGET_BYTES;
 use crate::shard::Shard;
 use crate::shard::events::key_events::{ChangedKeys, KeySubscriber, changed_keys};
+use crate::shard::locks::{Command, Operation, Work};
 use crate::shard::log_entry::{Header, Record, Records, WAITERS, encode_waiters, insert_settings};
 use crate::shard::queue::command_batch::Op;
 use crate::shard::queue::submitted::Submitted;
@@ -57,15 +58,31 @@ fn may_serve(spec: &CommandSpec) -> bool {
     !matches!(spec.group, Group::String | Group::Hash | Group::Set | Group::Bitmap | Group::Hyperloglog)
 }
 
-/// What the writes of an entry may add to keys that clients wait for.
+/// What the writes of an entry or a commit may add to keys that clients wait for.
 #[derive(Default)]
-struct Supplies {
+pub(in crate::shard) struct Supplies {
     by_key: BTreeMap<(Db, Vec<u8>), Supply>,
     /// The number of the last write of each request that may add something.
     points: Vec<u64>,
 }
 
 impl Supplies {
+    pub(in crate::shard) fn of_work(shard: &Shard, work: &Work) -> Self {
+        let (mut supplies, databases, state) = (Self::default(), shard.shared().databases, &shard.events.blocked.state);
+        for operation in &work.operations {
+            match operation {
+                Operation::Command { db, args } => {
+                    if let Some(write) = Command::parse(*db, args).filter(|it| it.is_write() && may_serve(it.spec)) {
+                        supplies.add_write(&state.lock(), (write.spec, *db, &write.args), databases, false);
+                    }
+                }
+                Operation::Put { db, key, .. } => _ = supplies.add(&state.lock(), (*db, key), Supply::UNKNOWN),
+                Operation::EndArrivals | Operation::EndRequest => {}
+            }
+        }
+        supplies
+    }
+
     fn of(state: &State, proposal: &Proposal, mut records: Records<'_>, databases: u16) -> Self {
         let (mut supplies, mut ops, mut args, mut ordinal) = (Self::default(), proposal.ops.iter(), Vec::new(), 0);
         for batch in &proposal.batches {
@@ -152,10 +169,15 @@ impl Proposer {
         };
         let (databases, mut state) = (shard.shared().databases, shard.events.blocked.state.lock());
         let offered = shard.queue.with_proposal(header.sequence, |proposal| {
-            if !proposal.ops.iter().any(|op| matches!(op, Op::Write { spec } if may_serve(spec))) {
-                return None;
+            let has_writes = proposal.ops.iter().any(|op| matches!(op, Op::Write { spec } if may_serve(spec)));
+            let mut supplies =
+                if has_writes { Supplies::of(&state, proposal, records, databases) } else { Supplies::default() };
+            if header.level >= Level::ORDER {
+                for ((db, key), supply) in proposal.calls.iter().flat_map(|call| &call.supplies.by_key) {
+                    supplies.add(&state, (*db, key), *supply);
+                }
             }
-            let Supplies { by_key, mut points } = Supplies::of(&state, proposal, records, databases);
+            let Supplies { by_key, mut points } = supplies;
             if is_decided {
                 points = vec![proposal.ops.iter().filter(|op| matches!(op, Op::Write { .. })).count() as u64];
             }

@@ -9,7 +9,7 @@ use super::probes::Probe;
 use super::serving::available;
 use crate::clock;
 use crate::command::streams::{consumer_group, has_work};
-use crate::command::{CommandSpec, Flags, Group, Waiting, keys_of};
+use crate::command::{Access, CommandSpec, Databases, Flags, Group, Waiting, keys_of};
 use crate::shard::Shard;
 use crate::shard::queue::command_batch::{CommandBatch, Op};
 use crate::storage::Kind;
@@ -26,6 +26,32 @@ pub fn sees_elements(spec: &CommandSpec) -> bool {
         Group::Generic => !spec.keys.is_empty(),
         _ => false,
     }
+}
+
+/// Whether a command may add elements that a blocked client would take.
+pub fn adds_elements(spec: &CommandSpec) -> bool {
+    match spec.group {
+        Group::List | Group::SortedSet | Group::Geo | Group::Generic => {
+            spec.flags.has(Flags::DENYOOM) || matches!(spec.name, "RENAME" | "RENAMENX" | "MOVE")
+        }
+        Group::Stream => spec.name == "XADD",
+        _ => spec.flags.has(Flags::SCRIPT) && spec.is_write(),
+    }
+}
+
+/// The declared keys to which it may add them.
+pub fn pushed_keys<'a>(spec: &CommandSpec, db: Db, args: &[&'a [u8]]) -> Vec<(Db, &'a [u8])> {
+    if !adds_elements(spec) {
+        return Vec::new();
+    }
+    let keys = keys_of(spec, args).unwrap_or_default();
+    if let (Databases::Destination(of), Some(&(last, _))) = (spec.databases, keys.last()) {
+        return Vec::from_iter(of(db, u16::MAX, args).map(|to| (to, args[last])));
+    }
+    keys.iter()
+        .filter(|(_, access)| !matches!(access, Access::Read | Access::Take))
+        .map(|&(at, _)| (db, args[at]))
+        .collect()
 }
 
 /// In a transaction, blocking commands do not wait.

@@ -1,0 +1,59 @@
+//! Finds the request of a trial that would see an element before the client that is blocked on it.
+//!
+//! A trial fixes all replies, so blocked clients cannot pop between its requests. The transaction ends before such a request
+//! instead. One that pushes to the key too does not count: producers would otherwise go at the pace of their idle workers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::attempt::Attempt;
+use super::routes::brief;
+use crate::shard::locks::{Call, Operation, Response};
+use crate::types::slot::slot_of;
+use crate::types::{Db, ShardId, Slot};
+
+/// A request is put off for blocked clients so many times at most, since each time its trial is repeated.
+pub(super) const DEFERRALS_MAX: u8 = 8;
+
+type Key = (Db, Vec<u8>);
+
+/// The pushes of one run, and the requests that follow them.
+#[derive(Default)]
+pub(super) struct Overtaking {
+    /// By earlier requests.
+    pushed: BTreeSet<Key>,
+    /// Those of them that the current request has used.
+    used: Vec<Key>,
+    /// The position of the first request that has used each key after a push.
+    first_users: BTreeMap<Key, usize>,
+}
+
+impl Overtaking {
+    pub(super) fn note_use(&mut self, key: &Key) {
+        self.used.extend(self.pushed.take(key));
+    }
+
+    pub(super) fn note_use_of_all_keys(&mut self) {
+        self.used.extend(std::mem::take(&mut self.pushed));
+    }
+
+    pub(super) fn end_request(&mut self, position: usize, writes: &[(Slot, Operation)]) {
+        self.pushed
+            .extend(writes.iter().flat_map(|(_, write)| write.pushed_keys()).map(|(db, key)| (db, key.to_vec())));
+        for key in self.used.drain(..).filter(|key| !self.pushed.contains(key)) {
+            self.first_users.entry(key).or_insert(position);
+        }
+    }
+
+    /// The position of the first request that overtakes somebody; never 0. A leader that cannot answer has no blocked clients.
+    pub(super) async fn first(&self, attempt: &Attempt) -> Option<usize> {
+        let mut keys = BTreeMap::<ShardId, Vec<Key>>::new();
+        for key in self.first_users.keys() {
+            keys.entry(attempt.routes.shard_of(slot_of(&key.1))).or_default().push(key.clone());
+        }
+        let calls = keys.into_iter().map(|(shard, keys)| (shard, Call::Awaited(keys))).collect();
+        let responses = attempt.routes.call_all(calls, brief(attempt.deadline), None).await;
+        let awaited =
+            responses.into_iter().flat_map(|(_, it)| if let Response::Awaited(keys) = it { keys } else { Vec::new() });
+        awaited.filter_map(|key| self.first_users.get(&key).copied()).min()
+    }
+}
