@@ -24,5 +24,5 @@ pub use inbox::{Inbox, Overflow, Subscription};
 pub use peer_queue::PeerQueue;
 pub use remote_counts::RemoteCounts;
 pub use slot_leases::{GrantedLeases, HeldLease, SlotBits};
-pub use tracker::{Tracker, TrackerId, TrackingMode, TrackingOptions};
+pub use tracker::{Tracker, TrackerId, TrackingMode, TrackingOptions, push_invalidation};
 pub use tracking::{Tracking, TrackingCounts};

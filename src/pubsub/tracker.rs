@@ -119,7 +119,7 @@ impl Tracker {
     }
 
     /// Tells the client to drop some keys, or with `None` all.
-    pub(super) fn invalidate(&self, keys: Option<&[&[u8]]>) {
+    pub fn invalidate(&self, keys: Option<&[&[u8]]>) {
         let options = &mut *self.options.lock();
         let receiver = options.redirect.as_ref().unwrap_or(&self.inbox);
         if options.redirect.is_some() && receiver.is_closed() {
@@ -132,20 +132,23 @@ impl Tracker {
                 }
             });
         }
-        receiver.push(|reply| {
-            let head: &[&[u8]] = match reply.protocol() {
-                Protocol::Resp3 => &[b"invalidate"],
-                Protocol::Resp2 if options.redirect.is_some() && receiver.is_subscribed() => {
-                    &[b"message", b"__redis__:invalidate"]
-                }
-                // The client would take a push for a reply.
-                Protocol::Resp2 => return,
-            };
-            reply.push(head.len() + 1);
-            head.iter().for_each(|word| reply.bulk(word));
-            let Some(keys) = keys else { return reply.null() };
-            reply.array(keys.len());
-            keys.iter().for_each(|key| reply.bulk(key));
-        });
+        push_invalidation(receiver, options.redirect.is_some(), keys);
     }
+}
+
+/// Appends an invalidation of some keys, or with `None` of all, in the form that the receiver understands.
+pub fn push_invalidation(receiver: &Inbox, is_redirected: bool, keys: Option<&[&[u8]]>) {
+    receiver.push(|reply| {
+        let head: &[&[u8]] = match reply.protocol() {
+            Protocol::Resp3 => &[b"invalidate"],
+            Protocol::Resp2 if is_redirected && receiver.is_subscribed() => &[b"message", b"__redis__:invalidate"],
+            // The client would take a push for a reply.
+            Protocol::Resp2 => return,
+        };
+        reply.push(head.len() + 1);
+        head.iter().for_each(|word| reply.bulk(word));
+        let Some(keys) = keys else { return reply.null() };
+        reply.array(keys.len());
+        keys.iter().for_each(|key| reply.bulk(key));
+    });
 }

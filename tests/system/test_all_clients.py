@@ -4,7 +4,7 @@ import hashlib
 from contextlib import ExitStack
 
 import pytest
-from harness import Client, ReplyError, info, wait_until
+from harness import Client, Disconnected, ReplyError, info, wait_until
 
 
 @pytest.fixture
@@ -132,3 +132,45 @@ def test_scripts_and_blocks_on_a_member_port_see_the_keys_of_its_node(nodes, mem
                 client.call("EVAL", *call)
         assert client.call("EVAL", clear, 0) == len(own)
     assert nodes[0].call("DBSIZE") == 0
+
+
+def next_keys(target):
+    """Skips the full invalidations that a change of leader causes."""
+    return wait_until("keys are invalidated", lambda: target.read()[-1])
+
+
+@pytest.mark.quiet
+def test_invalidations_are_redirected_to_another_node(nodes):
+    for greeting, mode in [(("SUBSCRIBE", "__redis__:invalidate"), ()), (("HELLO", 3), ("BCAST", "PREFIX", "redirect"))]:
+        with nodes[0].client() as tracking, nodes[1].client() as target:
+            number = target.pipeline([("CLIENT", "ID"), greeting])[0]
+            with pytest.raises(ReplyError, match="does not exist"):
+                tracking.call("CLIENT", "TRACKING", "ON", "REDIRECT", number + 10**6)
+            assert tracking.call("CLIENT", "GETREDIR") == -1
+            tracking.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON", *mode, "redirect", number)])
+            assert tracking.call("CLIENT", "GETREDIR") == number
+            for key in (b"redirect", b"redirect\r\n"):
+                tracking.call("GET", key)
+                nodes[2].call("SET", key, 1)
+                assert next_keys(target) == [key]
+            nodes[3].call("FLUSHALL")
+            assert target.read()[-1] is None
+            target.close()
+            wait_until("the target has left", lambda number=number: not nodes[1].call("CLIENT", "LIST", "ID", number))
+            nodes[3].call("FLUSHALL")
+            assert tracking.read() == [b"tracking-redir-broken", number]
+
+
+@pytest.mark.quiet
+def test_no_cache_outlives_a_broken_redirection(nodes):
+    with ExitStack() as stack:
+        pairs = [[stack.enter_context(nodes[at].client()) for at in pair] for pair in [(0, 1), (1, 0)]]
+        for tracking, target in pairs:
+            number = target.pipeline([("CLIENT", "ID"), ("HELLO", 3)])[0]
+            tracking.call("CLIENT", "TRACKING", "ON", "BCAST", "REDIRECT", number)
+        nodes[2].call("SET", "a", 1)
+        assert [next_keys(target) for _, target in pairs] == [[b"a"]] * 2
+        nodes[1].kill()
+        assert pairs[1][1].read() == [b"invalidate", None]
+        with pytest.raises(Disconnected):
+            pairs[0][0].read()

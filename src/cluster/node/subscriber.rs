@@ -24,6 +24,23 @@ pub enum ClientQuestion {
     MonitorLines,
     /// An encoded part of a search, or a request for one of its cursors.
     Search(Vec<u8>),
+    /// A client's ID. The answer is empty unless the node has that client.
+    HasClient(u64),
+    /// Is answered in the same way.
+    Redirected(Redirected),
+}
+
+/// Invalidations that a client has redirected to one of another node.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct Redirected {
+    /// The ID of the receiver.
+    pub target: u64,
+    /// Names the series of messages.
+    pub relay: u64,
+    /// In RESP3; none in a heartbeat.
+    pub pushes: Vec<u8>,
+    /// The redirection has ended.
+    pub is_last: bool,
 }
 
 /// Applies the metadata to the server. The controller calls it from a single task.

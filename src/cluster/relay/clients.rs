@@ -11,7 +11,8 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::codec;
 use crate::types::NodeId;
 
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long [`ask`] waits.
+pub const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers the other nodes.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscriber>) {

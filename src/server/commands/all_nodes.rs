@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::call::{Call, Executed, late_error, late_ok};
+use super::remote_redirect::deliver;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::subscriber::ClientQuestion;
 use crate::cluster::relay::clients::{ask, ask_all, live_peers};
@@ -103,6 +104,8 @@ impl Server {
                 names.iter().filter_map(|name| self.script_named(name)).map(|it| it.source.text.to_vec()).collect()
             }
             ClientQuestion::Search(message) => Vec::from_iter(crate::server::search::serve(&self, &message).await),
+            ClientQuestion::HasClient(id) => Vec::from_iter(self.clients.get(id).map(|_| Vec::new())),
+            ClientQuestion::Redirected(message) => Vec::from_iter(deliver(&self, message).map(|()| Vec::new())),
             ClientQuestion::BeginMonitor => {
                 self.monitor_for(node).feed.lock().clear();
                 Vec::new()

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::call::{CANNOT_READ, Call, DONE, Executed, late_ok};
+use super::remote_redirect::stand_in;
 use crate::clock;
 use crate::command::CommandError::{self, Static};
 use crate::command::error::SYNTAX;
@@ -57,9 +58,10 @@ fn parse(call: &Call<'_>) -> Result<(TrackingOptions, Vec<TrackingMode>), Comman
                 if options.redirect.is_some() {
                     return Err(Static("ERR A client can only redirect to a single other client"));
                 }
-                let client = u64::try_from(call.integer_at(index)?).ok().and_then(|id| call.server.clients.get(id));
-                let client = client.ok_or(Static("ERR The client ID you want redirect to does not exist"))?;
-                options.redirect = Some(Arc::clone(&client.inbox));
+                let local = |id| call.server.clients.get(id).map(|client| Arc::clone(&client.inbox));
+                let inbox =
+                    u64::try_from(call.integer_at(index)?).ok().and_then(|id| local(id).or_else(|| stand_in(call, id)));
+                options.redirect = Some(inbox.ok_or(Static("ERR The client ID you want redirect to does not exist"))?);
             }
             _ => return Err(SYNTAX),
         }

@@ -34,6 +34,7 @@ mod migrate;
 mod misc;
 mod persistence;
 mod pubsub;
+pub(super) mod remote_redirect;
 mod replication;
 mod restoring;
 pub(super) mod scripts;

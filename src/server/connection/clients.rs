@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
@@ -15,6 +16,7 @@ use crate::command::CommandSpec;
 use crate::limits::{ADMINISTRATORS_MAX, ADMINISTRATORS_UNKNOWN_MAX};
 use crate::pubsub::{Inbox, Subscription, Tracker, TrackingMode};
 use crate::shard::Mailbox;
+use crate::types::NodeId;
 
 /// Bytes that a watched key, a subscription or a tracked prefix is taken to cost.
 const NAME_BYTES: usize = 128;
@@ -89,6 +91,10 @@ pub struct Client {
     pub inbox: Arc<Inbox>,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Mutex<Option<Arc<Tracker>>>,
+    /// The client of another node that it has last named in REDIRECT, and that node.
+    pub(in crate::server) remote_target: Mutex<Option<(u64, NodeId)>>,
+    /// The relays that bring it invalidations from other nodes, each with the end of its lease.
+    pub(in crate::server) relays: Mutex<BTreeMap<u64, Instant>>,
     /// Its progress, after SYNC or PSYNC.
     pub replica: OnceLock<RedisReplica>,
     /// It is loading a backup (`RESTORING BEGIN`), and is never redirected.
@@ -172,6 +178,8 @@ impl Client {
             feed: Mutex::default(),
             inbox: Inbox::new(id, move || woken.poke()),
             tracker: Mutex::default(),
+            remote_target: Mutex::default(),
+            relays: Mutex::default(),
             replica: OnceLock::new(),
             restores: AtomicBool::new(false),
             killed: AtomicBool::new(false),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::dispatcher::{Dispatcher, Outcome, Prerequisite};
 use super::request::Request;
 use crate::command::{Handler, ServerCommand};
+use crate::server::commands::remote_redirect::{locate_target, named_target};
 
 impl Dispatcher<'_> {
     /// `None` if a request may run, or be queued, now.
@@ -18,6 +19,16 @@ impl Dispatcher<'_> {
 
     fn prerequisite(&self, request: &Request<'_>) -> Option<Prerequisite> {
         let Request { spec, args, .. } = *request;
+        if matches!(spec.handler, Handler::Server(ServerCommand::Client))
+            && let Some(target) = named_target(args).filter(|&id| self.server.clients.get(id).is_none())
+            && let Some(node) = self.server.whole_cluster(request.session)
+        {
+            let (server, client) = (Arc::clone(self.server), Arc::clone(&request.session.client));
+            return Some(Box::pin(async move {
+                locate_target(node, client, target).await;
+                server.driver.early_replies.outwait().await;
+            }));
+        }
         let names = match spec.handler {
             Handler::Server(command) if self.server.driver.early_replies.precede(command, args) => {
                 let server = Arc::clone(self.server);

@@ -1,0 +1,136 @@
+//! `CLIENT TRACKING … REDIRECT` to a client of another node, as happens behind a load balancer.
+//!
+//! The tracker writes to a stand-in for the target, and a task relays that. If a message may be lost, the tracker's node closes the
+//! tracking connection. Soon after, the target's node notices the silence and tells the target to drop its whole cache.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Notify;
+
+use super::call::Call;
+use crate::cluster::node::ClusterNode;
+use crate::cluster::node::subscriber::{ClientQuestion, Redirected};
+use crate::cluster::relay::clients::{TIMEOUT, ask, live_peers};
+use crate::pubsub::{Inbox, push_invalidation};
+use crate::resp::{Protocol, ReplyReader};
+use crate::server::Server;
+use crate::server::connection::clients::Client;
+use crate::types::NodeId;
+use crate::{clock, runtime};
+
+/// The longest time between two messages of a relay.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+/// After such a silence the tracking connection is closed, so it cannot refill the cache.
+const LEASE: Duration = HEARTBEAT.saturating_mul(2).saturating_add(TIMEOUT);
+
+/// The ID that a CLIENT command names as the target of invalidations.
+pub(in crate::server) fn named_target(args: &[&[u8]]) -> Option<u64> {
+    let mut options = args.get(3..).filter(|_| args[1].eq_ignore_ascii_case(b"TRACKING"))?.iter();
+    while let Some(option) = options.next() {
+        if option.eq_ignore_ascii_case(b"REDIRECT") {
+            return str::from_utf8(options.next()?).ok()?.parse().ok();
+        } else if option.eq_ignore_ascii_case(b"PREFIX") {
+            options.next();
+        }
+    }
+    None
+}
+
+/// Finds the node of a target, ahead of the command that names it.
+pub(in crate::server) async fn locate_target(node: Arc<ClusterNode>, client: Arc<Client>, target: u64) {
+    let (node, question) = (&node, &ClientQuestion::HasClient(target));
+    let has_it = |peer| async move { ask(node, peer, question).await?.pop().map(|_| (target, peer)) };
+    let answers = FuturesUnordered::from_iter(live_peers(node).into_iter().map(has_it));
+    let found = answers.filter_map(std::future::ready).next().await;
+    *client.remote_target.lock() = found;
+}
+
+/// A stand-in for a target that was [located](locate_target). It is relayed until it is dropped.
+pub(super) fn stand_in(call: &Call<'_>, target: u64) -> Option<Arc<Inbox>> {
+    let (node, client) = (call.server.whole_cluster(call.session)?, Arc::clone(&call.session.client));
+    let (_, peer) = client.remote_target.lock().filter(|(id, _)| *id == target)?;
+    let pushed = Arc::new(Notify::new());
+    let waking = Arc::clone(&pushed);
+    let inbox = Inbox::new(target, move || waking.notify_one());
+    inbox.set_protocol(Protocol::Resp3);
+    runtime::spawn(Relay { node, peer, target, client, inbox: Arc::clone(&inbox), pushed }.run());
+    Some(inbox)
+}
+
+struct Relay {
+    node: Arc<ClusterNode>,
+    peer: NodeId,
+    target: u64,
+    /// The one that tracks.
+    client: Arc<Client>,
+    inbox: Arc<Inbox>,
+    pushed: Arc<Notify>,
+}
+
+impl Relay {
+    fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.inbox) > 1
+    }
+
+    async fn run(self) {
+        if self.send_all().await.is_none() && self.is_in_use() {
+            tracing::warn!(
+                target_id = self.target,
+                "closing a tracking connection: its invalidations do not reach their target"
+            );
+            self.client.kill();
+        }
+    }
+
+    /// `None` if an invalidation may be lost.
+    async fn send_all(&self) -> Option<()> {
+        let relay = clock::entropy();
+        loop {
+            let (is_last, pushes) = (!self.is_in_use(), self.inbox.take().ok()?);
+            let had_pushes = !pushes.is_empty();
+            let message = ClientQuestion::Redirected(Redirected { target: self.target, relay, pushes, is_last });
+            let is_target_gone = ask(&self.node, self.peer, &message).await?.is_empty();
+            if is_target_gone || is_last {
+                self.inbox.close();
+                let tracker = self.client.tracker.lock().clone();
+                if let Some(tracker) = tracker.filter(|_| self.is_in_use() && (had_pushes || self.inbox.has_pushes())) {
+                    // It finds the stand-in closed, and tells its client.
+                    tracker.invalidate(None);
+                }
+                return Some(());
+            }
+            let _ = tokio::time::timeout(HEARTBEAT, self.pushed.notified()).await;
+        }
+    }
+}
+
+/// Delivers a message of a relay. `None` if its target is gone.
+pub(super) fn deliver(server: &Server, Redirected { target, relay, pushes, is_last }: Redirected) -> Option<()> {
+    let (client, mut pushes) = (server.clients.get(target)?, ReplyReader::new(&pushes));
+    while !pushes.rest().is_empty() {
+        let mut push = ReplyReader::new(pushes.raw());
+        let _head = (push.array(), push.bulk());
+        let keys = (!push.is_nil()).then(|| Vec::from_iter((0..push.array()).map(|_| push.bulk())));
+        push_invalidation(&client.inbox, true, keys.as_deref());
+    }
+    if is_last {
+        client.relays.lock().remove(&relay);
+    } else if client.relays.lock().insert(relay, clock::instant() + LEASE).is_none() {
+        runtime::spawn(watch_lease(Arc::clone(&client), relay));
+    }
+    Some(())
+}
+
+async fn watch_lease(client: Arc<Client>, relay: u64) {
+    loop {
+        let Some(until) = client.relays.lock().get(&relay).copied() else { return };
+        if until <= clock::instant() {
+            client.relays.lock().remove(&relay);
+            return push_invalidation(&client.inbox, true, None);
+        }
+        tokio::time::sleep_until(until.into()).await;
+    }
+}
