@@ -29,6 +29,12 @@ SCRIPTS = {
         local next = redis.call('HGET', 'job:' .. n, 'next') while next + 0 ~= n + 1 do end end return 1""",
     "both protocols": "local n = 0 for i = 1, 60 do redis.setresp(2 + i % 2) n = n + #redis.call('HGETALL', 'job:' .. i) end return n",
     "fails late": "for n = 1, 200 do redis.call('INCR', n == 150 and 'job:1' or 'counter:' .. n) end",
+    "renames": """for n = 1, ARGV[1] do redis.call('RENAME', 'job:' .. n, 'old:' .. n) end
+        local sum = 0 for n = 1, ARGV[1] do sum = sum + n * redis.call('HGET', 'old:' .. n, 'next') end return sum""",
+    "copies": "local n = 0 for i = 1, ARGV[1] + 9 do n = n + redis.call('COPY', 'old:' .. i, 'job:' .. i) end return n",
+    "deletes by pattern": """redis.call('SET', 'old:new', 1) redis.call('DEL', 'old:7') local cursor, n = '0', 0 repeat
+        local step = redis.call('SCAN', cursor, 'MATCH', 'old:*', 'COUNT', 2) cursor = step[1]
+        for _, key in ipairs(step[2]) do n = n + 2 * redis.call('DEL', key) - 1 end until cursor == '0' return n""",
     "empties a queue": """local n = 0 while true do
         local id = redis.call('LPOP', 'taken') if not id then return n end n = n + redis.call('DEL', 'job:' .. id) end""",
 }
@@ -52,7 +58,7 @@ def test_scripts_on_the_shards_of_other_nodes_answer_as_redis_does(cluster, serv
             ours, theirs = (it.pipeline([("EVAL", script, 0, COUNT)])[0] for it in (client, redis))
             assert str(ours) == str(theirs), name
             assert isinstance(ours, ReplyError) == (name == "fails late")
-            if name in ("fill", "independent reads", "each write follows a read", "empties a queue"):
+            if name in ("fill", "independent reads", "each write follows a read", "renames", "deletes by pattern", "empties a queue"):
                 assert 0 < stat(client, "remote_calls") - before < COUNT / 3, name
 
 
@@ -62,6 +68,12 @@ def test_a_script_clears_a_large_prefix(sharded):
         client.call("MSET", "kept", 1, *(word for number in range(50_000) for word in (f"page:{number}", 1)))
         assert client.call("EVAL", clear, 0, "page:*") == 50_000
         assert client.call("KEYS", "*") == [b"kept"]
+
+
+def test_a_page_of_scan_fits_into_unpack(server):
+    node = server({"shards": 4})
+    node.call("MSET", *(word for number in range(12_000) for word in (number, 1)))
+    assert 5000 <= node.call("EVAL", "return redis.call('DEL', unpack(redis.call('SCAN', 0, 'COUNT', 5000)[2]))", 0) < 5100
 
 
 def test_clients_wait_for_a_script_that_makes_progress(cluster):

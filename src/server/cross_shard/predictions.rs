@@ -89,7 +89,8 @@ fn hash_of(value: impl Hash) -> u64 {
 }
 
 fn bytes_of(outcome: &Outcome) -> usize {
-    size_of::<Outcome>() + reply_of(outcome).len()
+    let bytes = if let Outcome::Fetched(Some(value)) = outcome { &value.object } else { reply_of(outcome) };
+    size_of::<Outcome>() + bytes.len()
 }
 
 fn key_of(action: &Action) -> u64 {
@@ -159,7 +160,8 @@ impl Predictions {
             Action::Command { db, args } => {
                 (hash_of((db.0, args)), [hash_of((&args[0], args.get(2))), hash_of(&args[0])])
             }
-            Action::Fetch { .. } | Action::Put { .. } => (0, [0; 2]),
+            Action::Fetch { db, key } => (hash_of((db.0, key)), [1; 2]),
+            Action::Put { .. } => (0, [0; 2]),
         };
         let count = self.run.counts.entry(hash).or_default();
         let tag =
@@ -197,9 +199,12 @@ impl Predictions {
     pub(super) fn defer(&mut self, shard: ShardId, action: Action, tag: Tag, predicted: Option<Outcome>) {
         let Run { unsent, unchecked, batch, .. } = &mut self.run;
         batch.calls += 1;
-        if let (Action::Command { args, .. }, Some(outcome)) = (&action, &predicted) {
-            batch.bytes += args.iter().map(Vec::len).sum::<usize>() + bytes_of(outcome);
-        }
+        batch.bytes += predicted.as_ref().map_or(0, bytes_of);
+        batch.bytes += match &action {
+            Action::Command { args, .. } => args.iter().map(Vec::len).sum(),
+            Action::Fetch { key, .. } => key.len(),
+            Action::Put { key, object, .. } => key.len() + object.len(),
+        };
         unsent.entry(shard).or_default().push(action);
         unchecked.entry(shard).or_default().push((tag, predicted));
     }
@@ -232,7 +237,7 @@ impl Predictions {
     }
 
     fn learn(&mut self, tag: Tag, outcome: &Outcome) {
-        let kept = Some(outcome).filter(|it| matches!(it, Outcome::Replied { .. }) && bytes_of(it) <= REPLY_MAX_BYTES);
+        let kept = Some(outcome).filter(|it| bytes_of(it) <= REPLY_MAX_BYTES);
         if self.known_bytes > KNOWN_MAX_BYTES || self.known.get(&tag.exact).is_some_and(|it| it.as_ref() == kept) {
             return;
         }

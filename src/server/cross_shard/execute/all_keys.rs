@@ -3,7 +3,8 @@
 //! A walk goes by positions, which belong to keys alone. Every shard and the plain SCAN can go on at one.
 
 use super::parts::{Part, checked, kind_of};
-use super::{Command, Key, Scene, encoded, failed, is_error};
+use super::read_ahead::{ReadAhead, Walked};
+use super::{Command, Scene, encoded, failed, is_error};
 use crate::cluster::node::merge::{Merge, merge};
 use crate::command::Replacement;
 use crate::command::slot_walk::{Place, Step, step_start};
@@ -23,9 +24,6 @@ const FLUSH_STEP_KEYS: usize = 1024;
 /// Keys in one step of the search for a random key.
 const RANDOM_STEP_KEYS: usize = 32;
 
-/// The keys of a step, and the position at which the walk goes on.
-type Walked = (Vec<Vec<u8>>, Option<Position>);
-
 fn position_of(place: Place) -> Position {
     match place {
         Place::Position(position) => position,
@@ -37,6 +35,10 @@ fn position_of(place: Place) -> Position {
 /// The last value of an option among pairs of words and values.
 fn option<'a>(options: &[&'a [u8]], word: &[u8]) -> Option<&'a [u8]> {
     options.chunks(2).rfind(|pair| pair[0].eq_ignore_ascii_case(word)).and_then(|pair| pair.get(1).copied())
+}
+
+fn read_keys(mut reader: ReplyReader<'_>) -> impl Iterator<Item = Vec<u8>> {
+    (0..reader.array()).map(move |_| reader.bulk().to_vec())
 }
 
 fn write_keys(keys: &[Vec<u8>], reply: &mut Reply<'_>) {
@@ -67,10 +69,12 @@ impl Scene {
         if lacks_overlay {
             return Err(Stop::Retry);
         }
-        self.update_overlay().await?;
+        if spec.name == "SCAN" {
+            return self.scan(db, args).await;
+        }
+        self.update_overlay(0, None).await?;
         match spec.name {
             "KEYS" => self.keys(db, args).await,
-            "SCAN" => self.scan(db, args).await,
             "DBSIZE" => {
                 let stored: u64 = self.key_counts(db).await?.iter().sum();
                 let count = stored.saturating_add_signed(self.overlay.gain(db).unwrap_or(0));
@@ -115,13 +119,14 @@ impl Scene {
             let operation = Operation::Command { db, args: args.iter().map(|arg| arg.to_vec()).collect() };
             self.results.writes.extend(self.access.shards().into_iter().map(|(_, slot)| (slot, operation.clone())));
             self.overlay.replace(what);
+            self.read_ahead = None;
             self.has_replaced_databases = true;
         }
         Ok(replies.swap_remove(0))
     }
 
-    async fn update_overlay(&mut self) -> Result<(), Stop> {
-        let stale: Vec<Key> = self.overlay.take_stale().into_iter().collect();
+    async fn update_overlay(&mut self, from: Position, stop: Option<Position>) -> Result<(), Stop> {
+        let stale = self.overlay.take_stale(from, stop);
         let probes: Vec<Part> = stale.iter().map(|(db, key)| Part::type_of(*db, key)).collect();
         let replies = self.probe(probes).await?;
         for (key, reply) in stale.into_iter().zip(replies) {
@@ -144,21 +149,11 @@ impl Scene {
         replies.iter().map(|reply| checked(reply).map(|mut reader| reader.integer().unsigned_abs())).collect()
     }
 
-    /// Adds the keys of a shard's array that the run has not removed or replaced.
-    fn add_stored(&self, db: Db, mut reader: ReplyReader<'_>, keys: &mut Vec<Vec<u8>>) {
-        for _ in 0..reader.array() {
-            let key = reader.bulk();
-            if !self.overlay.hides(db, key) {
-                keys.push(key.to_vec());
-            }
-        }
-    }
-
     async fn keys(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
         let replies = self.ask_all(db, args).await?;
         let (mut keys, pattern) = (Vec::new(), Pattern::new(args[1], false));
         for reply in &replies {
-            self.add_stored(db, checked(reply)?, &mut keys);
+            keys.extend(read_keys(checked(reply)?).filter(|key| !self.overlay.hides(db, key)));
         }
         let added = self.overlay.added_from(db, 0).filter(|(_, key, _)| pattern.matches(key));
         keys.extend(added.map(|(_, key, _)| key.to_vec()));
@@ -181,9 +176,14 @@ impl Scene {
         }))
     }
 
-    /// One step of a walk with the options of SCAN. Each shard and the overlay visit about `count` keys, and the step ends where
-    /// the first of them has stopped.
-    async fn walk(&mut self, db: Db, from: Position, count: usize, options: &[&[u8]]) -> Result<Walked, Stop> {
+    /// One step through the stored keys, with the options of SCAN.
+    async fn walk_stored(&mut self, db: Db, from: Position, wanted: usize, options: &[&[u8]]) -> Result<Walked, Stop> {
+        let filter = (db, [&b"MATCH"[..], b"TYPE"].map(|word| option(options, word).map(<[u8]>::to_vec)));
+        let count = match self.read_ahead.as_ref().filter(|it| it.filter == filter) {
+            Some(ahead) if ahead.covers(from) => return Ok(ahead.step(from, wanted)),
+            Some(ahead) => ahead.count_for(from, wanted),
+            None => wanted,
+        };
         let (cursor, count_text) = (Place::Position(from).cursor().to_string(), count.to_string());
         let mut args = vec![b"SCAN".as_slice(), cursor.as_bytes()];
         args.extend_from_slice(options);
@@ -194,8 +194,18 @@ impl Scene {
             let mut reader = checked(reply)?;
             reader.array();
             stops.extend(parse_u64(reader.bulk()).and_then(Place::of).map(position_of));
-            self.add_stored(db, reader, &mut keys);
+            keys.extend(read_keys(reader));
         }
+        let ahead = ReadAhead::new(filter, from, count, (keys, stops.into_iter().min()));
+        Ok(self.read_ahead.insert(ahead).step(from, wanted))
+    }
+
+    /// The same with the run's writes. The stores and the overlay yield about `count` keys each, up to where the first has stopped.
+    async fn walk(&mut self, db: Db, from: Position, count: usize, options: &[&[u8]]) -> Result<Walked, Stop> {
+        let (mut keys, stop) = self.walk_stored(db, from, count, options).await?;
+        self.update_overlay(from, stop).await?;
+        keys.retain(|key| !self.overlay.hides(db, key));
+        let mut stops = Vec::from_iter(stop);
         let pattern = option(options, b"MATCH").filter(|&it| it != b"*").map(|it| Pattern::new(it, false));
         let (kind_name, mut last) = (option(options, b"TYPE"), None);
         for (visited, (at, key, kind)) in self.overlay.added_from(db, from).enumerate() {

@@ -16,6 +16,7 @@ mod narrowing;
 mod overlay;
 mod parts;
 mod plan;
+mod read_ahead;
 mod recipes;
 mod script;
 mod search;
@@ -44,6 +45,7 @@ use crate::types::{Db, Slot};
 use calls::Calls;
 use overlay::Overlay;
 use plan::{Direct, Plan};
+use read_ahead::ReadAhead;
 
 const REPLY_TOO_LONG: &str = "ERR the reply is longer than client-output-buffer-limit allows; nothing was written";
 
@@ -98,6 +100,7 @@ pub(super) struct Scene {
     /// Replacements and removals that the shards have not tried. Each goes ahead of the next action on its key.
     noted: BTreeMap<Key, Action>,
     overlay: Overlay,
+    read_ahead: Option<ReadAhead>,
     /// For each version of an index that was searched, the number of writes before that, and their documents.
     uncommitted: BTreeMap<(u64, usize), (usize, Uncommitted)>,
     fetched_bytes: u64,
@@ -122,6 +125,7 @@ impl Scene {
             has_replaced_databases: false,
             noted: BTreeMap::new(),
             overlay: Overlay::default(),
+            read_ahead: None,
             uncommitted: BTreeMap::new(),
             fetched_bytes: 0,
             written_bytes: 0,
@@ -141,6 +145,8 @@ impl Scene {
         self.renamed_copy_max_bytes = member.migrated.as_ref().map(|_| copy_max_bytes);
         self.caller.clone_from(&member.caller);
         self.access.begin_request();
+        // Another client may see other shards.
+        self.read_ahead = None;
         self.set_client(client);
         let mut out = Vec::new();
         if request.is_transaction {

@@ -20,7 +20,7 @@ struct Kinds {
 pub(super) struct Overlay {
     written: BTreeMap<Key, Kinds>,
     /// Keys that were written since their current kind was learned.
-    stale: BTreeSet<Key>,
+    stale: BTreeSet<(Position, Key)>,
     /// Keys that exist now and are not stored with that kind, in the order of SCAN.
     added: BTreeMap<(Db, Position, Vec<u8>), Kind>,
     /// How many keys each database has gained.
@@ -42,12 +42,16 @@ impl Overlay {
     }
 
     pub(super) fn note_write(&mut self, key: Key) {
-        self.stale.insert(key);
+        self.stale.insert((position(&key.1), key));
     }
 
-    /// The keys whose current kind must be [told](Self::learn_current) before the overlay is read.
-    pub(super) fn take_stale(&mut self) -> BTreeSet<Key> {
-        std::mem::take(&mut self.stale)
+    /// The keys whose current kind must be [told](Self::learn_current) before the overlay is read between two positions.
+    pub(super) fn take_stale(&mut self, from: Position, stop: Option<Position>) -> Vec<Key> {
+        let before = |at| (at, (Db(0), Vec::new()));
+        self.stale
+            .extract_if(before(from)..before(stop.unwrap_or(Position::MAX)), |_| true)
+            .map(|(_, key)| key)
+            .collect()
     }
 
     pub(super) fn learn_current(&mut self, key: Key, kind: Option<Kind>) {

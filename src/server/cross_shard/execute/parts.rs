@@ -154,13 +154,14 @@ impl Scene {
         &mut self,
         keys: &[Key],
         mut probes: Vec<Part>,
+        may_predict: bool,
     ) -> Result<(Vec<Option<Value>>, Vec<Vec<u8>>), Stop> {
         for key in keys {
             let action = Action::Fetch { db: key.0, key: key.1.clone() };
             probes.push(Part { slot: slot_of(&key.1), action, keys: smallvec![key.clone()], written: 0 });
         }
         let (mut values, mut replies) = (Vec::with_capacity(keys.len()), Vec::new());
-        for outcome in self.send(probes, false).await? {
+        for outcome in self.send(probes, may_predict).await? {
             match outcome {
                 Outcome::Fetched(value) => {
                     self.fetched_bytes += value.as_ref().map_or(0, |value| value.object.len() as u64);

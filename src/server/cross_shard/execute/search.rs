@@ -62,7 +62,7 @@ impl Scene {
             own.remove(&key.1);
             documents.extend((kind_of(&reply)? == Some(own.kind())).then_some(key));
         }
-        let (values, _) = self.fetch(&documents, Vec::new()).await?;
+        let (values, _) = self.fetch(&documents, Vec::new(), false).await?;
         let (encoding, time) = (self.server.settings.encoding(), self.access.time());
         let found = documents.iter().zip(values).filter_map(|(key, value)| Some((&key.1[..], value?)));
         block_in_place(|| own.add(found, &encoding, time)).map_err(failed)?;

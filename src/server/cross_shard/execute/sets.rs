@@ -116,7 +116,7 @@ impl Scene {
             let kept = Some(found(&members, &reply)?).filter(|kept| !kept.is_empty()).ok_or(Stop::Retry)?;
             (members, Some(value_of(&collection(kind, kept), None)))
         } else if others.iter().any(|it| is_large(it, base_count)) {
-            let value = self.fetch(&[(db, base.to_vec())], Vec::new()).await?.0.swap_remove(0);
+            let value = self.fetch(&[(db, base.to_vec())], Vec::new(), false).await?.0.swap_remove(0);
             match value.as_ref().map(|it| Object::decode(&it.object)).transpose().map_err(failed)? {
                 Some(Object::Set(members)) => (members, value),
                 Some(Object::Zset(members)) => (members.into_iter().map(|(member, _)| member).collect(), value),
