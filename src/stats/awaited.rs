@@ -18,13 +18,18 @@ const LIFETIME_MS: i64 = 12_000;
 const RENEWAL_MS: i64 = 4_000;
 
 /// Stands for a key in any database. It crosses the bus.
-#[derive(Clone, Copy, Encode, Decode)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct KeyHash(u16);
 
 impl KeyHash {
     /// Hashes the whole key, also one with a hash tag.
     pub fn of(key: &[u8]) -> Self {
         Self(crc16(key))
+    }
+
+    /// Stand for the key's left and right end. One is awaited if a push there must be popped before anything follows it.
+    pub fn ends(self) -> [Self; 2] {
+        [Self(self.0 ^ 0x5555), Self(self.0 ^ 0xaaaa)]
     }
 }
 

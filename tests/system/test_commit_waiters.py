@@ -3,7 +3,7 @@
 from contextlib import ExitStack
 
 import pytest
-from harness import ENGINES, info
+from harness import ENGINES, HOST, info, wait_until
 from test_order import KEYS, block
 
 SPREAD = [("INCR", key) for key in KEYS]
@@ -29,6 +29,7 @@ def test_no_later_request_finds_the_element(sharded):
         [script("RPUSH", "a", "x"), script("LLEN", "a")],
         [script("RPUSH", "a", "x"), script("DEL", "a")],
         [("RPUSH", "b", "x"), ("RENAME", "b", "a"), script("DEL", "a")],
+        [("RPUSH", "b", "x"), ("RPUSH", "c", "y"), ("RENAME", "b", "a"), ("RENAME", "c", "a"), ("DEL", "a"), ("DEL", "a")],
         [("RPUSH", "b", "x"), ("RPOPLPUSH", "b", "a"), ("DEL", "a", "b")],
     ]
     with ExitStack() as stack:
@@ -65,3 +66,14 @@ def test_a_waiter_that_gets_nothing_does_not_cost_each_script_a_transaction(serv
         producer.pipeline([script("RPUSH", "a", 1), script(*second)] * 400)
         assert producer.call("GET", KEYS[0]) == b"800"
         assert 0 < int(info(producer, "stats")["cross_shard_commits"]) < 300
+
+
+def test_a_redis_replica_gets_the_pop_inside_the_whole_transaction(server):
+    node = server({"shards": 4})
+    with ExitStack() as stack, node.client() as producer, server(kind="redis8").client() as replica:
+        replica.call("REPLICAOF", HOST, node.port)
+        wait_until("the copy", lambda: info(replica, "replication")["master_link_status"] == "up")
+        block(node, stack, "BLPOP a 0")
+        producer.pipeline([("RPUSH", "a", 1), *SPREAD, ("RPUSH", "a", 2)])
+        wait_until("the replica follows", lambda: replica.call("LRANGE", "a", 0, -1) == [b"2"])
+        assert b"cmdstat_exec:calls=1," in replica.call("INFO", "commandstats")

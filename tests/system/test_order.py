@@ -173,6 +173,23 @@ def test_nothing_gets_an_entry_before_a_consumer_that_waits_for_several_slots(sh
 
 
 @pytest.mark.quiet
+def test_a_waiter_on_several_slots_has_popped_before_the_next_command_could_tell(sharded):
+    cases = [
+        ("BRPOPLPUSH a b 0", "LPUSH a x; LLEN b", b"x"),
+        ("BLMOVE c b LEFT LEFT 0", "MULTI; RPUSH c x; DEL b; EXEC; LLEN b", b"x"),
+        ("BLPOP b left 0", "LPUSH left x; LPUSH left y", [b"left", b"x"]),
+        ("BLMPOP 0 2 b right RIGHT", "RPUSH right x; RPUSH right y", [b"right", [b"x"]]),
+        ("BZPOPMIN b z 0", "ZADD z 2 x; ZADD z 1 y", [b"z", b"x", b"2"]),
+    ]
+    with ExitStack() as stack, sharded[1].client() as producer:
+        for send in (producer.pipeline, lambda commands: [producer.call(*it) for it in commands]):
+            for waiting, commands, popped in cases:
+                waiter = block(sharded[0], stack, waiting)
+                assert (send([it.split() for it in commands.split(";")])[-1], waiter.read()) == (1, popped), waiting
+                producer.call("FLUSHALL")
+
+
+@pytest.mark.quiet
 def test_each_waiter_gets_its_turn_in_one_pipeline(sharded):
     with ExitStack() as stack, sharded[1].client() as producer:
         waiters = [block(node, stack, command) for command in ("BLPOP a 0", "BLPOP b a 0") for node in sharded]

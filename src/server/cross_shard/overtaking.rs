@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::attempt::Attempt;
 use super::routes::brief;
-use crate::shard::locks::{Call, Operation, Response};
+use crate::command::{Access, keys_of};
+use crate::shard::locks::{Call, Command, Operation, Response};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ShardId, Slot};
 
@@ -15,6 +16,13 @@ use crate::types::{Db, ShardId, Slot};
 pub(super) const DEFERRALS_MAX: u8 = 8;
 
 type Key = (Db, Vec<u8>);
+
+/// Whether a write leaves the elements that its destination has.
+fn appends(write: &Operation) -> bool {
+    let Operation::Command { db, args } = write else { return false };
+    let keys = Command::parse(*db, args).and_then(|it| keys_of(it.spec, &it.args).ok()).unwrap_or_default();
+    !keys.iter().any(|(_, access)| matches!(access, Access::Overwrite | Access::Create))
+}
 
 /// The pushes of one run, and the requests that follow them.
 #[derive(Default)]
@@ -37,11 +45,20 @@ impl Overtaking {
     }
 
     pub(super) fn end_request(&mut self, position: usize, writes: &[(Slot, Operation)]) {
-        self.pushed
-            .extend(writes.iter().flat_map(|(_, write)| write.pushed_keys()).map(|(db, key)| (db, key.to_vec())));
+        let mut replaced = Vec::new();
+        for (_, write) in writes {
+            for (db, key) in write.pushed_keys() {
+                if appends(write) {
+                    self.pushed.insert((db, key.to_vec()));
+                } else {
+                    replaced.push((db, key.to_vec()));
+                }
+            }
+        }
         for key in self.used.drain(..).filter(|key| !self.pushed.contains(key)) {
             self.first_users.entry(key).or_insert(position);
         }
+        self.pushed.extend(replaced);
     }
 
     /// The position of the first request that overtakes somebody; never 0. A leader that cannot answer has no blocked clients.

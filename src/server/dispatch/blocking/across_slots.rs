@@ -11,7 +11,7 @@ use std::time::Instant;
 use futures_util::future::join_all;
 
 use super::command::BlockingCommand;
-use super::polling::{poll, probe_owner, turn_of};
+use super::polling::{note_awaited, poll, probe_owner, turn_of};
 use super::queues::Place;
 use super::{Blocking, End};
 use crate::clock;
@@ -118,6 +118,7 @@ impl Blocking {
                 return End::TimedOut;
             }
             is_first = false;
+            place.ends().into_iter().for_each(|end| note_awaited(server, end));
             for topic in place.rest(is_deferred) {
                 runtime::spawn(poll(Arc::clone(server), topic));
             }

@@ -90,9 +90,28 @@ impl BlockingCommand {
                 Kind::Zset => vec![b"BZPOPMIN".to_vec(), key, b"0".to_vec()],
                 _ => vec![b"BLPOP".to_vec(), key, b"0".to_vec()],
             };
-            Arc::new(Topic { name: Arc::new((db, args)), spec, slot: self.slot(position), key: hash })
+            Arc::new(Topic {
+                name: Arc::new((db, args)),
+                spec,
+                slot: self.slot(position),
+                key: hash,
+                ends: self.awaited_ends(hash),
+            })
         };
         (0..self.key_count).map(topic).collect()
+    }
+
+    /// A second push at the end that it pops from would change its element. A move also shows at its destination.
+    fn awaited_ends(&self, key: KeyHash) -> Vec<KeyHash> {
+        let [left, right] = key.ends();
+        let direction = self.step.args.get(self.keys_at + self.key_count);
+        match self.step.spec.name {
+            _ if self.kind == Kind::Stream => Vec::new(),
+            "BLMPOP" if direction.is_some_and(|it| it.eq_ignore_ascii_case(b"RIGHT")) => vec![right],
+            "BRPOP" => vec![right],
+            "BLPOP" | "BLMPOP" => vec![left],
+            _ => vec![left, right],
+        }
     }
 
     /// The arguments of a read of streams up to its keys, without those that differ between competing clients.

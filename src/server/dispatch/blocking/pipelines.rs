@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 
 use super::polling::probe_owner;
-use crate::command::{CommandSpec, Flags, keys_of};
+use crate::command::{CommandSpec, Flags, Group, keys_of};
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::Dispatcher;
 use crate::server::dispatch::request::Request;
-use crate::shard::{Finding, Probe, Turn, arrival_order, pushed_keys};
+use crate::shard::{Finding, Probe, Turn, arrival_order, pushed_keys, sees_elements};
 use crate::stats::awaited::KeyHash;
 use crate::types::Db;
 use crate::types::slot::slot_of;
@@ -28,6 +28,8 @@ type Key = (Db, Vec<u8>);
 pub(in crate::server::dispatch) struct Pushes {
     /// Those of the pending batches.
     pending: BTreeSet<Key>,
+    /// One of them is at an [awaited end](KeyHash::ends).
+    is_urgent: bool,
     is_interrupted: bool,
     /// The place of the first interruption among the waiters.
     since: Option<u64>,
@@ -41,9 +43,9 @@ impl Pushes {
         known.is_none_or(|(&(first, times), since)| first < since && times < FUTILE_MAX)
     }
 
-    /// Follows the execution of the batches. If the pipeline was interrupted, it waits for the pops.
+    /// Follows the execution of the batches. If the pipeline was interrupted, or a push is urgent, it waits for the pops.
     pub(in crate::server::dispatch) async fn outwait(&mut self, server: &Server) {
-        if !std::mem::take(&mut self.is_interrupted) {
+        if !(std::mem::take(&mut self.is_interrupted) | std::mem::take(&mut self.is_urgent)) {
             return self.pending.clear();
         }
         if self.first_waiters.len() >= KEYS_MAX {
@@ -72,18 +74,29 @@ impl Dispatcher<'_> {
     fn follows_push(&self, request: &mut Request<'_>) -> bool {
         let (db, is_first, pushes) = (request.session.db, request.batches.is_empty(), &mut request.batches.pushes);
         let pending = pushes.as_ref().map(|it| &it.pending).filter(|it| !it.is_empty() && !is_first);
+        let is_behind_urgent = pushes.as_ref().is_some_and(|it| it.is_urgent);
+        let is_awaited = |key| self.server.counters.awaited.has(key, self.now);
         let (mut follows, mut own) = (false, Vec::new());
         let mut examine = |spec: &CommandSpec, args: &[&[u8]]| {
-            follows |= pending.is_some() && (spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys());
-            // A producer's pushes would otherwise go at the pace of its idle workers.
-            let pending = pending.filter(|_| !matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD" | "XADD"));
-            let is_awaited = |key: &[u8]| self.server.counters.awaited.has(KeyHash::of(key), self.now);
+            let is_urgent = |key: &[u8]| match (spec.name, KeyHash::of(key).ends().map(is_awaited)) {
+                ("LPUSH", [left, _]) => left,
+                ("RPUSH", [_, right]) => right,
+                (_, [left, right]) => left && right,
+            };
             if let Some(pending) = pending {
+                follows |= spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys();
+                follows |= is_behind_urgent && spec.group == Group::List && sees_elements(spec);
+                // The producer of a queue would otherwise go at the pace of its idle workers.
+                let is_push = matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD" | "XADD");
                 let mut keys = keys_of(spec, args).unwrap_or_default().into_iter().map(|(at, _)| args[at]);
-                follows |= keys.any(|key| is_awaited(key) && pending.contains(&(db, key.to_vec())));
+                follows |= keys.any(|key| {
+                    is_awaited(KeyHash::of(key))
+                        && (!is_push || is_urgent(key))
+                        && pending.contains(&(db, key.to_vec()))
+                });
             }
-            let pushed = pushed_keys(spec, db, args).into_iter().filter(|(_, key)| is_awaited(key));
-            own.extend(pushed.map(|(db, key)| (db, key.to_vec())));
+            let pushed = pushed_keys(spec, db, args).into_iter().filter(|(_, key)| is_awaited(KeyHash::of(key)));
+            own.extend(pushed.map(|(db, key)| ((db, key.to_vec()), is_urgent(key))));
         };
         match &request.session.transaction {
             Some(block) => block.commands.iter().for_each(|queued| examine(queued.spec, &queued.borrowed())),
@@ -92,8 +105,9 @@ impl Dispatcher<'_> {
         if follows || (!own.is_empty() && self.server.keeps_order(request.session)) {
             let pushes = pushes.get_or_insert_default();
             pushes.is_interrupted = follows;
-            own.retain(|key| !follows && pushes.may_serve(key));
-            pushes.pending.extend(own);
+            own.retain(|(key, _)| !follows && pushes.may_serve(key));
+            pushes.is_urgent |= own.iter().any(|&(_, is_urgent)| is_urgent);
+            pushes.pending.extend(own.into_iter().map(|(key, _)| key));
         }
         follows
     }

@@ -29,6 +29,8 @@ pub(super) struct Topic {
     pub(super) spec: &'static CommandSpec,
     pub(super) slot: Slot,
     pub(super) key: KeyHash,
+    /// The [ends](KeyHash::ends) that this client awaits.
+    pub(super) ends: Vec<KeyHash>,
 }
 
 type Name = Arc<(Db, Vec<Vec<u8>>)>;
@@ -60,6 +62,8 @@ struct Queue {
     /// Tells the poller that a member has left or waits again.
     settled: Arc<Notify>,
     has_poller: bool,
+    /// Those of all who have waited in it.
+    ends: BTreeSet<KeyHash>,
 }
 
 #[derive(Default)]
@@ -91,6 +95,11 @@ impl WaitQueues {
         };
         state.members.insert(order, member);
         Place { queues: self, order, wake }
+    }
+
+    /// The ends of a topic's key that are awaited.
+    pub(super) fn ends(&self, topic: &Topic) -> BTreeSet<KeyHash> {
+        self.0.lock().queues.get(&topic.name).map(|queue| queue.ends.clone()).unwrap_or_default()
     }
 
     /// Number of queues.
@@ -180,6 +189,7 @@ impl Place<'_> {
         for topic in &member.topics {
             let Some(queue) = queues.get_mut(&topic.name) else { continue };
             queue.waiters.insert(self.order);
+            queue.ends.extend(&topic.ends);
             if std::mem::replace(&mut queue.has_poller, true) {
                 queue.settled.notify_one();
             } else {
@@ -187,6 +197,11 @@ impl Place<'_> {
             }
         }
         unpolled
+    }
+
+    /// The ends that it awaits.
+    pub(super) fn ends(&self) -> Vec<KeyHash> {
+        self.queues.0.lock().members[&self.order].topics.iter().flat_map(|topic| &topic.ends).copied().collect()
     }
 
     /// Waits for its turn. Returns the position of the key that has something.
