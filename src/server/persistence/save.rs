@@ -313,7 +313,11 @@ impl Server {
             let router = self.router();
             let is_wanted = |id| only.is_none_or(|only| only.contains(&id));
             let wanted = Vec::from_iter(router.targets().iter().map(|target| is_wanted(target.id())));
-            let incomplete = || io::Error::other("this node does not have a complete replica of every shard");
+            let incomplete = || {
+                io::Error::other(
+                    "this node does not have a complete replica of every shard; use a node that does, the member ports, or `kvorum export`",
+                )
+            };
             let mut all = self.complete_replicas(&router).await.ok().ok_or_else(incomplete)?;
             all.retain(|shard| is_wanted(shard.id()));
             if all.len() < wanted.iter().filter(|&&it| it).count() {
