@@ -174,3 +174,9 @@ def test_no_cache_outlives_a_broken_redirection(nodes):
         assert pairs[1][1].read() == [b"invalidate", None]
         with pytest.raises(Disconnected):
             pairs[0][0].read()
+
+
+def test_a_restarted_node_gives_no_id_a_second_time(nodes):
+    before = nodes[0].call("CLIENT", "ID")
+    nodes[0].kill()
+    assert abs(nodes[0].start().call("CLIENT", "ID") - before) > 10_000

@@ -24,9 +24,7 @@ pub enum ClientQuestion {
     MonitorLines,
     /// An encoded part of a search, or a request for one of its cursors.
     Search(Vec<u8>),
-    /// A client's ID. The answer is empty unless the node has that client.
-    HasClient(u64),
-    /// Is answered in the same way.
+    /// The answer is empty unless the node has the target.
     Redirected(Redirected),
 }
 

@@ -104,7 +104,6 @@ impl Server {
                 names.iter().filter_map(|name| self.script_named(name)).map(|it| it.source.text.to_vec()).collect()
             }
             ClientQuestion::Search(message) => Vec::from_iter(crate::server::search::serve(&self, &message).await),
-            ClientQuestion::HasClient(id) => Vec::from_iter(self.clients.get(id).map(|_| Vec::new())),
             ClientQuestion::Redirected(message) => Vec::from_iter(deliver(&self, message).map(|()| Vec::new())),
             ClientQuestion::BeginMonitor => {
                 self.monitor_for(node).feed.lock().clear();

@@ -39,24 +39,25 @@ pub(in crate::server) fn named_target(args: &[&[u8]]) -> Option<u64> {
     None
 }
 
-/// Finds the node of a target, ahead of the command that names it.
+/// Finds the node of a target and begins its lease, ahead of the command that names it.
 pub(in crate::server) async fn locate_target(node: Arc<ClusterNode>, client: Arc<Client>, target: u64) {
-    let (node, question) = (&node, &ClientQuestion::HasClient(target));
-    let has_it = |peer| async move { ask(node, peer, question).await?.pop().map(|_| (target, peer)) };
+    let (node, relay) = (&node, clock::entropy());
+    let question = &ClientQuestion::Redirected(Redirected { target, relay, pushes: Vec::new(), is_last: false });
+    let has_it = |peer| async move { ask(node, peer, question).await?.pop().map(|_| (target, (peer, relay))) };
     let answers = FuturesUnordered::from_iter(live_peers(node).into_iter().map(has_it));
     let found = answers.filter_map(std::future::ready).next().await;
-    *client.remote_target.lock() = found;
+    client.remote_targets.lock().extend(found);
 }
 
 /// A stand-in for a target that was [located](locate_target). It is relayed until it is dropped.
 pub(super) fn stand_in(call: &Call<'_>, target: u64) -> Option<Arc<Inbox>> {
     let (node, client) = (call.server.whole_cluster(call.session)?, Arc::clone(&call.session.client));
-    let (_, peer) = client.remote_target.lock().filter(|(id, _)| *id == target)?;
+    let (peer, relay) = *client.remote_targets.lock().get(&target)?;
     let pushed = Arc::new(Notify::new());
     let waking = Arc::clone(&pushed);
     let inbox = Inbox::new(target, move || waking.notify_one());
     inbox.set_protocol(Protocol::Resp3);
-    runtime::spawn(Relay { node, peer, target, client, inbox: Arc::clone(&inbox), pushed }.run());
+    runtime::spawn(Relay { node, peer, target, client, inbox: Arc::clone(&inbox), pushed }.run(relay));
     Some(inbox)
 }
 
@@ -75,8 +76,8 @@ impl Relay {
         Arc::strong_count(&self.inbox) > 1
     }
 
-    async fn run(self) {
-        if self.send_all().await.is_none() && self.is_in_use() {
+    async fn run(self, relay: u64) {
+        if self.send_all(relay).await.is_none() && self.is_in_use() {
             tracing::warn!(
                 target_id = self.target,
                 "closing a tracking connection: its invalidations do not reach their target"
@@ -86,8 +87,7 @@ impl Relay {
     }
 
     /// `None` if an invalidation may be lost.
-    async fn send_all(&self) -> Option<()> {
-        let relay = clock::entropy();
+    async fn send_all(&self, relay: u64) -> Option<()> {
         loop {
             let (is_last, pushes) = (!self.is_in_use(), self.inbox.take().ok()?);
             let had_pushes = !pushes.is_empty();

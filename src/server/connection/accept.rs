@@ -95,8 +95,9 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer:
         (Peer::Tcp(peer), local)
     };
     let fd = std::os::fd::AsRawFd::as_raw_fd(stream.tcp());
-    // Each node counts from a random number of its own. With 46 bits, an ID survives a double and Lua's `tostring`.
-    let first_id = server.cluster.as_ref().map_or(0, |node| node.number.0 >> (u64::BITS - 46));
+    // Each process counts from a random number of its own. With 46 bits, an ID survives a double and Lua's `tostring`.
+    static FIRST_ID: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| clock::entropy() >> (u64::BITS - 46));
+    let first_id = if server.cluster.is_some() { *FIRST_ID } else { 0 };
     let client = Client::new(first_id + server.clients.next_id(), peer, local, fd, clock::now().0, !password_required);
     let clients_max = server.limits.clients_max.load(Ordering::Relaxed);
     if server.clients.insert(Arc::clone(&client), clients_max)

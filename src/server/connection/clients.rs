@@ -91,8 +91,8 @@ pub struct Client {
     pub inbox: Arc<Inbox>,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Mutex<Option<Arc<Tracker>>>,
-    /// The client of another node that it has last named in REDIRECT, and that node.
-    pub(in crate::server) remote_target: Mutex<Option<(u64, NodeId)>>,
+    /// The clients of other nodes that its command or block names in REDIRECT, each with its node and relay.
+    pub(in crate::server) remote_targets: Mutex<BTreeMap<u64, (NodeId, u64)>>,
     /// The relays that bring it invalidations from other nodes, each with the end of its lease.
     pub(in crate::server) relays: Mutex<BTreeMap<u64, Instant>>,
     /// Its progress, after SYNC or PSYNC.
@@ -178,7 +178,7 @@ impl Client {
             feed: Mutex::default(),
             inbox: Inbox::new(id, move || woken.poke()),
             tracker: Mutex::default(),
-            remote_target: Mutex::default(),
+            remote_targets: Mutex::default(),
             relays: Mutex::default(),
             replica: OnceLock::new(),
             restores: AtomicBool::new(false),

@@ -24,6 +24,7 @@ impl Dispatcher<'_> {
             && let Some(node) = self.server.whole_cluster(request.session)
         {
             let (server, client) = (Arc::clone(self.server), Arc::clone(&request.session.client));
+            client.remote_targets.lock().retain(|&id, _| id != target && request.session.transaction.is_some());
             return Some(Box::pin(async move {
                 locate_target(node, client, target).await;
                 server.driver.early_replies.outwait().await;
