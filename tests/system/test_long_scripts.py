@@ -70,6 +70,14 @@ def test_a_script_clears_a_large_prefix(sharded):
         assert client.call("KEYS", "*") == [b"kept"]
 
 
+def test_a_loop_that_adds_to_a_union_is_not_rerun_for_each_turn(cluster):
+    script = """for n = 1, 40 do redis.call('SADD', n, n)
+        for _, key in ipairs(KEYS) do redis.call('SUNIONSTORE', key, key, n) end end return redis.call('SCARD', KEYS[1])"""
+    with cluster(nodes=4, shards=4, replicas=1).nodes[0].client() as client:
+        assert client.call("EVAL", script, 4, *"abcd") == 40
+        assert stat(client, "reruns") < 8
+
+
 def test_a_page_of_scan_fits_into_unpack(server):
     node = server({"shards": 4})
     node.call("MSET", *(word for number in range(12_000) for word in (number, 1)))

@@ -191,6 +191,7 @@ impl Scene {
             }
         };
         self.results.overtaking.note_use(&(db, key.clone()));
+        self.replaced.insert((db, key.clone()));
         self.noted.insert((db, key.clone()), action);
         self.add_write(slot_of(&key), vec![(db, key)], operation, true)
     }

@@ -170,7 +170,8 @@ impl Scene {
             return Err(Stop::NeedsLocks);
         }
         let usage = Part::of_key(db, &[b"MEMORY", b"USAGE", args[1], b"SAMPLES", b"256"], args[1], false);
-        let replies = self.probe_or_predict(vec![usage]).await?;
+        let is_replaced = self.replaced.contains(&(db, args[1].to_vec()));
+        let (_, replies) = self.fetch(&[], vec![usage], !is_replaced).await?;
         let mut reply = checked(&replies[0])?;
         let bytes = if reply.is_nil() { 0 } else { reply.integer().unsigned_abs() };
         let apart = Apart { source: slot_of(args[1]), destination: slot_of(args[2]), bytes };
@@ -209,7 +210,8 @@ impl Scene {
     /// Adds the values of some keys, and empty strings that stand in for others.
     async fn load(&mut self, whole: Vec<Key>, stand_ins: Vec<Key>, values: &mut Values) -> Result<(), Stop> {
         let probes: Vec<Part> = stand_ins.iter().map(|(db, key)| Part::read(*db, &[b"PEXPIRETIME", key])).collect();
-        let (fetched, replies) = self.fetch(&whole, probes, true).await?;
+        let may_predict = !whole.iter().any(|key| self.replaced.contains(key));
+        let (fetched, replies) = self.fetch(&whole, probes, may_predict).await?;
         values.extend(whole.into_iter().zip(fetched));
         for (key, reply) in stand_ins.into_iter().zip(replies) {
             const ABSENT: i64 = -2;
