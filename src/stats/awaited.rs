@@ -31,6 +31,11 @@ impl KeyHash {
     pub fn ends(self) -> [Self; 2] {
         [Self(self.0 ^ 0x5555), Self(self.0 ^ 0xaaaa)]
     }
+
+    /// Is awaited if a client moves the key's elements to another list.
+    pub fn moved(self) -> Self {
+        Self(!self.0)
+    }
 }
 
 /// Until when each key counts as awaited.

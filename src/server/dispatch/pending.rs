@@ -121,7 +121,7 @@ impl PendingBatches {
     /// Notes that all requests so far have been executed.
     #[inline]
     pub fn end_pipeline(&mut self) {
-        self.pushes = None;
+        self.pushes.take_if(|pushes| pushes.end_pipeline());
     }
 
     /// Whether there is nothing to submit.
@@ -343,12 +343,19 @@ impl PendingBatches {
     }
 
     /// Submits all batches and appends their replies, in the order of the requests, to `out`. The client's mailbox then
-    /// has the work of the batch that took longest. Without any batch, it waits for the messages of earlier scripts.
+    /// has the work of the batch that took longest. Without any batch, it waits for the messages of earlier scripts,
+    /// and for the pops behind earlier pushes.
     pub async fn execute(&mut self, how: &How<'_>, out: &mut ReplyBuffer) {
-        if let Some(node) = how.cluster {
-            if self.is_empty() {
-                return self.last_publisher.before_publish(node).await;
+        if self.is_empty() {
+            if let Some(node) = how.cluster {
+                self.last_publisher.before_publish(node).await;
             }
+            if let Some(pushes) = &mut self.pushes {
+                Box::pin(pushes.outwait(how.server)).await;
+            }
+            return;
+        }
+        if let Some(node) = how.cluster {
             for part in &self.parts[..self.active] {
                 self.last_publisher.before_batch(node, &part.batch).await;
             }

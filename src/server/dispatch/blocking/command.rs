@@ -104,13 +104,17 @@ impl BlockingCommand {
     /// A second push at the end that it pops from would change its element. A move also shows at its destination.
     fn awaited_ends(&self, key: KeyHash) -> Vec<KeyHash> {
         let [left, right] = key.ends();
-        let direction = self.step.args.get(self.keys_at + self.key_count);
+        let end_at = |at: usize| {
+            if self.step.args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(b"RIGHT")) { right } else { left }
+        };
         match self.step.spec.name {
-            _ if self.kind == Kind::Stream => Vec::new(),
-            "BLMPOP" if direction.is_some_and(|it| it.eq_ignore_ascii_case(b"RIGHT")) => vec![right],
+            "BLPOP" => vec![left],
             "BRPOP" => vec![right],
-            "BLPOP" | "BLMPOP" => vec![left],
-            _ => vec![left, right],
+            "BLMPOP" => vec![end_at(self.keys_at + self.key_count)],
+            "BRPOPLPUSH" => vec![right, key.moved()],
+            "BLMOVE" => vec![end_at(3), key.moved()],
+            _ if self.kind == Kind::Zset => vec![left, right],
+            _ => Vec::new(),
         }
     }
 

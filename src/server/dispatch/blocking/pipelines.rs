@@ -31,6 +31,8 @@ pub(in crate::server::dispatch) struct Pushes {
     /// One of them is at an [awaited end](KeyHash::ends).
     is_urgent: bool,
     is_interrupted: bool,
+    /// Those whose elements a client is about to move, also of earlier pipelines. Any list may be their destination.
+    moving: BTreeSet<Key>,
     /// The place of the first interruption among the waiters.
     since: Option<u64>,
     /// The place of each key's first waiter, and how often it was found.
@@ -38,6 +40,12 @@ pub(in crate::server::dispatch) struct Pushes {
 }
 
 impl Pushes {
+    /// Forgets a pipeline. Returns whether nothing is left.
+    pub(in crate::server::dispatch) fn end_pipeline(&mut self) -> bool {
+        *self = Self { moving: std::mem::take(&mut self.moving), ..Self::default() };
+        self.moving.is_empty()
+    }
+
     fn may_serve(&self, key: &Key) -> bool {
         let known = self.first_waiters.get(key).zip(self.since);
         known.is_none_or(|(&(first, times), since)| first < since && times < FUTILE_MAX)
@@ -74,7 +82,7 @@ impl Dispatcher<'_> {
     fn follows_push(&self, request: &mut Request<'_>) -> bool {
         let (db, is_first, pushes) = (request.session.db, request.batches.is_empty(), &mut request.batches.pushes);
         let pending = pushes.as_ref().map(|it| &it.pending).filter(|it| !it.is_empty() && !is_first);
-        let is_behind_urgent = pushes.as_ref().is_some_and(|it| it.is_urgent);
+        let is_behind_move = pushes.as_ref().is_some_and(|it| !it.moving.is_empty());
         let is_awaited = |key| self.server.counters.awaited.has(key, self.now);
         let (mut follows, mut own) = (false, Vec::new());
         let mut examine = |spec: &CommandSpec, args: &[&[u8]]| {
@@ -83,9 +91,9 @@ impl Dispatcher<'_> {
                 ("RPUSH", [_, right]) => right,
                 (_, [left, right]) => left && right,
             };
+            follows |= is_behind_move && spec.group == Group::List && sees_elements(spec);
             if let Some(pending) = pending {
                 follows |= spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys();
-                follows |= is_behind_urgent && spec.group == Group::List && sees_elements(spec);
                 // The producer of a queue would otherwise go at the pace of its idle workers.
                 let is_push = matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD" | "XADD");
                 let mut keys = keys_of(spec, args).unwrap_or_default().into_iter().map(|(at, _)| args[at]);
@@ -106,6 +114,13 @@ impl Dispatcher<'_> {
             let pushes = pushes.get_or_insert_default();
             pushes.is_interrupted = follows;
             own.retain(|(key, _)| !follows && pushes.may_serve(key));
+            if follows {
+                pushes.pending.append(&mut pushes.moving);
+            } else if pushes.moving.len() < KEYS_MAX {
+                pushes.moving.extend(
+                    own.iter().map(|(key, _)| key).filter(|key| is_awaited(KeyHash::of(&key.1).moved())).cloned(),
+                );
+            }
             pushes.is_urgent |= own.iter().any(|&(_, is_urgent)| is_urgent);
             pushes.pending.extend(own.into_iter().map(|(key, _)| key));
         }

@@ -29,7 +29,7 @@ pub(super) struct Topic {
     pub(super) spec: &'static CommandSpec,
     pub(super) slot: Slot,
     pub(super) key: KeyHash,
-    /// The [ends](KeyHash::ends) that this client awaits.
+    /// The [ends](KeyHash::ends) that this client awaits, and whether it [moves](KeyHash::moved).
     pub(super) ends: Vec<KeyHash>,
 }
 
