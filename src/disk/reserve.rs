@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
+use tokio::sync::Notify;
 
 /// The reserve takes at most this fraction of the file system.
 const DISK_FRACTION: u64 = 16;
@@ -74,6 +75,7 @@ pub struct Reserve {
     /// Free pages inside of engine files.
     reusable_bytes: AtomicU64,
     is_low: AtomicBool,
+    became_low: Notify,
 }
 
 impl Reserve {
@@ -91,6 +93,7 @@ impl Reserve {
             refused_bytes: AtomicU64::new(0),
             reusable_bytes: AtomicU64::new(0),
             is_low: AtomicBool::new(false),
+            became_low: Notify::new(),
         };
         reserve.refresh();
         reserve
@@ -100,6 +103,11 @@ impl Reserve {
     #[inline]
     pub fn is_low(&self) -> bool {
         self.is_low.load(Relaxed)
+    }
+
+    /// Waits until the node has become low on disk since the last call. For one caller only.
+    pub async fn until_low(&self) {
+        self.became_low.notified().await;
     }
 
     /// The size that the reserve should have.
@@ -227,10 +235,13 @@ impl Reserve {
 
     fn set_low(&self, is_low: bool) {
         match (self.is_low.swap(is_low, Relaxed), is_low) {
-            (false, true) => tracing::error!(
-                reserve = %self.path.display(),
-                "the disk is full; only writes that delete data are accepted until space is freed"
-            ),
+            (false, true) => {
+                self.became_low.notify_one();
+                tracing::error!(
+                    reserve = %self.path.display(),
+                    "the disk is full; only writes that delete data are accepted until space is freed"
+                );
+            }
             (true, false) => {
                 self.refused_bytes.store(0, Relaxed);
                 tracing::warn!("the disk has free space again; all writes are accepted");

@@ -4,12 +4,14 @@
 //! Once they are not, the leader has to refuse ordinary writes, or no majority would be left to commit a deletion.
 //!
 //! A full node repeats an empty message to all others; it counts as having room when they stop. Reports are too rare for this.
+//! The first message waits for no tick at either end: one tick of writes can take the room that compaction needs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::bus::{Body, Class, Incoming, Target};
 use crate::clock;
@@ -22,8 +24,12 @@ const TICK: Duration = Duration::from_millis(100);
 /// For how long a message counts.
 const NOTICE_LASTS: Duration = Duration::from_secs(1);
 
-/// When each full node last said so.
-type Notices = Mutex<BTreeMap<NodeId, Instant>>;
+#[derive(Default)]
+struct Notices {
+    /// When each full node last said so.
+    times: Mutex<BTreeMap<NodeId, Instant>>,
+    has_new_node: Notify,
+}
 
 /// Serves the message, and sends it while this node is full.
 pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
@@ -32,7 +38,9 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
     node.bus.serve(
         services::DISK_FULL,
         Arc::new(move |incoming: Incoming| {
-            heard.lock().insert(incoming.node, clock::instant());
+            if heard.times.lock().insert(incoming.node, clock::instant()).is_none() {
+                heard.has_new_node.notify_one();
+            }
             Box::pin(std::future::ready(Ok(Body::default())))
         }),
     );
@@ -42,13 +50,18 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
 async fn watch(node: Weak<ClusterNode>, notices: Arc<Notices>) {
     let mut had_notices = false;
     loop {
-        tokio::time::sleep(TICK).await;
+        let Some(log) = node.upgrade().map(|node| node.log.clone()) else { return };
+        tokio::select! {
+            () = tokio::time::sleep(TICK) => {}
+            () = log.reserve().until_low() => {}
+            () = notices.has_new_node.notified() => {}
+        }
         let Some(node) = node.upgrade() else { return };
         if node.log.is_disk_full() && Level::INTEGRITY.is_in_force() {
             announce(&node);
         }
-        notices.lock().retain(|_, heard| heard.elapsed() < NOTICE_LASTS);
-        let full: Vec<NodeId> = notices.lock().keys().copied().collect();
+        notices.times.lock().retain(|_, heard| heard.elapsed() < NOTICE_LASTS);
+        let full: Vec<NodeId> = notices.times.lock().keys().copied().collect();
         if std::mem::replace(&mut had_notices, !full.is_empty()) || had_notices {
             mark_shards(&node, &full);
         }
