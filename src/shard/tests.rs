@@ -171,6 +171,23 @@ async fn a_shard_that_has_stopped_writes_no_rows() {
     assert!(shard.store.read().has_garbage(), "an entry may have been executed in part");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_engine_that_is_not_reopened_gets_no_entry_and_no_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let shard = open(dir.path(), EngineKind::BTree).await;
+    for args in [&[&b"SET"[..], b"k", &vec![7; 1 << 20]][..], &[b"FLUSHALL"]] {
+        let mailbox = Mailbox::new();
+        shard.submit(&write(args), &mailbox, Protocol::Resp2, true).unwrap();
+        assert_eq!(reply(&mailbox).await, "+OK\r\n");
+        shard.snapshot().await.unwrap();
+    }
+    std::fs::create_dir_all(dir.path().join("shard-1/btree.old/obstacle")).unwrap();
+    assert!(shard.store.write().shrink_files(u64::MAX).is_err());
+    assert!(snapshot::begin(&shard).is_err() && snapshot::begin_whole(&shard).is_err());
+    assert!(reply(&set(&shard).unwrap()).await.starts_with('-'));
+    assert!(!dir.path().join("shard-1/panics").exists());
+}
+
 /// A batch of one write.
 fn write(args: &[&[u8]]) -> CommandBatch {
     let mut batch = CommandBatch::default();

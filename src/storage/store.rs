@@ -48,6 +48,8 @@ pub struct Store {
     lsm: Option<RowEngine>,
     btree: Option<RowEngine>,
     null: NullEngine,
+    /// An engine was closed to replace its files, and is not open again.
+    lacks_engine: bool,
     /// By engine: its files already hold the entry that is being applied.
     ahead: [bool; 3],
     /// The highest index that any engine's files held when they were opened.
@@ -76,6 +78,7 @@ impl Store {
             ahead_until: 0,
             term: 0,
             is_changing: false,
+            lacks_engine: false,
             asked: Some(Box::default()),
             slots: slots::Visibility::default(),
             observer: OnceLock::new(),
@@ -114,6 +117,7 @@ impl Store {
             ahead_until: 0,
             term: 0,
             is_changing: false,
+            lacks_engine: false,
             asked: None,
             slots: slots::Visibility::default(),
             observer: OnceLock::new(),

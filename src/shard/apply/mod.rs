@@ -158,6 +158,7 @@ fn execute(
     let shared = if shard.queue.is_own(&header) { shared } else { Shared { events: EventFilter::OFF, ..shared } };
     let contended_at = shard.store.is_locked().then(clock::instant);
     let mut store = shard.lock_for_machine();
+    store.check_open()?;
     let mut tally = Tally::default();
     if let Some(mut waited) = waited {
         waited[Wait::Lock] += contended_at.map(|at| at.elapsed()).unwrap_or_default();

@@ -85,6 +85,7 @@ pub(in crate::shard) struct Job {
 /// Freezes the state. The store must be between two entries.
 pub(in crate::shard) fn begin(shard: &Arc<Shard>) -> StorageResult<Job> {
     let mut store = shard.lock_for_machine();
+    store.check_open()?;
     let mut sync = Vec::new();
     let mut snapshot = None;
     if !shard.is_cache() {
@@ -142,6 +143,7 @@ fn placement_of(store: &Store) -> Vec<u8> {
 /// Freezes the state with the rows of the row engines, for another replica. The store must be between two entries.
 pub(in crate::shard) fn begin_whole(shard: &Arc<Shard>) -> StorageResult<Job> {
     let mut store = shard.lock_for_machine();
+    store.check_open()?;
     let snapshot = Some(begin_hash(&mut store));
     let rows = Some(store.freeze_rows()?);
     let now_ms = shard.time.applied().0;

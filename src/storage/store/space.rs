@@ -111,6 +111,15 @@ impl Store {
         })
     }
 
+    /// Checks that entries can be applied, and snapshots taken.
+    ///
+    /// # Errors
+    /// When a failed replacement of its files has left an engine closed.
+    #[inline]
+    pub fn check_open(&self) -> StorageResult<()> {
+        if self.lacks_engine { Err(std::io::Error::other("an engine could not be reopened").into()) } else { Ok(()) }
+    }
+
     /// Reopens an engine on its copy, if `prepare` says that one is ready.
     fn replace_files(
         &mut self,
@@ -129,8 +138,10 @@ impl Store {
         }
         let before_bytes = engine.usage().disk_bytes;
         *self.slot_of_engine(kind) = None;
+        self.lacks_engine = true;
         RowEngine::install_replacement(&self.files.0.join(kind.name()))?;
         self.open_engine(kind)?;
+        self.lacks_engine = false;
         tracing::info!(engine = kind.name(), before_bytes, "compacted the engine's files by copying their live rows");
         Ok(())
     }
