@@ -119,6 +119,8 @@ impl Level {
     pub const ORDER: Self = Self(6);
     /// Nodes tell each other of their clients, subscribers and cached scripts.
     pub const ALL_CLIENTS: Self = Self(6);
+    /// RDB files, Redis replicas and `INFO keyspace` can include the shards of other nodes.
+    pub const CLUSTER_SCOPE: Self = Self(6);
     /// Search indexes: their records in the metadata, and their queries on the bus.
     pub const SEARCH: Self = Self(6);
     /// JSON.DEBUG MEMORY counts arrays of numbers as packed.

@@ -103,6 +103,7 @@ impl ClusterNode {
         let mut layout = lay_out(id, vec![record], server.shards.len(), replicas)?;
         layout.ring = Ring::of_standalone(&layout.shards.keys().copied().collect());
         layout.began_with_member_ports = Level::REDIS_8.is_in_force();
+        layout.began_with_cluster_scope = Level::CLUSTER_SCOPE.is_in_force();
         let mut changes = layout.creation()?;
         changes.extend(layout.shards.keys().map(|shard| (founded_name(*shard), Some(Vec::new()))));
         // The logs have entries of this level.

@@ -135,6 +135,11 @@ impl Reserve {
         self.is_low() || self.free_bytes() < 2 * self.size_bytes()
     }
 
+    /// Whether another file may grow by so many bytes, and still leave ordinary writes the size of the reserve. Blocking.
+    pub fn can_spare(&self, bytes: usize) -> bool {
+        self.space().is_none_or(|space| space.free_bytes >= bytes as u64 + self.size_bytes())
+    }
+
     /// Whether enough is left to log deletions by clients.
     pub fn covers_deletions(&self) -> bool {
         !self.is_low() || self.held_bytes() >= self.peak_bytes.load(Relaxed) / 4

@@ -152,6 +152,7 @@ pub struct Server {
     pub(super) snapshot_flags: SnapshotFlags,
     /// The RDB files that were written.
     pub saves: Saves,
+    pub(super) remote_counts: super::commands::info::keyspace::RemoteCounts,
     /// Its part in backups, if it has a `backup-url`.
     pub backups: OnceLock<Arc<Backups>>,
     pub(super) import: Import,
@@ -205,6 +206,7 @@ impl Server {
             client_memory: ClientMemory::default(),
             snapshot_flags: SnapshotFlags::default(),
             saves: Saves::new(clock::now().0, changes),
+            remote_counts: Default::default(),
             backups: OnceLock::new(),
             import: Import::default(),
             pause: Pause::default(),

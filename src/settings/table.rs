@@ -165,6 +165,9 @@ with_ignored_settings! {
         /// What a node calls itself on `port`. With `standalone`, INFO, HELLO and CLUSTER answer as a standalone Redis
         /// does, and cluster clients must start from a member port.
         ClusterIdentity: "cluster-identity", Kind::Enum(&["cluster", "standalone"]), "cluster", CLUSTER_WIDE;
+        /// Whether RDB files and `INFO keyspace` cover all keys, or only the node's replicas. `auto` means `cluster`,
+        /// unless the cluster was created below feature level 6.
+        ClusterDataScope: "cluster-data-scope", Kind::Enum(&["auto", "cluster", "node"]), "auto", CLUSTER_WIDE;
         /// Time that a transaction across shards may run while it holds its locks, in milliseconds. Beyond it, the
         /// transaction fails with nothing written.
         CrossShardMaxMs: "cross-shard-max-ms", Kind::Int { min: 10, max: 3_600_000 }, "3600000", CLUSTER_WIDE;

@@ -77,7 +77,7 @@ pub use events::blocked_clients::claims::{PATIENCE, Turn, arrival_order};
 pub use events::blocked_clients::probes::{Finding, PROBE_WAIT_MAX, Probe, Probed};
 pub use events::blocked_clients::yielding::{adds_elements, pushed_keys, sees_elements};
 pub use events::blocked_clients::{Blocked, BlockedClients, CallOff, Unserved};
-pub use events::feed::Feed;
+pub use events::feed::{Change, Feed};
 pub(crate) use events::key_events::{ChangedKeys, changed_keys, used_keys};
 pub use events::watch::{REMOTE_WATCH_LASTS, WatchId};
 pub use expiry::{ActiveExpiry, may_have_met_expired};

@@ -57,12 +57,13 @@ def test_a_file_has_whole_transactions(sharded):
     with repeating(sharded[0], mset):
         for _ in range(10):
             sharded[1].call("SAVE")
-            assert len(set(re.findall(rb"<\d+>", (sharded[1].directory / "dump.rdb").read_bytes()))) == 1
+            values = re.findall(rb"<\d+>", (sharded[1].directory / "dump.rdb").read_bytes())
+            assert values == [values[0]] * len(KEYS)
 
 
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_a_redis_replica_has_whole_transactions(server, cluster, is_cluster):
-    master = cluster(shards=4).nodes[0] if is_cluster else server({"shards": 4})
+    master = cluster(nodes=5, shards=5).nodes[0] if is_cluster else server({"shards": 4})
     with server(kind="redis8").client() as replica:
         with repeating(master, mset), repeating(master, lambda number: ["MSET", "a", number, "b", number]):
             replica.call("REPLICAOF", HOST, master.port)
@@ -93,6 +94,7 @@ def test_a_file_has_whole_transactions_beside_a_stuck_lock(cluster):
     made = cluster(nodes=2, shards=4, replicas=1, settings={"node-timeout": 600_000, "enable-debug-command": "yes"})
     node, driver = made.nodes
     keys = keys_by_leader(node)
+    node.call("CONFIG", "SET", "cluster-data-scope", "node")
     node.call("SET", f"{{{keys[identity(node)]}}}kept", "<1>")
     driver.call("DEBUG", "FAIL", "driver-all-prepared", "kill")
     with pytest.raises(Disconnected):

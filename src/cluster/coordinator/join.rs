@@ -208,6 +208,7 @@ impl ClusterNode {
             layout.set_shard_count(ShardCount::Automatic);
         }
         layout.began_with_member_ports = level >= Level::REDIS_8;
+        layout.began_with_cluster_scope = level >= Level::CLUSTER_SCOPE;
         let metadata = self.metadata().ok_or(JoinError::MetadataNotOpen)?;
         // This node is one of the first voters, and the others come in the order in which they were named.
         let others = plan.nodes.iter().filter(|record| record.name != self.name).map(|record| &record.name);

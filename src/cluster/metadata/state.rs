@@ -55,6 +55,7 @@ pub type Changes = Vec<(String, Option<Vec<u8>>)>;
 
 const CLAIMS: &str = "claims/";
 const CLIENT_NODE: &str = "cluster/client-node";
+const DATA_SCOPE: &str = "cluster/data-scope";
 const FIRST_RING: &str = "cluster/first-ring";
 pub(in crate::cluster) const ID: &str = "cluster/id";
 pub(in crate::cluster) const IMPORT: &str = "cluster/import";
@@ -86,6 +87,8 @@ pub struct ClusterState {
     pub level: Level,
     /// The cluster has had member ports from its creation, so its firewalls are expected to allow them.
     pub began_with_member_ports: bool,
+    /// RDB files have covered all keys from its creation, so no program expects those of one node.
+    pub began_with_cluster_scope: bool,
     /// All nodes.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     /// The coordinator's knowledge of them; [`ClusterState::details`] has a default.
@@ -165,6 +168,7 @@ impl ClusterState {
         state.restore = map.get(RESTORE).map(|value| crate::codec::decode(value)).transpose()?;
         state.sharding = map.get(SHARDING).map(|value| crate::codec::decode(value)).transpose()?.unwrap_or_default();
         state.began_with_member_ports = map.contains_key(MEMBER_PORTS);
+        state.began_with_cluster_scope = map.contains_key(DATA_SCOPE);
         state.is_paused = map.contains_key(PAUSED);
         state.replication_factor = match map.get(REPLICAS) {
             Some(value) => crate::codec::decode(value)?,
@@ -188,6 +192,7 @@ impl ClusterState {
         let mut changes = self.changes_since(&Self::default())?;
         changes.push((ID.to_owned(), Some(id.to_le_bytes().to_vec())));
         changes.extend(self.began_with_member_ports.then(|| (MEMBER_PORTS.to_owned(), Some(Vec::new()))));
+        changes.extend(self.began_with_cluster_scope.then(|| (DATA_SCOPE.to_owned(), Some(Vec::new()))));
         Ok(changes)
     }
 

@@ -9,7 +9,7 @@ use super::router::Router;
 use crate::codec::{Decode, Encode};
 use crate::settings::SettingError;
 use crate::storage::KeyspaceRules;
-use crate::types::NodeId;
+use crate::types::{NodeId, ShardId};
 
 /// What one node's server asks another's. It crosses the bus, so new variants go at the end.
 #[derive(Encode, Decode)]
@@ -26,6 +26,10 @@ pub enum ClientQuestion {
     Search(Vec<u8>),
     /// The answer is empty unless the node has the target.
     Redirected(Redirected),
+    /// An encoded request for a part of an RDB file, or for the changes after it.
+    Export(Vec<u8>),
+    /// The answer has the numbers of keys in those of the shards that the node has.
+    KeyCounts(Vec<ShardId>),
 }
 
 /// Invalidations that a client has redirected to one of another node.

@@ -1,4 +1,4 @@
-//! Carries questions about clients, cached scripts and searches to the other nodes. Only sent from level 6 on.
+//! Carries questions about clients, cached scripts, searches and exports to the other nodes. Only sent from level 6 on.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

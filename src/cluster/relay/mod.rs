@@ -5,7 +5,7 @@
 //! | `publishing` | messages for subscribers; `subscriptions` knows on which nodes they are |
 //! | `invalidations` | changed keys that clients may have cached |
 //! | `scripts` | SCRIPT KILL |
-//! | `clients` | CLIENT LIST, KILL and UNBLOCK, MONITOR, cached scripts |
+//! | `clients` | CLIENT LIST, KILL and UNBLOCK, MONITOR, cached scripts, searches, exports, key counts |
 //! | `awaited` | the keys of clients that block on several slots |
 //! | `pauses` | CLIENT PAUSE and UNPAUSE |
 //! | `replication` | the hold of a live import, and the counts of WAIT |

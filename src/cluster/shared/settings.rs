@@ -34,7 +34,8 @@ const WITH_REDIS_8: [Setting; 3] =
 const WITH_TRANSACTIONS: [Setting; 4] =
     [Setting::CrossShardTransactions, Setting::MultiKeyCommands, Setting::CrossShardMaxMs, Setting::CrossShardMaxBytes];
 /// The settings that need [`Level::DEMAND`].
-const WITH_DEMAND: [Setting; 3] = [Setting::ClusterShardMaxBytes, Setting::OrderedPipelines, Setting::ClusterIdentity];
+const WITH_DEMAND: [Setting; 4] =
+    [Setting::ClusterDataScope, Setting::ClusterShardMaxBytes, Setting::OrderedPipelines, Setting::ClusterIdentity];
 /// The highest `cross-shard-max-ms` that nodes of level 5 accept.
 const LEVEL_5_CROSS_SHARD_MAX_MS: u64 = 600_000;
 /// The letters of `notify-keyspace-events` that nodes of level 5 refuse.

@@ -105,6 +105,8 @@ impl Server {
             }
             ClientQuestion::Search(message) => Vec::from_iter(crate::server::search::serve(&self, &message).await),
             ClientQuestion::Redirected(message) => Vec::from_iter(deliver(&self, message).map(|()| Vec::new())),
+            ClientQuestion::Export(message) => self.supply(&message).await,
+            ClientQuestion::KeyCounts(shards) => self.supply_counts(&shards),
             ClientQuestion::BeginMonitor => {
                 self.monitor_for(node).feed.lock().clear();
                 Vec::new()

@@ -25,7 +25,7 @@ mod config;
 mod connection;
 mod debug;
 mod hot_keys;
-mod info;
+pub(super) mod info;
 mod keyspace;
 mod latency;
 mod memory;

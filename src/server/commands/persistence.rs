@@ -12,6 +12,7 @@ use crate::command::error::SYNTAX;
 use crate::raft::SnapshotError;
 use crate::runtime;
 use crate::server::persistence::save::SaveError;
+use crate::server::persistence::save::images::ImageError;
 use crate::server::process::ending::FileNeed;
 use crate::server::replies::lossy;
 
@@ -22,11 +23,12 @@ const SAVE_IN_PROGRESS: &str = "ERR Background save already in progress";
 /// `SAVE`
 pub(super) fn save(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let is_redirected = server.redirects(call.session);
     Ok(Some(Box::pin(async move {
-        match server.save().await {
+        match server.save(is_redirected).await {
             Ok(()) => late_ok(),
             Err(SaveError::Snapshot(SnapshotError::InProgress)) => late_error(&server, protocol, SAVE_IN_PROGRESS),
-            Err(error @ SaveError::Incomplete(_)) => {
+            Err(error @ SaveError::Images(ImageError::Incomplete(_) | ImageError::Unavailable(..))) => {
                 let rest = match server.save_incomplete().await {
                     Ok(name) => format!("the data that this node has applied was saved to {name}"),
                     Err(error) => format!("saving this node's partial data also failed: {error}"),
@@ -65,10 +67,11 @@ fn in_background(call: &mut Call<'_>, with_file: bool, started: &'static str, in
         return Err(CommandError::Static(in_progress));
     }
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let is_redirected = server.redirects(call.session);
     Ok(Some(Box::pin(async move {
         let all = Arc::clone(&server);
         let mut snapshot: Pin<Box<dyn Future<Output = SaveResult> + Send>> =
-            Box::pin(async move { if with_file { all.save().await } else { Ok(all.snapshot().await?) } });
+            Box::pin(async move { if with_file { all.save(is_redirected).await } else { Ok(all.snapshot().await?) } });
         let first = std::future::poll_fn(|cx| Poll::Ready(snapshot.as_mut().poll(cx))).await;
         match first {
             Poll::Ready(Err(SaveError::Snapshot(SnapshotError::InProgress))) => {

@@ -24,10 +24,10 @@ use crate::resp::{ParseLimits, Parsed, RequestParser};
 use crate::runtime::block_in_place;
 use crate::script::Libraries;
 use crate::server::Server;
+use crate::server::persistence::save::images::Scope;
 use crate::settings::Setting;
 use crate::shard::Feed;
 use crate::storage::rdb::functions;
-use crate::types::ShardId;
 use crate::types::number::parse_i64;
 
 /// The time between two signs of life before the copy, and between two looks at the libraries after it.
@@ -57,19 +57,19 @@ pub(super) async fn export(server: &Arc<Server>, session: &Session, socket: &mut
     socket.output.limit(0);
     let mut export = Export { server, client, socket, replica, parser: RequestParser::new(), input: Vec::new() };
     // A cluster tool syncs from every primary.
-    let only = session.kind.is_member().then(|| server.own_shards(session));
-    if let Err(why) = export.run(&feed, wishes, only.as_deref()).await {
+    let scope = if session.kind.is_member() { Scope::Only(server.own_shards(session)) } else { Scope::All };
+    if let Err(why) = export.run(&feed, wishes, &scope).await {
         tracing::info!(client = %client.peer, %why, "closing the connection to a Redis replica");
         client.kill();
     }
 }
 
 impl Export<'_> {
-    async fn run(&mut self, feed: &Arc<Feed>, wishes: Wishes, only: Option<&[ShardId]>) -> io::Result<()> {
+    async fn run(&mut self, feed: &Arc<Feed>, wishes: Wishes, scope: &Scope) -> io::Result<()> {
         let server = self.server;
         let libraries = server.known_scripts().libraries.clone();
         let feed_of_copy = (!wishes.only_copy).then(|| Arc::clone(feed));
-        let mut copying = pin!(server.copy_for_replica(libraries.clone(), wishes, only, feed_of_copy));
+        let mut copying = pin!(server.copy_for_replica(libraries.clone(), wishes, scope, feed_of_copy));
         let copy = loop {
             match self.attend(timeout(TICK, &mut copying)).await? {
                 Ok(copy) => break copy,

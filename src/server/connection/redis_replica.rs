@@ -50,7 +50,7 @@ impl RedisReplica {
         let offset = self.acknowledged_bytes.load(Relaxed);
         let lag = (now_ms - self.acknowledged_at_ms.load(Relaxed)) / 1000;
         let feed = self.feed.upgrade()?;
-        let lag_bytes = feed.offset().saturating_sub(offset);
+        let lag_bytes = u64::from(!feed.is_current()).max(feed.offset().saturating_sub(offset));
         let skipped = match feed.skipped_keys() {
             0 => String::new(),
             keys => format!(",skipped_keys={keys}"),

@@ -135,16 +135,6 @@ impl Server {
         Ok(count)
     }
 
-    /// Number of keys of a database in the shards that this node leads, for tools that add up the nodes.
-    pub fn count_led_keys(&self, db: Db) -> KeyCount {
-        let mut count = KeyCount::default();
-        for (keys, expires) in self.router().shards().filter(|it| it.is_leader()).map(|it| it.replica_keys_about(db)) {
-            count.keys += keys;
-            count.expires += expires;
-        }
-        count
-    }
-
     /// Number of keys in all databases.
     pub fn key_count(&self) -> u64 {
         self.databases().map(|db| self.count_keys(db).unwrap_or_default().keys).sum()

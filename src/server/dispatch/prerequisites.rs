@@ -17,6 +17,15 @@ impl Dispatcher<'_> {
         Some(if request.batches.is_empty() { Outcome::After(prerequisite) } else { Outcome::FlushFirst })
     }
 
+    /// Fetches what these sections of INFO need from other nodes.
+    pub(super) fn key_counts(&self, request: &Request<'_>, sections: &[&[u8]]) -> Option<Prerequisite> {
+        let (fetching, server) = (self.server.fetch_counts(request.session, sections)?, Arc::clone(self.server));
+        Some(Box::pin(async move {
+            server.driver.early_replies.outwait().await;
+            fetching.await;
+        }))
+    }
+
     fn prerequisite(&self, request: &Request<'_>) -> Option<Prerequisite> {
         let Request { spec, args, .. } = *request;
         if matches!(spec.handler, Handler::Server(ServerCommand::Client))
@@ -29,6 +38,11 @@ impl Dispatcher<'_> {
                 locate_target(node, client, target).await;
                 server.driver.early_replies.outwait().await;
             }));
+        }
+        if matches!(spec.handler, Handler::Server(ServerCommand::Info))
+            && let Some(counts) = self.key_counts(request, &args[1..])
+        {
+            return Some(counts);
         }
         let names = match spec.handler {
             Handler::Server(command) if self.server.driver.early_replies.precede(command, args) => {

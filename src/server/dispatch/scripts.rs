@@ -82,9 +82,15 @@ impl Dispatcher<'_> {
         {
             return outcome;
         }
-        if !request.batches.is_empty() && program.as_ref().is_ok_and(|program| Observed::is_needed(program, args)) {
-            // INFO shows the connection's earlier writes.
-            return Outcome::FlushFirst;
+        let sections = program.as_ref().map(|it| it.source.usage().info_sections(&args[3..])).unwrap_or_default();
+        if !sections.is_empty() {
+            if !request.batches.is_empty() {
+                // INFO shows the connection's earlier writes.
+                return Outcome::FlushFirst;
+            }
+            if let Some(counts) = self.key_counts(request, &sections).filter(|_| !request.session.has_prerequisite) {
+                return Outcome::After(counts);
+            }
         }
         match program.and_then(|program| {
             self.server.prepare_script(self.router, request.session, program, (spec, args), Company::Alone)

@@ -1,45 +1,43 @@
-//! SAVE and BGSAVE: an RDB file of this node's data, which Redis loads, and snapshots of the shards.
+//! SAVE and BGSAVE: an RDB file that Redis loads, and snapshots of the shards.
 //!
-//! The file shows each shard as it was at one moment, those of several shards being a little apart. In a cluster it
-//! has what this node has replicas of; as long as one of these is not complete, only SAVE writes a file, under another name.
+//! The file shows all its shards at one moment (`images`). Those without a replica here come from other nodes (`fetching`,
+//! `supplying`). As long as one is not complete, only SAVE writes a file, under another name.
 //! The server never replaces a file that it did not write (`ownership`), and loads one only if it has no data (`startup`).
 //!
 //! With save points (`save`), files are also written when enough was changed, and at the end of the process. There are
 //! none by default: what makes writes durable is the log, and a file is for others to read.
 
+mod contents;
+mod fetching;
+pub mod images;
 mod known;
 mod load;
 mod ownership;
 pub(in crate::server) mod progress;
 pub mod replay;
 pub(in crate::server) mod startup;
+mod supplying;
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Seek, Write};
+use std::io::{self, Seek};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
-use std::time::Duration;
 
-use self::ownership::{ID_FIELD, RdbFiles};
+use self::contents::write_file;
+use self::images::{ImageError, Images, Scope};
+use self::ownership::RdbFiles;
 use crate::clock;
-use crate::cluster::node::router::{Router, Target};
 use crate::datadir::UNFINISHED_RDB_PREFIX;
-use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::raft::SnapshotError;
 use crate::runtime;
 use crate::script::Libraries;
 use crate::server::Server;
 use crate::server::connection::redis_replica::Wishes;
-use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
-use crate::settings::{SavePoint, Setting, Settings};
-use crate::shard::locks::Phase;
-use crate::shard::{Feed, Shard, ShardImage};
-use crate::storage::rdb::file::FileWriter;
-use crate::storage::rdb::{self, Dialect, SaveOptions};
-use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
+use crate::settings::{SavePoint, Setting};
+use crate::shard::Feed;
+use crate::storage::rdb::Dialect;
 
 /// Why nothing was saved.
 #[derive(Debug, thiserror::Error)]
@@ -55,23 +53,9 @@ pub enum SaveError {
         /// Why.
         source: io::Error,
     },
-    /// This node has not all the data that the file is for. The file of before stays.
-    #[error("this node's replica of shard {0} is currently incomplete; the previous RDB file is unchanged")]
-    Incomplete(u32),
-    /// Some slots were in none of the replicas, each time these were looked at.
-    #[error("some slots are migrating between shards; the previous RDB file is unchanged")]
-    Migrating,
-    /// The shards cannot be locked, and transactions across them go on.
-    #[error(
-        "cannot lock the shards (a stuck lock or a full disk); the previous RDB file is unchanged; pause writes and retry"
-    )]
-    Committing,
-    /// A replica cannot be read.
-    #[error("{0}")]
-    Unreadable(#[source] io::Error),
-    /// The node is in no cluster yet, or does not know its shards.
-    #[error("this node does not know its shards yet; the previous RDB file is unchanged")]
-    NoShards,
+    /// Some of the data cannot be had.
+    #[error("{0}; the previous RDB file is unchanged")]
+    Images(#[from] ImageError),
     /// It was the last file, and the process is not to end any more.
     #[error("the shutdown was aborted")]
     Aborted,
@@ -108,6 +92,8 @@ pub struct Saves {
     changes: AtomicU64,
     /// Held while a copy for a Redis replica is written.
     copying: Arc<tokio::sync::Mutex<()>>,
+    /// What this node contributes to the files of others.
+    supplies: supplying::Supplies,
 }
 
 impl Saves {
@@ -127,6 +113,7 @@ impl Saves {
             tried_ms: AtomicI64::new(0),
             changes: AtomicU64::new(changes),
             copying: Arc::default(),
+            supplies: Default::default(),
         }
     }
 
@@ -180,7 +167,7 @@ impl Server {
             tracing::info!("{unsaved} changes in {} seconds. Saving...", point.seconds);
             let server = Arc::clone(self);
             runtime::spawn(async move {
-                if let Err(error) = server.save().await {
+                if let Err(error) = server.save(false).await {
                     tracing::warn!(%error, "the RDB save triggered by a save point failed");
                 }
             });
@@ -192,15 +179,16 @@ impl Server {
         save || (!no_save && !self.settings.save_points().is_empty())
     }
 
-    /// Writes the RDB file, and then takes a snapshot of every shard.
+    /// Writes the RDB file, and then takes a snapshot of every replica. A client that `is_redirected` saves each node by itself.
     ///
     /// # Errors
     /// When one is being taken already, or a file cannot be written.
-    pub async fn save(self: &Arc<Self>) -> Result<(), SaveError> {
+    pub async fn save(self: &Arc<Self>, is_redirected: bool) -> Result<(), SaveError> {
         let saving = self.begin_saving()?;
         let changes = self.sum(|shard| shard.stats.dirty.load(Relaxed));
         self.saves.begin(clock::now().0);
-        let written = self.write_rdb().await;
+        let scope = if !is_redirected && self.covers_other_nodes() { Scope::All } else { Scope::Node };
+        let written = self.write_rdb(&scope).await;
         self.saves.end(clock::now().0, changes, written.is_ok());
         // The file is there, and others may write the next one from here on.
         drop(saving);
@@ -211,127 +199,19 @@ impl Server {
         Ok(())
     }
 
-    /// The replicas that this node should have, with all that was acknowledged before. Without that an old file would be
-    /// replaced by one that lacks shards, or what was written last.
-    async fn complete_replicas(&self, router: &Router) -> Result<Vec<Arc<Shard>>, SaveError> {
-        let Some(node) = self.cluster.as_ref() else { return Ok(router.shards().cloned().collect()) };
-        if router.is_empty() {
-            return Err(SaveError::NoShards);
-        }
-        let own = router.targets().iter().filter(|target| target.is_kept_by(node.number));
-        let caught_up = own.map(|target| async move {
-            let incomplete = SaveError::Incomplete(target.id().0);
-            let Some(shard) = target.local() else { return Err(incomplete) };
-            let is_complete = tokio::time::timeout(FORWARD_TIMEOUT, shard.catch_up()).await.unwrap_or(false);
-            if is_complete { Ok(Arc::clone(shard)) } else { Err(incomplete) }
-        });
-        futures_util::future::try_join_all(caught_up).await
-    }
-
-    /// Takes an image of each replica, and returns the slots that these have. In a cluster no slot is in two images.
-    async fn images(&self, shards: Vec<Arc<Shard>>, feed: Option<Arc<Feed>>) -> io::Result<(Vec<ShardImage>, SlotSet)> {
-        let taking =
-            move || shards.iter().map(|shard| ShardImage::of(shard, feed.as_ref())).collect::<Result<Vec<_>, _>>();
-        let mut images = runtime::spawn_blocking(taking).await?.map_err(io::Error::other)?;
-        if !self.may_migrate_slots() {
-            return Ok((images, SlotSet::all()));
-        }
-        let mut covered = SlotSet::new();
-        images.iter_mut().for_each(|image| image.cover(&mut covered));
-        Ok((images, covered))
-    }
-
-    /// The same at one moment for all shards. `None` if they cannot be locked.
-    async fn atomic_images(
-        self: &Arc<Self>,
-        shards: Vec<Arc<Shard>>,
-        feed: Option<Arc<Feed>>,
-    ) -> io::Result<Option<(Vec<ShardImage>, SlotSet)>> {
-        let Some(hold) = self.hold_shards(&shards).await else { return Ok(None) };
-        let images = self.images(shards, feed).await;
-        hold.release().await.then_some(images).transpose()
-    }
-
-    /// Images without locks, which count only if no transaction was half executed meanwhile.
-    async fn images_between_commits(&self, shards: Vec<Arc<Shard>>) -> Result<(Vec<ShardImage>, SlotSet), SaveError> {
-        let commits = || shards.iter().map(|shard| shard.locks.commits()).sum::<u64>();
-        let deadline = clock::instant() + FORWARD_TIMEOUT;
-        while clock::instant() < deadline {
-            let before = commits();
-            // Whatever one replica has committed, the others have at least prepared after this.
-            self.complete_replicas(&self.router()).await?;
-            let open = Vec::from_iter(shards.iter().flat_map(|shard| shard.locks.open_transactions(Duration::ZERO)));
-            let ids = |phase| BTreeSet::from_iter(open.iter().filter(|it| it.phase == phase).map(|it| it.id));
-            let images = self.images(shards.clone(), None).await.map_err(SaveError::Unreadable)?;
-            if commits() == before && ids(Phase::Prepared).is_disjoint(&ids(Phase::Committed)) {
-                return Ok(images);
-            }
-            tokio::time::sleep(FORWARD_RETRY).await;
-        }
-        Err(SaveError::Committing)
-    }
-
-    /// Images of the complete replicas, with every slot that the table gives to their shards. During a hand-over a slot is
-    /// in no replica for a moment.
-    async fn complete_images(self: &Arc<Self>) -> Result<Vec<ShardImage>, SaveError> {
-        let deadline = clock::instant() + FORWARD_TIMEOUT;
-        loop {
-            let router = self.router();
-            let shards = self.complete_replicas(&router).await?;
-            let is_kept = |target: &Target| shards.iter().any(|shard| shard.id() == target.id());
-            let kept: Vec<bool> = router.targets().iter().map(is_kept).collect();
-            let (images, covered) =
-                match self.atomic_images(shards.clone(), None).await.map_err(SaveError::Unreadable)? {
-                    Some(images) => images,
-                    // Beside a stuck lock, or on a full disk.
-                    None => self.images_between_commits(shards).await?,
-                };
-            if (0..SLOT_COUNT).map(Slot).all(|slot| covered.contains(slot) || !kept[router.position_of(slot)]) {
-                return Ok(images);
-            }
-            drop(images);
-            if clock::instant() >= deadline {
-                return Err(SaveError::Migrating);
-            }
-            tokio::time::sleep(FORWARD_RETRY).await;
-        }
-    }
-
-    /// Writes all shards, or `only` some, to a file without a name, for a live export. The feed gets every change that the
-    /// file lacks.
+    /// Writes a file without a name, for a live export. The feed gets every change that the file lacks.
     pub(in crate::server) async fn copy_for_replica(
         self: &Arc<Self>,
         libraries: Libraries,
         wishes: Wishes,
-        only: Option<&[ShardId]>,
+        scope: &Scope,
         feed: Option<Arc<Feed>>,
     ) -> io::Result<File> {
         let turn = Arc::clone(&self.saves.copying).lock_owned().await;
         let images = if wishes.only_functions {
-            Vec::new()
+            Images::default()
         } else {
-            let router = self.router();
-            let is_wanted = |id| only.is_none_or(|only| only.contains(&id));
-            let wanted = Vec::from_iter(router.targets().iter().map(|target| is_wanted(target.id())));
-            let incomplete = || {
-                io::Error::other(
-                    "this node does not have a complete replica of every shard; use a node that does, the member ports, or `kvorum export`",
-                )
-            };
-            let mut all = self.complete_replicas(&router).await.ok().ok_or_else(incomplete)?;
-            all.retain(|shard| is_wanted(shard.id()));
-            if all.len() < wanted.iter().filter(|&&it| it).count() {
-                return Err(incomplete());
-            }
-            let (images, covered) = self
-                .atomic_images(all, feed.clone())
-                .await?
-                .ok_or_else(|| io::Error::other("the shards cannot be locked now"))?;
-            if (0..SLOT_COUNT).map(Slot).any(|slot| wanted[router.position_of(slot)] && !covered.contains(slot)) {
-                // The feed has begun, so there is no second attempt. The Redis replica asks again.
-                return Err(io::Error::other("some slots are migrating between shards"));
-            }
-            images
+            self.complete_images(scope, feed.as_ref()).await.map_err(io::Error::other)?
         };
         // A Redis replica does not tell its version.
         let dialect = if wishes.is_valkey { Dialect::Valkey } else { Dialect::Redis70 };
@@ -341,15 +221,15 @@ impl Server {
             let file = tempfile::tempfile_in(server.data_dir.path())?;
             // Replicas send PSYNC. `redis-cli --rdb` sends SYNC, and its file is a backup.
             let replica = feed.as_deref().filter(|_| wishes.is_psync);
-            let mut file = write_file(file, ("", dialect), &libraries, images, replica, &server.settings)?;
+            let mut file = write_file(file, ("", dialect), &libraries, images, replica, &server)?;
             file.rewind()?;
             Ok(file)
         });
         writing.await?
     }
 
-    async fn write_rdb(self: &Arc<Self>) -> Result<(), SaveError> {
-        let images = self.complete_images().await?;
+    async fn write_rdb(self: &Arc<Self>, scope: &Scope) -> Result<(), SaveError> {
+        let images = self.complete_images(scope, None).await?;
         let name = self.settings.string(Setting::Dbfilename).to_string();
         let used = self.write_images(images, &name).await?;
         if used != name {
@@ -371,12 +251,12 @@ impl Server {
         // After a restart the replicas have applied less, so each process has a file of its own.
         let name = format!("incomplete-{}-{}", self.saves.started_ms, self.settings.string(Setting::Dbfilename));
         let shards = self.router().shards().cloned().collect();
-        let (images, _) = self.images(shards, None).await.map_err(SaveError::Unreadable)?;
+        let images = self.images(shards, None).await?;
         self.write_images(images, &name).await
     }
 
     /// Returns the name that the file has got.
-    async fn write_images(self: &Arc<Self>, images: Vec<ShardImage>, name: &str) -> Result<String, SaveError> {
+    async fn write_images(self: &Arc<Self>, images: Images, name: &str) -> Result<String, SaveError> {
         let dir = self.settings.dir();
         let path = dir.join(name);
         let part = self.data_dir.path().join(format!("{UNFINISHED_RDB_PREFIX}{}.rdb", std::process::id()));
@@ -386,14 +266,8 @@ impl Server {
             let (part, name, files) = (part.clone(), name.to_owned(), RdbFiles::of(dir, &self.data_dir));
             move || {
                 let libraries = server.known_scripts().libraries.clone();
-                let file = write_file(
-                    File::create(&part)?,
-                    (&files.id, Dialect::Redis70),
-                    &libraries,
-                    images,
-                    None,
-                    &server.settings,
-                )?;
+                let file =
+                    write_file(File::create(&part)?, (&files.id, Dialect::Redis70), &libraries, images, None, &server)?;
                 file.sync_all()?;
                 files.install(file, &part, &name)
             }
@@ -403,46 +277,8 @@ impl Server {
             // The error says more than that the rest could not be removed.
             let _ = fs::remove_file(&part);
         }
-        written.map_err(in_file)
+        written.map_err(|error| error.downcast().map_or_else(in_file, SaveError::Images))
     }
-}
-
-/// A file for a Redis replica lacks the keys that only kvorum can load.
-fn write_file(
-    file: File,
-    (directory_id, dialect): (&str, Dialect),
-    libraries: &Libraries,
-    images: Vec<ShardImage>,
-    replica: Option<&Feed>,
-    settings: &Settings,
-) -> io::Result<File> {
-    let compress = settings.bool(Setting::Rdbcompression);
-    let mut writer = FileWriter::new(file, settings.bool(Setting::Rdbchecksum))?.with_dialect(dialect);
-    writer.aux(b"redis-ver", REDIS_VERSION.as_bytes())?;
-    writer.aux(b"redis-bits", b"64")?;
-    writer.aux(b"ctime", (clock::now().0 / 1000).to_string().as_bytes())?;
-    writer.aux(b"used-mem", crate::server::monitoring::memory::allocator().used.to_string().as_bytes())?;
-    writer.aux(b"kvorum-ver", KVORUM_VERSION.as_bytes())?;
-    writer.aux(ID_FIELD, directory_id.as_bytes())?;
-    libraries.iter().try_for_each(|library| writer.library(&library.source.text))?;
-    for image in images {
-        let encoding = image.encoding().clone();
-        let options = SaveOptions { encoding: &encoding, compress };
-        image.for_each(&mut |db, key, expires_at, object| {
-            if let Some((feed, identity)) = replica.zip(rdb::unportable_type(object)) {
-                feed.skip(&rdb::describe_unportable(db, key, identity));
-                return Ok(());
-            }
-            writer.select(db)?;
-            writer.object(key, expires_at, object, options)
-        })?;
-    }
-    if let Some(warning) = writer.portability_warning() {
-        tracing::warn!("{warning}");
-    }
-    let mut file = writer.finish()?;
-    file.flush()?;
-    Ok(file)
 }
 
 #[cfg(test)]

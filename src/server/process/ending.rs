@@ -15,6 +15,7 @@ use super::supervisor::{self, State};
 use crate::raft::SnapshotError;
 use crate::server::Server;
 use crate::server::persistence::save::SaveError;
+use crate::server::persistence::save::images::ImageError;
 
 /// How often is looked whether something that is in the way is over.
 const POLL: Duration = Duration::from_millis(10);
@@ -180,7 +181,7 @@ impl Server {
             tracing::warn!("writes are still in flight during the final RDB save; they are kept in the log");
         }
         let saved = loop {
-            match self.save().await {
+            match self.save(false).await {
                 Err(SaveError::Snapshot(SnapshotError::InProgress)) if file.is_wanted() => {
                     tokio::time::sleep(POLL).await;
                 }
@@ -190,7 +191,7 @@ impl Server {
         let force = match need {
             FileNeed::Always => false,
             FileNeed::IfComplete => {
-                matches!(saved, Err(SaveError::Incomplete(_) | SaveError::Migrating | SaveError::NoShards))
+                matches!(&saved, Err(SaveError::Images(error)) if !matches!(error, ImageError::Unreadable(_)))
             }
             FileNeed::Never => true,
         };

@@ -108,7 +108,7 @@ impl Execution<'_, '_> {
                 .shard
                 .locks
                 .with_locks(|locks| Vec::from_iter(locks.get(id).into_iter().flat_map(|it| &it.shards).map(|it| it.0)));
-            self.shard.events.feeds().send_part(effects, Some((id, &shards)));
+            self.shard.events.feeds().send(self.shard.id, effects, Some((id, shards)));
         }
         self.shard.events.invalidations().report(client.tracker());
         if self.shard.counters.planted.has(Bug::NoWakeAfterUnlock) {

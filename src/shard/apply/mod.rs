@@ -399,7 +399,7 @@ impl<'p> Execution<'_, 'p> {
         if let Some(effects) = &mut self.effects
             && !self.is_committing
         {
-            self.shard.events.feeds().send(effects);
+            self.shard.events.feeds().send(self.shard.id, effects, None);
         }
     }
 }

@@ -91,7 +91,7 @@ impl Execution<'_, '_> {
         let mut propagate = |db, args: &[&[u8]]| {
             if let Some(effects) = &mut self.effects {
                 effects.push(db, args);
-                shard.events.feeds().send(effects);
+                shard.events.feeds().send(shard.id, effects, None);
             }
         };
         self.store.for_each_engine(|kind, engine| {

@@ -4,26 +4,45 @@
 
 mod joining;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::clock;
+use crate::codec::{Decode, Encode};
 use crate::command::effects::{Effects, request, word};
 use crate::shard::locks::TransactionId;
-use crate::types::{Db, ShardId, SlotSet};
-use joining::{Joining, Requests};
+use crate::types::{Db, NodeId, ShardId, SlotSet};
+use joining::{Joining, Requests, bytes_of};
 
 /// The most skipped keys that a feed logs and counts.
 const SKIPPED_MAX_KEYS: usize = 1000;
+/// The age of the oldest write of another node that a current feed may lack.
+const CURRENT_WITHIN: Duration = Duration::from_secs(2);
+/// A search among the held changes blocks the shards. After a slow one, the next waits this many times as long as it took.
+const SLOW_RELEASE: Duration = Duration::from_micros(200);
+const RELEASE_PAUSE_FACTOR: u32 = 10;
+
+/// What a shard adds to a feed. It crosses the bus, so new variants go at the end.
+#[derive(Clone, Encode, Decode)]
+pub enum Change {
+    /// The description of a key that the replica could not load.
+    Skipped(String),
+    /// Effects, which may be one shard's part of a transaction across the listed shards.
+    Effects(ShardId, Requests, Option<(TransactionId, Vec<ShardId>)>),
+}
 
 /// The stream of one Redis replica. All shards append to it.
 pub struct Feed {
     state: Mutex<State>,
     max_bytes: usize,
+    /// Changes are only queued, for the feed of another node.
+    is_relayed: bool,
     changed: Notify,
 }
 
@@ -32,20 +51,43 @@ struct State {
     bytes: Vec<u8>,
     taken_bytes: u64,
     joining: Joining,
+    next_release: Option<Instant>,
+    relayed: Vec<Change>,
+    relayed_bytes: usize,
+    /// The time up to which each other node has sent the acknowledged writes.
+    current_at: BTreeMap<NodeId, Instant>,
     /// The shards that append to it.
     shards: BTreeSet<ShardId>,
     /// The database that the stream has selected.
     db: Option<Db>,
     /// The reason why nothing is appended any more.
-    end: Option<&'static str>,
+    end: Option<String>,
     /// Descriptions of the keys that the replica does not get.
     skipped: BTreeSet<String>,
 }
 
 impl State {
-    fn skip(&mut self, what: &str) {
-        if self.skipped.len() < SKIPPED_MAX_KEYS && self.skipped.insert(what.to_owned()) {
-            tracing::warn!("a Redis replica does not get {what}");
+    fn add(&mut self, change: &Change, is_relayed: bool) {
+        match change {
+            Change::Skipped(what) if self.skipped.len() >= SKIPPED_MAX_KEYS || self.skipped.contains(what) => {}
+            Change::Skipped(what) => {
+                tracing::warn!("a Redis replica does not get {what}");
+                self.skipped.insert(what.clone());
+                self.relayed.extend(is_relayed.then(|| change.clone()));
+            }
+            Change::Effects(_, requests, _) if is_relayed => {
+                self.relayed_bytes += size_of::<Change>() + bytes_of(requests);
+                self.relayed.push(change.clone());
+            }
+            Change::Effects(shard, requests, transaction) => {
+                let parts = |shards: &[ShardId]| shards.iter().filter(|shard| self.shards.contains(shard)).count();
+                let whole = transaction.as_ref().map(|(id, shards)| (*id, parts(shards))).filter(|it| it.1 > 1);
+                if whole.is_none() && self.joining.is_empty() {
+                    self.append(requests);
+                } else {
+                    self.joining.hold(*shard, whole, requests.clone());
+                }
+            }
         }
     }
 
@@ -64,7 +106,9 @@ impl State {
     }
 
     fn release(&mut self) {
-        let requests = self.joining.release();
+        let (begun, requests) = (clock::instant(), self.joining.release());
+        let is_slow = begun.elapsed() > SLOW_RELEASE && !self.joining.is_empty();
+        self.next_release = is_slow.then(|| begun + begun.elapsed() * RELEASE_PAUSE_FACTOR);
         self.append(&requests);
     }
 
@@ -78,7 +122,38 @@ impl State {
 impl Feed {
     /// A feed that ends when more than `max_bytes` wait in it.
     pub fn new(max_bytes: usize) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), max_bytes, changed: Notify::new() })
+        Arc::new(Self { state: Mutex::default(), max_bytes, is_relayed: false, changed: Notify::new() })
+    }
+
+    /// The same for a feed that is read with [`take_changes`](Self::take_changes).
+    pub fn for_other_node(max_bytes: usize) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::default(), max_bytes, is_relayed: true, changed: Notify::new() })
+    }
+
+    /// The most bytes that may wait in it.
+    pub fn max_bytes(&self) -> usize {
+        self.max_bytes
+    }
+
+    /// Names all shards that will append to it, before the first does.
+    pub fn begin(&self, shards: &[ShardId]) {
+        self.state.lock().shards.extend(shards);
+    }
+
+    /// Whether its shards are named.
+    pub fn has_begun(&self) -> bool {
+        !self.state.lock().shards.is_empty()
+    }
+
+    /// Notes that another node has sent all writes that were acknowledged before a time.
+    pub fn note_current(&self, node: NodeId, at: Instant) {
+        self.state.lock().current_at.insert(node, at);
+    }
+
+    /// False if it has ended, or if changes may be held up on another node.
+    pub fn is_current(&self) -> bool {
+        let state = self.state.lock();
+        state.end.is_none() && state.current_at.values().all(|at| at.elapsed() < CURRENT_WITHIN)
     }
 
     /// Bytes that were ever appended.
@@ -88,9 +163,14 @@ impl Feed {
         state.taken_bytes + (state.bytes.len() + state.joining.bytes) as u64
     }
 
-    /// Reports a key that the replica could not load, once.
-    pub fn skip(&self, what: &str) {
-        self.state.lock().skip(what);
+    /// Appends a change. A skipped key is reported once.
+    pub fn add(&self, change: &Change) {
+        self.change(|state| state.add(change, self.is_relayed));
+    }
+
+    /// Accepts no more changes. The replica comes back for a new copy.
+    pub fn end(&self, why: &str) {
+        self.change(|state| state.end = Some(why.to_owned()));
     }
 
     /// The number of keys that were reported.
@@ -107,16 +187,40 @@ impl Feed {
     ///
     /// # Errors
     /// The reason why no more will come.
-    pub async fn take(&self) -> Result<Vec<u8>, &'static str> {
+    pub async fn take(&self) -> Result<Vec<u8>, String> {
+        self.wait_for(|state| {
+            state.release();
+            state.taken_bytes += state.bytes.len() as u64;
+            std::mem::take(&mut state.bytes)
+        })
+        .await
+    }
+
+    /// Waits for the changes that are queued for another node, and takes them.
+    ///
+    /// # Errors
+    /// The reason why no more will come.
+    pub async fn take_changes(&self) -> Result<Vec<Change>, String> {
+        self.wait_for(|state| {
+            state.relayed_bytes = 0;
+            std::mem::take(&mut state.relayed)
+        })
+        .await
+    }
+
+    async fn wait_for<T>(&self, take: fn(&mut State) -> Vec<T>) -> Result<Vec<T>, String> {
         loop {
+            let next_release = self.state.lock().next_release;
+            if let Some(at) = next_release {
+                tokio::time::sleep_until(at.into()).await;
+            }
             {
                 let mut state = self.state.lock();
-                state.release();
-                if !state.bytes.is_empty() {
-                    state.taken_bytes += state.bytes.len() as u64;
-                    return Ok(std::mem::take(&mut state.bytes));
+                let taken = take(&mut state);
+                if !taken.is_empty() {
+                    return Ok(taken);
                 }
-                state.end.map_or(Ok(()), Err)?;
+                state.end.clone().map_or(Ok(()), Err)?;
             }
             self.changed.notified().await;
         }
@@ -126,9 +230,9 @@ impl Feed {
         let mut state = self.state.lock();
         if state.end.is_none() {
             change(&mut state);
-            if state.bytes.len() + state.joining.bytes > self.max_bytes {
-                state.joining = Joining::default();
-                (state.bytes, state.end) = (Vec::new(), Some("it is over its client-output-buffer-limit"));
+            if state.bytes.len() + state.joining.bytes + state.relayed_bytes > self.max_bytes {
+                (state.joining, state.relayed) = Default::default();
+                (state.bytes, state.end) = (Vec::new(), Some("it is over its client-output-buffer-limit".to_owned()));
             }
             self.changed.notify_one();
         }
@@ -149,46 +253,36 @@ impl Feeds {
         self.any.load(Relaxed)
     }
 
-    pub(in crate::shard) fn add(&self, feed: &Arc<Feed>, shard: ShardId, owned: &SlotSet) {
-        feed.state.lock().shards.insert(shard);
+    pub(in crate::shard) fn add(&self, feed: &Arc<Feed>, owned: &SlotSet) {
         let mut list = self.list.lock();
         list.retain(|(feed, _)| feed.strong_count() > 0);
         list.push((Arc::downgrade(feed), owned.clone()));
         self.any.store(true, Relaxed);
     }
 
-    /// Moves effects to all feeds. Several become a transaction.
+    /// Moves a shard's effects to all feeds. They may be its part of a transaction across shards.
     #[cold]
-    pub(in crate::shard) fn send(&self, effects: &mut Effects) {
-        self.send_part(effects, None);
-    }
-
-    /// The same for what may be this shard's part of a transaction across shards.
-    #[cold]
-    pub(in crate::shard) fn send_part(&self, effects: &mut Effects, transaction: Option<(TransactionId, &[ShardId])>) {
-        for what in effects.take_skipped() {
-            self.change(|state| state.skip(&what));
+    pub(in crate::shard) fn send(
+        &self,
+        shard: ShardId,
+        effects: &mut Effects,
+        transaction: Option<(TransactionId, Vec<ShardId>)>,
+    ) {
+        for change in effects.take_skipped().into_iter().map(Change::Skipped) {
+            self.for_each(|feed| feed.add(&change));
         }
         let Some(requests) = effects.take() else {
             return self.end("a change is too large or cannot be expressed as a command");
         };
-        if requests.is_empty() && transaction.is_none() {
-            return;
+        if !requests.is_empty() || transaction.is_some() {
+            let change = Change::Effects(shard, requests, transaction);
+            self.for_each(|feed| feed.add(&change));
         }
-        self.change(|state| {
-            let parts = |shards: &[ShardId]| shards.iter().filter(|shard| state.shards.contains(shard)).count();
-            let whole = transaction.map(|(id, shards)| (id, parts(shards))).filter(|&(_, parts)| parts > 1);
-            if whole.is_none() && state.joining.is_empty() {
-                state.append(&requests);
-            } else {
-                state.joining.hold(std::ptr::from_ref(self).addr(), whole, requests.clone());
-            }
-        });
     }
 
     /// Ends all feeds. Their replicas come back for a new copy.
     pub(in crate::shard) fn end(&self, why: &'static str) {
-        self.change(|state| state.end = Some(why));
+        self.for_each(|feed| feed.end(why));
     }
 
     /// Ends the feeds that began with other slots. Nothing orders the writes of a slot's old and new owner, and the new one
@@ -197,13 +291,13 @@ impl Feeds {
     pub(in crate::shard) fn end_unless_of(&self, owned: &SlotSet) {
         let list = self.list.lock();
         for feed in list.iter().filter(|(_, slots)| slots != owned).filter_map(|(feed, _)| feed.upgrade()) {
-            feed.change(|state| state.end = Some("slots have moved to another shard"));
+            feed.end("slots have moved to another shard");
         }
     }
 
-    fn change(&self, change: impl Fn(&mut State)) {
+    fn for_each(&self, visit: impl Fn(&Feed)) {
         let mut list = self.list.lock();
-        list.retain(|(feed, _)| feed.upgrade().map(|feed| feed.change(&change)).is_some());
+        list.retain(|(feed, _)| feed.upgrade().map(|feed| visit(&feed)).is_some());
         self.any.store(!list.is_empty(), Relaxed);
     }
 }

@@ -41,7 +41,7 @@ impl ShardImage {
         let databases = shard.shared().databases;
         let mut store = shard.store.write();
         if let Some(feed) = feed {
-            shard.events.feeds().add(feed, shard.id(), store.owned());
+            shard.events.feeds().add(feed, store.owned());
         }
         if shard.lifecycle.is_stopped() {
             // There may be half an entry.

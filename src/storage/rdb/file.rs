@@ -19,7 +19,7 @@ use std::io;
 
 pub(super) use read::translate;
 pub use read::{Entry, FileReader, Record, translate_payload};
-pub use write::FileWriter;
+pub use write::{FileWriter, FragmentEnd};
 
 use super::REDIS_VERSION_MAX;
 use crate::types::{Db, text};

@@ -30,7 +30,7 @@ pub struct SaveOptions<'s> {
 }
 
 /// Which server is to load a value. This matters only for hashes whose fields expire, and for streams.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, crate::codec::Encode, crate::codec::Decode)]
 pub enum Dialect {
     /// Redis, of the version that the value needs. Nothing is left out.
     #[default]

@@ -1,7 +1,5 @@
 //! `avg_ttl` of `INFO keyspace`, estimated from a sample so that writes do not pay for it.
 
-use std::sync::Arc;
-
 use crate::clock;
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
@@ -14,20 +12,18 @@ const SAMPLE_KEYS: usize = 64;
 /// No key has expired at this time, so no search for a live one takes long.
 const EARLIEST: UnixMs = UnixMs(i64::MIN);
 
-/// The average TTL of the keys that have one. Shards that are busy or cannot be read are left out.
-pub(super) fn average_ttl_ms(shards: &[Arc<Shard>], db: Db) -> u64 {
+/// The average TTL of the keys that have one, in one of so many shards. It is 0 if the shard is busy or cannot be read.
+pub(super) fn average_ttl_ms(shard: &Shard, db: Db, shards: usize) -> u64 {
     let (mut total_ms, mut keys) = (0.0, 0);
-    for shard in shards {
-        let Some(store) = shard.replica_unless_busy() else { continue };
-        let now = shard.time.of_read(clock::now());
-        for (kind, engine) in store.engines().filter(|(_, engine)| engine.expires(db) > 0) {
-            let take = || sample(kind, engine, db, SAMPLE_KEYS.div_ceil(shards.len())).unwrap_or_default();
-            let times = if kind == EngineKind::Hash { take() } else { block_in_place(take) };
-            if !times.is_empty() {
-                let sum_ms: f64 = times.iter().map(|at| at.0.saturating_sub(now.0).max(0) as f64).sum();
-                total_ms += sum_ms / times.len() as f64 * engine.expires(db) as f64;
-                keys += engine.expires(db);
-            }
+    let Some(store) = shard.replica_unless_busy() else { return 0 };
+    let now = shard.time.of_read(clock::now());
+    for (kind, engine) in store.engines().filter(|(_, engine)| engine.expires(db) > 0) {
+        let take = || sample(kind, engine, db, SAMPLE_KEYS.div_ceil(shards.max(1))).unwrap_or_default();
+        let times = if kind == EngineKind::Hash { take() } else { block_in_place(take) };
+        if !times.is_empty() {
+            let sum_ms: f64 = times.iter().map(|at| at.0.saturating_sub(now.0).max(0) as f64).sum();
+            total_ms += sum_ms / times.len() as f64 * engine.expires(db) as f64;
+            keys += engine.expires(db);
         }
     }
     (total_ms / keys.max(1) as f64) as u64

@@ -1,9 +1,8 @@
-//! Sections about the data and its log: persistence, replication, keyspace, raft, engines.
+//! Sections about the data and its log: persistence, replication, raft, engines.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Writer;
-use super::average_ttl::average_ttl_ms;
 use crate::clock;
 use crate::server::Server;
 use crate::server::commands::replication::connected_followers;
@@ -125,19 +124,6 @@ fn import(out: &mut Writer, status: &Status) {
     out.field("import_skipped_module_data", status.skipped_module_data);
     out.field("import_lag_bytes", status.lag_bytes);
     out.field("import_lag_ms", status.level_ms.map_or(-1, |at| clock::now().0 - at));
-}
-
-pub(super) fn keyspace(out: &mut Writer, server: &Server) {
-    out.title("Keyspace");
-    let shards = out.shards(server);
-    for db in server.databases() {
-        let KeyCount { keys, expires } =
-            if out.is_for_member { server.count_led_keys(db) } else { server.count_keys(db).unwrap_or_default() };
-        if keys > 0 {
-            let ttl_ms = if expires > 0 { average_ttl_ms(&shards, db) } else { 0 };
-            out.field(format_args!("db{}", db.0), format_args!("keys={keys},expires={expires},avg_ttl={ttl_ms}"));
-        }
-    }
 }
 
 /// A line for every shard.

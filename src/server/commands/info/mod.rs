@@ -7,6 +7,7 @@ mod average_ttl;
 mod counters;
 mod data;
 mod key_sizes;
+pub(in crate::server) mod keyspace;
 mod process;
 mod scrub;
 
@@ -46,7 +47,7 @@ const SECTIONS: &[Section] = &[
     section("errorstats", true, counters::errorstats),
     section("latencystats", false, counters::latencystats),
     section("cluster", true, data::cluster),
-    section("keyspace", true, data::keyspace),
+    section("keyspace", true, keyspace::keyspace),
     section("raft", true, data::raft),
     section("engines", true, data::engines),
     section("scrub", true, scrub::scrub),

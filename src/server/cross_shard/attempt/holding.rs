@@ -8,7 +8,7 @@ use crate::limits::LOCK_WAIT_MAX;
 use crate::server::Server;
 use crate::server::cross_shard::routes::{Rounds, Routes};
 use crate::shard::Shard;
-use crate::types::{Slot, SlotSet};
+use crate::types::{ShardId, Slot, SlotSet};
 
 /// The locks on all slots of some shards, or none if they need none.
 pub(in crate::server) struct Hold(Option<(Attempt, Renewing)>);
@@ -24,12 +24,16 @@ impl Hold {
 }
 
 impl Server {
-    /// Locks the shards of some replicas, and waits until these have applied the locks. `None` if that fails.
-    pub(in crate::server) async fn hold_shards(self: &Arc<Self>, replicas: &[Arc<Shard>]) -> Option<Hold> {
-        if replicas.len() < 2 || !self.has_transactions() {
+    /// Locks some shards, and waits until their replicas here have applied the locks. `None` if that fails.
+    pub(in crate::server) async fn hold_shards(
+        self: &Arc<Self>,
+        ids: &[ShardId],
+        replicas: &[Arc<Shard>],
+    ) -> Option<Hold> {
+        if ids.len() < 2 || !self.has_transactions() {
             return Some(Hold(None));
         }
-        let (routes, ids) = (Routes::new(self), Vec::from_iter(replicas.iter().map(|replica| replica.id())));
+        let routes = Routes::new(self);
         let slots: Vec<Slot> = SlotSet::all().iter().filter(|&slot| ids.contains(&routes.shard_of(slot))).collect();
         self.hold_slots(slots, replicas).await
     }

@@ -23,11 +23,6 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    /// Whether the script of a request may call INFO.
-    pub(super) fn is_needed(program: &Program, request: &[&[u8]]) -> bool {
-        !program.source.usage().info_sections(&request[3..]).is_empty()
-    }
-
     pub(super) fn of(server: &Arc<Server>, session: &mut Session, program: &Program, request: &[&[u8]]) -> Self {
         if !Level::REDIS_8.is_in_force() {
             return Self::default();

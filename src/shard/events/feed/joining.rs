@@ -6,21 +6,21 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::shard::locks::TransactionId;
-use crate::types::Db;
+use crate::types::{Db, ShardId};
 
 /// Encoded requests, each with its database.
 pub(super) type Requests = Vec<(Db, Vec<u8>)>;
 /// A transaction, and the number of its parts.
 type Whole = (TransactionId, usize);
 
-/// The held requests, by the number of their source.
+/// The held requests, by shard.
 #[derive(Default)]
 pub(super) struct Joining {
-    queues: BTreeMap<usize, VecDeque<(Option<Whole>, Requests)>>,
+    queues: BTreeMap<ShardId, VecDeque<(Option<Whole>, Requests)>>,
     pub(super) bytes: usize,
 }
 
-fn bytes_of(requests: &Requests) -> usize {
+pub(super) fn bytes_of(requests: &Requests) -> usize {
     requests.iter().map(|(_, bytes)| bytes.len()).sum()
 }
 
@@ -29,7 +29,7 @@ impl Joining {
         self.queues.is_empty()
     }
 
-    pub(super) fn hold(&mut self, source: usize, whole: Option<Whole>, requests: Requests) {
+    pub(super) fn hold(&mut self, source: ShardId, whole: Option<Whole>, requests: Requests) {
         self.bytes += bytes_of(&requests);
         self.queues.entry(source).or_default().push_back((whole, requests));
     }
@@ -69,7 +69,7 @@ mod tests {
         let mut joining = Joining::default();
         let mut send = |source, number: Option<u64>, text: &str| {
             let whole = number.map(|number| (TransactionId { origin: 0, number }, 2));
-            joining.hold(source, whole, vec![(Db(0), text.into())]);
+            joining.hold(ShardId(source), whole, vec![(Db(0), text.into())]);
             String::from_utf8(joining.release().into_iter().flat_map(|(_, bytes)| bytes).collect()).unwrap()
         };
         assert_eq!(send(0, Some(1), "a"), "");

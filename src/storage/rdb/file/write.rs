@@ -7,6 +7,7 @@ use super::super::{
     Dialect, SaveOptions, VALKEY_VERSION, VERSION, crc64, describe_unportable, kinds, save, unportable_type,
 };
 use super::{MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_RESIZE, OP_SELECT, VALKEY_MAGIC};
+use crate::codec::{Decode, Encode};
 use crate::storage::Object;
 use crate::types::{Db, UnixMs};
 
@@ -26,20 +27,57 @@ pub struct FileWriter<W> {
     unportable: Option<(String, u64)>,
 }
 
+/// What the writer of a file has to know of a fragment.
+#[derive(Encode, Decode)]
+pub struct FragmentEnd {
+    version: u16,
+    unportable: Option<(String, u64)>,
+}
+
 /// The first nine bytes of a file.
 fn header(version: u16) -> Vec<u8> {
     let (magic, digits): (&[u8], _) = if version == VALKEY_VERSION { (VALKEY_MAGIC, 3) } else { (MAGIC, 4) };
     [magic, format!("{version:0digits$}").as_bytes()].concat()
 }
 
-impl<W: Write + Seek> FileWriter<W> {
+impl<W: Write> FileWriter<W> {
     /// Begins a file, with a checksum at its end or without.
     ///
     /// # Errors
     /// When it cannot be written.
     pub fn new(out: W, checksum: bool) -> io::Result<Self> {
-        let (checksum, gathered) = (checksum.then_some(0), header(VERSION));
-        Ok(Self { out, checksum, gathered, db: None, version: VERSION, dialect: Dialect::Redis, unportable: None })
+        Ok(Self { checksum: checksum.then_some(0), gathered: header(VERSION), ..Self::fragment(out) })
+    }
+
+    /// Begins a run of keys that another writer will [`splice`](Self::splice) into its file.
+    pub fn fragment(out: W) -> Self {
+        let (gathered, dialect) = (Vec::new(), Dialect::Redis);
+        Self { out, checksum: None, gathered, db: None, version: VERSION, dialect, unportable: None }
+    }
+
+    /// Ends such a run.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub fn end_fragment(mut self) -> io::Result<FragmentEnd> {
+        self.flush().map(|()| FragmentEnd { version: self.version, unportable: self.unportable })
+    }
+
+    /// Appends the next bytes of a fragment.
+    ///
+    /// # Errors
+    /// When they cannot be written.
+    pub fn splice(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.gathered.extend_from_slice(bytes);
+        self.flush_if_large()
+    }
+
+    /// Must follow the last bytes of a fragment.
+    pub fn end_splice(&mut self, end: FragmentEnd) {
+        (self.db, self.version) = (None, self.version.max(end.version));
+        if let Some((first, count)) = end.unportable {
+            self.unportable.get_or_insert((first, 0)).1 += count;
+        }
     }
 
     /// Has [`object`](Self::object) write for this server.
@@ -174,7 +212,9 @@ impl<W: Write + Seek> FileWriter<W> {
         self.gathered.extend_from_slice(body);
         self.flush_if_large()
     }
+}
 
+impl<W: Write + Seek> FileWriter<W> {
     /// Rewrites the version in the header, and adjusts the checksum.
     fn correct_version(&mut self) -> io::Result<()> {
         if self.version == VERSION {

@@ -1,0 +1,113 @@
+//! `INFO keyspace`. It includes the shards of other nodes, but must not fail or wait long when those do not answer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+
+use super::average_ttl::average_ttl_ms;
+use super::{Wanted, Writer};
+use crate::bus::Class;
+use crate::cluster::node::subscriber::ClientQuestion;
+use crate::cluster::relay::clients::ask_within;
+use crate::codec::{self, Decode, Encode};
+use crate::server::Server;
+use crate::server::connection::session::Session;
+use crate::shard::Shard;
+use crate::types::{Db, NodeId, ShardId};
+
+/// How long other nodes are waited for if the section is named, and otherwise: clients send a bare INFO as a health check.
+const NAMED_TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Default, Encode, Decode)]
+struct Count {
+    keys: u64,
+    expires: u64,
+    /// An estimate of the sum of all TTLs.
+    ttl_ms: u128,
+}
+
+/// One shard's databases that have keys.
+type Counts = Vec<(Db, Count)>;
+
+/// The last counts that other nodes have sent.
+#[derive(Default)]
+pub(in crate::server) struct RemoteCounts(Mutex<BTreeMap<ShardId, Counts>>);
+
+fn count(server: &Server, shard: &Shard) -> Counts {
+    let of = |db| {
+        let (keys, expires) = if shard.is_replicated() { shard.replica_keys_about(db) } else { shard.keys(db)? };
+        let ttl_ms = if expires > 0 { average_ttl_ms(shard, db, server.router().len()) } else { 0 };
+        (keys > 0).then_some((db, Count { keys, expires, ttl_ms: u128::from(ttl_ms) * u128::from(expires) }))
+    };
+    server.databases().filter_map(of).collect()
+}
+
+pub(super) fn keyspace(out: &mut Writer, server: &Server) {
+    out.title("Keyspace");
+    let covers_others = !out.is_for_member && server.covers_other_nodes();
+    // With each sum, the number of keys that its TTLs stand for. A busy shard gives none.
+    let mut sums = BTreeMap::<Db, (Count, u64)>::new();
+    for target in server.router().targets() {
+        let counts = if covers_others && !server.keeps(target) {
+            server.remote_counts.0.lock().get(&target.id()).cloned()
+        } else {
+            target.local().filter(|shard| !out.is_for_member || shard.is_leader()).map(|shard| count(server, shard))
+        };
+        for (db, count) in counts.into_iter().flatten() {
+            let (sum, sampled) = sums.entry(db).or_default();
+            sum.keys += count.keys;
+            sum.expires += count.expires;
+            sum.ttl_ms += count.ttl_ms;
+            *sampled += if count.ttl_ms > 0 { count.expires } else { 0 };
+        }
+    }
+    for (db, (Count { keys, expires, ttl_ms }, sampled)) in sums {
+        let ttl_ms = ttl_ms / u128::from(sampled.max(1));
+        out.field(format_args!("db{}", db.0), format_args!("keys={keys},expires={expires},avg_ttl={ttl_ms}"));
+    }
+}
+
+impl Server {
+    /// Asks other nodes for the counts that these sections of INFO need, if there are any.
+    pub(in crate::server) fn fetch_counts(
+        self: &Arc<Self>,
+        session: &Session,
+        sections: &[&[u8]],
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        let timeout = match Wanted::parse(sections) {
+            _ if sections.iter().any(|name| name.eq_ignore_ascii_case(b"keyspace")) => NAMED_TIMEOUT,
+            wanted => (wanted.all || wanted.default).then_some(TIMEOUT)?,
+        };
+        let node = self.whole_cluster(session).filter(|_| self.covers_other_nodes())?;
+        let mut by_peer = BTreeMap::<NodeId, Vec<ShardId>>::new();
+        for target in self.router().targets().iter().filter(|target| !self.keeps(target)) {
+            let down = target.leader(node.number, None).filter(|&peer| node.is_down(peer));
+            if let Some(peer) = target.leader(node.number, down).filter(|&peer| !node.is_down(peer)) {
+                by_peer.entry(peer).or_default().push(target.id());
+            }
+        }
+        let asking = Vec::from_iter(by_peer.into_iter().map(|(peer, shards)| {
+            let (server, node, question) = (Arc::clone(self), Arc::clone(&node), ClientQuestion::KeyCounts(shards));
+            async move {
+                let answers = ask_within(&node, peer, &question, Class::Publish, NAMED_TIMEOUT).await;
+                let counts = answers.iter().flatten().filter_map(|it| codec::decode::<(ShardId, Counts)>(it).ok());
+                server.remote_counts.0.lock().extend(counts);
+            }
+        }));
+        // A late answer serves the next INFO.
+        (!asking.is_empty()).then_some(async move {
+            drop(tokio::time::timeout(timeout, crate::runtime::spawn(join_all(asking))).await)
+        })
+    }
+
+    /// Answers such a question.
+    pub(in crate::server) fn supply_counts(&self, shards: &[ShardId]) -> Vec<Vec<u8>> {
+        let router = self.router();
+        let targets = router.targets().iter().filter(|target| shards.contains(&target.id()) && self.keeps(target));
+        targets.filter_map(|target| codec::encode(&(target.id(), count(self, target.local()?))).ok()).collect()
+    }
+}

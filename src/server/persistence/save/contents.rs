@@ -1,0 +1,76 @@
+//! Writes images as an RDB file.
+
+use std::fs::File;
+use std::io::{self, Write};
+
+use super::images::Images;
+use super::ownership::ID_FIELD;
+use crate::clock;
+use crate::codec::{Decode, Encode};
+use crate::script::Libraries;
+use crate::server::Server;
+use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
+use crate::settings::Setting;
+use crate::shard::{Change, Feed, ShardImage};
+use crate::storage::rdb::file::FileWriter;
+use crate::storage::rdb::{self, Dialect, SaveOptions};
+
+/// How values are written.
+#[derive(Clone, Copy, Encode, Decode)]
+pub(super) struct Format {
+    pub(super) dialect: Dialect,
+    compress: bool,
+    /// Keys that only kvorum can load are reported to the feed instead.
+    is_for_replica: bool,
+}
+
+pub(super) fn write_values(
+    writer: &mut FileWriter<impl Write>,
+    images: Vec<ShardImage>,
+    format: Format,
+    feed: Option<&Feed>,
+) -> io::Result<()> {
+    for image in images {
+        let encoding = image.encoding().clone();
+        let options = SaveOptions { encoding: &encoding, compress: format.compress };
+        image.for_each(&mut |db, key, expires_at, object| {
+            if let Some((feed, identity)) = feed.filter(|_| format.is_for_replica).zip(rdb::unportable_type(object)) {
+                feed.add(&Change::Skipped(rdb::describe_unportable(db, key, identity)));
+                return Ok(());
+            }
+            writer.select(db)?;
+            writer.object(key, expires_at, object, options)
+        })?;
+    }
+    Ok(())
+}
+
+/// A file for a Redis replica lacks the keys that only kvorum can load. Blocking.
+pub(super) fn write_file(
+    file: File,
+    (directory_id, dialect): (&str, Dialect),
+    libraries: &Libraries,
+    images: Images,
+    replica: Option<&Feed>,
+    server: &Server,
+) -> io::Result<File> {
+    let settings = &server.settings;
+    let format =
+        Format { dialect, compress: settings.bool(Setting::Rdbcompression), is_for_replica: replica.is_some() };
+    let mut writer = FileWriter::new(file, settings.bool(Setting::Rdbchecksum))?.with_dialect(dialect);
+    writer.aux(b"redis-ver", REDIS_VERSION.as_bytes())?;
+    writer.aux(b"redis-bits", b"64")?;
+    writer.aux(b"ctime", (clock::now().0 / 1000).to_string().as_bytes())?;
+    writer.aux(b"used-mem", crate::server::monitoring::memory::allocator().used.to_string().as_bytes())?;
+    writer.aux(b"kvorum-ver", KVORUM_VERSION.as_bytes())?;
+    writer.aux(ID_FIELD, directory_id.as_bytes())?;
+    libraries.iter().try_for_each(|library| writer.library(&library.source.text))?;
+    write_values(&mut writer, images.local, format, replica)?;
+    for (source, covered) in images.remote {
+        source.copy_to(&mut writer, (format, covered), server.log.reserve())?;
+    }
+    if let Some(warning) = writer.portability_warning() {
+        tracing::warn!("{warning}");
+    }
+    writer.finish()
+}

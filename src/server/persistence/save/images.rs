@@ -1,0 +1,190 @@
+//! Takes images of several shards at one moment, here and on other nodes.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{try_join, try_join_all};
+
+use super::fetching::Source;
+use crate::cluster::node::router::{Router, Target};
+use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::server::Server;
+use crate::settings::Setting;
+use crate::shard::locks::Phase;
+use crate::shard::{Feed, Shard, ShardImage};
+use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
+use crate::{clock, runtime};
+
+/// The shards that a file covers.
+pub(in crate::server) enum Scope {
+    All,
+    /// Those of which this node should have a replica.
+    Node,
+    Only(Vec<ShardId>),
+}
+
+/// Why there are no images.
+#[derive(Debug, thiserror::Error)]
+pub enum ImageError {
+    /// A replica here may lack acknowledged writes.
+    #[error("this node's replica of shard {0} is currently incomplete")]
+    Incomplete(u32),
+    /// Another node has failed to supply a shard, for this reason.
+    #[error("cannot fetch shard {0} from another node: {1}")]
+    Unavailable(u32, String),
+    /// Other nodes would be needed, and may be too old.
+    #[error(
+        "this node does not have a complete replica of every shard; below feature level 6, use a node that does, the member ports, or `kvorum export`"
+    )]
+    NeedsLevel,
+    /// Some slots were in none of the replicas.
+    #[error("some slots are migrating between shards")]
+    Migrating,
+    /// The shards cannot be locked, and nothing else shows that no transaction is divided.
+    #[error("cannot lock the shards (a stuck lock or a full disk)")]
+    Unlocked,
+    /// A replica cannot be read.
+    #[error("{0}")]
+    Unreadable(#[from] io::Error),
+    /// The node is in no cluster yet, or does not know its shards.
+    #[error("this node does not know its shards yet")]
+    NoShards,
+}
+
+/// Images in which no slot of a cluster occurs twice.
+#[derive(Default)]
+pub(super) struct Images {
+    pub(super) local: Vec<ShardImage>,
+    /// Each with the slots that it has to leave out.
+    pub(super) remote: Vec<(Arc<Source>, SlotSet)>,
+    pub(super) covered: SlotSet,
+}
+
+impl Server {
+    /// Whether RDB files and `INFO keyspace` include the shards of other nodes, for a client that is not redirected.
+    pub(in crate::server) fn covers_other_nodes(&self) -> bool {
+        let Some(state) = self.cluster.as_ref().and_then(|node| node.state()) else { return false };
+        match self.settings.word(Setting::ClusterDataScope) {
+            _ if self.settings.word(Setting::ClusterRouting) == "redirect" => false,
+            "auto" => state.began_with_cluster_scope,
+            word => word == "cluster" && crate::level::Level::CLUSTER_SCOPE.is_in_force(),
+        }
+    }
+
+    /// Whether this server should have a complete replica of a shard.
+    pub(in crate::server) fn keeps(&self, target: &Target) -> bool {
+        self.cluster.as_ref().is_none_or(|node| target.is_kept_by(node.number))
+    }
+
+    /// The replicas of some shards, with all that was acknowledged before.
+    pub(super) async fn complete_replicas(&self, ids: &[ShardId]) -> Result<Vec<Arc<Shard>>, ImageError> {
+        let router = &self.router();
+        let caught_up = ids.iter().map(|&id| async move {
+            let target = router.targets().iter().find(|target| target.id() == id && self.keeps(target));
+            let shard = target.and_then(Target::local).ok_or(ImageError::Incomplete(id.0))?;
+            let is_complete = self.cluster.is_none()
+                || tokio::time::timeout(FORWARD_TIMEOUT, shard.catch_up()).await.unwrap_or(false);
+            if is_complete { Ok(Arc::clone(shard)) } else { Err(ImageError::Incomplete(id.0)) }
+        });
+        try_join_all(Vec::from_iter(caught_up)).await
+    }
+
+    /// Takes an image of each replica in turn.
+    pub(super) async fn images(&self, shards: Vec<Arc<Shard>>, feed: Option<Arc<Feed>>) -> Result<Images, ImageError> {
+        let taking =
+            move || shards.iter().map(|shard| ShardImage::of(shard, feed.as_ref())).collect::<Result<Vec<_>, _>>();
+        let mut local = runtime::spawn_blocking(taking).await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        let mut covered = SlotSet::all();
+        if self.may_migrate_slots() {
+            covered = SlotSet::new();
+            local.iter_mut().for_each(|image| image.cover(&mut covered));
+        }
+        Ok(Images { local, remote: Vec::new(), covered })
+    }
+
+    /// Images without locks, which count only if no transaction was half executed meanwhile.
+    async fn images_between_commits(&self, shards: Vec<Arc<Shard>>) -> Result<Images, ImageError> {
+        let commits = || shards.iter().map(|shard| shard.locks.commits()).sum::<u64>();
+        let own = Vec::from_iter(shards.iter().map(|shard| shard.id()));
+        let deadline = clock::instant() + FORWARD_TIMEOUT;
+        while clock::instant() < deadline {
+            let before = commits();
+            // Whatever one replica has committed, the others have at least prepared after this.
+            self.complete_replicas(&own).await?;
+            let open = Vec::from_iter(shards.iter().flat_map(|shard| shard.locks.open_transactions(Duration::ZERO)));
+            let ids = |phase| BTreeSet::from_iter(open.iter().filter(|it| it.phase == phase).map(|it| it.id));
+            let images = self.images(shards.clone(), None).await?;
+            if commits() == before && ids(Phase::Prepared).is_disjoint(&ids(Phase::Committed)) {
+                return Ok(images);
+            }
+            tokio::time::sleep(FORWARD_RETRY).await;
+        }
+        Err(ImageError::Unlocked)
+    }
+
+    async fn atomic_images(
+        self: &Arc<Self>,
+        router: &Router,
+        wanted: &[ShardId],
+        feed: Option<&Arc<Feed>>,
+    ) -> Result<Images, ImageError> {
+        let targets = router.targets().iter().filter(|target| wanted.contains(&target.id()));
+        let (own, others): (Vec<_>, Vec<_>) = targets.partition(|target| self.keeps(target));
+        let own = Vec::from_iter(own.into_iter().map(Target::id));
+        // Locks that wait for an unavailable shard would hold up the clients of all others.
+        let (shards, sources) = try_join(self.complete_replicas(&own), Source::find(self, &others)).await?;
+        if let Some(hold) = self.hold_shards(wanted, &shards).await {
+            feed.inspect(|feed| feed.begin(wanted));
+            let remote = try_join_all(Vec::from_iter(sources.iter().map(|source| source.open(feed))));
+            let taken = try_join(self.images(shards.clone(), feed.cloned()), remote).await;
+            if hold.release().await {
+                let (mut images, slots) = taken?;
+                for (source, slots) in sources.into_iter().zip(slots) {
+                    images.remote.push((source, images.covered.clone()));
+                    images.covered.insert_all(&slots);
+                }
+                return Ok(images);
+            }
+        }
+        if feed.is_some() || !sources.is_empty() {
+            return Err(ImageError::Unlocked);
+        }
+        self.images_between_commits(shards).await
+    }
+
+    /// Images of one moment, with every slot that the table gives to their shards. The feed gets all later changes.
+    pub(super) async fn complete_images(
+        self: &Arc<Self>,
+        scope: &Scope,
+        feed: Option<&Arc<Feed>>,
+    ) -> Result<Images, ImageError> {
+        let deadline = clock::instant() + FORWARD_TIMEOUT;
+        loop {
+            let router = self.router();
+            if router.is_empty() {
+                return Err(ImageError::NoShards);
+            }
+            let is_wanted = Vec::from_iter(router.targets().iter().map(|target| match scope {
+                Scope::All => true,
+                Scope::Node => self.keeps(target),
+                Scope::Only(ids) => ids.contains(&target.id()),
+            }));
+            let wanted = Vec::from_iter(router.targets().iter().zip(&is_wanted).filter(|it| *it.1).map(|it| it.0.id()));
+            let mut slots = (0..SLOT_COUNT).map(Slot).filter(|&slot| is_wanted[router.position_of(slot)]);
+            let error = match self.atomic_images(&router, &wanted, feed).await {
+                Ok(images) if slots.all(|slot| images.covered.contains(slot)) => return Ok(images),
+                // During a hand-over a slot is in no replica for a moment.
+                Ok(_) => ImageError::Migrating,
+                Err(error @ ImageError::Unavailable(..)) => error,
+                Err(error) => return Err(error),
+            };
+            // A feed cannot begin twice. The Redis replica asks again.
+            if clock::instant() >= deadline || feed.is_some_and(|feed| feed.has_begun()) {
+                return Err(error);
+            }
+            tokio::time::sleep(FORWARD_RETRY).await;
+        }
+    }
+}

@@ -1,0 +1,137 @@
+"""RDB files, Redis replicas and INFO keyspace include the shards of which a node has no replica."""
+
+import os
+import shutil
+import signal
+import time
+from contextlib import contextmanager
+
+import pytest
+from clusters import identity, keys_by_leader
+from harness import HOST, ReplyError, info, wait_until
+from test_full_disk import start_on
+from test_whole_transactions import repeating
+
+KEYS = [f"key{number}" for number in range(200)]
+STILL = {"node-timeout": 600_000, "cluster-balance": "off"}
+
+
+def fill(node):
+    node.call("MSET", *(word for key in KEYS for word in (key, key)))
+    return node
+
+
+def counted(node):
+    with node.client() as client:
+        return int(info(client, "keyspace")["db0"].split(",")[0].removeprefix("keys="))
+
+
+def progress(node):
+    with node.client() as client:
+        return dict(field.split("=") for field in info(client, "replication").get("slave0", "state=none").split(","))
+
+
+@contextmanager
+def stalled(node):
+    """The block begins when the other nodes have had time to close their connections."""
+    node.process.send_signal(signal.SIGSTOP)
+    time.sleep(3)
+    yield
+    node.process.send_signal(signal.SIGCONT)
+
+
+@pytest.fixture
+def saved(server):
+    """`saved(node)` starts a Redis server on the file that SAVE writes."""
+
+    def load(node):
+        assert node.call("SAVE") == "OK"
+        redis = server(kind="redis8", start=False)
+        redis.directory.mkdir(parents=True, exist_ok=True)
+        shutil.copy(node.directory / "dump.rdb", redis.directory)
+        return redis.start()
+
+    return load
+
+
+def test_a_file_and_the_counts_have_all_keys(cluster, saved, engine):
+    node, other, _ = cluster(shards=3, replicas=1, engine=engine, settings=STILL).nodes
+    remote, large = keys_by_leader(fill(node))[identity(other)], os.urandom(3 << 20)
+    with node.client() as client:
+        client.call("SELECT", 3)
+        client.call("SET", remote, large, "EX", 1000)
+        client.call("HSETEX", f"{{{remote}}}hash", "EX", 1000, "FIELDS", 1, "field", 1)
+        assert b"db3:keys=2," in client.call("EVAL", "return redis.call('INFO', 'keyspace')", 0)
+        counts, ttl_ms = info(client, "keyspace")["db3"].split(",avg_ttl=")
+    assert counts == "keys=2,expires=1"
+    assert 800_000 < int(ttl_ms) < 1_200_000
+    assert counted(node) == len(KEYS)
+    with saved(node).client() as redis:
+        assert redis.call("MGET", *KEYS) == [key.encode() for key in KEYS]
+        assert redis.pipeline([("SELECT", 3), ("DBSIZE",), ("GET", remote)]) == ["OK", 2, large]
+    assert (node.directory / "dump.rdb").read_bytes()[:9] == b"REDIS0012"
+
+
+def test_an_upgraded_cluster_keeps_a_file_for_each_node(cluster, saved):
+    made = cluster(nodes=2, shards=2, replicas=1, settings={**STILL, "max-feature-level": 5})
+    node = fill(made.nodes[0])
+    with pytest.raises(ReplyError, match="below feature level 6"):
+        node.call("SYNC")
+    for member in made.nodes:
+        member.stop()
+        del member.settings["max-feature-level"]
+        member.start()
+    wait_until("level 6", lambda: node.call("CONFIG", "SET", "cluster-data-scope", "auto"))
+    made.wait_healthy()
+    assert 0 < saved(node).call("DBSIZE") == counted(node) < len(KEYS)
+    node.call("CONFIG", "SET", "cluster-data-scope", "cluster")
+    assert saved(node).call("DBSIZE") == counted(node) == len(KEYS)
+
+
+def test_a_missing_shard_keeps_the_previous_file_and_counts(cluster):
+    node, _, lost = cluster(shards=3, replicas=1, settings=STILL).nodes
+    fill(node).call("SAVE")
+    before = counted(node), (node.directory / "dump.rdb").read_bytes()
+    lost.kill()
+    with pytest.raises(ReplyError, match=f"cannot fetch shard .*{lost.port}.* saved to incomplete-"), node.client(60) as client:
+        client.call("SAVE")
+    assert (counted(node), (node.directory / "dump.rdb").read_bytes()) == before
+    node.call("CONFIG", "SET", "save", "3600 1")
+    node.process.terminate()
+    assert node.process.wait(60) == 0
+
+
+def test_a_redis_replica_misses_nothing_of_a_node_that_stalls_or_restarts(cluster, server):
+    node, other, _ = cluster(shards=3, replicas=1, settings=STILL).nodes
+    remote, replica = keys_by_leader(fill(node))[identity(other)], server(kind="redis8")
+    node.call("BF.ADD", f"{{{remote}}}filter", 1)
+    replica.call("REPLICAOF", HOST, node.port)
+    done = {"state": "online", "lag_bytes": "0", "skipped_keys": "1"}
+    wait_until("the copy", lambda: done.items() <= progress(node).items() and replica.call("DBSIZE") == len(KEYS))
+    counter = f"{{{remote}}}counter"
+    with stalled(other):
+        assert progress(node)["lag_bytes"] != "0"
+    wait_until("no lag", lambda: progress(node)["lag_bytes"] == "0")
+    with repeating(other, lambda _: ["INCR", counter]), stalled(node):
+        pass
+    wait_until("each write, once", lambda: replica.call("GET", counter) == other.call("GET", counter))
+    assert replica.log_tail(1000).count("Finished with success") == 1
+    other.kill()
+    other.start()
+    wait_until("a write", lambda: other.call("SET", remote, "later"))
+    wait_until("the replica has it", lambda: replica.call("GET", remote) == b"later")
+
+
+@pytest.mark.root
+def test_a_file_of_all_keys_does_not_fill_the_disk(cluster, small_disk):
+    made = cluster(nodes=2, shards=2, replicas=1, settings=STILL, start=False)
+    node, other = start_on(small_disk(32), made.nodes[0]), made.nodes[1]
+    made.start().wait_healthy()
+    remote = keys_by_leader(node)[identity(other)]
+    for number in range(34):
+        other.call("SET", f"{{{remote}}}{number}", os.urandom(1 << 20))
+    with pytest.raises(ReplyError, match="do not fit"):
+        node.call("SAVE")
+    assert "the disk is full" not in node.log_tail()
+    node.call("CONFIG", "SET", "cluster-data-scope", "node")
+    assert node.call("SAVE") == "OK"
