@@ -178,6 +178,9 @@ def test_a_waiter_on_several_slots_has_popped_before_the_next_command_could_tell
         ("BRPOPLPUSH a b 0", "LPUSH a x; LLEN b", b"x"),
         ("BLMOVE c b LEFT LEFT 0", "MULTI; RPUSH c x; DEL b; EXEC; LLEN b", b"x"),
         ("BLPOP b left 0", "LPUSH left x; LPUSH left y", [b"left", b"x"]),
+        ("BLPOP b left 0", "RPUSH left x; LPUSH left y", [b"left", b"x"]),
+        ("BLPOP b left 0", "RPUSH left x; SETNX left y", [b"left", b"x"]),
+        ("BLPOP b left 0", "SET other 1; RPUSH left x; DBSIZE", [b"left", b"x"]),
         ("BLMPOP 0 2 b right RIGHT", "RPUSH right x; RPUSH right y", [b"right", [b"x"]]),
         ("BZPOPMIN b z 0", "ZADD z 2 x; ZADD z 1 y", [b"z", b"x", b"2"]),
     ]

@@ -31,8 +31,10 @@ pub(in crate::server::dispatch) struct Pushes {
     /// One of them is at an [awaited end](KeyHash::ends).
     is_urgent: bool,
     is_interrupted: bool,
-    /// Those whose elements a client is about to move, also of earlier pipelines. Any list may be their destination.
-    moving: BTreeSet<Key>,
+    /// Those whose pops were not waited for, also of earlier pipelines.
+    unsettled: BTreeSet<Key>,
+    /// A client is about to move the element of one of those. Any list may be its destination.
+    has_move: bool,
     /// The place of the first interruption among the waiters.
     since: Option<u64>,
     /// The place of each key's first waiter, and how often it was found.
@@ -42,8 +44,8 @@ pub(in crate::server::dispatch) struct Pushes {
 impl Pushes {
     /// Forgets a pipeline. Returns whether nothing is left.
     pub(in crate::server::dispatch) fn end_pipeline(&mut self) -> bool {
-        *self = Self { moving: std::mem::take(&mut self.moving), ..Self::default() };
-        self.moving.is_empty()
+        *self = Self { unsettled: std::mem::take(&mut self.unsettled), has_move: self.has_move, ..Self::default() };
+        self.unsettled.is_empty()
     }
 
     fn may_serve(&self, key: &Key) -> bool {
@@ -82,7 +84,8 @@ impl Dispatcher<'_> {
     fn follows_push(&self, request: &mut Request<'_>) -> bool {
         let (db, is_first, pushes) = (request.session.db, request.batches.is_empty(), &mut request.batches.pushes);
         let pending = pushes.as_ref().map(|it| &it.pending).filter(|it| !it.is_empty() && !is_first);
-        let is_behind_move = pushes.as_ref().is_some_and(|it| !it.moving.is_empty());
+        let is_behind_move = pushes.as_ref().is_some_and(|it| it.has_move);
+        let unsettled = pushes.as_ref().map(|it| &it.unsettled).filter(|it| !it.is_empty());
         let is_awaited = |key| self.server.counters.awaited.has(key, self.now);
         let (mut follows, mut own) = (false, Vec::new());
         let mut examine = |spec: &CommandSpec, args: &[&[u8]]| {
@@ -92,15 +95,15 @@ impl Dispatcher<'_> {
                 (_, [left, right]) => left && right,
             };
             follows |= is_behind_move && spec.group == Group::List && sees_elements(spec);
-            if let Some(pending) = pending {
+            // Behind an executed push, the leader makes the commands on elements wait.
+            let waits_at_leader = sees_elements(spec) || spec.flags.has(Flags::SCRIPT) || spec.waits.is_some();
+            for pushed in pending.into_iter().chain(unsettled.filter(|_| !waits_at_leader)) {
                 follows |= spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys();
                 // The producer of a queue would otherwise go at the pace of its idle workers.
                 let is_push = matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD" | "XADD");
                 let mut keys = keys_of(spec, args).unwrap_or_default().into_iter().map(|(at, _)| args[at]);
                 follows |= keys.any(|key| {
-                    is_awaited(KeyHash::of(key))
-                        && (!is_push || is_urgent(key))
-                        && pending.contains(&(db, key.to_vec()))
+                    is_awaited(KeyHash::of(key)) && (!is_push || is_urgent(key)) && pushed.contains(&(db, key.to_vec()))
                 });
             }
             let pushed = pushed_keys(spec, db, args).into_iter().filter(|(_, key)| is_awaited(KeyHash::of(key)));
@@ -115,11 +118,15 @@ impl Dispatcher<'_> {
             pushes.is_interrupted = follows;
             own.retain(|(key, _)| !follows && pushes.may_serve(key));
             if follows {
-                pushes.pending.append(&mut pushes.moving);
-            } else if pushes.moving.len() < KEYS_MAX {
-                pushes.moving.extend(
-                    own.iter().map(|(key, _)| key).filter(|key| is_awaited(KeyHash::of(&key.1).moved())).cloned(),
-                );
+                pushes.pending.append(&mut pushes.unsettled);
+                pushes.has_move = false;
+            }
+            for (key, _) in own.iter().filter(|&(_, is_urgent)| !is_urgent) {
+                if pushes.unsettled.len() >= KEYS_MAX {
+                    pushes.unsettled.pop_first();
+                }
+                pushes.has_move |= is_awaited(KeyHash::of(&key.1).moved());
+                pushes.unsettled.insert(key.clone());
             }
             pushes.is_urgent |= own.iter().any(|&(_, is_urgent)| is_urgent);
             pushes.pending.extend(own.into_iter().map(|(key, _)| key));
