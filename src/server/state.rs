@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize,
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::commands::info::key_counts::RemoteCounts;
 use super::connection::clients::{Client, ClientMemory, Clients};
 use super::connection::monitor::Monitors;
 use super::import::status::Import;
@@ -26,7 +27,7 @@ use crate::server::cross_shard::Driver;
 use crate::server::dispatch::pause::{Pause, PauseMode};
 use crate::server::monitoring::memory;
 use crate::server::network::tls::Tls;
-use crate::server::persistence::save::Saves;
+use crate::server::persistence::save::state::Saves;
 use crate::server::persistence::snapshot_flags::SnapshotFlags;
 use crate::server::process::ending::Shutdown;
 use crate::settings::{Origin, SettingError, Settings};
@@ -152,7 +153,7 @@ pub struct Server {
     pub(super) snapshot_flags: SnapshotFlags,
     /// The RDB files that were written.
     pub saves: Saves,
-    pub(super) remote_counts: super::commands::info::keyspace::RemoteCounts,
+    pub(super) remote_counts: RemoteCounts,
     /// Its part in backups, if it has a `backup-url`.
     pub backups: OnceLock<Arc<Backups>>,
     pub(super) import: Import,

@@ -1,6 +1,7 @@
 """RDB files, Redis replicas and INFO keyspace include the shards of which a node has no replica."""
 
 import os
+import re
 import shutil
 import signal
 import time
@@ -21,9 +22,9 @@ def fill(node):
     return node
 
 
-def counted(node):
-    with node.client() as client:
-        return int(info(client, "keyspace")["db0"].split(",")[0].removeprefix("keys="))
+def wait_counted(node, keys):
+    """INFO repeats older counts for a replica that is busy."""
+    wait_until(f"INFO has {keys} keys", lambda: b"db0:keys=%d," % keys in node.call("INFO", "keyspace"), 10)
 
 
 def progress(node):
@@ -61,11 +62,9 @@ def test_a_file_and_the_counts_have_all_keys(cluster, saved, engine):
         client.call("SELECT", 3)
         client.call("SET", remote, large, "EX", 1000)
         client.call("HSETEX", f"{{{remote}}}hash", "EX", 1000, "FIELDS", 1, "field", 1)
-        assert b"db3:keys=2," in client.call("EVAL", "return redis.call('INFO', 'keyspace')", 0)
-        counts, ttl_ms = info(client, "keyspace")["db3"].split(",avg_ttl=")
-    assert counts == "keys=2,expires=1"
-    assert 800_000 < int(ttl_ms) < 1_200_000
-    assert counted(node) == len(KEYS)
+        script = ("EVAL", "return redis.call('INFO', 'keyspace')", 0)
+        wait_until("a script sees both", lambda: re.search(rb"db3:keys=2,expires=1,avg_ttl=9\d{5}\r", client.call(*script)))
+    wait_counted(node, len(KEYS))
     with saved(node).client() as redis:
         assert redis.call("MGET", *KEYS) == [key.encode() for key in KEYS]
         assert redis.pipeline([("SELECT", 3), ("DBSIZE",), ("GET", remote)]) == ["OK", 2, large]
@@ -83,27 +82,49 @@ def test_an_upgraded_cluster_keeps_a_file_for_each_node(cluster, saved):
         member.start()
     wait_until("level 6", lambda: node.call("CONFIG", "SET", "cluster-data-scope", "auto"))
     made.wait_healthy()
-    assert 0 < saved(node).call("DBSIZE") == counted(node) < len(KEYS)
+    own_keys = saved(node).call("DBSIZE")
+    assert 0 < own_keys < len(KEYS)
+    wait_counted(node, own_keys)
     node.call("CONFIG", "SET", "cluster-data-scope", "cluster")
-    assert saved(node).call("DBSIZE") == counted(node) == len(KEYS)
+    assert saved(node).call("DBSIZE") == len(KEYS)
+    wait_counted(node, len(KEYS))
 
 
 def test_a_missing_shard_keeps_the_previous_file_and_counts(cluster):
     node, _, lost = cluster(shards=3, replicas=1, settings=STILL).nodes
     fill(node).call("SAVE")
-    before = counted(node), (node.directory / "dump.rdb").read_bytes()
+    wait_counted(node, len(KEYS))
+    before = (node.directory / "dump.rdb").read_bytes()
     lost.kill()
     with pytest.raises(ReplyError, match=f"cannot fetch shard .*{lost.port}.* saved to incomplete-"), node.client(60) as client:
         client.call("SAVE")
-    assert (counted(node), (node.directory / "dump.rdb").read_bytes()) == before
+    wait_counted(node, len(KEYS))
     node.call("CONFIG", "SET", "save", "3600 1")
     node.process.terminate()
     assert node.process.wait(60) == 0
+    assert (node.directory / "dump.rdb").read_bytes() == before
+    assert 0 < (node.directory / "node-dump.rdb").read_bytes().count(b"key") < before.count(b"key")
+
+
+def test_save_points_count_the_changes_of_other_nodes(cluster):
+    node, other = cluster(nodes=2, shards=2, replicas=1, settings=STILL).nodes
+    remote = keys_by_leader(node)[identity(other)]
+    with node.client() as client:
+        client.call("SET", f"{{{remote}}}first", 1)
+        wait_counted(node, 1)
+        client.call("SAVE")
+        client.call("RPUSH", remote, 1, 2)
+        wait_until("both count", lambda: info(client, "persistence")["rdb_changes_since_last_save"] == "2")
+        assert info(client, "persistence")["rdb_last_save_slots"] == "16384"
+    node.call("CONFIG", "SET", "save", "1 3")
+    other.call("SET", remote, "<third>")
+    wait_until("the file has it", lambda: b"<third>" in (node.directory / "dump.rdb").read_bytes())
 
 
 def test_a_redis_replica_misses_nothing_of_a_node_that_stalls_or_restarts(cluster, server):
     node, other, _ = cluster(shards=3, replicas=1, settings=STILL).nodes
-    remote, replica = keys_by_leader(fill(node))[identity(other)], server(kind="redis8")
+    keys, replica = keys_by_leader(fill(node)), server(kind="redis8")
+    own, remote = keys[identity(node)], keys[identity(other)]
     node.call("BF.ADD", f"{{{remote}}}filter", 1)
     replica.call("REPLICAOF", HOST, node.port)
     done = {"state": "online", "lag_bytes": "0", "skipped_keys": "1"}
@@ -111,6 +132,9 @@ def test_a_redis_replica_misses_nothing_of_a_node_that_stalls_or_restarts(cluste
     counter = f"{{{remote}}}counter"
     with stalled(other):
         assert progress(node)["lag_bytes"] != "0"
+        node.call("SET", own, "held")
+        time.sleep(0.2)
+        assert replica.call("GET", own) != b"held"
     wait_until("no lag", lambda: progress(node)["lag_bytes"] == "0")
     with repeating(other, lambda _: ["INCR", counter]), stalled(node):
         pass

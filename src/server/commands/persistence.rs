@@ -11,8 +11,8 @@ use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::raft::SnapshotError;
 use crate::runtime;
-use crate::server::persistence::save::SaveError;
-use crate::server::persistence::save::images::ImageError;
+use crate::server::persistence::save::error::{ImageError, SaveError};
+use crate::server::persistence::save::state::Occasion;
 use crate::server::process::ending::FileNeed;
 use crate::server::replies::lossy;
 
@@ -20,12 +20,16 @@ type SaveResult = Result<(), SaveError>;
 
 const SAVE_IN_PROGRESS: &str = "ERR Background save already in progress";
 
+fn occasion(call: &Call<'_>) -> Occasion {
+    if call.server.redirects(call.session) { Occasion::Redirected } else { Occasion::Plain }
+}
+
 /// `SAVE`
 pub(super) fn save(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
-    let is_redirected = server.redirects(call.session);
+    let occasion = occasion(call);
     Ok(Some(Box::pin(async move {
-        match server.save(is_redirected).await {
+        match server.save(occasion).await {
             Ok(()) => late_ok(),
             Err(SaveError::Snapshot(SnapshotError::InProgress)) => late_error(&server, protocol, SAVE_IN_PROGRESS),
             Err(error @ SaveError::Images(ImageError::Incomplete(_) | ImageError::Unavailable(..))) => {
@@ -67,11 +71,11 @@ fn in_background(call: &mut Call<'_>, with_file: bool, started: &'static str, in
         return Err(CommandError::Static(in_progress));
     }
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
-    let is_redirected = server.redirects(call.session);
+    let occasion = occasion(call);
     Ok(Some(Box::pin(async move {
         let all = Arc::clone(&server);
         let mut snapshot: Pin<Box<dyn Future<Output = SaveResult> + Send>> =
-            Box::pin(async move { if with_file { all.save(is_redirected).await } else { Ok(all.snapshot().await?) } });
+            Box::pin(async move { if with_file { all.save(occasion).await } else { Ok(all.snapshot().await?) } });
         let first = std::future::poll_fn(|cx| Poll::Ready(snapshot.as_mut().poll(cx))).await;
         match first {
             Poll::Ready(Err(SaveError::Snapshot(SnapshotError::InProgress))) => {
@@ -129,14 +133,14 @@ pub(super) fn shutdown(call: &mut Call<'_>) -> Executed {
         call.session.closing = true;
         return DONE;
     }
-    let need = match (force, save) {
-        (true, _) => FileNeed::Never,
-        (false, true) => FileNeed::Always,
-        (false, false) => FileNeed::IfComplete,
+    let (need, occasion) = match (force, save) {
+        (true, _) => (FileNeed::Never, Occasion::Exit),
+        (false, true) => (FileNeed::Always, occasion(call)),
+        (false, false) => (FileNeed::IfComplete, Occasion::Exit),
     };
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
-        match server.save_and_end(need).await {
+        match server.save_and_end(need, occasion).await {
             Err(error) => tracing::error!(%error, "SHUTDOWN failed; the server keeps running"),
             // Usually nothing is answered: the connection ends with the process.
             Ok(()) => server.shutdown_aborted().await,

@@ -78,7 +78,12 @@ impl Export<'_> {
         };
         let mut file = match copy {
             Ok(file) => file,
-            Err(error) => return self.send(format!("-ERR full sync failed: {error}\r\n").as_bytes()).await,
+            Err(error) => {
+                tracing::warn!(client = %self.client.peer, %error, "a full sync failed");
+                // A replica asks again at once, and each attempt may lock all slots.
+                self.attend(tokio::time::sleep(TICK)).await?;
+                return self.send(format!("-ERR full sync failed: {error}\r\n").as_bytes()).await;
+            }
         };
         if wishes.is_psync {
             // Redis takes equal ids and offsets for equal data, and every feed counts from 0.

@@ -19,7 +19,8 @@ impl Dispatcher<'_> {
 
     /// Fetches what these sections of INFO need from other nodes.
     pub(super) fn key_counts(&self, request: &Request<'_>, sections: &[&[u8]]) -> Option<Prerequisite> {
-        let (fetching, server) = (self.server.fetch_counts(request.session, sections)?, Arc::clone(self.server));
+        let (fetching, server) =
+            (self.server.fetch_counts_for_info(request.session, sections)?, Arc::clone(self.server));
         Some(Box::pin(async move {
             server.driver.early_replies.outwait().await;
             fetching.await;

@@ -14,8 +14,8 @@ use tokio::sync::Notify;
 use super::supervisor::{self, State};
 use crate::raft::SnapshotError;
 use crate::server::Server;
-use crate::server::persistence::save::SaveError;
-use crate::server::persistence::save::images::ImageError;
+use crate::server::persistence::save::error::{ImageError, SaveError};
+use crate::server::persistence::save::state::Occasion;
 
 /// How often is looked whether something that is in the way is over.
 const POLL: Duration = Duration::from_millis(10);
@@ -169,19 +169,23 @@ impl Server {
     ///
     /// # Errors
     /// When the file cannot be written, or the end was taken back.
-    pub(in crate::server) async fn save_and_end(self: &Arc<Self>, need: FileNeed) -> Result<(), SaveError> {
+    pub(in crate::server) async fn save_and_end(
+        self: &Arc<Self>,
+        need: FileNeed,
+        occasion: Occasion,
+    ) -> Result<(), SaveError> {
         // Not STOPPING yet: systemd would kill a server that goes on after a failed file or SHUTDOWN ABORT.
-        let saved = supervisor::during(State::Saving, self.save_last_file(need)).await;
+        let saved = supervisor::during(State::Saving, self.save_last_file(need, occasion)).await;
         saved.inspect_err(|_| supervisor::notify(State::Ready))
     }
 
-    async fn save_last_file(self: &Arc<Self>, need: FileNeed) -> Result<(), SaveError> {
+    async fn save_last_file(self: &Arc<Self>, need: FileNeed, occasion: Occasion) -> Result<(), SaveError> {
         let mut file = LastFile::begin(self);
         if !self.settle().await {
             tracing::warn!("writes are still in flight during the final RDB save; they are kept in the log");
         }
         let saved = loop {
-            match self.save(false).await {
+            match self.save(occasion).await {
                 Err(SaveError::Snapshot(SnapshotError::InProgress)) if file.is_wanted() => {
                     tokio::time::sleep(POLL).await;
                 }

@@ -12,6 +12,7 @@ use super::supervisor::{self, State};
 use crate::runtime;
 use crate::server::Server;
 use crate::server::monitoring::logging;
+use crate::server::persistence::save::state::Occasion;
 use crate::settings::Setting;
 
 /// The signals that ask the process to end.
@@ -71,7 +72,7 @@ impl Signals {
                 let server = Arc::clone(server);
                 let need = if has("force") { FileNeed::Never } else { FileNeed::IfComplete };
                 runtime::spawn(async move {
-                    if let Err(error) = server.save_and_end(need).await {
+                    if let Err(error) = server.save_and_end(need, Occasion::Exit).await {
                         tracing::error!(%error, "{name}: shutdown failed; the server keeps running");
                     }
                 });

@@ -67,6 +67,10 @@ struct State {
 }
 
 impl State {
+    fn hears_all(&self) -> bool {
+        self.current_at.values().all(|at| at.elapsed() < CURRENT_WITHIN)
+    }
+
     fn add(&mut self, change: &Change, is_relayed: bool) {
         match change {
             Change::Skipped(what) if self.skipped.len() >= SKIPPED_MAX_KEYS || self.skipped.contains(what) => {}
@@ -147,13 +151,13 @@ impl Feed {
 
     /// Notes that another node has sent all writes that were acknowledged before a time.
     pub fn note_current(&self, node: NodeId, at: Instant) {
-        self.state.lock().current_at.insert(node, at);
+        self.change(|state| _ = state.current_at.insert(node, at));
     }
 
     /// False if it has ended, or if changes may be held up on another node.
     pub fn is_current(&self) -> bool {
         let state = self.state.lock();
-        state.end.is_none() && state.current_at.values().all(|at| at.elapsed() < CURRENT_WITHIN)
+        state.end.is_none() && state.hears_all()
     }
 
     /// Bytes that were ever appended.
@@ -189,6 +193,10 @@ impl Feed {
     /// The reason why no more will come.
     pub async fn take(&self) -> Result<Vec<u8>, String> {
         self.wait_for(|state| {
+            // The other shards' writes may depend on those that are held up.
+            if !state.hears_all() {
+                return Vec::new();
+            }
             state.release();
             state.taken_bytes += state.bytes.len() as u64;
             std::mem::take(&mut state.bytes)

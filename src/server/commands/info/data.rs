@@ -45,6 +45,7 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
     out.field("rdb_last_bgsave_time_sec", if took_ms < 0 { -1 } else { took_ms / 1000 });
     out.field("rdb_current_bgsave_time_sec", saving_seconds);
     out.field("rdb_last_save_file", saves.last_name.lock());
+    out.field("rdb_last_save_slots", saves.last_slots.load(Relaxed));
     out.field("rdb_saves", saves.count.load(Relaxed));
     out.field("rdb_last_cow_size", 0);
     out.field("rdb_last_load_keys_expired", saves.expired_keys.load(Relaxed));

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 
 use super::average_ttl::average_ttl_ms;
+use super::key_counts::{Count, Counts, Report};
 use super::{Wanted, Writer};
 use crate::bus::Class;
 use crate::cluster::node::subscriber::ClientQuestion;
 use crate::cluster::relay::clients::ask_within;
-use crate::codec::{self, Decode, Encode};
+use crate::codec;
 use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::shard::Shard;
@@ -21,21 +22,6 @@ use crate::types::{Db, NodeId, ShardId};
 /// How long other nodes are waited for if the section is named, and otherwise: clients send a bare INFO as a health check.
 const NAMED_TIMEOUT: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_millis(100);
-
-#[derive(Clone, Default, Encode, Decode)]
-struct Count {
-    keys: u64,
-    expires: u64,
-    /// An estimate of the sum of all TTLs.
-    ttl_ms: u128,
-}
-
-/// One shard's databases that have keys.
-type Counts = Vec<(Db, Count)>;
-
-/// The last counts that other nodes have sent.
-#[derive(Default)]
-pub(in crate::server) struct RemoteCounts(Mutex<BTreeMap<ShardId, Counts>>);
 
 fn count(server: &Server, shard: &Shard) -> Counts {
     let of = |db| {
@@ -53,7 +39,7 @@ pub(super) fn keyspace(out: &mut Writer, server: &Server) {
     let mut sums = BTreeMap::<Db, (Count, u64)>::new();
     for target in server.router().targets() {
         let counts = if covers_others && !server.keeps(target) {
-            server.remote_counts.0.lock().get(&target.id()).cloned()
+            server.remote_counts.of(target.id())
         } else {
             target.local().filter(|shard| !out.is_for_member || shard.is_leader()).map(|shard| count(server, shard))
         };
@@ -73,16 +59,25 @@ pub(super) fn keyspace(out: &mut Writer, server: &Server) {
 
 impl Server {
     /// Asks other nodes for the counts that these sections of INFO need, if there are any.
-    pub(in crate::server) fn fetch_counts(
+    pub(in crate::server) fn fetch_counts_for_info(
         self: &Arc<Self>,
         session: &Session,
         sections: &[&[u8]],
     ) -> Option<impl Future<Output = ()> + use<>> {
+        let is_named = |section: &[u8]| sections.iter().any(|name| name.eq_ignore_ascii_case(section));
         let timeout = match Wanted::parse(sections) {
-            _ if sections.iter().any(|name| name.eq_ignore_ascii_case(b"keyspace")) => NAMED_TIMEOUT,
-            wanted => (wanted.all || wanted.default).then_some(TIMEOUT)?,
+            _ if self.redirects(session) => return None,
+            _ if is_named(b"keyspace") => NAMED_TIMEOUT,
+            wanted => (wanted.all || wanted.default || is_named(b"persistence")).then_some(TIMEOUT)?,
         };
-        let node = self.whole_cluster(session).filter(|_| self.covers_other_nodes())?;
+        let fetching = self.fetch_counts()?;
+        // A late answer serves the next INFO.
+        Some(async move { drop(tokio::time::timeout(timeout, crate::runtime::spawn(fetching)).await) })
+    }
+
+    /// Asks for reports on the shards that this node lacks, if it is to cover any.
+    pub(in crate::server) fn fetch_counts(self: &Arc<Self>) -> Option<impl Future<Output = ()> + use<>> {
+        let node = self.cluster.as_ref().filter(|_| self.covers_other_nodes())?;
         let mut by_peer = BTreeMap::<NodeId, Vec<ShardId>>::new();
         for target in self.router().targets().iter().filter(|target| !self.keeps(target)) {
             let down = target.leader(node.number, None).filter(|&peer| node.is_down(peer));
@@ -91,23 +86,26 @@ impl Server {
             }
         }
         let asking = Vec::from_iter(by_peer.into_iter().map(|(peer, shards)| {
-            let (server, node, question) = (Arc::clone(self), Arc::clone(&node), ClientQuestion::KeyCounts(shards));
+            let (server, node, question) = (Arc::clone(self), Arc::clone(node), ClientQuestion::KeyCounts(shards));
             async move {
                 let answers = ask_within(&node, peer, &question, Class::Publish, NAMED_TIMEOUT).await;
-                let counts = answers.iter().flatten().filter_map(|it| codec::decode::<(ShardId, Counts)>(it).ok());
-                server.remote_counts.0.lock().extend(counts);
+                for report in answers.iter().flatten().filter_map(|it| codec::decode(it).ok()) {
+                    server.remote_counts.note(peer, report);
+                }
             }
         }));
-        // A late answer serves the next INFO.
-        (!asking.is_empty()).then_some(async move {
-            drop(tokio::time::timeout(timeout, crate::runtime::spawn(join_all(asking))).await)
-        })
+        (!asking.is_empty()).then_some(async move { drop(join_all(asking).await) })
     }
 
     /// Answers such a question.
     pub(in crate::server) fn supply_counts(&self, shards: &[ShardId]) -> Vec<Vec<u8>> {
         let router = self.router();
         let targets = router.targets().iter().filter(|target| shards.contains(&target.id()) && self.keeps(target));
-        targets.filter_map(|target| codec::encode(&(target.id(), count(self, target.local()?))).ok()).collect()
+        let report = |shard: &Shard| Report {
+            shard: shard.id(),
+            counts: count(self, shard),
+            changes: shard.stats.dirty.load(Relaxed),
+        };
+        targets.filter_map(|target| codec::encode(&report(target.local()?)).ok()).collect()
     }
 }

@@ -6,8 +6,9 @@
 mod average_ttl;
 mod counters;
 mod data;
+pub(in crate::server) mod key_counts;
 mod key_sizes;
-pub(in crate::server) mod keyspace;
+mod keyspace;
 mod process;
 mod scrub;
 

@@ -1,49 +1,19 @@
 //! Writes images as an RDB file.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 
 use super::images::Images;
 use super::ownership::ID_FIELD;
+use super::values::{Format, write_values};
 use crate::clock;
-use crate::codec::{Decode, Encode};
 use crate::script::Libraries;
 use crate::server::Server;
 use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::settings::Setting;
-use crate::shard::{Change, Feed, ShardImage};
+use crate::shard::Feed;
+use crate::storage::rdb::Dialect;
 use crate::storage::rdb::file::FileWriter;
-use crate::storage::rdb::{self, Dialect, SaveOptions};
-
-/// How values are written.
-#[derive(Clone, Copy, Encode, Decode)]
-pub(super) struct Format {
-    pub(super) dialect: Dialect,
-    compress: bool,
-    /// Keys that only kvorum can load are reported to the feed instead.
-    is_for_replica: bool,
-}
-
-pub(super) fn write_values(
-    writer: &mut FileWriter<impl Write>,
-    images: Vec<ShardImage>,
-    format: Format,
-    feed: Option<&Feed>,
-) -> io::Result<()> {
-    for image in images {
-        let encoding = image.encoding().clone();
-        let options = SaveOptions { encoding: &encoding, compress: format.compress };
-        image.for_each(&mut |db, key, expires_at, object| {
-            if let Some((feed, identity)) = feed.filter(|_| format.is_for_replica).zip(rdb::unportable_type(object)) {
-                feed.add(&Change::Skipped(rdb::describe_unportable(db, key, identity)));
-                return Ok(());
-            }
-            writer.select(db)?;
-            writer.object(key, expires_at, object, options)
-        })?;
-    }
-    Ok(())
-}
 
 /// A file for a Redis replica lacks the keys that only kvorum can load. Blocking.
 pub(super) fn write_file(

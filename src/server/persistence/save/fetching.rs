@@ -7,9 +7,9 @@ use std::sync::{Arc, Weak};
 use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
-use super::contents::Format;
-use super::images::ImageError;
-use super::supplying::{Changes, PIECES_AHEAD, Piece, Request, SILENCE_MAX};
+use super::error::ImageError;
+use super::supply::{Changes, PIECES_AHEAD, Piece, Request, SILENCE_MAX};
+use super::values::Format;
 use crate::bus::Class;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::router::Target;
@@ -26,7 +26,7 @@ use crate::storage::rdb::file::FileWriter;
 use crate::types::{NodeId, ShardId, SlotSet};
 use crate::{clock, runtime};
 
-const NO_ROOM: &str = "the keys of all shards do not fit on this node's disk; use the member ports or `kvorum export`";
+const NO_ROOM: &str = "the keys of all shards do not fit on this node's disk; use the member ports or `kvorum export`, or for SAVE set `cluster-data-scope node`";
 
 /// Another node's part in one export. It lasts while there is a handle to it, or to its feed.
 pub(super) struct Source {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{try_join, try_join_all};
 
+use super::error::ImageError;
 use super::fetching::Source;
 use crate::cluster::node::router::{Router, Target};
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
@@ -17,40 +18,19 @@ use crate::shard::{Feed, Shard, ShardImage};
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 use crate::{clock, runtime};
 
+/// How long a stopping node tries to do without locks.
+const STOPPING_PATIENCE: Duration = Duration::from_millis(200);
+/// How long attempts are repeated while slots or replicas keep moving.
+const MOVING_PATIENCE: Duration = Duration::from_secs(30);
+
 /// The shards that a file covers.
 pub(in crate::server) enum Scope {
     All,
     /// Those of which this node should have a replica.
     Node,
+    /// The same without locks if possible. Nodes that stop together would lose their majorities while they wait for each other.
+    StoppingNode,
     Only(Vec<ShardId>),
-}
-
-/// Why there are no images.
-#[derive(Debug, thiserror::Error)]
-pub enum ImageError {
-    /// A replica here may lack acknowledged writes.
-    #[error("this node's replica of shard {0} is currently incomplete")]
-    Incomplete(u32),
-    /// Another node has failed to supply a shard, for this reason.
-    #[error("cannot fetch shard {0} from another node: {1}")]
-    Unavailable(u32, String),
-    /// Other nodes would be needed, and may be too old.
-    #[error(
-        "this node does not have a complete replica of every shard; below feature level 6, use a node that does, the member ports, or `kvorum export`"
-    )]
-    NeedsLevel,
-    /// Some slots were in none of the replicas.
-    #[error("some slots are migrating between shards")]
-    Migrating,
-    /// The shards cannot be locked, and nothing else shows that no transaction is divided.
-    #[error("cannot lock the shards (a stuck lock or a full disk)")]
-    Unlocked,
-    /// A replica cannot be read.
-    #[error("{0}")]
-    Unreadable(#[from] io::Error),
-    /// The node is in no cluster yet, or does not know its shards.
-    #[error("this node does not know its shards yet")]
-    NoShards,
 }
 
 /// Images in which no slot of a cluster occurs twice.
@@ -105,10 +85,10 @@ impl Server {
     }
 
     /// Images without locks, which count only if no transaction was half executed meanwhile.
-    async fn images_between_commits(&self, shards: Vec<Arc<Shard>>) -> Result<Images, ImageError> {
+    async fn images_between_commits(&self, shards: Vec<Arc<Shard>>, patience: Duration) -> Result<Images, ImageError> {
         let commits = || shards.iter().map(|shard| shard.locks.commits()).sum::<u64>();
         let own = Vec::from_iter(shards.iter().map(|shard| shard.id()));
-        let deadline = clock::instant() + FORWARD_TIMEOUT;
+        let deadline = clock::instant() + patience;
         while clock::instant() < deadline {
             let before = commits();
             // Whatever one replica has committed, the others have at least prepared after this.
@@ -127,7 +107,7 @@ impl Server {
     async fn atomic_images(
         self: &Arc<Self>,
         router: &Router,
-        wanted: &[ShardId],
+        (scope, wanted): (&Scope, &[ShardId]),
         feed: Option<&Arc<Feed>>,
     ) -> Result<Images, ImageError> {
         let targets = router.targets().iter().filter(|target| wanted.contains(&target.id()));
@@ -135,6 +115,11 @@ impl Server {
         let own = Vec::from_iter(own.into_iter().map(Target::id));
         // Locks that wait for an unavailable shard would hold up the clients of all others.
         let (shards, sources) = try_join(self.complete_replicas(&own), Source::find(self, &others)).await?;
+        if matches!(scope, Scope::StoppingNode)
+            && let Ok(images) = self.images_between_commits(shards.clone(), STOPPING_PATIENCE).await
+        {
+            return Ok(images);
+        }
         if let Some(hold) = self.hold_shards(wanted, &shards).await {
             feed.inspect(|feed| feed.begin(wanted));
             let remote = try_join_all(Vec::from_iter(sources.iter().map(|source| source.open(feed))));
@@ -151,7 +136,7 @@ impl Server {
         if feed.is_some() || !sources.is_empty() {
             return Err(ImageError::Unlocked);
         }
-        self.images_between_commits(shards).await
+        self.images_between_commits(shards, FORWARD_TIMEOUT).await
     }
 
     /// Images of one moment, with every slot that the table gives to their shards. The feed gets all later changes.
@@ -160,7 +145,7 @@ impl Server {
         scope: &Scope,
         feed: Option<&Arc<Feed>>,
     ) -> Result<Images, ImageError> {
-        let deadline = clock::instant() + FORWARD_TIMEOUT;
+        let begun = clock::instant();
         loop {
             let router = self.router();
             if router.is_empty() {
@@ -168,20 +153,25 @@ impl Server {
             }
             let is_wanted = Vec::from_iter(router.targets().iter().map(|target| match scope {
                 Scope::All => true,
-                Scope::Node => self.keeps(target),
+                Scope::Node | Scope::StoppingNode => self.keeps(target),
                 Scope::Only(ids) => ids.contains(&target.id()),
             }));
             let wanted = Vec::from_iter(router.targets().iter().zip(&is_wanted).filter(|it| *it.1).map(|it| it.0.id()));
             let mut slots = (0..SLOT_COUNT).map(Slot).filter(|&slot| is_wanted[router.position_of(slot)]);
-            let error = match self.atomic_images(&router, &wanted, feed).await {
+            let error = match self.atomic_images(&router, (scope, &wanted), feed).await {
                 Ok(images) if slots.all(|slot| images.covered.contains(slot)) => return Ok(images),
                 // During a hand-over a slot is in no replica for a moment.
                 Ok(_) => ImageError::Migrating,
-                Err(error @ ImageError::Unavailable(..)) => error,
-                Err(error) => return Err(error),
+                Err(error) => error,
+            };
+            let patience = match error {
+                ImageError::Unreadable(_) => Duration::ZERO,
+                _ if self.router().epoch() != router.epoch() => MOVING_PATIENCE,
+                ImageError::Migrating | ImageError::Unavailable(..) => FORWARD_TIMEOUT,
+                _ => Duration::ZERO,
             };
             // A feed cannot begin twice. The Redis replica asks again.
-            if clock::instant() >= deadline || feed.is_some_and(|feed| feed.has_begun()) {
+            if begun.elapsed() >= patience || feed.is_some_and(|feed| feed.has_begun()) {
                 return Err(error);
             }
             tokio::time::sleep(FORWARD_RETRY).await;

@@ -1,0 +1,76 @@
+//! The numbers of keys and changes that nodes send each other, for INFO and save points.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::clock;
+use crate::codec::{Decode, Encode};
+use crate::types::{Db, NodeId, ShardId};
+
+/// How often they are fetched for save points.
+const PERIOD: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Default, Encode, Decode)]
+pub(super) struct Count {
+    pub(super) keys: u64,
+    pub(super) expires: u64,
+    /// An estimate of the sum of all TTLs.
+    pub(super) ttl_ms: u128,
+}
+
+/// One shard's databases that have keys.
+pub(super) type Counts = Vec<(Db, Count)>;
+
+/// What a node says of one replica.
+#[derive(Encode, Decode)]
+pub(super) struct Report {
+    pub(super) shard: ShardId,
+    pub(super) counts: Counts,
+    /// Since the replica was opened.
+    pub(super) changes: u64,
+}
+
+#[derive(Default)]
+struct State {
+    reports: BTreeMap<ShardId, (NodeId, Report)>,
+    changes: u64,
+    last_turn: Option<Instant>,
+}
+
+/// The last reports of other nodes.
+#[derive(Default)]
+pub(in crate::server) struct RemoteCounts(Mutex<State>);
+
+impl RemoteCounts {
+    pub(super) fn note(&self, node: NodeId, report: Report) {
+        let mut state = self.0.lock();
+        // The counters of two replicas do not compare, so one change stands for any that were missed.
+        let changes = match state.reports.get(&report.shard) {
+            Some((before, last)) => report.changes.checked_sub(last.changes).filter(|_| *before == node).unwrap_or(1),
+            None => report.changes.min(1),
+        };
+        state.changes += changes;
+        state.reports.insert(report.shard, (node, report));
+    }
+
+    pub(super) fn of(&self, shard: ShardId) -> Option<Counts> {
+        self.0.lock().reports.get(&shard).map(|(_, report)| report.counts.clone())
+    }
+
+    /// The changes that all reports so far have shown.
+    pub(in crate::server) fn changes(&self) -> u64 {
+        self.0.lock().changes
+    }
+
+    /// Returns true once in each period.
+    pub(in crate::server) fn take_turn(&self) -> bool {
+        let mut state = self.0.lock();
+        let is_due = state.last_turn.is_none_or(|at| at.elapsed() >= PERIOD);
+        if is_due {
+            state.last_turn = Some(clock::instant());
+        }
+        is_due
+    }
+}

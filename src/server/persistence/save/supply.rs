@@ -1,0 +1,163 @@
+//! The images and later changes that this node holds for another's export, and the messages that fetch them.
+//!
+//! Pieces and changes are numbered from 1, and the last answer is kept, so a request can be repeated after a broken connection.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::values::{Format, write_values};
+use crate::codec::{self, Decode, Encode};
+use crate::shard::{Change, Feed, ShardImage};
+use crate::storage::rdb::file::{FileWriter, FragmentEnd};
+use crate::types::{ShardId, SlotSet};
+use crate::{clock, runtime};
+
+/// Either node gives an export up after this time without the other.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// A request is answered after this time although there is nothing to send.
+pub(super) const HEARTBEAT: Duration = Duration::from_millis(250);
+pub(super) const GIVEN_UP: &str = "it has given the export up";
+const PIECE_MAX_BYTES: usize = 1 << 20;
+/// Pieces that wait at each end.
+pub(super) const PIECES_AHEAD: usize = 2;
+
+/// It crosses the bus with the export's ID, so new variants go at the end.
+#[derive(Encode, Decode)]
+pub(super) enum Request {
+    /// Succeeds if the node has complete replicas of these shards.
+    Check(Vec<ShardId>),
+    /// Takes the images, and begins a feed with this limit. The answer has their slots.
+    Open(Vec<ShardId>, Option<usize>),
+    /// Begins to encode the images, without these slots.
+    Encode(Format, SlotSet),
+    /// The answer is the [`Piece`] with this number.
+    Piece(u64),
+    /// Keeps the export alive. The answer is the [`Changes`] with this number.
+    Changes(u64),
+    Close,
+}
+
+#[derive(Encode, Decode)]
+pub(super) enum Piece {
+    Bytes(Vec<u8>),
+    End(FragmentEnd),
+}
+
+#[derive(Encode, Decode)]
+pub(super) struct Changes {
+    pub(super) changes: Vec<Change>,
+    /// With these, every write that was acknowledged this long before the request has been sent.
+    pub(super) age: Duration,
+}
+
+type Pieces = Result<Piece, String>;
+
+/// The open exports, by ID.
+pub(super) type Supplies = Mutex<BTreeMap<String, Arc<Supply>>>;
+
+pub(super) struct Supply {
+    unencoded: Mutex<Option<(Vec<ShardImage>, mpsc::Sender<Pieces>)>>,
+    pieces: tokio::sync::Mutex<mpsc::Receiver<Pieces>>,
+    pub(super) feed: Option<Arc<Feed>>,
+    last_piece: LastAnswer,
+    last_changes: LastAnswer,
+    pub(super) asked_at: Mutex<Instant>,
+    /// The replicas have applied what was acknowledged before this.
+    pub(super) current_at: Mutex<Instant>,
+}
+
+/// An encoded answer with its number.
+#[derive(Default)]
+struct LastAnswer(tokio::sync::Mutex<(u64, Vec<u8>)>);
+
+impl LastAnswer {
+    async fn or_next<T: Encode>(
+        &self,
+        number: u64,
+        next: impl Future<Output = Result<T, String>>,
+    ) -> io::Result<Vec<u8>> {
+        let mut last = self.0.lock().await;
+        if number == last.0 + 1 {
+            // It stays empty after an error, so that a repetition cannot skip what has failed.
+            *last = (number, Vec::new());
+            last.1 = codec::encode(&next.await.map_err(io::Error::other)?)?;
+        }
+        if number == last.0 && !last.1.is_empty() { Ok(last.1.clone()) } else { Err(io::Error::other(GIVEN_UP)) }
+    }
+}
+
+struct Pipe<'s>(&'s mpsc::Sender<Pieces>);
+
+impl Write for Pipe<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let piece = &bytes[..bytes.len().min(PIECE_MAX_BYTES)];
+        self.0.blocking_send(Ok(Piece::Bytes(piece.to_vec()))).or(Err(io::ErrorKind::BrokenPipe))?;
+        Ok(piece.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Supply {
+    pub(super) fn new(images: Vec<ShardImage>, feed: Option<Arc<Feed>>, current_at: Instant) -> Self {
+        let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
+        Self {
+            unencoded: Some((images, sender)).into(),
+            pieces: pieces.into(),
+            feed,
+            last_piece: LastAnswer::default(),
+            last_changes: LastAnswer::default(),
+            asked_at: clock::instant().into(),
+            current_at: current_at.into(),
+        }
+    }
+
+    pub(super) async fn piece(&self, number: u64) -> io::Result<Vec<u8>> {
+        self.last_piece.or_next(number, self.next_piece()).await
+    }
+
+    pub(super) async fn changes(&self, number: u64) -> io::Result<Vec<u8>> {
+        self.last_changes.or_next(number, self.next_changes()).await
+    }
+
+    pub(super) fn encode(&self, format: Format, mut covered: SlotSet) {
+        let Some((mut images, sender)) = self.unencoded.lock().take() else { return };
+        let feed = self.feed.clone();
+        runtime::spawn_blocking(move || {
+            images.iter_mut().for_each(|image| image.cover(&mut covered));
+            let mut writer = FileWriter::fragment(Pipe(&sender)).with_dialect(format.dialect);
+            let end = write_values(&mut writer, images, format, feed.as_deref()).and_then(|()| writer.end_fragment());
+            // If this fails, the export is closed.
+            drop(sender.blocking_send(end.map(Piece::End).map_err(|error| error.to_string())));
+        });
+    }
+
+    async fn next_piece(&self) -> Pieces {
+        match timeout(HEARTBEAT, self.pieces.lock().await.recv()).await {
+            Ok(piece) => piece.ok_or("encoding the values failed")?,
+            Err(_elapsed) => Ok(Piece::Bytes(Vec::new())),
+        }
+    }
+
+    async fn next_changes(&self) -> Result<Changes, String> {
+        *self.asked_at.lock() = clock::instant();
+        let age = self.current_at.lock().elapsed();
+        let changes = match &self.feed {
+            Some(_) if age > SILENCE_MAX => return Err("a replica has lost contact with its leader".to_owned()),
+            Some(feed) => timeout(HEARTBEAT, feed.take_changes()).await.unwrap_or(Ok(Vec::new()))?,
+            None => {
+                sleep(HEARTBEAT).await;
+                Vec::new()
+            }
+        };
+        Ok(Changes { changes, age })
+    }
+}

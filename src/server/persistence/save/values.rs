@@ -1,0 +1,38 @@
+//! Writes the values of images, to a file or to a fragment of one.
+
+use std::io::{self, Write};
+
+use crate::codec::{Decode, Encode};
+use crate::shard::{Change, Feed, ShardImage};
+use crate::storage::rdb::file::FileWriter;
+use crate::storage::rdb::{self, Dialect, SaveOptions};
+
+/// How values are written.
+#[derive(Clone, Copy, Encode, Decode)]
+pub(super) struct Format {
+    pub(super) dialect: Dialect,
+    pub(super) compress: bool,
+    /// Keys that only kvorum can load are reported to the feed instead.
+    pub(super) is_for_replica: bool,
+}
+
+pub(super) fn write_values(
+    writer: &mut FileWriter<impl Write>,
+    images: Vec<ShardImage>,
+    format: Format,
+    feed: Option<&Feed>,
+) -> io::Result<()> {
+    for image in images {
+        let encoding = image.encoding().clone();
+        let options = SaveOptions { encoding: &encoding, compress: format.compress };
+        image.for_each(&mut |db, key, expires_at, object| {
+            if let Some((feed, identity)) = feed.filter(|_| format.is_for_replica).zip(rdb::unportable_type(object)) {
+                feed.add(&Change::Skipped(rdb::describe_unportable(db, key, identity)));
+                return Ok(());
+            }
+            writer.select(db)?;
+            writer.object(key, expires_at, object, options)
+        })?;
+    }
+    Ok(())
+}
