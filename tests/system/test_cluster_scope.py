@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 from clusters import identity, keys_by_leader
-from harness import HOST, ReplyError, info, wait_until
+from harness import HOST, Disconnected, ReplyError, info, wait_until
 from test_full_disk import start_on
 from test_whole_transactions import repeating
 
@@ -104,6 +104,13 @@ def test_a_missing_shard_keeps_the_previous_file_and_counts(cluster):
     assert node.process.wait(60) == 0
     assert (node.directory / "dump.rdb").read_bytes() == before
     assert 0 < (node.directory / "node-dump.rdb").read_bytes().count(b"key") < before.count(b"key")
+
+
+def test_shutdown_save_writes_all_keys(cluster):
+    node = fill(cluster(nodes=2, shards=2, replicas=1, settings=STILL).nodes[0])
+    with pytest.raises(Disconnected), node.client(60) as client:
+        client.call("SHUTDOWN", "SAVE")
+    assert (node.directory / "dump.rdb").read_bytes().count(b"key") == 2 * len(KEYS)
 
 
 def test_save_points_count_the_changes_of_other_nodes(cluster):

@@ -46,10 +46,11 @@ pub(in crate::server) struct RemoteCounts(Mutex<State>);
 impl RemoteCounts {
     pub(super) fn note(&self, node: NodeId, report: Report) {
         let mut state = self.0.lock();
-        // The counters of two replicas do not compare, so one change stands for any that were missed.
-        let changes = match state.reports.get(&report.shard) {
-            Some((before, last)) => report.changes.checked_sub(last.changes).filter(|_| *before == node).unwrap_or(1),
-            None => report.changes.min(1),
+        let changes = match state.reports.get(&report.shard).filter(|(before, _)| *before == node) {
+            // Answers can overtake each other, and a replica can be reopened.
+            Some((_, last)) => report.changes.checked_sub(last.changes).unwrap_or(1),
+            // The counters of two replicas do not compare. An early save is better than none.
+            None => report.changes,
         };
         state.changes += changes;
         state.reports.insert(report.shard, (node, report));

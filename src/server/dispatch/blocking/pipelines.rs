@@ -11,7 +11,7 @@ use crate::command::{CommandSpec, Flags, Group, keys_of};
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::Dispatcher;
 use crate::server::dispatch::request::Request;
-use crate::shard::{Finding, Probe, Turn, arrival_order, pushed_keys, sees_elements};
+use crate::shard::{Finding, Probe, Turn, adds_elements, arrival_order, pushed_keys, sees_elements};
 use crate::stats::awaited::KeyHash;
 use crate::types::Db;
 use crate::types::slot::slot_of;
@@ -33,7 +33,7 @@ pub(in crate::server::dispatch) struct Pushes {
     is_interrupted: bool,
     /// Those whose pops were not waited for, also of earlier pipelines.
     unsettled: BTreeSet<Key>,
-    /// A client is about to move the element of one of those. Any list may be its destination.
+    /// A client is about to move a pushed element. Any list may be its destination.
     has_move: bool,
     /// The place of the first interruption among the waiters.
     since: Option<u64>,
@@ -94,9 +94,10 @@ impl Dispatcher<'_> {
                 ("RPUSH", [_, right]) => right,
                 (_, [left, right]) => left && right,
             };
-            follows |= is_behind_move && spec.group == Group::List && sees_elements(spec);
-            // Behind an executed push, the leader makes the commands on elements wait.
-            let waits_at_leader = sees_elements(spec) || spec.flags.has(Flags::SCRIPT) || spec.waits.is_some();
+            follows |= is_behind_move && matches!(spec.group, Group::List | Group::Generic) && sees_elements(spec);
+            // Behind an executed push, the leader makes the commands on elements wait, but not at the destination of a move.
+            let waits_at_leader = spec.flags.has(Flags::SCRIPT)
+                || ((sees_elements(spec) || spec.waits.is_some()) && !adds_elements(spec));
             for pushed in pending.into_iter().chain(unsettled.filter(|_| !waits_at_leader)) {
                 follows |= spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys();
                 // The producer of a queue would otherwise go at the pace of its idle workers.
@@ -125,9 +126,9 @@ impl Dispatcher<'_> {
                 if pushes.unsettled.len() >= KEYS_MAX {
                     pushes.unsettled.pop_first();
                 }
-                pushes.has_move |= is_awaited(KeyHash::of(&key.1).moved());
                 pushes.unsettled.insert(key.clone());
             }
+            pushes.has_move |= own.iter().any(|((_, key), _)| is_awaited(KeyHash::of(key).moved()));
             pushes.is_urgent |= own.iter().any(|&(_, is_urgent)| is_urgent);
             pushes.pending.extend(own.into_iter().map(|(key, _)| key));
         }
