@@ -78,6 +78,14 @@ def test_a_loop_that_adds_to_a_union_is_not_rerun_for_each_turn(cluster):
         assert stat(client, "reruns") < 8
 
 
+def test_a_walk_along_keys_is_not_rerun_for_each_link(cluster):
+    script = "local key, n = 0, 0 while key do key, n = redis.call('GET', key), n + 1 end return n"
+    with cluster(nodes=4, shards=4, replicas=1).nodes[0].client(60) as client:
+        client.call("MSET", *(word for number in range(300) for word in (number, number + 1)))
+        assert client.call("EVAL", script, 0) == 301
+        assert stat(client, "reruns") < 8
+
+
 def test_a_page_of_scan_fits_into_unpack(server):
     node = server({"shards": 4})
     node.call("MSET", *(word for number in range(12_000) for word in (number, 1)))

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 
 use crate::shard::locks::{Action, Outcome};
 use crate::types::ShardId;
@@ -24,6 +24,8 @@ const BATCH_MAX_CALLS: usize = 1 << 16;
 const BATCH_MAX_BYTES: usize = 8 << 20;
 /// A wrong guess can make a loop endless. So a void run may make only so many calls for each that has ever been right.
 const VOID_CALLS_PER_RIGHT_CALL: usize = 32;
+/// A run may be going in a circle after so many calls in a row that it has made before.
+const CIRCLING_CALLS: usize = 32;
 /// Predicting ends after so many void runs that have not doubled the number of right calls.
 const STALLED_RUNS_MAX: u32 = 8;
 /// A key is mirrored after so many wrong predictions.
@@ -57,6 +59,8 @@ struct Run {
     unchecked: BTreeMap<ShardId, Vec<(Tag, Option<Outcome>)>>,
     batch: Batch,
     guesses_max: usize,
+    /// The calls since the last one with new arguments.
+    repeated_calls: usize,
     first_wrong: Option<usize>,
 }
 
@@ -75,6 +79,8 @@ pub(super) struct Predictions {
     known: HashMap<(u64, u32), Option<Outcome>>,
     known_bytes: usize,
     similar: HashMap<u64, Outcome>,
+    /// The similar calls whose wrong guesses have led in a circle, as the links of a chain do. They are not guessed for a new key.
+    links: HashSet<u64>,
     /// By the hash of the key. `None` once its mirror has been wrong, as with random members.
     wrong_calls: HashMap<u64, Option<u64>>,
     /// The number of right calls at the beginning of a run, when it last doubled.
@@ -164,6 +170,7 @@ impl Predictions {
             Action::Put { .. } => (0, [0; 2]),
         };
         let count = self.run.counts.entry(hash).or_default();
+        self.run.repeated_calls = if *count > 0 { self.run.repeated_calls + 1 } else { 0 };
         let tag =
             Tag { exact: (hash, *count), similar, key: key_of(action), is_mirrored: false, number: self.run.calls };
         self.run.calls += 1;
@@ -186,6 +193,9 @@ impl Predictions {
         }
         if let Some(outcome) = known {
             return outcome.clone();
+        }
+        if tag.exact.1 == 0 && self.links.contains(&tag.similar[0]) {
+            return None;
         }
         batch.guesses += 1;
         if batch.guesses > *guesses_max {
@@ -217,6 +227,7 @@ impl Predictions {
 
     /// Compares the outcomes of a batch with the predictions, and leaves those that were not predicted.
     pub(super) fn check(&mut self, outcomes: &mut BTreeMap<ShardId, Vec<Outcome>>) {
+        let mut wrong = Vec::new();
         for (shard, calls) in std::mem::take(&mut self.run.unchecked) {
             let left = outcomes.entry(shard).or_default();
             assert_eq!(left.len(), calls.len(), "a shard answers each action");
@@ -227,12 +238,24 @@ impl Predictions {
                     Some(predicted) if predicted == outcome => {}
                     Some(predicted) => {
                         self.run.first_wrong = Some(self.run.first_wrong.unwrap_or(usize::MAX).min(tag.number));
+                        wrong.push(tag);
                         let has_diverged = tag.is_mirrored && reply_of(&predicted) != reply_of(&outcome);
                         let calls = self.wrong_calls.entry(tag.key).or_insert(Some(0));
                         *calls = calls.filter(|_| !has_diverged).map(|calls| calls + 1);
                     }
                 }
             }
+        }
+        if self.run.repeated_calls >= CIRCLING_CALLS {
+            self.note_circle(&wrong);
+        }
+    }
+
+    /// Blames the first wrong call of a batch. A circle through an older call, such as a queue's pop, is left to the mirrors.
+    fn note_circle(&mut self, wrong: &[Tag]) {
+        let new: HashSet<u64> = wrong.iter().filter(|tag| tag.exact.1 == 0).map(|tag| tag.exact.0).collect();
+        if wrong.iter().all(|tag| new.contains(&tag.exact.0)) {
+            self.links.extend(wrong.iter().min_by_key(|tag| tag.number).map(|tag| tag.similar[0]));
         }
     }
 
