@@ -78,6 +78,7 @@ def test_a_stuck_transaction_does_not_prevent_a_save(cluster):
     cluster = cluster(nodes=3, shards=3, replicas=1, settings={"node-timeout": 600_000, "enable-debug-command": "yes"})
     keys = keys_by_leader(cluster.nodes[0])
     driver, other = [node for node in cluster.nodes if identity(node) in keys][:2]
+    other.call("CONFIG", "SET", "cluster-data-scope", "node")
     driver.call("DEBUG", "FAIL", "driver-all-prepared", "kill")
     with pytest.raises(Disconnected):
         driver.call("MSET", keys[identity(driver)], 1, keys[identity(other)], 1)
