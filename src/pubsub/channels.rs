@@ -5,7 +5,7 @@
 //! ```text
 //! message           0 u8, or 1 for a shard channel | length varint, channel | length varint, message
 //! keyspace event    2 u8 | the same
-//! subscribers       3 u8 | 1 for a pattern, else 0: u8 | length varint, name | count varint
+//! subscribers       3 u8 | 0 for a channel, 1 for a pattern, 2 for a shard channel: u8 | length varint, name | count varint
 //! all counts follow 4 u8
 //! ```
 
@@ -45,7 +45,7 @@ pub struct PubSub {
     pub tracking: Tracking,
     /// The slots of the shard channels, as other nodes know them.
     pub slot_leases: GrantedLeases,
-    /// What other nodes have lately said about their subscribers of shard channels.
+    /// Below level 6: what other nodes have lately said about their subscribers of shard channels.
     pub remote_counts: RemoteCounts,
 }
 
@@ -135,23 +135,18 @@ impl PubSub {
         let state = self.state.lock();
         PeerQueue::push_to_all([&peer.queue].into_iter(), || {
             let mut records = vec![RESET];
-            for kind in [Subscription::Channel, Subscription::Pattern] {
+            for kind in Subscription::ALL {
                 records.extend(state.topics[kind as usize].keys().flat_map(|name| state.count_record(kind, name)));
             }
             records
         });
     }
 
-    /// The other nodes that may have subscribers of a shard channel.
-    pub fn peers_wanting(&self, channel: &[u8]) -> Vec<NodeId> {
-        let (slot, now) = (slot_of(channel), Instant::now());
-        self.state
-            .lock()
-            .peers
-            .iter()
-            .filter(|(_, peer)| peer.slot_lease.may_want(slot, now))
-            .map(|(id, _)| *id)
-            .collect()
+    /// The other nodes that may have subscribers of a shard channel, each with their number if it has sent all its counts.
+    pub fn peers_wanting(&self, channel: &[u8]) -> Vec<(NodeId, Option<usize>)> {
+        let (state, slot, now) = (self.state.lock(), slot_of(channel), Instant::now());
+        let wanting = state.peers.iter().filter(|(_, peer)| peer.slot_lease.may_want(slot, now));
+        wanting.map(|(&id, _)| (id, state.remote.shard_subscribers(id, channel))).collect()
     }
 
     /// Publishes a message to some of this node's subscribers. `is_for` gets each one's ID, and whether it has a pattern.
@@ -173,7 +168,8 @@ impl PubSub {
                     state.deliver_to(code == SHARD_MESSAGE, reader.sized()?, reader.sized()?, is_for);
                 }
                 COUNT => {
-                    let kind = if reader.flag()? { Subscription::Pattern } else { Subscription::Channel };
+                    let kind = Subscription::ALL.get(usize::from(reader.u8()?));
+                    let kind = *kind.ok_or_else(|| reader.error("an unknown kind of subscription"))?;
                     state.remote.hear(sender).set(kind, reader.sized()?, reader.varint()? as usize);
                 }
                 RESET => state.remote.hear(sender).reset(),
@@ -277,14 +273,14 @@ impl PubSub {
 
 impl State {
     fn count_record(&self, kind: Subscription, name: &[u8]) -> Vec<u8> {
-        let mut record = vec![COUNT, (kind == Subscription::Pattern).into()];
+        let mut record = vec![COUNT, kind as u8];
         push_sized(&mut record, name);
         push_varint(&mut record, self.topics[kind as usize].get(name).map_or(0, |it| it.subscribers.len() as u64));
         record
     }
 
     fn send_count(&self, kind: Subscription, name: &[u8]) {
-        if kind != Subscription::ShardChannel && Level::ALL_CLIENTS.is_in_force() {
+        if Level::ALL_CLIENTS.is_in_force() {
             PeerQueue::push_to_all(self.peers.values().map(|peer| &peer.queue), || self.count_record(kind, name));
         }
     }

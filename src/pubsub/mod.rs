@@ -23,6 +23,7 @@ pub use channels::{Peer, PubSub, Selection, SubscriberCounts};
 pub use inbox::{Inbox, Overflow, Subscription};
 pub use peer_queue::PeerQueue;
 pub use remote_counts::RemoteCounts;
+pub use remote_topics::Unannounced;
 pub use slot_leases::{GrantedLeases, HeldLease, SlotBits};
 pub use tracker::{Tracker, TrackerId, TrackingMode, TrackingOptions, push_invalidation};
 pub use tracking::{Tracking, TrackingCounts};

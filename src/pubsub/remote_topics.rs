@@ -15,13 +15,22 @@ use crate::types::glob::Pattern;
 
 const LIFETIME: Duration = Duration::from_secs(4);
 
+/// What the other nodes may not know yet about a client's subscriptions. The second includes the first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Unannounced {
+    /// Their numbers have changed.
+    Counts,
+    /// There are new shard channels, whose messages they may not be sending.
+    ShardChannels,
+}
+
 /// What one process has told.
 pub(super) struct OfNode {
     process: u64,
     heard_at: Instant,
     /// It has sent all its counts since.
     pub(super) is_complete: bool,
-    /// By kind of subscription. Shard channels are not sent.
+    /// By kind of subscription.
     counts: [HashMap<Vec<u8>, usize>; 3],
     patterns: BTreeMap<Vec<u8>, Pattern>,
 }
@@ -74,6 +83,12 @@ impl RemoteTopics {
     /// Each node's counts of one kind.
     pub(super) fn counts(&self, kind: Subscription) -> impl Iterator<Item = &HashMap<Vec<u8>, usize>> {
         self.0.values().filter(|node| node.is_current()).map(move |node| &node.counts[kind as usize])
+    }
+
+    /// A node's subscribers of a shard channel, if all its counts are known.
+    pub(super) fn shard_subscribers(&self, node: NodeId, channel: &[u8]) -> Option<usize> {
+        let known = self.0.get(&node).filter(|it| it.is_complete && it.is_current())?;
+        Some(known.counts[Subscription::ShardChannel as usize].get(channel).copied().unwrap_or(0))
     }
 
     /// How many subscriptions get a message.

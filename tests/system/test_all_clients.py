@@ -35,6 +35,30 @@ def test_publish_counts_the_subscribers_of_all_nodes(sharded):
             assert client.pipeline([("MULTI",), ("DEL", "a"), ("PUBLISH", "news", 1), ("EXEC",)])[-1] == [0, count]
 
 
+def test_spublish_counts_each_change_at_once(nodes, members):
+    script = "return redis.call('SPUBLISH', 'news', 1)"
+    with nodes[0].client() as client, nodes[1].client() as one, nodes[2].client() as other:
+        changes = [(one, "SSUBSCRIBE", 1), (other, "SSUBSCRIBE", 2), (members()[-1], "SSUBSCRIBE", 3), (one, "SUNSUBSCRIBE", 2)]
+        for subscriber, command, count in changes:
+            subscriber.send(subscriber.encode([command, "news"]))
+            while b"subscribe" not in subscriber.read()[0]:
+                pass
+            assert client.pipeline([("SPUBLISH", "news", 1), ("EVAL", script, 0), ("PUBLISH", "news", 1)]) == [count, count, 0]
+            assert client.pipeline([("MULTI",), ("DEL", "a"), ("SPUBLISH", "news", 1), ("EXEC",)])[-1] == [0, count]
+
+
+def test_a_pipeline_of_subscriptions_is_announced_together(nodes):
+    """A count takes about 10 bytes on the bus, and over 40 in a request of its own."""
+    channels = range(20_000)
+    for prefix in ("", "S"):
+        with nodes[0].client() as subscriber, nodes[1].client() as publisher:
+            before = int(info(publisher, "everything")["cluster_bus_bytes_in"])
+            subscriber.pipeline([(f"{prefix}SUBSCRIBE", channel) for channel in channels])
+            assert publisher.call(f"{prefix}PUBLISH", channels[-1], "last") == 1
+            assert subscriber.read()[2] == b"last"
+            assert int(info(publisher, "everything")["cluster_bus_bytes_in"]) - before < 30 * len(channels)
+
+
 def test_counts_follow_restarts_and_failures(nodes):
     with nodes[1].client() as subscriber:
         subscriber.call("SUBSCRIBE", "news")

@@ -12,7 +12,7 @@ use crate::bus::Class;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
 use crate::limits::PUBSUB_QUESTIONS_IN_FLIGHT_MAX;
-use crate::pubsub::{Selection, SlotBits, SubscriberCounts, Subscription};
+use crate::pubsub::{Selection, SlotBits, SubscriberCounts, Subscription, Unannounced};
 use crate::types::NodeId;
 
 /// How long SPUBLISH waits for a node's number of subscribers.
@@ -51,15 +51,28 @@ impl ClusterNode {
         counts
     }
 
-    /// Counts the subscribers of a shard channel on the other nodes; `None` if none that answers can have any.
-    pub fn count_remote_subscribers(self: &Arc<Self>, channel: &[u8]) -> Option<impl Future<Output = usize> + use<>> {
-        let mut peers = self.factory.pubsub.peers_wanting(channel);
-        peers.retain(|peer| !self.is_down(*peer));
+    /// The known subscribers of a shard channel on other nodes. If some nodes have not sent their counts, the future asks them.
+    pub fn count_remote_subscribers(
+        self: &Arc<Self>,
+        channel: &[u8],
+    ) -> (usize, Option<impl Future<Output = usize> + use<>>) {
+        let (pubsub, mut known, mut peers) = (&self.factory.pubsub, 0, Vec::new());
+        for (peer, count) in pubsub.peers_wanting(channel).into_iter().filter(|&(peer, _)| !self.is_down(peer)) {
+            match count {
+                Some(count) => known += count,
+                None => peers.push(peer),
+            }
+        }
         if peers.is_empty() || !Level::PROGRAMS.is_in_force() {
-            return None;
+            return (known, None);
+        }
+        if !Level::ALL_CLIENTS.is_in_force()
+            && let Some(count) = pubsub.remote_counts.get(channel, Instant::now())
+        {
+            return (count, None);
         }
         let (node, channel) = (Arc::clone(self), channel.to_vec());
-        Some(async move {
+        let counting = async move {
             let question = (Subscription::ShardChannel, Selection::Named(vec![channel.clone()]));
             let mut asking = Vec::new();
             for peer in peers {
@@ -70,7 +83,8 @@ impl ClusterNode {
             let count: usize = answers.into_iter().flatten().flatten().flat_map(SubscriberCounts::into_values).sum();
             node.factory.pubsub.remote_counts.note(channel, count, Instant::now());
             count
-        })
+        };
+        (known, Some(counting))
     }
 
     /// Asks a peer for the slots in which it has subscribers.
@@ -78,8 +92,17 @@ impl ClusterNode {
         self.call_on(Class::Publish, peer, services::GRANT_SLOT_LEASE, &()).await.ok()
     }
 
-    /// Waits until all nodes send the messages of this node's shard channels.
-    pub async fn revoke_outdated_slot_leases(&self) {
+    /// Waits until the other nodes count this node's subscribers, and send the messages of its new shard channels.
+    pub async fn announce_subscriptions(&self, change: Unannounced) {
+        if change == Unannounced::ShardChannels {
+            self.revoke_outdated_slot_leases().await;
+        }
+        if Level::ALL_CLIENTS.is_in_force() {
+            self.flush_messages().await;
+        }
+    }
+
+    async fn revoke_outdated_slot_leases(&self) {
         let leases = &self.factory.pubsub.slot_leases;
         let revoke = |(holder, end): (NodeId, Instant)| async move {
             match timeout_at(end, self.call(holder, services::REVOKE_SLOT_LEASE, &())).await {

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
-use tokio::time::Instant;
 
 use super::call::{Call, DONE, Executed};
 use crate::command::CommandSpec;
 use crate::pubsub::Subscription::{self, Channel, Pattern, ShardChannel};
-use crate::pubsub::{Selection, SubscriberCounts};
+use crate::pubsub::{Selection, SubscriberCounts, Unannounced};
 use crate::resp::Reply;
 use crate::server::Server;
 use crate::server::connection::session::{ReplyMode, Session};
@@ -22,12 +21,7 @@ pub(super) fn subscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     }
     call.session.is_subscribed = true;
     call.server.check_again(&call.session.client, call.session.user_generation);
-    let Some(node) = server.cluster.clone().filter(|_| kind == ShardChannel) else { return await_counts(call) };
-    // The confirmations stay in the inbox meanwhile.
-    Ok(Some(Box::pin(async move {
-        node.revoke_outdated_slot_leases().await;
-        Vec::new().into()
-    })))
+    announce(call, kind, if kind == ShardChannel { Unannounced::ShardChannels } else { Unannounced::Counts })
 }
 
 /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`
@@ -45,14 +39,20 @@ pub(super) fn unsubscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
         confirm(call, kind, None);
     }
     call.session.is_subscribed = inbox.is_subscribed();
-    await_counts(call)
+    announce(call, kind, Unannounced::Counts)
 }
 
-/// Holds the confirmations back until PUBLISH on any node counts the change.
-fn await_counts(call: &Call<'_>) -> Executed {
-    let Some(node) = call.server.whole_cluster(call.session) else { return DONE };
+/// Holds the confirmations back until the other nodes know of a change. The connection waits once for a whole pipeline.
+fn announce(call: &mut Call<'_>, kind: Subscription, change: Unannounced) -> Executed {
+    let is_counted_elsewhere = kind == ShardChannel || !call.server.redirects(call.session);
+    let Some(node) = call.server.cluster.as_ref().filter(|_| is_counted_elsewhere) else { return DONE };
+    if !call.session.is_in_exec {
+        call.session.unannounced = call.session.unannounced.max(Some(change));
+        return DONE;
+    }
+    let node = Arc::clone(node);
     Ok(Some(Box::pin(async move {
-        node.flush_messages().await;
+        node.announce_subscriptions(change).await;
         Vec::new().into()
     })))
 }
@@ -97,14 +97,11 @@ impl Server {
         channel: &[u8],
     ) -> impl Future<Output = usize> + use<> {
         let is_sharded = spec.name == "SPUBLISH";
-        let remote = if is_sharded {
-            self.pubsub.remote_counts.get(channel, Instant::now())
-        } else {
-            Some(self.remote_receivers(session, channel))
+        let (remote, counting) = match self.cluster.as_ref() {
+            Some(node) if is_sharded => node.count_remote_subscribers(channel),
+            _ => (self.remote_receivers(session, channel), None),
         };
-        let counting =
-            self.cluster.as_ref().filter(|_| remote.is_none()).and_then(|node| node.count_remote_subscribers(channel));
-        let known = self.pubsub.local_receivers(is_sharded, channel) + remote.unwrap_or(0);
+        let known = self.pubsub.local_receivers(is_sharded, channel) + remote;
         async move { known + OptionFuture::from(counting).await.unwrap_or(0) }
     }
 }
@@ -114,15 +111,11 @@ pub(super) fn spublish(call: &mut Call<'_>) -> Executed {
     let (server, channel, protocol) = (call.server, call.args[1], call.session.protocol);
     let here = server.pubsub.publish_to(true, channel, call.args[2]);
     let node = server.cluster.as_ref().filter(|_| call.session.reply_mode == ReplyMode::On);
-    let Some(counting) = node.and_then(|node| node.count_remote_subscribers(channel)) else {
-        return call.integer(here as i64);
-    };
-    if let Some(elsewhere) = server.pubsub.remote_counts.get(channel, Instant::now()) {
-        return call.integer((here + elsewhere) as i64);
-    }
+    let (known, counting) = node.map(|node| node.count_remote_subscribers(channel)).unwrap_or_default();
+    let Some(counting) = counting else { return call.integer((here + known) as i64) };
     Ok(Some(Box::pin(async move {
         let (elsewhere, mut bytes) = (counting.await, Vec::new());
-        Reply::new(&mut bytes, protocol).integer((here + elsewhere) as i64);
+        Reply::new(&mut bytes, protocol).integer((here + known + elsewhere) as i64);
         bytes.into()
     })))
 }

@@ -138,6 +138,12 @@ impl Connection {
             } else {
                 self.process(&server, &mut router)
             };
+            if let Some(change) = self.session.unannounced
+                && let Some(node) = server.cluster.as_deref()
+            {
+                self.session.unannounced = None;
+                Box::pin(node.announce_subscriptions(change)).await;
+            }
             turn_began = self.may_keep_turn(&step).then(|| turn_began.unwrap_or_else(clock::instant));
             let done = match step {
                 Step::Drained => match self.flush() {

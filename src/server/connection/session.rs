@@ -8,7 +8,7 @@ use super::redis_replica::Wishes;
 use crate::acl::{Channels, DEFAULT_USER, User};
 use crate::command::CommandSpec;
 use crate::limits::{BATCH_HEAVY_AT_FIRST, BATCH_WORK_MAX_NS, COMMANDS_PER_TURN_MAX, OUTPUT_TURN_BYTES};
-use crate::pubsub::Tracker;
+use crate::pubsub::{Tracker, Unannounced};
 use crate::resp::Protocol;
 use crate::server::connection::client_kind::ClientKind;
 use crate::server::dispatch::transaction::{Transaction, Watches};
@@ -69,6 +69,8 @@ pub struct Session {
     pub closing: bool,
     /// The client has a subscription.
     pub is_subscribed: bool,
+    /// The connection announces this before it sends or submits anything.
+    pub unannounced: Option<Unannounced>,
     /// The reply to EXEC is being made. No push may come between its elements.
     pub is_in_exec: bool,
     /// The backup mark before a flush.
@@ -106,6 +108,7 @@ impl Session {
             is_ordered: None,
             closing: false,
             is_subscribed: false,
+            unannounced: None,
             is_in_exec: false,
             flush_mark: FlushMark::None,
             has_prerequisite: false,

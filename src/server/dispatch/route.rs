@@ -92,7 +92,9 @@ impl Dispatcher<'_> {
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
             // An extra flush would use up CLIENT REPLY SKIP.
             Publish | Spublish
-                if request.batches.last_publisher == LastPublisher::Script && !request.session.skips_next() =>
+                if (request.batches.last_publisher == LastPublisher::Script
+                    || request.session.unannounced.is_some())
+                    && !request.session.skips_next() =>
             {
                 Outcome::FlushFirst
             }
