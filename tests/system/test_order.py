@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
+from clusters import identity, keys_by_leader
 from harness import ReplyError, info, wait_until
 
 KEYS = [f"key{number}" for number in range(8)]
@@ -193,6 +194,22 @@ def test_a_waiter_on_several_slots_has_popped_before_the_next_command_could_tell
                 waiter = block(sharded[0], stack, waiting)
                 assert (send([it.split() for it in commands.split(";")])[-1], waiter.read()) == (1, popped), waiting
                 producer.call("FLUSHALL")
+
+
+@pytest.mark.quiet
+def test_another_client_does_not_rename_onto_the_element_of_a_waiter(cluster):
+    nodes = cluster(nodes=3, shards=3, replicas=1, settings={"cluster-balance": "off"}).nodes
+    keys = keys_by_leader(nodes[0])
+    queue, new = (keys[identity(node)] for node in nodes[1:])
+    with ExitStack() as stack, nodes[1].client() as other:
+        other.call("RPUSH", new, "y")
+        waiter = block(nodes[0], stack, f"BLPOP {queue} empty 0")
+        nodes[0].process.send_signal(signal.SIGSTOP)
+        nodes[1].call("RPUSH", queue, "x")
+        other.send(other.encode(["RENAME", new, queue]))
+        time.sleep(0.2)
+        nodes[0].process.send_signal(signal.SIGCONT)
+        assert (waiter.read()[1], other.read(), other.call("LRANGE", queue, 0, -1)) == (b"x", "OK", [b"y"])
 
 
 @pytest.mark.quiet

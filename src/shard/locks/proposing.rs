@@ -289,10 +289,14 @@ impl StepAdmission<'_> {
         let mut contested = Contested::default();
         let Some(Step::Prepare { work, .. }) = self.steps.first() else { return contested };
         for operation in &work.operations {
-            if let Operation::Command { db, args } = operation
-                && let Some(command) = Command::parse(*db, args)
-            {
-                contested.add(self.shard, (command.spec, *db, &command.args), true);
+            match operation {
+                Operation::Command { db, args } => {
+                    if let Some(command) = Command::parse(*db, args) {
+                        contested.add(self.shard, (command.spec, *db, &command.args), true);
+                    }
+                }
+                Operation::Put { db, key, .. } => contested.add_key(self.shard, *db, key),
+                Operation::EndArrivals | Operation::EndRequest => {}
             }
         }
         contested

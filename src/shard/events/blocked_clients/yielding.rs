@@ -94,8 +94,13 @@ impl Contested {
         is_in_transaction: bool,
     ) {
         if yields(spec, is_in_transaction) && (is_in_transaction || Waiting::of(spec, args).is_none()) {
-            let keys = keys_of(spec, args).unwrap_or_default().into_iter().map(|(at, _)| args[at]);
-            self.0.extend(keys.filter(|key| shard.events.blocked.is_claimed(db, key)).map(|key| (db, key.to_vec())));
+            keys_of(spec, args).unwrap_or_default().iter().for_each(|&(at, _)| self.add_key(shard, db, args[at]));
+        }
+    }
+
+    pub(in crate::shard) fn add_key(&mut self, shard: &Shard, db: Db, key: &[u8]) {
+        if shard.events.blocked.is_claimed(db, key) {
+            self.0.insert((db, key.to_vec()));
         }
     }
 
