@@ -5,9 +5,11 @@ import re
 import shutil
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
+from backups import kvorum
 from clusters import identity, keys_by_leader
 from harness import HOST, Disconnected, ReplyError, info, wait_until
 from test_full_disk import start_on
@@ -104,6 +106,17 @@ def test_a_missing_shard_keeps_the_previous_file_and_counts(cluster):
     assert node.process.wait(60) == 0
     assert (node.directory / "dump.rdb").read_bytes() == before
     assert 0 < (node.directory / "node-dump.rdb").read_bytes().count(b"key") < before.count(b"key")
+
+
+def test_files_have_all_keys_while_slots_migrate(cluster):
+    node = fill(cluster(nodes=3, shards=2, replicas=1, settings=STILL).nodes[0])
+    with ThreadPoolExecutor() as pool, node.client(60) as client:
+        resharding = pool.submit(kvorum, "cluster", "shards", 5, "--node", f"{HOST}:{node.port}")
+        while not resharding.done():
+            assert client.call("SAVE") == "OK"
+            assert (node.directory / "dump.rdb").read_bytes().count(b"key") == 2 * len(KEYS)
+        resharding.result()
+    assert len(node.call("CLUSTER", "SHARDS", "RAFT")) == 5
 
 
 def test_shutdown_save_writes_all_keys(cluster):
