@@ -81,6 +81,49 @@ def test_a_small_result_copies_no_large_key(server, engine, protocol):
                 assert result(client, command, tag) == result(redis, command, tag), command
 
 
+IN_PLACE = """SUNIONSTORE set few set absent
+SUNIONSTORE set set few few
+SUNIONSTORE set set ranked
+SDIFFSTORE set set few
+ZUNIONSTORE zset 3 zset ranked few WEIGHTS 1 0.1 0.7
+ZUNIONSTORE zset 2 ranked zset WEIGHTS -3 1 AGGREGATE MIN
+ZUNIONSTORE zset 2 zset ranked NONSENSE
+ZDIFFSTORE zset 3 zset few ranked
+ZUNIONSTORE zset 2 zset ranked WEIGHTS 1 1e-20""".splitlines()
+REWRITTEN = """ZUNIONSTORE zset 2 zset ranked WEIGHTS 0.5 1
+ZUNIONSTORE zset 3 zset ranked zset
+ZUNIONSTORE zset 2 zset ranked WEIGHTS 2 1 AGGREGATE COUNT
+ZUNIONSTORE set2 2 set2 few
+SDIFFSTORE set few set""".splitlines()
+
+
+def effects(node, command, tag):
+    """The reply and the events of a store, whether it fails a watch, and the expiry and value of its destination."""
+    words = [f"{{{tag}}}{word}" if word in ("few", "ranked") else word for word in command.split()]
+    with node.client() as client, node.client() as watcher, node.client() as listener:
+        client.call("SADD", f"{{{tag}}}few", *MEMBERS[1:4], tag)
+        client.call("ZADD", f"{{{tag}}}ranked", 0.3, MEMBERS[2], "inf", MEMBERS[7], 1e-300, tag)
+        client.call("EXPIREAT", words[1], 4_000_000_000)
+        watcher.call("WATCH", words[1])
+        listener.call("SUBSCRIBE", channel := f"__keyspace@0__:{words[1]}")
+        reply, expiry, kind, _ = client.pipeline([words, ("EXPIRETIME", words[1]), ("TYPE", words[1]), ("PUBLISH", channel, "")])
+        name, *options = READS[kind]
+        events = list(iter(lambda: listener.read()[2], b""))
+        return str(reply), events, watcher.pipeline([("MULTI",), ("EXEC",)]), expiry, client.call(name, words[1], *options)
+
+
+def test_a_large_key_is_not_copied_to_add_or_subtract_a_small_one(server, engine):
+    node, redis = server({"shards": 4}, engine), server(kind="redis8")
+    for each in (node, redis):
+        fill(each)
+        each.call("CONFIG", "SET", "notify-keyspace-events", "KAnoc")
+    for limit, commands in (("128kb", IN_PLACE), ("64mb", REWRITTEN)):
+        node.call("CONFIG", "SET", "cross-shard-max-bytes", limit)
+        for command in commands:
+            for tag in "abcd":
+                assert effects(node, command, tag) == effects(redis, command, tag), command
+
+
 def test_a_block_sifts_the_sets_that_it_has_changed(server, engine):
     block = [("SADD", "a", *range(3000, 9000)), ("SREM", "b", 7), ("SINTERCARD", 2, "a", "b"), ("SDIFF", "a", "b")]
     with server({"shards": 4}, engine).client() as client:
@@ -148,6 +191,16 @@ def test_a_cluster_renames_a_key_that_is_too_large_to_copy(cluster, engine_name,
     with made.nodes[3].client() as client:
         reads = [("LLEN", "b"), ("EXPIRETIME", "b"), ("EXISTS", "a"), ("GET", "{b}neighbour")]
         assert client.pipeline(reads) == [12_000, 4_000_000_000, 0, b"kept"]
+
+
+def test_a_block_that_watches_one_name_renames_without_a_copy(cluster):
+    node = cluster(nodes=2, shards=4, replicas=1, settings={"cluster-balance": "off"}).nodes[0]
+    with node.client(120) as client:
+        client.call("SET", "a", b"x" * (9 << 20))
+        for old, new, watched in ("aba", "bcc"):
+            assert client.pipeline([("WATCH", watched), ("MULTI",), ("RENAME", old, new), ("EXEC",)])[-1] == ["OK"]
+        assert client.pipeline([("STRLEN", "c"), ("DBSIZE",)]) == [9 << 20, 1]
+    assert node.log_path.read_text().count("migrating a slot to rename") == 2
 
 
 def test_large_renames_are_copies_where_a_migration_would_not_help(cluster):

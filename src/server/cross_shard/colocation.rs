@@ -1,4 +1,4 @@
-//! Renames a large key without copying it: the slot of its new name first migrates to the key's shard.
+//! Renames a large key without copying it: the slot of one of its names first migrates to the shard of the other.
 //!
 //! A copy would be one log entry, which has a size limit and holds up both shards. A migration has neither drawback.
 
@@ -11,27 +11,27 @@ use crate::clock;
 use crate::server::Server;
 use crate::types::SlotSet;
 
-/// A migration gets this time, and more in case its slot holds an earlier version of the key.
+/// A migration gets this time, and more in case its slot holds the key or an earlier version.
 const WAIT_MIN: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 const POLL: Duration = Duration::from_millis(10);
 
 /// Returns whether the slots have come to share a shard.
-pub(super) async fn colocate(server: &Arc<Server>, Apart { source, destination, bytes }: Apart) -> bool {
+pub(super) async fn colocate(server: &Arc<Server>, Apart { staying, moving, bytes }: Apart) -> bool {
     let Some(node) = server.cluster.as_deref() else { return false };
     let wanted_at = |slot| node.state().filter(|state| !state.is_paused)?.ring.owner(slot);
-    let Some((shard, former)) = wanted_at(source).zip(wanted_at(destination)) else { return false };
-    let slots = SlotSet::range(destination, destination);
+    let Some((shard, former)) = wanted_at(staying).zip(wanted_at(moving)) else { return false };
+    let slots = SlotSet::range(moving, moving);
     if let Err(error) = node.want_slots(&slots, shard).await {
-        tracing::warn!(slot = destination.0, %error, "cannot migrate a slot to rename a large key; copying the key instead");
+        tracing::warn!(slot = moving.0, %error, "cannot migrate a slot to rename a large key; copying the key instead");
         return false;
     }
-    tracing::info!(slot = destination.0, shard = shard.0, bytes, "migrating a slot to rename a large key");
+    tracing::info!(slot = moving.0, shard = shard.0, bytes, "migrating a slot to rename a large key");
     let deadline = clock::instant() + WAIT_MIN + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
     while clock::instant() < deadline {
         tokio::time::sleep(POLL).await;
         let routes = Routes::new(server);
-        if routes.shard_of(source) == routes.shard_of(destination) {
+        if routes.shard_of(staying) == routes.shard_of(moving) {
             return true;
         }
     }

@@ -45,8 +45,9 @@ pub(super) fn is_shared_limit(text: &str) -> bool {
 /// A large key and its new name are on different shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Apart {
-    pub(super) source: Slot,
-    pub(super) destination: Slot,
+    /// The slot of one of them, which is to migrate to the shard of the other.
+    pub(super) moving: Slot,
+    pub(super) staying: Slot,
     pub(super) bytes: u64,
 }
 

@@ -85,10 +85,10 @@ async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
 /// Likewise waits for a migration that the first of one client's members needs.
 async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member>, apart: Apart) {
     // Its renames can contradict each other about where a slot should be.
-    if let Some(mut migrated) = members[0].migrated.take().filter(|it| !it.contains(&apart.destination))
+    if let Some(mut migrated) = members[0].migrated.take().filter(|it| !it.contains(&apart.moving))
         && colocate(&server, apart).await
     {
-        migrated.push(apart.destination);
+        migrated.push(apart.moving);
         members[0].migrated = Some(migrated);
     }
     renew_deadlines(&mut members);

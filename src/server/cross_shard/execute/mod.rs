@@ -5,6 +5,7 @@
 //! | one key, divisible by key, all keys on one shard, XREAD | `plan.rs` | parts that the shards execute |
 //! | moves of an element, pops over several keys, XREADGROUP, JSON.MSET | `recipes.rs` | probes, then parts |
 //! | intersections, differences, stored ranges | `narrowing.rs`, `sets.rs` | as the next, on the elements that matter |
+//! | unions and differences that replace their large source | `in_place.rs` | the same, then parts that write the changes |
 //! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
 //! | about all keys | `all_keys.rs` | the shards' stores, corrected by `overlay.rs` |
 //! | searches | `search.rs` | the shards' indexes, and one of the written keys |
@@ -12,6 +13,7 @@
 
 mod all_keys;
 mod calls;
+mod in_place;
 mod narrowing;
 mod overlay;
 mod parts;
@@ -93,8 +95,10 @@ pub(super) struct Scene {
     unchanged: BTreeSet<Key>,
     /// If the current client is redirected, the slots that it has declared. Beyond them it sees only those that this node leads.
     declared: Option<Vec<Slot>>,
-    /// The current request has a slot migrate to rename a larger key.
-    renamed_copy_max_bytes: Option<u64>,
+    /// Whether a slot may migrate for the current request, to rename a large key.
+    may_migrate: bool,
+    /// The slots that it watches.
+    watched: Vec<Slot>,
     /// Whether it has flushed or swapped a database as a whole.
     pub(super) has_replaced_databases: bool,
     /// Replacements and removals that the shards have not tried. Each goes ahead of the next action on its key.
@@ -123,7 +127,8 @@ impl Scene {
             results: Results::default(),
             unchanged: watched,
             declared: None,
-            renamed_copy_max_bytes: None,
+            may_migrate: false,
+            watched: Vec::new(),
             has_replaced_databases: false,
             noted: BTreeMap::new(),
             overlay: Overlay::default(),
@@ -139,13 +144,8 @@ impl Scene {
     pub(super) async fn run(&mut self, member: &Member, position: Option<usize>) -> Result<Vec<u8>, Stop> {
         let (request, client) = (&member.request, member.client);
         (self.seeds, self.declared) = (Rng::new(member.seed), member.is_redirected.then(|| member.slots.clone()));
-        // A migration fails the watches of its slot.
-        let copy_max_bytes = if member.watches.is_empty() {
-            whole::RENAMED_COPY_MAX_BYTES
-        } else {
-            whole::RENAMED_COPY_MAX_BYTES.max(self.access.max_bytes() / 2)
-        };
-        self.renamed_copy_max_bytes = member.migrated.as_ref().map(|_| copy_max_bytes);
+        self.may_migrate = member.migrated.is_some();
+        self.watched = member.watches.iter().flat_map(|watch| watch.slots.iter().copied()).collect();
         self.caller.clone_from(&member.caller);
         self.access.begin_request();
         // Another client may see other shards.

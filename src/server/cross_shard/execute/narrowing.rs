@@ -32,6 +32,10 @@ impl Scene {
     ) -> Result<Vec<u8>, Stop> {
         let client = self.client;
         self.set_client(Client::new(Protocol::Resp2, client.touch(), client.tracker(), 0));
+        if let Some(reply) = self.store_in_place(command).await? {
+            self.set_client(client);
+            return Ok(reply);
+        }
         let mut count = None;
         let narrowed = match spec.name {
             "SINTER" | "SINTERCARD" | "SINTERSTORE" | "ZINTER" | "ZINTERCARD" | "ZINTERSTORE" | "SDIFF"

@@ -19,7 +19,7 @@ use crate::types::slot::slot_of;
 /// A collection with at most so many elements is copied whole.
 const SMALL_MAX: usize = 128;
 /// A larger base is sifted. Smaller sets can be ordered, which their intersection shows.
-const COPIED_BASE_MAX: usize = 512;
+pub(super) const COPIED_BASE_MAX: usize = 512;
 /// The size that the pages of a base grow to.
 const PAGE_BYTES: usize = 256 << 10;
 const FIRST_PAGE_MEMBERS: usize = 32;
@@ -27,7 +27,7 @@ const FIRST_PAGE_MEMBERS: usize = 32;
 const SOURCES_PER_PROBE: usize = 32;
 
 /// The number of a key's members, its name and its kind.
-type Source<'c> = (usize, &'c [u8], Kind);
+pub(super) type Source<'c> = (usize, &'c [u8], Kind);
 
 fn count_of(reply: &[u8]) -> Option<usize> {
     (!is_error(reply)).then(|| ReplyReader::new(reply).integer().unsigned_abs() as usize)
@@ -75,13 +75,11 @@ pub(super) fn collection(kind: Kind, members: BTreeMap<Vec<u8>, f64>) -> Object 
 }
 
 impl Scene {
-    /// What stands in for the large sources. If only the size of the result is wanted and they lack members of it, that size
-    /// goes to `size`.
-    pub(super) async fn narrow_sets(
+    /// The sources of a command. If one has another type, the inner error has stand-ins on which the command fails too.
+    pub(super) async fn count_sources<'c>(
         &mut self,
-        command @ (spec, db, args): Command<'_>,
-        size: &mut Option<usize>,
-    ) -> Result<Values, Stop> {
+        (spec, db, args): Command<'c>,
+    ) -> Result<Result<Vec<Source<'c>>, Values>, Stop> {
         let keys = keys_of(spec, args).unwrap_or_default();
         let keys = Vec::from_iter(keys.iter().filter(|(_, access)| *access == Access::Read).map(|&(at, _)| args[at]));
         let probes =
@@ -94,13 +92,26 @@ impl Scene {
                 _ => drop(values.insert((db, key.to_vec()), Some(value_of(&Object::String(Vec::new()), None)))),
             }
         }
-        // A key of another type fails the command, whatever the others hold.
-        if !values.is_empty() {
-            values.extend(sources.iter().map(|&(count, key, kind)| {
-                ((db, key.to_vec()), (count > 0).then(|| value_of(&collection(kind, [(Vec::new(), 0.0)].into()), None)))
-            }));
-            return Ok(values);
+        if values.is_empty() {
+            return Ok(Ok(sources));
         }
+        values.extend(sources.iter().map(|&(count, key, kind)| {
+            ((db, key.to_vec()), (count > 0).then(|| value_of(&collection(kind, [(Vec::new(), 0.0)].into()), None)))
+        }));
+        Ok(Err(values))
+    }
+
+    /// What stands in for the large sources. If only the size of the result is wanted and they lack members of it, that size
+    /// goes to `size`.
+    pub(super) async fn narrow_sets(
+        &mut self,
+        command @ (spec, db, _): Command<'_>,
+        size: &mut Option<usize>,
+    ) -> Result<Values, Stop> {
+        let (mut values, mut sources) = match self.count_sources(command).await? {
+            Ok(sources) => (Values::new(), sources),
+            Err(stand_ins) => return Ok(stand_ins),
+        };
         if !spec.name.contains("DIFF") {
             sources.sort_by_key(|it| it.0);
         }

@@ -21,7 +21,7 @@ use crate::types::slot::slot_of;
 /// With more bytes of values and keys, a command hands the thread's other tasks over.
 const QUICK_BYTES_MAX: usize = 16 << 10;
 /// A larger key would hold up its shards for longer than a hand-over holds up one slot.
-pub(super) const RENAMED_COPY_MAX_BYTES: u64 = 8 << 20;
+const RENAMED_COPY_MAX_BYTES: u64 = 8 << 20;
 
 /// What is known of a command's keys; `None` for an absent one.
 pub(super) type Values = BTreeMap<Key, Option<Value>>;
@@ -41,9 +41,9 @@ impl Ran {
 }
 
 /// The result of a run on all the values that it has asked for.
-struct Complete {
-    ran: Ran,
-    changes: Values,
+pub(super) struct Complete {
+    pub(super) ran: Ran,
+    pub(super) changes: Values,
 }
 
 pub(super) fn value_of(object: &Object, expires_at: Option<UnixMs>) -> Value {
@@ -162,8 +162,8 @@ impl Scene {
 
     /// Ends the run if a migration can spare it the copy of a large key.
     async fn stop_large_rename(&mut self, (spec, db, args): Command<'_>) -> Result<(), Stop> {
-        let Some(max_bytes) = self.renamed_copy_max_bytes else { return Ok(()) };
-        if !matches!(spec.name, "RENAME" | "RENAMENX") || self.server.spans_engines(spec, db, args) {
+        if !self.may_migrate || !matches!(spec.name, "RENAME" | "RENAMENX") || self.server.spans_engines(spec, db, args)
+        {
             return Ok(());
         }
         if !self.access.may_write() {
@@ -174,12 +174,18 @@ impl Scene {
         let (_, replies) = self.fetch(&[], vec![usage], !is_replaced).await?;
         let mut reply = checked(&replies[0])?;
         let bytes = if reply.is_nil() { 0 } else { reply.integer().unsigned_abs() };
-        let apart = Apart { source: slot_of(args[1]), destination: slot_of(args[2]), bytes };
-        if bytes > max_bytes { Err(Stop::Apart(apart)) } else { Ok(()) }
+        let (source, destination) = (slot_of(args[1]), slot_of(args[2]));
+        // A migration fails the watches of its slot.
+        let (moving, staying, max_bytes) = match [source, destination].map(|slot| self.watched.contains(&slot)) {
+            [_, false] => (destination, source, RENAMED_COPY_MAX_BYTES),
+            [false, true] => (source, destination, RENAMED_COPY_MAX_BYTES),
+            [true, true] => (destination, source, RENAMED_COPY_MAX_BYTES.max(self.access.max_bytes() / 2)),
+        };
+        if bytes > max_bytes { Err(Stop::Apart(Apart { moving, staying, bytes })) } else { Ok(()) }
     }
 
     /// Records a command's events. Answers its reply.
-    fn accept(&mut self, ran: Ran) -> Vec<u8> {
+    pub(super) fn accept(&mut self, ran: Ran) -> Vec<u8> {
         self.add_events(Event::all_of(self.shared.events, ran.notifications));
         ran.reply
     }
@@ -208,7 +214,7 @@ impl Scene {
     }
 
     /// Adds the values of some keys, and empty strings that stand in for others.
-    async fn load(&mut self, whole: Vec<Key>, stand_ins: Vec<Key>, values: &mut Values) -> Result<(), Stop> {
+    pub(super) async fn load(&mut self, whole: Vec<Key>, stand_ins: Vec<Key>, values: &mut Values) -> Result<(), Stop> {
         let probes: Vec<Part> = stand_ins.iter().map(|(db, key)| Part::read(*db, &[b"PEXPIRETIME", key])).collect();
         let may_predict = !whole.iter().any(|key| self.replaced.contains(key));
         let (fetched, replies) = self.fetch(&whole, probes, may_predict).await?;
@@ -223,7 +229,11 @@ impl Scene {
     }
 
     /// The inner error has the keys that the command has looked at and that are not among the values.
-    fn run_on_values(&self, command: Command<'_>, values: &Values) -> Result<Result<Complete, Vec<Key>>, Stop> {
+    pub(super) fn run_on_values(
+        &self,
+        command: Command<'_>,
+        values: &Values,
+    ) -> Result<Result<Complete, Vec<Key>>, Stop> {
         let run = || -> Result<Result<Complete, Vec<Key>>, Stop> {
             let mut scratch = self.scratch();
             for ((db, key), value) in values {

@@ -1,0 +1,120 @@
+//! A union or difference that replaces its own large source, as in `SUNIONSTORE all all new`, writes only what changes.
+//!
+//! The handler runs on a stand-in with the members that the small sources name, and with fillers for all others. If it leaves
+//! the fillers alone, it would leave those others alone too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::parts::Part;
+use super::sets::{COPIED_BASE_MAX, collection, found, look_up};
+use super::whole::{Complete, Values, value_of};
+use super::{Command, Scene, failed, is_error};
+use crate::server::cross_shard::access::Stop;
+use crate::shard::locks::Value;
+use crate::storage::{Kind, Object};
+use crate::types::Db;
+use crate::types::number::format_f64;
+
+/// A destination that is so many times as large as the other sources costs more to copy than to edit.
+const DESTINATION_RATIO_MIN: usize = 4;
+/// The most arguments of one look-up or write. It is even, for ZADD.
+const PART_MAX_ARGS: usize = 1024;
+
+/// With their scores, which are 1 in a set.
+type Members = BTreeMap<Vec<u8>, f64>;
+
+fn members_of(value: &Value) -> Result<Members, Stop> {
+    match Object::decode(&value.object).map_err(failed)? {
+        Object::Set(members) => Ok(members.into_iter().map(|member| (member, 1.0)).collect()),
+        Object::Zset(members) => Ok(members.into_iter().collect()),
+        // Without locks, the key may have changed its kind.
+        _ => Err(Stop::Retry),
+    }
+}
+
+/// The writes that turn some members of a key into others, and remove its expiry.
+fn edits(db: Db, key: &[u8], kind: Kind, before: &Members, after: &Members) -> Vec<Part> {
+    let removed = Vec::from_iter(before.keys().filter(|&member| !after.contains_key(member)).cloned());
+    let mut added = Vec::new();
+    for (member, &score) in after.iter().filter(|&(member, score)| before.get(member) != Some(score)) {
+        added.extend((kind == Kind::Zset).then(|| format_f64(score).as_bytes().to_vec()));
+        added.push(member.clone());
+    }
+    // Together they count as a change for WATCH and client tracking, as the command does even if no member changes.
+    let mut parts = vec![Part::write(db, &[b"EXPIRE", key, b"1000000000"]), Part::write(db, &[b"PERSIST", key])];
+    let names: [&[u8]; 2] = if kind == Kind::Set { [b"SREM", b"SADD"] } else { [b"ZREM", b"ZADD"] };
+    for (name, args) in names.into_iter().zip([removed, added]) {
+        for args in args.chunks(PART_MAX_ARGS) {
+            parts.push(Part::write(db, &Vec::from_iter([name, key].into_iter().chain(args.iter().map(Vec::as_slice)))));
+        }
+    }
+    parts
+}
+
+impl Scene {
+    /// Returns the reply, or `None` if the command has to run another way.
+    pub(super) async fn store_in_place(
+        &mut self,
+        command @ (_, db, args): Command<'_>,
+    ) -> Result<Option<Vec<u8>>, Stop> {
+        let Some((count, kind, others)) = self.large_destination(command).await? else { return Ok(None) };
+        let (key, mut values, mut named) = (args[1], Values::new(), BTreeSet::new());
+        let fetched_before = self.fetched_bytes;
+        self.load(others.into_iter().map(|other| (db, other.to_vec())).collect(), Vec::new(), &mut values).await?;
+        for value in values.values().flatten() {
+            named.extend(members_of(value)?.into_keys());
+        }
+        let (named, mut before) = (Vec::from_iter(named), Members::new());
+        let replies = self.probe(named.chunks(PART_MAX_ARGS).map(|it| look_up(db, key, kind, it)).collect()).await?;
+        for (members, reply) in named.chunks(PART_MAX_ARGS).zip(replies) {
+            before.extend(found(members, &reply)?);
+        }
+        // They keep it the largest source, which decides the rounding of sums. Two different scores reveal a weight or COUNT.
+        let seed = self.seeds.next_u64();
+        let filler = |number| {
+            (format!("{seed:x} {number}").into_bytes(), if kind == Kind::Zset && number == 0 { 2.0 } else { 1.0 })
+        };
+        before.extend((0..named.len() - before.len() + 2).map(filler));
+        values.insert((db, key.to_vec()), Some(value_of(&collection(kind, before.clone()), None)));
+        let Ok(Complete { ran, changes }) = self.run_on_values(command, &values)? else { return Ok(None) };
+        if is_error(&ran.reply) {
+            return Ok(Some(self.accept(ran)));
+        }
+        let after = changes.values().flatten().next().map(members_of).transpose()?.unwrap_or_default();
+        if !(0..2).map(filler).all(|(member, score)| after.get(&member) == Some(&score)) {
+            self.fetched_bytes = fetched_before;
+            return Ok(None);
+        }
+        let events = self.results.events.len();
+        if self.execute(edits(db, key, kind, &before, &after)).await?.iter().any(|reply| is_error(reply)) {
+            return Err(Stop::Retry);
+        }
+        self.results.events.truncate(events);
+        self.accept(ran);
+        Ok(Some(format!(":{}\r\n", (count + after.len()).saturating_sub(before.len())).into_bytes()))
+    }
+
+    /// If the destination is by far the largest source: its size, its kind and the other sources.
+    async fn large_destination<'c>(
+        &mut self,
+        command @ (spec, _, args): Command<'c>,
+    ) -> Result<Option<(usize, Kind, BTreeSet<&'c [u8]>)>, Stop> {
+        let kind = match spec.name {
+            "SUNIONSTORE" | "SDIFFSTORE" => Kind::Set,
+            "ZUNIONSTORE" | "ZDIFFSTORE" => Kind::Zset,
+            _ => return Ok(None),
+        };
+        if !args[2..].contains(&args[1]) {
+            return Ok(None);
+        }
+        let sources = self.count_sources(command).await?.unwrap_or_default();
+        let (own, others): (Vec<_>, Vec<_>) = sources.into_iter().partition(|it| it.1 == args[1]);
+        let count_min = COPIED_BASE_MAX + DESTINATION_RATIO_MIN * others.iter().map(|it| it.0).sum::<usize>();
+        Ok(match own[..] {
+            [(count, _, stored)] if stored == kind && count > count_min => {
+                Some((count, kind, others.iter().map(|it| it.1).collect()))
+            }
+            _ => None,
+        })
+    }
+}
