@@ -198,14 +198,22 @@ fn sorted(
     options: &Options<'_>,
     bytes_max: usize,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let (mut elements, kind) = elements(source, key)?;
-    match &options.by {
-        // Elements keep the order they have, and a set has none.
-        By::Nothing if kind != Kind::Set => {
-            if options.descending {
-                elements.reverse();
-            }
+    let (at, engine) = (Address::new(source.db, key), source.store.engine(source.db, key));
+    let kind = match engine.meta(at, source.now)?.map(|meta| meta.kind) {
+        None => return Ok(Vec::new()),
+        Some(kind @ (Kind::List | Kind::Zset)) if matches!(options.by, By::Nothing) => {
+            return Ok(in_own_order(source, key, kind, options)?);
         }
+        Some(kind @ (Kind::List | Kind::Zset | Kind::Set)) => kind,
+        Some(_) => return Err(StorageError::WrongType.into()),
+    };
+    let mut elements = match engine.object(at, source.now)? {
+        Some((Object::List(elements) | Object::Set(elements), _)) => elements,
+        Some((Object::Zset(members), _)) => members.into_iter().map(|(member, _score)| member).collect(),
+        _ => Vec::new(),
+    };
+    match &options.by {
+        // A set has no order of its own.
         By::Nothing => {
             elements.sort_unstable();
             if options.descending {
@@ -256,19 +264,33 @@ fn for_each<T: Clone>(
     Ok(all)
 }
 
-/// All elements of what is at a key, and its kind.
-fn elements(source: Source<'_>, key: &[u8]) -> StorageResult<(Vec<Vec<u8>>, Kind)> {
-    let at = Address::new(source.db, key);
-    let engine = source.store.engine(at.db, at.key);
-    let Some(meta) = engine.meta(at, source.now)? else { return Ok((Vec::new(), Kind::List)) };
-    // Nothing else is copied before its kind is known.
-    if !matches!(meta.kind, Kind::List | Kind::Set | Kind::Zset) {
-        return Err(StorageError::WrongType);
-    }
-    let elements = match engine.object(at, source.now)? {
-        Some((Object::List(elements) | Object::Set(elements), _)) => elements,
-        Some((Object::Zset(members), _)) => members.into_iter().map(|(member, _score)| member).collect(),
-        _ => Vec::new(),
+/// Reads only the requested range of a list or a sorted set.
+fn in_own_order(source: Source<'_>, key: &[u8], kind: Kind, options: &Options<'_>) -> StorageResult<Vec<Vec<u8>>> {
+    let (at, engine, mut elements) = (Address::new(source.db, key), source.store.engine(source.db, key), Vec::new());
+    let ranks_among = |len: u64| {
+        let range = options.range(len as usize);
+        let (start, end) = (range.start as u64, range.end as u64);
+        (start < end).then(|| if options.descending { len - end..len - start } else { start..end })
     };
-    Ok((elements, meta.kind))
+    if kind == Kind::List {
+        if let Some(list) = engine.list(at, source.now)?
+            && let Some(ranks) = ranks_among(list.len())
+        {
+            list.walk(ranks.start, false, &mut |element| {
+                elements.push(element.to_vec());
+                ranks.start + (elements.len() as u64) < ranks.end
+            })?;
+        }
+    } else if let Some(zset) = engine.zset(at, source.now)?
+        && let Some(ranks) = ranks_among(zset.len())
+    {
+        zset.walk(ranks, false, &mut |member, _| {
+            elements.push(member.to_vec());
+            true
+        })?;
+    }
+    if options.descending {
+        elements.reverse();
+    }
+    Ok(elements)
 }
