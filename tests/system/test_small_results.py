@@ -44,6 +44,11 @@ GEORADIUS geo 1 0 3 km STORE out
 GEORADIUSBYMEMBER geo {MEMBERS[7]} 3 km STORE out COUNT 1
 SORT list ALPHA DESC LIMIT 2 3 STORE out
 SORT zset BY nosort DESC LIMIT 2 3 GET # GET name:*
+SORT zset BY nosort LIMIT 4998 9 STORE out
+SORT list BY nosort DESC LIMIT 4997 -1
+SORT list BY nosort LIMIT 700 3 STORE out
+SORT list BY nosort LIMIT 5000 1
+SORT zset BY nosort DESC LIMIT 3 0
 SORT few ALPHA GET *->{MEMBERS[9]} GET * GET *->absent
 SORT few BY *->{MEMBERS[9]} DESC LIMIT 0 1 STORE out
 SORT set ALPHA LIMIT 9000 3 STORE out""".splitlines()
@@ -122,6 +127,22 @@ def test_a_large_key_is_not_copied_to_add_or_subtract_a_small_one(server, engine
         for command in commands:
             for tag in "abcd":
                 assert effects(node, command, tag) == effects(redis, command, tag), command
+
+
+def test_a_script_across_shards_edits_a_long_list_of_pending_entries(server):
+    script = "redis.call('DEL', KEYS[2]) return redis.call(unpack(ARGV))"
+    commands = """XREADGROUP GROUP g one COUNT 4000 STREAMS a >
+    XAUTOCLAIM a g two 0 400 COUNT 1500 JUSTID
+    XACK a g 1 513 514 2000 4000
+    XREADGROUP GROUP g one COUNT 700 STREAMS a 300
+    XGROUP DELCONSUMER a g two
+    XREADGROUP GROUP g one STREAMS a >
+    XPENDING a g"""
+    with server({"shards": 4}).client() as client, server(kind="redis8").client() as redis:
+        for each in (client, redis):
+            each.pipeline([*(("XADD", "a", number, "f", 1) for number in range(1, 5000)), ("XGROUP", "CREATE", "a", "g", 0)])
+        for command in commands.splitlines():
+            assert client.call("EVAL", script, 2, "a", "b", *command.split()) == redis.call(*command.split()), command
 
 
 def test_a_block_sifts_the_sets_that_it_has_changed(server, engine):

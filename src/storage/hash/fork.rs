@@ -1,7 +1,7 @@
 //! Private copies of keys in an engine of their own.
 //!
 //! A large value shares its pages, chunks and nodes with the original, and whichever side writes to one copies it first. What is
-//! copied immediately are the indexes, the elements outside of full pages, and the groups of a stream.
+//! copied immediately are the indexes, the elements outside of full pages, and the consumers of a stream.
 
 use super::database::NewValue;
 use super::dense::hash_of;

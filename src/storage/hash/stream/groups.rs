@@ -1,7 +1,8 @@
 //! The groups of a stream in memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use super::shared_map::SharedMap;
 use crate::storage::hash::allocation::allocated_bytes;
 use crate::storage::streams::pending::Rank;
 use crate::storage::streams::{ConsumerHead, ConsumerId, GroupHead, GroupId, Holder, IdRange, Pending, VisitPending};
@@ -98,7 +99,7 @@ pub(super) struct Consumer {
     /// When it last got something.
     pub(super) active_at: Option<UnixMs>,
     /// What is pending with it.
-    pub(super) pending: BTreeSet<StreamId>,
+    pub(super) pending: SharedMap<StreamId, ()>,
 }
 
 impl Consumer {
@@ -113,11 +114,11 @@ pub(super) struct Group {
     pub(super) last: StreamId,
     pub(super) entries_read: Option<u64>,
     pub(super) consumers: Named<Consumer>,
-    pub(super) pending: BTreeMap<StreamId, Pending>,
+    pub(super) pending: SharedMap<StreamId, Pending>,
     released: u64,
     next_turn: u64,
     /// The pending entries in the order of claiming, from the first claim on.
-    pub(super) ranks: Option<BTreeSet<Rank>>,
+    pub(super) ranks: Option<SharedMap<Rank, ()>>,
 }
 
 impl Group {
@@ -134,19 +135,19 @@ impl Group {
 
     /// Bytes of memory of what it owns.
     pub(super) fn bytes(&self) -> usize {
-        let ranks = self.ranks.as_ref().map_or(0, BTreeSet::len) * tree_item_bytes(size_of::<Rank>());
+        let ranks = self.ranks.as_ref().map_or(0, SharedMap::len) * tree_item_bytes(size_of::<Rank>());
         self.consumers.bytes() + self.pending.len() * PENDING_BYTES + ranks
     }
 
     pub(super) fn create_consumer(&mut self, name: &[u8], seen_at: UnixMs) -> ConsumerId {
-        let consumer = Consumer { name: name.into(), seen_at, active_at: None, pending: BTreeSet::new() };
+        let consumer = Consumer { name: name.into(), seen_at, active_at: None, pending: SharedMap::default() };
         ConsumerId(self.consumers.add(name, consumer))
     }
 
     /// Removes a consumer with what is pending with it; returns how much that was.
     pub(super) fn remove_consumer(&mut self, name: &[u8]) -> u64 {
         let Some(consumer) = self.consumers.remove(name) else { return 0 };
-        for &id in &consumer.pending {
+        for id in consumer.pending.keys() {
             self.remove_pending(id);
         }
         consumer.pending.len() as u64
@@ -159,7 +160,7 @@ impl Group {
         match pending.holder {
             Holder::Consumer(ConsumerId(number), _) => {
                 let consumer = self.consumers.get_mut(number);
-                consumer.expect("an entry is pending with a consumer that is there").pending.insert(id);
+                consumer.expect("an entry is pending with a consumer that is there").pending.insert(id, ());
             }
             Holder::Nobody { turn } => {
                 self.released += 1;
@@ -167,7 +168,7 @@ impl Group {
             }
         }
         if let Some(ranks) = &mut self.ranks {
-            ranks.insert(Rank::of(id, &pending));
+            ranks.insert(Rank::of(id, &pending), ());
         }
     }
 
@@ -205,17 +206,14 @@ impl Group {
 
     /// Visits what is pending, with all consumers or with one.
     pub(super) fn visit(&self, consumer: Option<ConsumerId>, range: IdRange, visit: &mut VisitPending<'_>) {
-        if range.start > range.end {
-            return;
-        }
         match consumer {
             None => {
-                self.pending.range(range.start..=range.end).all(|(&id, pending)| visit(id, pending));
+                self.pending.between(range.start, range.end).all(|(&id, pending)| visit(id, pending));
             }
             Some(ConsumerId(number)) => {
                 let Some(consumer) = self.consumers.get(number) else { return };
-                let mut ids = consumer.pending.range(range.start..=range.end);
-                ids.all(|id| self.pending.get(id).is_none_or(|pending| visit(*id, pending)));
+                let mut ids = consumer.pending.between(range.start, range.end);
+                ids.all(|(id, ())| self.pending.get(id).is_none_or(|pending| visit(*id, pending)));
             }
         }
     }

@@ -2,6 +2,7 @@
 
 mod groups;
 mod node;
+mod shared_map;
 mod snapshot;
 #[cfg(test)]
 mod tests;

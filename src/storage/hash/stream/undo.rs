@@ -1,9 +1,8 @@
 //! Undoing an edit of a stream in memory. What is noted grows with the edit, never with the stream.
 
-use std::collections::BTreeSet;
-
 use super::groups::{Consumer, Group};
 use super::node::Node;
+use super::shared_map::SharedMap;
 use super::{MemoryEdit, MemoryStream};
 use crate::storage::streams::{GroupId, NodeMark, Pending, StreamHead};
 use crate::types::{StreamId, UnixMs};
@@ -71,10 +70,10 @@ impl MemoryEdit<'_> {
         let Some(journal) = &mut self.journal else { return };
         let group = self.stream.groups.get(id);
         let Some(consumer) = group.consumers.get(number) else { return };
-        for entry in &consumer.pending {
+        for (entry, ()) in consumer.pending.iter() {
             journal.0.push(StreamChange::Pending(id, *entry, group.pending.get(entry).copied()));
         }
-        let emptied = Consumer { name: consumer.name.clone(), pending: BTreeSet::new(), ..*consumer };
+        let emptied = Consumer { name: consumer.name.clone(), pending: SharedMap::default(), ..*consumer };
         journal.0.push(StreamChange::RemovedConsumer(id, number, emptied));
     }
 }

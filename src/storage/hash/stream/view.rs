@@ -104,14 +104,13 @@ impl StreamView for MemoryStream {
 
     fn pending_bounds(&self, group: GroupId) -> StorageResult<Option<(StreamId, StreamId)>> {
         let pending = &self.groups.get(group).pending;
-        let first = pending.first_key_value().map(|(id, _)| *id);
-        Ok(first.zip(pending.last_key_value().map(|(id, _)| *id)))
+        Ok(pending.keys().next().zip(pending.keys().next_back()))
     }
 
     fn pending_by_rank(&self, group: GroupId, visit: &mut VisitPending<'_>) -> StorageResult<()> {
         let inner = self.groups.get(group);
         let Some(ranks) = &inner.ranks else { return visit_sorted(self, group, visit) };
-        ranks.iter().all(|rank| inner.pending.get(&rank.id()).is_none_or(|pending| visit(rank.id(), pending)));
+        ranks.keys().all(|rank| inner.pending.get(&rank.id()).is_none_or(|pending| visit(rank.id(), pending)));
         Ok(())
     }
 
