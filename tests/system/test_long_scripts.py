@@ -86,6 +86,14 @@ def test_a_walk_along_keys_is_not_rerun_for_each_link(cluster):
         assert stat(client, "reruns") < 8
 
 
+def test_the_calls_behind_a_walk_travel_in_batches_again(cluster):
+    script = "local key = 0 while key do key = redis.call('GET', key) end for n = 1, 3000 do redis.call('GET', -n) end"
+    with cluster(nodes=4, shards=4, replicas=1).nodes[0].client(60) as client:
+        client.call("MSET", *(word for number in range(100) for word in (number, number + 1)))
+        client.call("EVAL", script, 0)
+        assert 0 < stat(client, "remote_calls") < 1200
+
+
 def test_a_page_of_scan_fits_into_unpack(server):
     node = server({"shards": 4})
     node.call("MSET", *(word for number in range(12_000) for word in (number, 1)))

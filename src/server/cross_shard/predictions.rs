@@ -71,6 +71,13 @@ struct Batch {
     guesses: usize,
 }
 
+/// A pause in guessing a call for new keys. The chain may have ended by then; if not, the next pause is [`GROWTH`] times as long.
+#[derive(Default)]
+struct Link {
+    calls: usize,
+    calls_left: usize,
+}
+
 /// What the runs of a transaction have learned about the replies of other nodes.
 #[derive(Default)]
 pub(super) struct Predictions {
@@ -79,8 +86,8 @@ pub(super) struct Predictions {
     known: HashMap<(u64, u32), Option<Outcome>>,
     known_bytes: usize,
     similar: HashMap<u64, Outcome>,
-    /// The similar calls whose wrong guesses have led in a circle, as the links of a chain do. They are not guessed for a new key.
-    links: HashSet<u64>,
+    /// The similar calls whose wrong guesses have led in a circle, as the links of a chain do.
+    links: HashMap<u64, Link>,
     /// By the hash of the key. `None` once its mirror has been wrong, as with random members.
     wrong_calls: HashMap<u64, Option<u64>>,
     /// The number of right calls at the beginning of a run, when it last doubled.
@@ -194,7 +201,10 @@ impl Predictions {
         if let Some(outcome) = known {
             return outcome.clone();
         }
-        if tag.exact.1 == 0 && self.links.contains(&tag.similar[0]) {
+        if tag.exact.1 == 0
+            && let Some(link) = self.links.get_mut(&tag.similar[0]).filter(|it| it.calls_left > 0)
+        {
+            link.calls_left -= 1;
             return None;
         }
         batch.guesses += 1;
@@ -254,8 +264,12 @@ impl Predictions {
     /// Blames the first wrong call of a batch. A circle through an older call, such as a queue's pop, is left to the mirrors.
     fn note_circle(&mut self, wrong: &[Tag]) {
         let new: HashSet<u64> = wrong.iter().filter(|tag| tag.exact.1 == 0).map(|tag| tag.exact.0).collect();
-        if wrong.iter().all(|tag| new.contains(&tag.exact.0)) {
-            self.links.extend(wrong.iter().min_by_key(|tag| tag.number).map(|tag| tag.similar[0]));
+        if wrong.iter().all(|tag| new.contains(&tag.exact.0))
+            && let Some(first) = wrong.iter().min_by_key(|tag| tag.number)
+        {
+            let link = self.links.entry(first.similar[0]).or_default();
+            link.calls = link.calls.saturating_mul(GROWTH).max(FIRST_BATCH);
+            link.calls_left = link.calls;
         }
     }
 
