@@ -129,6 +129,13 @@ def test_a_large_key_is_not_copied_to_add_or_subtract_a_small_one(server, engine
                 assert effects(node, command, tag) == effects(redis, command, tag), command
 
 
+def test_a_union_in_place_changes_the_sign_of_zero(server):
+    with server({"shards": 4}).client() as client:
+        client.call("ZADD", "a", *(word for member in MEMBERS for word in ("-0", member)))
+        client.pipeline([("ZADD", "b", 0, MEMBERS[-1]), ("ZUNIONSTORE", "a", 2, "a", "b")])
+        assert client.call("ZMSCORE", "a", *MEMBERS[-2:]) == [b"-0", b"0"]
+
+
 def test_a_script_across_shards_edits_a_long_list_of_pending_entries(server):
     script = "redis.call('DEL', KEYS[2]) return redis.call(unpack(ARGV))"
     commands = """XREADGROUP GROUP g one COUNT 4000 STREAMS a >

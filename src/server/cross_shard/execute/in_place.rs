@@ -1,12 +1,12 @@
 //! A union or difference that replaces its own large source, as in `SUNIONSTORE all all new`, writes only what changes.
 //!
 //! The handler runs on a stand-in with the members that the small sources name, and with fillers for all others. If it leaves
-//! the fillers alone, it would leave those others alone too.
+//! the fillers alone, it would leave those others alone too. Nothing is predicted: each step depends on the one before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::parts::Part;
-use super::sets::{COPIED_BASE_MAX, collection, found, look_up};
+use super::sets::{collection, found, look_up};
 use super::whole::{Complete, Values, value_of};
 use super::{Command, Scene, failed, is_error};
 use crate::server::cross_shard::access::Stop;
@@ -15,6 +15,9 @@ use crate::storage::{Kind, Object};
 use crate::types::Db;
 use crate::types::number::format_f64;
 
+/// Copying such a destination costs less than the further round trips.
+const COPIED_MAX_MEMBERS: usize = 2048;
+const COPIED_MAX_BYTES: usize = 32 << 10;
 /// A destination that is so many times as large as the other sources costs more to copy than to edit.
 const DESTINATION_RATIO_MIN: usize = 4;
 /// The most arguments of one look-up or write. It is even, for ZADD.
@@ -34,9 +37,12 @@ fn members_of(value: &Value) -> Result<Members, Stop> {
 
 /// The writes that turn some members of a key into others, and remove its expiry.
 fn edits(db: Db, key: &[u8], kind: Kind, before: &Members, after: &Members) -> Vec<Part> {
-    let removed = Vec::from_iter(before.keys().filter(|&member| !after.contains_key(member)).cloned());
+    // A member with a new score is removed first, because ZADD does not tell -0 from 0.
+    let differs =
+        |member: &Vec<u8>| before.get(member).map(|it| it.to_bits()) != after.get(member).map(|it| it.to_bits());
+    let removed = Vec::from_iter(before.keys().filter(|member| differs(member)).cloned());
     let mut added = Vec::new();
-    for (member, &score) in after.iter().filter(|&(member, score)| before.get(member) != Some(score)) {
+    for (member, &score) in after.iter().filter(|(member, _)| differs(member)) {
         added.extend((kind == Kind::Zset).then(|| format_f64(score).as_bytes().to_vec()));
         added.push(member.clone());
     }
@@ -58,9 +64,10 @@ impl Scene {
         command @ (_, db, args): Command<'_>,
     ) -> Result<Option<Vec<u8>>, Stop> {
         let Some((count, kind, others)) = self.large_destination(command).await? else { return Ok(None) };
-        let (key, mut values, mut named) = (args[1], Values::new(), BTreeSet::new());
-        let fetched_before = self.fetched_bytes;
-        self.load(others.into_iter().map(|other| (db, other.to_vec())).collect(), Vec::new(), &mut values).await?;
+        let (key, fetched_before, mut named) = (args[1], self.fetched_bytes, BTreeSet::new());
+        let others = Vec::from_iter(others.into_iter().map(|other| (db, other.to_vec())));
+        let (fetched, _) = self.fetch(&others, Vec::new(), false).await?;
+        let mut values = Values::from_iter(others.into_iter().zip(fetched));
         for value in values.values().flatten() {
             named.extend(members_of(value)?.into_keys());
         }
@@ -86,7 +93,7 @@ impl Scene {
             return Ok(None);
         }
         let events = self.results.events.len();
-        if self.execute(edits(db, key, kind, &before, &after)).await?.iter().any(|reply| is_error(reply)) {
+        if self.execute(edits(db, key, kind, &before, &after), false).await?.iter().any(|reply| is_error(reply)) {
             return Err(Stop::Retry);
         }
         self.results.events.truncate(events);
@@ -97,19 +104,20 @@ impl Scene {
     /// If the destination is by far the largest source: its size, its kind and the other sources.
     async fn large_destination<'c>(
         &mut self,
-        command @ (spec, _, args): Command<'c>,
+        command @ (spec, db, args): Command<'c>,
     ) -> Result<Option<(usize, Kind, BTreeSet<&'c [u8]>)>, Stop> {
         let kind = match spec.name {
             "SUNIONSTORE" | "SDIFFSTORE" => Kind::Set,
             "ZUNIONSTORE" | "ZDIFFSTORE" => Kind::Zset,
             _ => return Ok(None),
         };
-        if !args[2..].contains(&args[1]) {
+        let is_small = self.replaced.get(&(db, args[1].to_vec())).is_some_and(|&bytes| bytes <= COPIED_MAX_BYTES);
+        if is_small || !args[2..].contains(&args[1]) {
             return Ok(None);
         }
         let sources = self.count_sources(command).await?.unwrap_or_default();
         let (own, others): (Vec<_>, Vec<_>) = sources.into_iter().partition(|it| it.1 == args[1]);
-        let count_min = COPIED_BASE_MAX + DESTINATION_RATIO_MIN * others.iter().map(|it| it.0).sum::<usize>();
+        let count_min = COPIED_MAX_MEMBERS + DESTINATION_RATIO_MIN * others.iter().map(|it| it.0).sum::<usize>();
         Ok(match own[..] {
             [(count, _, stored)] if stored == kind && count > count_min => {
                 Some((count, kind, others.iter().map(|it| it.1).collect()))

@@ -103,8 +103,8 @@ pub(super) struct Scene {
     pub(super) has_replaced_databases: bool,
     /// Replacements and removals that the shards have not tried. Each goes ahead of the next action on its key.
     noted: BTreeMap<Key, Action>,
-    /// All that it has replaced. A loop that adds to one would need a run for each turn, so their values are not predicted.
-    replaced: BTreeSet<Key>,
+    /// The bytes of all that it has replaced. A loop that adds to one would need a run for each turn, so their values are not predicted.
+    replaced: BTreeMap<Key, usize>,
     overlay: Overlay,
     read_ahead: Option<ReadAhead>,
     /// For each version of an index that was searched, the number of writes before that, and their documents.
@@ -132,7 +132,7 @@ impl Scene {
             has_replaced_databases: false,
             noted: BTreeMap::new(),
             overlay: Overlay::default(),
-            replaced: BTreeSet::new(),
+            replaced: BTreeMap::new(),
             read_ahead: None,
             uncommitted: BTreeMap::new(),
             fetched_bytes: 0,

@@ -117,14 +117,14 @@ fn repeatable(args: Vec<Vec<u8>>, reply: &[u8]) -> Vec<Vec<u8>> {
 
 impl Scene {
     /// Executes commands as the client's own. Answers their replies.
-    pub(super) async fn execute(&mut self, parts: Vec<Part>) -> Result<Vec<Vec<u8>>, Stop> {
+    pub(super) async fn execute(&mut self, parts: Vec<Part>, may_predict: bool) -> Result<Vec<Vec<u8>>, Stop> {
         let needs_keys = self.access.lessons.needs_overlay || !self.unchanged.is_empty();
         let mut writes = SmallVec::<[_; 1]>::new();
         for part in &parts {
             let keys = &part.keys[..if needs_keys { part.written } else { 0 }];
             writes.push((part.written > 0).then(|| (part.slot, keys.to_vec(), part.action.clone())));
         }
-        let outcomes = self.send(parts, true).await?;
+        let outcomes = self.send(parts, may_predict).await?;
         let mut replies = Vec::with_capacity(outcomes.len());
         for (outcome, write) in outcomes.into_iter().zip(writes) {
             let Outcome::Replied { reply, has_changed, must_prepare, events } = outcome else {
@@ -191,7 +191,7 @@ impl Scene {
             }
         };
         self.results.overtaking.note_use(&(db, key.clone()));
-        self.replaced.insert((db, key.clone()));
+        self.replaced.insert((db, key.clone()), operation.bytes());
         self.noted.insert((db, key.clone()), action);
         self.add_write(slot_of(&key), vec![(db, key)], operation, true)
     }

@@ -192,7 +192,7 @@ impl Scene {
 
     /// Executes one command, and returns its reply.
     pub(super) async fn run_one(&mut self, Direct { parts, join }: Direct) -> Result<Vec<u8>, Stop> {
-        let mut replies = self.execute(parts).await?;
+        let mut replies = self.execute(parts, true).await?;
         Ok(match (join, replies.len()) {
             (Join::First, 1) => replies.swap_remove(0),
             _ => encoded(self.client.protocol(), |reply| join.write(&replies, reply)),
@@ -206,7 +206,7 @@ impl Scene {
             joins.push((parts.len(), join));
             all.extend(parts);
         }
-        let replies = self.execute(all).await?;
+        let replies = self.execute(all, true).await?;
         let (mut rest, mut reply) = (replies.as_slice(), Reply::new(out, self.client.protocol()));
         for (count, join) in joins {
             let (own, behind) = rest.split_at(count);

@@ -74,7 +74,7 @@ impl Scene {
 
     /// Executes both halves of a move. One fails only if a key has changed since the probes, because its slot is not locked.
     async fn complete_move(&mut self, halves: Vec<Part>) -> Result<(), Stop> {
-        let replies = self.execute(halves).await?;
+        let replies = self.execute(halves, true).await?;
         if replies.iter().any(|reply| is_error(reply)) { Err(Stop::Retry) } else { Ok(()) }
     }
 
@@ -100,14 +100,14 @@ impl Scene {
         if matches!(spec.keys, [KeySpec::Counted { .. }]) {
             narrowed[keys[0] - 1] = b"1";
         }
-        Ok(self.execute(vec![Part::of_key(db, &narrowed, key, true)]).await?.swap_remove(0))
+        Ok(self.execute(vec![Part::of_key(db, &narrowed, key, true)], true).await?.swap_remove(0))
     }
 
     /// JSON.MSET runs key by key. It changes nothing if it fails, so after an error the run is repeated on copies.
     pub(super) async fn set_documents(&mut self, (_, db, args): Command<'_>) -> Result<Vec<u8>, Stop> {
         let triples = args[1..].as_chunks::<3>().0.chunk_by(|one, next| one[0] == next[0]);
         let parts = triples.map(|of_key| Part::write(db, &[&args[..1], of_key.as_flattened()].concat())).collect();
-        let mut replies = self.execute(parts).await?;
+        let mut replies = self.execute(parts, true).await?;
         self.access.lessons.copies_documents = replies.iter().any(|reply| is_error(reply));
         if self.access.lessons.copies_documents { Err(Stop::Retry) } else { Ok(replies.swap_remove(0)) }
     }

@@ -19,7 +19,7 @@ use crate::types::slot::slot_of;
 /// A collection with at most so many elements is copied whole.
 const SMALL_MAX: usize = 128;
 /// A larger base is sifted. Smaller sets can be ordered, which their intersection shows.
-pub(super) const COPIED_BASE_MAX: usize = 512;
+const COPIED_BASE_MAX: usize = 512;
 /// The size that the pages of a base grow to.
 const PAGE_BYTES: usize = 256 << 10;
 const FIRST_PAGE_MEMBERS: usize = 32;

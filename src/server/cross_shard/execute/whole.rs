@@ -170,7 +170,7 @@ impl Scene {
             return Err(Stop::NeedsLocks);
         }
         let usage = Part::of_key(db, &[b"MEMORY", b"USAGE", args[1], b"SAMPLES", b"256"], args[1], false);
-        let is_replaced = self.replaced.contains(&(db, args[1].to_vec()));
+        let is_replaced = self.replaced.contains_key(&(db, args[1].to_vec()));
         let (_, replies) = self.fetch(&[], vec![usage], !is_replaced).await?;
         let mut reply = checked(&replies[0])?;
         let bytes = if reply.is_nil() { 0 } else { reply.integer().unsigned_abs() };
@@ -214,9 +214,9 @@ impl Scene {
     }
 
     /// Adds the values of some keys, and empty strings that stand in for others.
-    pub(super) async fn load(&mut self, whole: Vec<Key>, stand_ins: Vec<Key>, values: &mut Values) -> Result<(), Stop> {
+    async fn load(&mut self, whole: Vec<Key>, stand_ins: Vec<Key>, values: &mut Values) -> Result<(), Stop> {
         let probes: Vec<Part> = stand_ins.iter().map(|(db, key)| Part::read(*db, &[b"PEXPIRETIME", key])).collect();
-        let may_predict = !whole.iter().any(|key| self.replaced.contains(key));
+        let may_predict = !whole.iter().any(|key| self.replaced.contains_key(key));
         let (fetched, replies) = self.fetch(&whole, probes, may_predict).await?;
         values.extend(whole.into_iter().zip(fetched));
         for (key, reply) in stand_ins.into_iter().zip(replies) {
