@@ -185,6 +185,7 @@ def test_a_waiter_on_several_slots_has_popped_before_the_next_command_could_tell
         ("BLPOP a b 0", "RPUSH c y; RPUSH b x; COPY c b REPLACE", [b"b", b"x"]),
         ("BLPOP a b 0", "RPUSH c y; RPUSH b x; LMOVE c b LEFT LEFT; LLEN b", [b"b", b"x"]),
         ("BRPOPLPUSH a b 0", "LPUSH a x; EXISTS b", b"x"),
+        ("BRPOPLPUSH a b 0", "LPUSH a x; LPUSH b y; LPOS b x", b"x"),
         ("BLMPOP 0 2 b right RIGHT", "RPUSH right x; RPUSH right y", [b"right", [b"x"]]),
         ("BZPOPMIN b z 0", "ZADD z 2 x; ZADD z 1 y", [b"z", b"x", b"2"]),
     ]
