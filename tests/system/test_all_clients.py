@@ -35,6 +35,7 @@ def test_publish_counts_the_subscribers_of_all_nodes(sharded):
             assert client.pipeline([("MULTI",), ("DEL", "a"), ("PUBLISH", "news", 1), ("EXEC",)])[-1] == [0, count]
 
 
+@pytest.mark.quiet
 def test_spublish_counts_each_change_at_once(nodes, members):
     script = "return redis.call('SPUBLISH', 'news', 1)"
     with nodes[0].client() as client, nodes[1].client() as one, nodes[2].client() as other:
@@ -47,6 +48,15 @@ def test_spublish_counts_each_change_at_once(nodes, members):
             assert client.pipeline([("MULTI",), ("DEL", "a"), ("SPUBLISH", "news", 1), ("EXEC",)])[-1] == [0, count]
 
 
+@pytest.mark.quiet
+def test_a_subscriber_counts_nowhere_after_its_reset(nodes):
+    with nodes[0].client() as client, nodes[1].client() as subscriber:
+        for channel in range(100):
+            subscriber.call("SUBSCRIBE", channel)
+            assert (subscriber.call("RESET"), client.call("PUBLISH", channel, 1)) == ("RESET", 0)
+
+
+@pytest.mark.quiet
 def test_a_pipeline_of_subscriptions_is_announced_together(nodes):
     """A count takes about 10 bytes on the bus, and over 40 in a request of its own."""
     channels = range(20_000)

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::session::Session;
 use crate::command::{CommandError, CommandSpec, Handler, ServerCommand, find_subcommand};
-use crate::pubsub::Overflow;
+use crate::pubsub::{Overflow, Unannounced};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::Server;
 
@@ -43,7 +43,9 @@ impl Session {
     pub(in crate::server) fn end_pushes(&mut self, server: &Server) {
         self.stop_tracking(server);
         server.pubsub.unsubscribe_all(&self.client.inbox);
-        self.is_subscribed = false;
+        if std::mem::take(&mut self.is_subscribed) && server.cluster.is_some() {
+            self.unannounced = Some(Unannounced::Counts);
+        }
         if self.client.inbox.take().is_err() {
             self.client.kill();
         }
