@@ -198,6 +198,14 @@ def test_a_waiter_on_several_slots_has_popped_before_the_next_command_could_tell
 
 
 @pytest.mark.quiet
+def test_a_push_to_the_second_stage_of_a_queue_follows_the_move_from_the_first(sharded):
+    with ExitStack() as stack, sharded[1].client() as producer:
+        waiters = [block(sharded[0], stack, f"BRPOPLPUSH {keys} 0") for keys in ("a b", "b c")]
+        producer.pipeline([("LPUSH", "a", "x"), ("LPUSH", "b", "y")])
+        assert [waiter.read() for waiter in waiters] == [b"x", b"x"]
+
+
+@pytest.mark.quiet
 def test_another_client_does_not_rename_onto_the_element_of_a_waiter(cluster):
     nodes = cluster(nodes=3, shards=3, replicas=1, settings={"cluster-balance": "off"}).nodes
     keys = keys_by_leader(nodes[0])

@@ -94,11 +94,14 @@ impl Dispatcher<'_> {
                 ("RPUSH", [_, right]) => right,
                 (_, [left, right]) => left && right,
             };
-            let feeds_move = || matches!(spec.name, "LPUSH" | "RPUSH") && is_awaited(KeyHash::of(args[1]).moved());
+            let repeats_push = || {
+                matches!(spec.name, "LPUSH" | "RPUSH")
+                    && unsettled.is_some_and(|keys| keys.contains(&(db, args[1].to_vec())))
+            };
             follows |= is_behind_move
                 && matches!(spec.group, Group::List | Group::Generic)
                 && !spec.keys.is_empty()
-                && !feeds_move();
+                && !repeats_push();
             // Behind an executed push, the leader makes the commands on elements wait, but not at the destination of a move.
             let waits_at_leader = spec.flags.has(Flags::SCRIPT)
                 || ((sees_elements(spec) || spec.waits.is_some()) && !adds_elements(spec));
