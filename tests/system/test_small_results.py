@@ -134,6 +134,8 @@ def test_a_union_in_place_changes_the_sign_of_zero(server):
         client.call("ZADD", "a", *(word for member in MEMBERS for word in ("-0", member)))
         client.pipeline([("ZADD", "b", 0, MEMBERS[-1]), ("ZUNIONSTORE", "a", 2, "a", "b")])
         assert client.call("ZMSCORE", "a", *MEMBERS[-2:]) == [b"-0", b"0"]
+        client.pipeline([("ZADD", "b", 0, "new"), ("ZUNIONSTORE", "a", 2, "a", "b", "WEIGHTS", 1, -3)])
+        assert client.call("ZSCORE", "a", "new") == b"-0"
 
 
 def test_a_script_across_shards_edits_a_long_list_of_pending_entries(server):

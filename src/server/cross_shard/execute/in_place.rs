@@ -16,7 +16,7 @@ use crate::types::Db;
 use crate::types::number::format_f64;
 
 /// Copying such a destination costs less than the further round trips.
-const COPIED_MAX_MEMBERS: usize = 2048;
+const COPIED_MAX_MEMBERS: usize = 512;
 const COPIED_MAX_BYTES: usize = 32 << 10;
 /// A destination that is so many times as large as the other sources costs more to copy than to edit.
 const DESTINATION_RATIO_MIN: usize = 4;
@@ -77,9 +77,10 @@ impl Scene {
             before.extend(found(members, &reply)?);
         }
         // They keep it the largest source, which decides the rounding of sums. Two different scores reveal a weight or COUNT.
+        // Their length rules out the compact encoding, which has no -0.
         let seed = self.seeds.next_u64();
         let filler = |number| {
-            (format!("{seed:x} {number}").into_bytes(), if kind == Kind::Zset && number == 0 { 2.0 } else { 1.0 })
+            (format!("{seed:064x} {number}").into_bytes(), if kind == Kind::Zset && number == 0 { 2.0 } else { 1.0 })
         };
         before.extend((0..named.len() - before.len() + 2).map(filler));
         values.insert((db, key.to_vec()), Some(value_of(&collection(kind, before.clone()), None)));
