@@ -69,6 +69,15 @@ def test_a_pipeline_of_subscriptions_is_announced_together(nodes):
             assert int(info(publisher, "everything")["cluster_bus_bytes_in"]) - before < 30 * len(channels)
 
 
+def test_many_channels_on_another_node_do_not_fail_a_script(nodes):
+    for prefix, scope in (("", ""), ("S", "SHARD")):
+        with nodes[0].client() as near, nodes[1].client() as far:
+            near.call(f"{prefix}SUBSCRIBE", "near")
+            far.pipeline([(f"{prefix}SUBSCRIBE", channel) for channel in range(1100)])
+            script = f"return {{redis.call('PUBSUB', '{scope}CHANNELS', 'n*'), redis.call('PUBSUB', '{scope}NUMSUB', 'near', 'none')}}"
+            assert nodes[0].call("EVAL", script, 0, "nobody") == [[b"near"], [b"near", 1, b"none", 0]]
+
+
 def test_counts_follow_restarts_and_failures(nodes):
     with nodes[1].client() as subscriber:
         subscriber.call("SUBSCRIBE", "news")

@@ -65,11 +65,13 @@ fn info(server: &Arc<Server>, session: &mut Session, sections: &[&[u8]]) -> Opti
     Some(if reply.starts_with(b"=") { &text["txt:".len()..] } else { text }.to_vec())
 }
 
-/// All channels if they are few, and otherwise those among the script's keys and arguments.
+/// All channels if they are few. Otherwise those among the script's keys and arguments, and this node's if they are few.
 fn channels(pubsub: &PubSub, (kind, is_local): (Subscription, bool), all_max: usize, values: &[&[u8]]) -> Channels {
-    if let Some(subscribers) = pubsub.all_known_subscribers(kind, is_local, all_max)
-        && subscribers.keys().map(Vec::len).sum::<usize>() <= CHANNELS_MAX_BYTES
-    {
+    let few = |is_local| {
+        let all = pubsub.all_known_subscribers(kind, is_local, all_max)?;
+        (all.keys().map(Vec::len).sum::<usize>() <= CHANNELS_MAX_BYTES).then_some(all)
+    };
+    if let Some(subscribers) = few(is_local) {
         return Channels { is_complete: true, subscribers };
     }
     let mut bytes = 0;
@@ -78,7 +80,13 @@ fn channels(pubsub: &PubSub, (kind, is_local): (Subscription, bool), all_max: us
         bytes += if fits { name.len() } else { 0 };
         fits
     };
-    let names = values.iter().filter(fits).take(CHANNELS_MAX);
-    let subscribers = names.map(|name| (name.to_vec(), pubsub.known_subscribers(kind, is_local, name))).collect();
-    Channels { is_complete: false, subscribers }
+    // Programs written for 0.5.0 rely on an answer while this node alone is below the limits.
+    let own = few(true);
+    let is_complete = own.is_some();
+    let passed = values.iter().filter(fits).take(CHANNELS_MAX).map(|name| name.to_vec());
+    let counted = passed.chain(own.unwrap_or_default().into_keys()).filter_map(|name| {
+        let count = pubsub.known_subscribers(kind, is_local, &name);
+        (count > 0 || !is_complete).then_some((name, count))
+    });
+    Channels { is_complete, subscribers: counted.collect() }
 }
