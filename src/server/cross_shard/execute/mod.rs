@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | one key, divisible by key, all keys on one shard, XREAD | `plan.rs` | parts that the shards execute |
 //! | moves of an element, pops over several keys, XREADGROUP, JSON.MSET | `recipes.rs` | probes, then parts |
-//! | intersections, differences, stored ranges | `narrowing.rs`, `sets.rs` | as the next, on the elements that matter |
+//! | intersections, differences, stored ranges | `narrowing.rs`, `sets.rs` | as in `whole.rs`, on the elements that matter |
 //! | unions and differences that replace their large source | `in_place.rs` | the same, then parts that write the changes |
 //! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
 //! | about all keys | `all_keys.rs` | the shards' stores, corrected by `overlay.rs` |
