@@ -1,5 +1,8 @@
 //! kvorum: a Redis-protocol distributed cache and store that loses no acknowledged write.
 //!
+//! **These modules are not meant as an API.** They are public for kvorum's own binary, tests and benchmarks, and can change in
+//! any release. The stable interfaces are the Redis protocol, the command line, the settings and the stored formats.
+//!
 //! The layers, lowest first; each may use those above it in this list and itself:
 //!
 //! | module | what it is |

@@ -1,5 +1,8 @@
 //! The pages generated from the code are up to date. `UPDATE_DOCS=1` writes them (`make docs`).
 
+#[path = "docs/moved_paths.rs"]
+mod moved_paths;
+
 use kvorum::command::docs::commands_page;
 use kvorum::settings::settings_page;
 

@@ -45,3 +45,17 @@ pub mod version;
 pub use persistence::repair::repair;
 pub use process::threads::serve;
 pub use state::Server;
+
+// Paths of 0.5.0.
+#[doc(hidden)]
+pub use access::registry;
+#[doc(hidden)]
+pub use monitoring::{logging, memory};
+#[doc(hidden)]
+pub use network::tls;
+#[doc(hidden)]
+pub use persistence::{repair, save};
+#[doc(hidden)]
+pub use process::run::run;
+#[doc(hidden)]
+pub use process::{banner, configuration, daemon, restart, run, runtime_files};

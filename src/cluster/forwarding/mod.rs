@@ -21,6 +21,9 @@ use std::sync::Arc;
 
 pub use client::{execute, execute_at, reroute};
 pub use server::must_flush_messages;
+// A path of 0.5.0.
+#[doc(hidden)]
+pub use state::ForwardingState;
 
 use super::node::ClusterNode;
 

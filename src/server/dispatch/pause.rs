@@ -16,7 +16,7 @@ use crate::types::UnixMs;
 
 /// Which commands a pause holds up (`CLIENT PAUSE`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum PauseMode {
+pub enum PauseMode {
     /// Writes.
     Write,
     /// All.

@@ -28,7 +28,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use self::contents::write_file;
-use self::error::SaveError;
 use self::images::{Images, Scope};
 use self::ownership::RdbFiles;
 use self::state::Occasion;
@@ -41,6 +40,10 @@ use crate::server::connection::redis_replica::Wishes;
 use crate::settings::Setting;
 use crate::shard::Feed;
 use crate::storage::rdb::Dialect;
+
+// Paths of 0.5.0.
+#[doc(hidden)]
+pub use self::{error::SaveError, state::Saves};
 
 impl Server {
     fn changes(&self) -> u64 {

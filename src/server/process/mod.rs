@@ -13,3 +13,10 @@ pub mod runtime_files;
 pub(super) mod signals;
 pub(super) mod supervisor;
 pub mod threads;
+
+// Paths of 0.5.0.
+#[doc(hidden)]
+pub use crate::server::{
+    dispatch::pause::PauseMode,
+    state::{Data, HotLimits, OutputLimit, Server},
+};
