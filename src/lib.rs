@@ -59,3 +59,7 @@ pub mod shard;
 pub mod stats;
 pub mod storage;
 pub mod types;
+
+#[cfg(test)]
+#[path = "../tests/own_process/mod.rs"]
+mod own_process;

@@ -1,6 +1,7 @@
 //! A shard from the outside: runs in, replies out, restarts, snapshots, engines that recover apart.
 
 mod crash_image;
+mod own_process;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -402,6 +403,9 @@ async fn transactions_on_a_condition_wait_for_room() {
 /// A directory whose last entries were written with a clock that was an hour ahead.
 #[tokio::test(flavor = "multi_thread")]
 async fn time_goes_back_where_it_was_ahead_at_the_start() {
+    if crate::own_process::ran_in_own_process() {
+        return;
+    }
     const HOUR_MS: i64 = 3_600_000;
     for engine in EngineKind::ALL {
         clock::set_offset_ms(HOUR_MS);
@@ -440,6 +444,9 @@ async fn time_goes_back_where_it_was_ahead_at_the_start() {
 /// The time of day was an hour behind until a moment ago, and the process ends while the clock still follows.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_after_a_correction_of_the_time_lets_nothing_expire() {
+    if crate::own_process::ran_in_own_process() {
+        return;
+    }
     let dir = tempfile::tempdir().expect("a directory");
     let boot = || "this boot".to_owned();
     clock::set_offset_ms(-3_600_000);

@@ -82,6 +82,9 @@ mod tests {
 
     #[test]
     fn a_clock_that_may_be_wrong_still_is_not_kept() {
+        if crate::own_process::ran_in_own_process() {
+            return;
+        }
         let dir = tempfile::tempdir().unwrap();
         let mut file = ClockFile::resume(dir.path(), "boot".to_owned());
         // A minute after the start of the machine.

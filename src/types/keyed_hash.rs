@@ -53,6 +53,9 @@ mod tests {
 
     #[test]
     fn another_seed_is_another_hash() {
+        if crate::own_process::ran_in_own_process() {
+            return;
+        }
         draw_secret(17);
         let drawn = keyed_hash(b"name");
         assert_ne!(drawn, XxHash3_64::oneshot_with_secret(&secret_of(0), b"name").unwrap());

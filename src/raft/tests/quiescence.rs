@@ -24,6 +24,9 @@ async fn outlast_raft_leases() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiescent_group_keeps_its_lease_and_its_promises_and_takes_the_next_entry() {
+    if crate::own_process::ran_in_own_process() {
+        return;
+    }
     let (cluster, leader) = quiescent_cluster().await;
     let (followers, term) = (cluster.followers(leader), cluster.group(leader).status().term);
     outlast_raft_leases().await;
@@ -39,6 +42,9 @@ async fn a_quiescent_group_keeps_its_lease_and_its_promises_and_takes_the_next_e
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiescent_leader_that_is_cut_off_loses_its_lease_and_is_replaced() {
+    if crate::own_process::ran_in_own_process() {
+        return;
+    }
     let (cluster, leader) = quiescent_cluster().await;
     cluster.around(leader, Wire::Silent);
     cluster.leader_other_than(leader).await;
@@ -49,6 +55,9 @@ async fn a_quiescent_leader_that_is_cut_off_loses_its_lease_and_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiescent_group_changes_its_members_and_its_leader() {
+    if crate::own_process::ran_in_own_process() {
+        return;
+    }
     let (cluster, leader) = quiescent_cluster().await;
     let followers = cluster.followers(leader);
     outlast_raft_leases().await;
@@ -59,6 +68,9 @@ async fn a_quiescent_group_changes_its_members_and_its_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_has_lost_its_log_wakes_the_leader_and_catches_up() {
+    if crate::own_process::ran_in_own_process() {
+        return;
+    }
     let (mut cluster, leader) = quiescent_cluster().await;
     let follower = cluster.followers(leader)[0];
     let last = cluster.group(leader).applied();

@@ -416,7 +416,9 @@ mod tests {
 
     #[test]
     fn empty_slabs_are_given_back() {
-        // A size of its own: other tests run at the same time in this process when cargo test runs them.
+        if crate::own_process::ran_in_own_process() {
+            return;
+        }
         const BYTES: usize = 508;
         let count = |list: &List| (list.slabs, list.used);
         let own = || count(&LISTS[own_set()][size_of_block(BYTES)].lock());
@@ -435,7 +437,9 @@ mod tests {
 
     #[test]
     fn idle_is_what_blocks_do_not_take() {
-        // As above, a size of its own.
+        if crate::own_process::ran_in_own_process() {
+            return;
+        }
         const BYTES: usize = 404;
         let idle = || LISTS[own_set()][size_of_block(BYTES)].lock().idle(size_of_block(BYTES));
         let before = idle();

@@ -183,6 +183,10 @@ fn near_the_end_of_the_map_the_entry_that_does_not_fit_gets_the_error() {
 
 #[test]
 fn a_filling_overlay_asks_for_a_bounded_number_of_pauses() {
+    // The room depends on the number of writers in the process.
+    if crate::own_process::ran_in_own_process() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let (mut engine, _log) = open_held(dir.path());
     two_entries(&mut engine);
