@@ -11,19 +11,18 @@ WORKDIR /build
 # Dependencies are compiled before the sources are there, so that a change of ours keeps that layer:
 # RocksDB alone takes a quarter of an hour.
 COPY Cargo.toml Cargo.lock ./
-COPY patches ./patches
 RUN mkdir src benches \
     && echo 'fn main() {}' > src/main.rs \
     && touch src/lib.rs \
     && sed -n 's/^name = "\(.*\)"/\1/p' Cargo.toml | while read -r name; do echo 'fn main() {}' > "benches/$name.rs"; done \
-    && cargo build --release --locked --bin kvorum \
+    && cargo build --config profile.release.package.kvorum.codegen-units=1 --release --locked --bin kvorum \
     && rm -rf src benches
 COPY benches ./benches
 COPY build.rs ./
 COPY src ./src
 # Newer than what was built from the empty files, whatever time the sources carry.
 RUN find src -name '*.rs' -exec touch {} + \
-    && cargo build --release --locked --bin kvorum \
+    && cargo build --config profile.release.package.kvorum.codegen-units=1 --release --locked --bin kvorum \
     && strip target/release/kvorum
 
 FROM debian:bookworm-slim

@@ -17,8 +17,8 @@
 //! | 2 | conditions on the value of a string: `SET key value IFEQ value`, `DELIFEQ`; bounds on what RESTORE and `SORT … STORE` make; stored distances that no machine computes otherwise; the limit of a sweep is for engines on disk; a set that is stored in the place of another keeps its order |
 //! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
 //! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
-//! | 5 | see below |
-//! | 6 | reports name the bugs that `DEBUG PLANT` has planted, and count error replies; backups have one writer (`backup/writer` in the metadata), numbered chains, kept marks and encryption; exact JSON arithmetic above 2^63; requests are undone across engines; SWAPDB, flushes and key ranges in transactions, whose drivers renew their locks; CLIENT PAUSE reaches all nodes; shards on demand, `cluster/client-node` and the service `REQUESTS`; a write removes a hash without live fields; invocations and feeds name a script's tracker; cluster-wide settings can be unset; `hash-tag-prefixes` in handshakes and images, and suggestions for it in reports; prepared commands with several keys; forwarded blocks carry their messages; counts of subscribers among messages and in invocations; the services `CLIENTS`, `KEY_TURN` and `AWAITED_KEYS`; short SCAN cursors; LTRIM and HGETEX without effect count for WATCH as in Redis; lower charges for repetitions in JSON filters; transactions yield to blocked clients, and commits serve them; search; Bloom filters in Valkey's layout; JSON.DEBUG MEMORY of packed arrays; microseconds in a script's TIME; fields in the events of transactions |
+//! | 5, 6 | see below |
+//! | 7 | vote requests name the leader that transfers its leadership |
 //!
 //! Level 5 brought:
 //!
@@ -41,6 +41,20 @@
 //! - Backups: the record `backup/record` in the metadata, the services `BACKUP_…`, and the command BACKUP.
 //!   The command RESTORING and the record `cluster/restore` close a target during a restore.
 //! - Extension types in rows, snapshots, objects and RESTORE, and their commands.
+//!
+//! Level 6 brought:
+//!
+//! - Search. Bloom filters in Valkey's layout. JSON: exact arithmetic above 2^63, lower charges for repetitions in filters, and
+//!   JSON.DEBUG MEMORY of packed arrays.
+//! - Backups have one writer (`backup/writer` in the metadata), numbered chains, kept marks and encryption.
+//! - Transactions take SWAPDB, flushes, key ranges and prepared commands with several keys, and their events name fields. Drivers
+//!   renew their locks. Transactions yield to blocked clients, and commits serve them. Requests are undone across engines.
+//! - CLIENT PAUSE reaches all nodes. Forwarded blocks carry their messages. Messages and invocations carry counts of subscribers.
+//!   The services `CLIENTS`, `KEY_TURN` and `AWAITED_KEYS`.
+//! - Shards on demand, with `cluster/client-node` and the service `REQUESTS`. Cluster-wide settings can be unset.
+//! - `hash-tag-prefixes` in handshakes and images. Reports suggest prefixes, count error replies, and name the bugs of `DEBUG PLANT`.
+//! - A write removes a hash without live fields. Short SCAN cursors. LTRIM and HGETEX without effect count for WATCH as in Redis.
+//! - Invocations and feeds name a script's tracker. A script's TIME has microseconds.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -132,9 +146,11 @@ impl Level {
 
     /// CLUSTER ADOPT and ACCEPT-LOSS; CLUSTER UNSET, by which settings leave the metadata.
     pub const RECOVERY_COMMANDS: Self = Self(6);
+    /// A vote request names the leader that transfers its leadership.
+    pub const NAMED_TRANSFERS: Self = Self(7);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
-    pub const OF_BUILD: Self = Self(6);
+    pub const OF_BUILD: Self = Self(7);
 
     /// The newest level that this process supports: [`Self::OF_BUILD`], unless `max-feature-level` or `KVORUM_NEWEST_LEVEL` lowers it.
     pub fn newest() -> Self {
@@ -200,6 +216,9 @@ mod tests {
 
     #[test]
     fn a_level_is_in_force_for_good() {
+        if crate::own_process::ran_in_own_process() {
+            return;
+        }
         assert!(Level::FIRST.is_in_force() && !Level::VALUE_CONDITIONS.is_in_force());
         Level::VALUE_CONDITIONS.enforce();
         Level::FIRST.enforce();
@@ -211,6 +230,6 @@ mod tests {
         assert_eq!(Level::newest().known(), Ok(Level::newest()));
         assert!(Level(0).known().is_err());
         let why = Level(99).known().expect_err("not known").to_string();
-        assert_eq!(why, "needs feature level 99, and this build supports levels up to 6");
+        assert_eq!(why, "needs feature level 99, and this build supports levels up to 7");
     }
 }

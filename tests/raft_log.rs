@@ -283,7 +283,6 @@ async fn memory_keeps_votes_and_writes_entries_when_the_policy_changes() {
     assert_eq!(group.read_committed().await.expect("readable"), None);
     append(&mut group, (0..10).map(|index| entry(2, index, "kept")).collect()).await.expect("appended");
     group.purge(id(2, 3)).await.expect("purged");
-    assert_eq!(group.limited_get_log_entries(3, 10).await.expect("readable"), [], "replication gets no gap");
     log.set_policy(FsyncPolicy::EverySec);
     append(&mut group, vec![entry(2, 10, "kept")]).await.expect("appended");
     log.close().expect("closes");

@@ -1,8 +1,7 @@
-//! What each voter has acknowledged of what this node sent as a leader: what leases and read indexes rest on.
+//! What each voter has acknowledged of what this node sent as a leader: what leases rest on.
 //!
-//! openraft keeps such an account too, and it is not used: there the answer to one request acknowledges all requests
-//! behind it that end with the same entry, among them such as were sent later and may never have arrived. Here every
-//! answer is booked on the request that it belongs to, by the side of the bus that sent it.
+//! openraft's own record cannot carry the lease: its clock stops while the machine sleeps, and it does not see coalesced
+//! heartbeats. Every answer is booked on the request that it belongs to, by the side of the bus that sent it.
 //!
 //! An answer counts whether the follower took the entries or found that they do not fit: in both cases it has heard
 //! this leader, and votes for nobody else for a while. It had heard it at the earliest when the request was sent.

@@ -24,13 +24,51 @@ fn index_of(stored: &StoredMembership) -> u64 {
     stored.log_id().map_or(0, |id| id.index)
 }
 
+/// The conditions of openraft's election timer, which has a single switch.
+pub(super) struct Candidacy {
+    is_allowed: bool,
+    is_quiescent: bool,
+    /// The index of a membership that has this replica as its only voter and may be outdated.
+    alone_at: Option<u64>,
+}
+
+impl Candidacy {
+    pub(super) fn new(is_allowed: bool) -> Self {
+        Self { is_allowed, is_quiescent: false, alone_at: None }
+    }
+
+    fn timer_runs(&self) -> bool {
+        self.is_allowed && !self.is_quiescent
+    }
+}
+
 impl Member {
+    fn change_candidacy(&self, change: impl FnOnce(&mut Candidacy)) {
+        let mut candidacy = self.candidacy.lock();
+        let timer_ran = candidacy.timer_runs();
+        change(&mut candidacy);
+        if candidacy.timer_runs() != timer_ran {
+            self.raft.runtime_config().elect(!timer_ran);
+        }
+    }
+
     /// Switches elections on, unless something speaks against it.
     pub(super) fn allow_elections(&self) {
-        let alone_at = self.alone_at.lock();
-        if self.votes.silence().is_none() && (alone_at.is_none() || !self.may_lack_memberships()) {
-            self.raft.runtime_config().elect(true);
-        }
+        self.change_candidacy(|it| {
+            it.is_allowed |= self.votes.silence().is_none() && (it.alone_at.is_none() || !self.may_lack_memberships());
+        });
+    }
+
+    /// Trusts the log and switches elections on: an only voter has nobody to catch up with, and has promised nothing.
+    pub(super) fn only_voter_trusts_itself(&self) -> std::io::Result<()> {
+        self.votes.trust()?;
+        self.change_candidacy(|it| it.is_allowed = true);
+        Ok(())
+    }
+
+    /// Pauses the election timer while the replica is quiescent.
+    pub(super) fn note_quiescence(&self, is_quiescent: bool) {
+        self.change_candidacy(|it| it.is_quiescent = is_quiescent);
     }
 
     /// The last membership here may be older than one that this replica has confirmed.
@@ -53,11 +91,12 @@ impl Member {
     }
 
     fn note_membership_at(&self, index: u64, membership: &Membership) {
-        let mut alone_at = self.alone_at.lock();
-        if self.may_lack_memberships() && membership.voter_ids().eq([self.node.0]) {
-            *alone_at = (*alone_at).max(Some(index));
-            self.raft.runtime_config().elect(false);
-        }
+        self.change_candidacy(|it| {
+            if self.may_lack_memberships() && membership.voter_ids().eq([self.node.0]) {
+                it.alone_at = it.alone_at.max(Some(index));
+                it.is_allowed = false;
+            }
+        });
     }
 
     /// Switches elections on again after a later membership. Ends when the replica is trusted.
@@ -67,7 +106,7 @@ impl Member {
             let Some(member) = member.upgrade().filter(|member| member.may_lack_memberships()) else { return };
             let index = member.raft.with_raft_state(|state| index_of(state.membership_state.effective()));
             let Ok(index) = index.await else { return };
-            member.alone_at.lock().take_if(|alone_at| index > *alone_at);
+            member.candidacy.lock().alone_at.take_if(|alone_at| index > *alone_at);
             member.allow_elections();
         }
     }

@@ -18,12 +18,11 @@ use super::blocking::blocking;
 use super::clock::boottime_ns;
 use super::errors::{GroupError, ProposeError, SnapshotError};
 use super::lease::{Gate, Leadership, lease_of, watch_leadership};
-use super::log::{GroupLog, GroupView, SharedLog};
+use super::log::{GroupLog, GroupView};
 use super::network::BusPeers;
 use super::options::{ClusterOptions, GroupOptions, Timing};
 use super::peers::{Member, Registry};
 use super::rebuild;
-use super::reserved::Reserved;
 use super::role::Role;
 use super::snapshot;
 use super::state_machine::{Adapter, Failure};
@@ -72,7 +71,6 @@ pub struct Group {
     id: ShardId,
     pub(super) dir: PathBuf,
     pub(super) log: GroupView,
-    pub(super) shared_log: Arc<SharedLog>,
     raft: Raft<TypeConfig, Adapter>,
     gate: Arc<Gate>,
     failure: Failure,
@@ -111,7 +109,7 @@ impl Group {
 
     async fn open_here(options: GroupOptions, machine: impl StateMachine) -> Result<Self, GroupError> {
         let GroupOptions { id, node, dir, log, cluster } = options;
-        let (view, shared_log) = (log.view(id), Arc::clone(&log));
+        let view = log.view(id);
         let half_empty = rebuild::is_half_empty(&log, id, &dir).await;
         if half_empty.map_err(|source| GroupError::Io { path: dir.clone(), source })? {
             return Err(GroupError::HalfEmpty { dir });
@@ -168,18 +166,11 @@ impl Group {
         })?;
         let (state, leadership) = watch::channel(Leadership::UNKNOWN);
         let lease = lease_of(timing.election_max());
-        let watching = watch_leadership(raft.server_metrics(), Arc::clone(&gate), lease, state);
-        let reserved = Reserved::count();
-        runtime::spawn(async move {
-            // This ends with the raft core, which the group's handle may outlive.
-            watching.await;
-            drop(reserved);
-        });
+        runtime::spawn(watch_leadership(raft.server_metrics(), Arc::clone(&gate), lease, state));
         let group = Self {
             id,
             dir,
             log: view,
-            shared_log,
             raft,
             gate,
             failure,
@@ -447,7 +438,7 @@ impl Group {
             snapshot_index: now.snapshot.map(|id| id.index),
             purged_index: self.log.purged().map(|id| id.index),
             voters: membership.voter_ids().map(NodeId).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             is_changing: membership.get_joint_config().len() > 1,
             matched: matched.map(|(node, id)| (NodeId(*node), id.as_ref().map(|id| id.index))).collect(),
             untrusted: self.member().is_some_and(|member| member.votes.is_untrusted()),
@@ -627,12 +618,10 @@ fn config(id: ShardId, timing: Timing, cluster: Option<&ClusterOptions>, may_ele
         // openraft would hand over without giving the lease up first: `members` does not remove a leader.
         removed_leader_step_down: StepDownPolicy::Never,
         // A follower that comes back is to be found soon.
-        backoff: "50ms 100ms 200ms ..500ms".to_owned(),
-        // A leader that restarts has to win an election: its lease is not to be trusted.
+        backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
+        // A restarted leader would stand for election at once, even where `candidacy` forbids it.
         enable_leader_restore: Some(false),
         api_channel_size: Some(PROPOSAL_QUEUE_MAX),
-        // Six buffers of this length are allocated, although only the feature `runtime-stats` fills them.
-        log_stage_capacity: Some(1),
         ..Config::default()
     }
 }

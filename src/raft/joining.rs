@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use super::candidacy::Candidacy;
 use super::errors::GroupError;
 use super::group::Group;
 use super::peers::{Member, Registry};
@@ -25,18 +26,17 @@ impl Group {
                 node: NodeId(*self.raft().node_id()),
                 dir: self.dir.clone(),
                 bus,
-                log: Arc::clone(&self.shared_log),
                 raft: self.raft().clone(),
                 gate: Arc::clone(&self.peers.gate),
                 votes,
-                alone_at: Default::default(),
+                candidacy: Candidacy::new(self.raft().config().enable_elect).into(),
                 tally: Tally::default(),
                 pre_tally: Tally::default(),
                 reads: ReadIndex::new(Arc::clone(&self.peers.urgent)),
                 receiver: Arc::default(),
                 copies: Arc::default(),
             });
-            member.bus.runtime().spawn(tick_when_needed(Arc::downgrade(&member), self.raft().server_metrics()));
+            member.bus.runtime().spawn(tick_when_needed(Arc::downgrade(&member)));
             member
         })
     }

@@ -9,14 +9,14 @@
 //! That is true only if
 //! - an acknowledgement is one of the very request whose instant counts (`acknowledged`);
 //! - a voter that restarts, and has forgotten what it heard, keeps quiet for as long (`votes`);
-//! - nobody leads because it led before it restarted (openraft's `enable_leader_restore` is off);
+//! - a leadership transfer overrides only the promises to the leader that asked for it;
 //! - the leader stops to trust its lease *before* it asks another to take over, and for the rest of the term,
 //!   because the request may arrive at any time later;
 //! - an only voter, whose lease never ends, stops to be one *before* it asks for a second;
 //! - the clock does not stop with the machine: instants are taken from, and the lease is measured on, the clock that
 //!   goes on while the machine sleeps.
 //!
-//! The last does not hold for a virtual machine whose host holds it and its clocks with it. Nothing inside can tell, so the README names
+//! The last does not hold for a virtual machine whose host holds it and its clocks with it. Nothing inside can tell, so the manual names
 //! this case; a read index does not rest on a clock.
 //!
 //! Every answer to an append request counts, heartbeats and entries alike. Under load there are thousands a second;
@@ -113,6 +113,8 @@ pub(super) struct Gate {
     pub(super) contradicted: AtomicBool,
     /// Something of the above, other than the index and the lease, has changed.
     pub(super) changed: Notify,
+    /// Wakes `ticks` when the vote, the role or the members have changed, or the group has ended.
+    pub(super) server_changed: Notify,
     /// The lowest value of `applied_next` that a task waits for; `u64::MAX` if there is none.
     wanted_next: AtomicU64,
     waiting: Mutex<BTreeMap<u64, Vec<oneshot::Sender<()>>>>,
@@ -141,6 +143,7 @@ impl Default for Gate {
             unfit: AtomicBool::new(false),
             contradicted: AtomicBool::new(false),
             changed: Notify::new(),
+            server_changed: Notify::new(),
             wanted_next: AtomicU64::new(u64::MAX),
             waiting: Mutex::default(),
         }
@@ -304,6 +307,8 @@ pub(super) async fn watch_leadership(
     lease: Duration,
     state: watch::Sender<Leadership>,
 ) {
+    let mut seen = server.borrow_watched().clone();
+    gate.server_changed.notify_one();
     loop {
         // From here on no answer is missed.
         let answered = gate.acknowledged.changed.notified();
@@ -363,7 +368,10 @@ pub(super) async fn watch_leadership(
             }
         };
         let goes_on = tokio::select! {
-            changed = server.changed() => changed.is_ok(),
+            runs = next_change(&mut server, &mut seen) => {
+                gate.server_changed.notify_one();
+                runs
+            }
             () = acknowledged => true,
             () = applied => true,
             () = expired => true,
@@ -373,7 +381,26 @@ pub(super) async fn watch_leadership(
         }
     }
     gate.stop();
+    gate.server_changed.notify_one();
     state.send_modify(|last| *last = Leadership { leader: None, role: Role::Stopped, lease: false, ..*last });
+}
+
+/// Waits until the vote, the role, the leader or the members differ from `seen`. Returns false when the raft core has ended.
+///
+/// A follower's metrics also change with every request of its leader, because they include the time of the last contact.
+async fn next_change(
+    server: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    seen: &mut RaftServerMetrics<TypeConfig>,
+) -> bool {
+    while server.changed().await.is_ok() {
+        let now = server.borrow_watched();
+        seen.last_leader_contact = now.last_leader_contact;
+        if *seen != *now {
+            seen.clone_from(&now);
+            return true;
+        }
+    }
+    false
 }
 
 #[cfg(test)]

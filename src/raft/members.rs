@@ -10,7 +10,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 
 use super::Role;
-use super::blocking::blocking;
 use super::clock::boottime_ns;
 use super::copies::CopyProgress;
 use super::group::Group;
@@ -61,7 +60,7 @@ pub enum MembershipError {
     /// The group has members already.
     #[error("the group has members already")]
     Initialized,
-    /// The change before this one is not finished.
+    /// The change before this one is not finished, or a new leader cannot know that yet.
     #[error("another membership change is in progress")]
     InProgress,
     /// This leader is not among the new voters: hand leadership over first.
@@ -100,9 +99,9 @@ fn write_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Me
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             MembershipError::NotLeader { leader: forward.leader_id.map(NodeId) }
         }
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
-            MembershipError::InProgress
-        }
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+        )) => MembershipError::InProgress,
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
             MembershipError::Invalid(error.to_string())
         }
@@ -168,13 +167,9 @@ impl Group {
         let members: BTreeMap<u64, PeerNode> =
             members.iter().map(|(node, address)| (node.0, PeerNode { bus_address: address.clone() })).collect();
         match self.raft().initialize(members).await {
-            Ok(()) => {
-                // openraft answers before the first membership is flushed.
-                let log = Arc::clone(&self.shared_log);
-                blocking(move || log.sync()).await.and_then(|synced| synced).map_err(|_| MembershipError::Unknown)
-            }
+            Ok(()) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(MembershipError::Initialized),
-            Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => Err(invalid(error)),
+            Err(RaftError::APIError(error)) => Err(invalid(error)),
             Err(RaftError::Fatal(_)) => Err(MembershipError::Stopped),
         }
     }

@@ -63,7 +63,6 @@ mod quiescence;
 mod reads;
 pub mod rebuild;
 mod receive;
-mod reserved;
 pub mod restored;
 mod role;
 mod screen;
@@ -97,7 +96,6 @@ pub use members::{Members, MembershipError};
 pub use options::{ClusterOptions, GroupOptions, Timing};
 pub(crate) use peers::note_damage;
 pub use reads::ReadError;
-pub use reserved::reserved_bytes;
 pub use role::Role;
 pub use screen::Screen;
 

@@ -24,15 +24,15 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use tokio::time::Instant;
 
 use super::blocking::blocking;
 use super::clock::boottime_ns;
 use super::lease::Gate;
-use super::notices::{Paced, is_behind_purge, is_long, told_commit};
+use super::notices::{Paced, is_long, told_commit};
 use super::peers::{DAMAGED, Member, Registry};
 use super::screen::Screen;
 use super::send::{SendError, Sender};
@@ -146,7 +146,12 @@ impl Peer {
     fn start_append(&self, mut request: wire::Append) -> Result<(usize, Sent, PendingCall), BusError> {
         self.check_screen()?;
         request.leader_commit = told_commit(&request, self.gate.applied_id());
-        let sent = Sent { term: request.vote.leader_id.term, at_ns: boottime_ns() };
+        let sent = Sent {
+            term: request.vote.leader_id.term,
+            at_ns: boottime_ns(),
+            before: request.prev_log_id,
+            last: request.last_log_id(),
+        };
         let can_wait = self.heartbeats && self.urgent.load(Relaxed) == 0;
         let (service, urgency) =
             if can_wait { (services::HEARTBEAT, Urgency::Gather) } else { (services::APPEND, Urgency::Now) };
@@ -160,8 +165,8 @@ impl Peer {
 
     /// Reads an answer, and books it when it says that the other has heard this leader.
     fn append_answer(&self, sent: Sent, answer: &[u8]) -> Result<wire::AppendAnswer, RpcError> {
-        let answer = decoded(wire::read_append_answer(answer))?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        let answer = decoded(wire::read_append_answer(answer, sent.before, sent.last))?;
+        if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.gate.acknowledged.book(sent.term, self.node, sent.at_ns);
         }
         Ok(answer)
@@ -195,7 +200,7 @@ impl Peer {
         let deadline = Instant::now() + timeout;
         let member = Registry::of(&self.bus).member(self.group);
         let member = member.ok_or_else(|| not_granted("the group is not open yet"))?;
-        let voting = self.gate.quiescence.begin_vote(request.leadership_transfer);
+        let voting = self.gate.quiescence.begin_vote(request.leadership_transfer_from);
         let _voting = voting.ok_or_else(|| not_granted("this voter has heard its leader"))?;
         let own = Word::Granted { standing: member.votes.standing(), accepts_loss: member.votes.accepts_loss() };
         let voters = member.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
@@ -258,11 +263,13 @@ impl Peer {
     }
 }
 
-/// When an append request was sent, and by the leader of which term.
+/// An append request in flight: its leader's term, when it was sent, and the range of its entries.
 #[derive(Clone, Copy)]
 struct Sent {
     term: u64,
     at_ns: u64,
+    before: Option<LogId>,
+    last: Option<LogId>,
 }
 
 fn decoded<T>(read: Result<T, crate::codec::DecodeError>) -> Result<T, RpcError> {
@@ -276,7 +283,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<wire::AppendAnswer, RpcError> {
         let (_, sent, call) = self.start_append(rpc).map_err(|error| rpc_error(&error))?;
         let answered = tokio::time::timeout(option.soft_ttl(), call).await.unwrap_or(Err(BusError::Timeout));
         self.append_answer(sent, &answered.map_err(|error| rpc_error(&error))?)
@@ -286,7 +293,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<wire::AppendAnswer, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -360,8 +367,6 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 }
 
 struct UnderWay {
-    before: Option<LogId>,
-    last: Option<LogId>,
     bytes: usize,
     since: Instant,
     sent: Sent,
@@ -418,16 +423,10 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
                 self.next = Some(request);
                 return;
             }
-            if !self.peer.heartbeats && is_behind_purge(&request) {
-                // openraft looks for newer orders when a stream ends, and this one would never end by itself.
-                (self.input, self.next) = (None, None);
-            }
-            let before = request.prev_log_id;
-            let last = request.entries.last().map(|entry| entry.log_id).or(before);
             match self.peer.start_append(request) {
                 Ok((bytes, sent, call)) => {
                     self.bytes += bytes;
-                    self.under_way.push_back(UnderWay { before, last, bytes, since: Instant::now(), sent, call });
+                    self.under_way.push_back(UnderWay { bytes, since: Instant::now(), sent, call });
                 }
                 Err(error) => {
                     self.input = None;
@@ -447,7 +446,7 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
 }
 
 impl<S: Stream<Item = wire::Append> + Unpin> Stream for Appends<'_, S> {
-    type Item = Result<StreamAppendResult<TypeConfig>, RpcError>;
+    type Item = Result<wire::AppendAnswer, RpcError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
@@ -476,17 +475,10 @@ impl<S: Stream<Item = wire::Append> + Unpin> Stream for Appends<'_, S> {
         this.bytes -= first.bytes;
         let answer = answered.map_err(|error| rpc_error(&error));
         let answer = answer.and_then(|answer| this.peer.append_answer(first.sent, &answer));
-        let answer = match answer {
-            Ok(AppendEntriesResponse::Conflict) if first.before.is_none() => {
-                Err(Unreachable::from_string("a follower reports a conflict at the start of the log").into())
-            }
-            answer => answer,
-        };
-        let is_whole = matches!(answer, Ok(AppendEntriesResponse::Success));
-        if !is_whole {
+        if !matches!(answer, Ok(Ok(_))) {
             // What was sent behind it cannot succeed either.
             this.end();
         }
-        Poll::Ready(Some(answer.map(|answer| answer.into_stream_result(first.before, first.last))))
+        Poll::Ready(Some(answer))
     }
 }

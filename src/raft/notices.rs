@@ -30,12 +30,6 @@ pub(super) fn is_long(request: &wire::Append) -> bool {
     payloads.sum::<usize>() >= APPENDS_IN_FLIGHT_MAX_BYTES
 }
 
-/// Whether a request has no entries although committed ones follow. Its stream may have outlived them: after a conflict in a heartbeat,
-/// openraft purges the log and sends a snapshot without ending the stream.
-pub(super) fn is_behind_purge(request: &wire::Append) -> bool {
-    request.entries.is_empty() && request.prev_log_id < request.leader_commit
-}
-
 /// The commit that a request tells of. What is committed counts elsewhere when this leader has applied it: no replica shows what a read
 /// here may miss. Before it has applied an entry of its own term nobody reads here, and voters that have lost entries wait for that
 /// term's first commit.
@@ -45,7 +39,7 @@ pub(super) fn told_commit(request: &wire::Append, applied: Option<LogId>) -> Opt
         return request.leader_commit;
     }
     let told = request.leader_commit.min(applied);
-    let reaches = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+    let reaches = request.last_log_id();
     // A voter that has what its leader calls committed takes itself to lack nothing (`votes::Progress`).
     if reaches >= told && reaches < request.leader_commit { None } else { told }
 }
@@ -128,7 +122,7 @@ impl<S: Stream<Item = wire::Append> + Unpin> Stream for Paced<S> {
         }
         while let Some(input) = &mut this.input {
             match Pin::new(input).poll_next(context) {
-                Poll::Ready(Some(request)) if request.entries.is_empty() && !is_behind_purge(&request) => {
+                Poll::Ready(Some(request)) if request.entries.is_empty() => {
                     this.hold(request);
                 }
                 Poll::Ready(Some(request)) if this.held.is_some() && is_long(&request) => {

@@ -12,9 +12,9 @@ use std::sync::{Arc, Weak};
 use openraft::Raft;
 use parking_lot::{Mutex, RwLock};
 
+use super::candidacy::Candidacy;
 use super::copies::Copies;
 use super::lease::Gate;
-use super::log::SharedLog;
 use super::reads::ReadIndex;
 use super::receive::Receiver;
 use super::screen::{NOT_ADMITTED, Screen};
@@ -37,12 +37,10 @@ pub(crate) struct Member {
     pub(super) node: NodeId,
     pub(super) dir: PathBuf,
     pub(super) bus: Arc<Bus>,
-    pub(super) log: Arc<SharedLog>,
     pub(super) raft: Raft<TypeConfig, Adapter>,
     pub(super) gate: Arc<Gate>,
     pub(super) votes: Votes,
-    /// The index of a membership that has this replica as its only voter and may be outdated (`candidacy`).
-    pub(super) alone_at: Mutex<Option<u64>>,
+    pub(super) candidacy: Mutex<Candidacy>,
     /// What others say to this node as a candidate, and when it asks whether it could be one.
     pub(super) tally: Tally,
     pub(super) pre_tally: Tally,
@@ -79,13 +77,6 @@ impl Member {
     pub(super) fn trust(&self) -> std::io::Result<()> {
         self.votes.trust()?;
         self.allow_elections();
-        Ok(())
-    }
-
-    /// There is nobody else, so nothing speaks against it.
-    pub(super) fn only_voter_trusts_itself(&self) -> std::io::Result<()> {
-        self.trust()?;
-        self.raft.runtime_config().elect(true);
         Ok(())
     }
 
@@ -138,7 +129,7 @@ impl Member {
     }
 
     async fn decide(&self, request: wire::VoteCall) -> Result<wire::VoteAnswer, String> {
-        let Some(_voting) = self.gate.quiescence.begin_vote(request.leadership_transfer) else {
+        let Some(_voting) = self.gate.quiescence.begin_vote(request.leadership_transfer_from) else {
             return self.refuse(request).await;
         };
         let answer = self.raft.vote(request).await.map_err(text)?;
@@ -150,7 +141,7 @@ impl Member {
     }
 
     async fn pre_decide(&self, request: wire::VoteCall) -> Result<wire::VoteAnswer, String> {
-        if self.gate.quiescence.begin_vote(false).is_none() {
+        if self.gate.quiescence.begin_vote(None).is_none() {
             return self.refuse(request).await;
         }
         self.raft.pre_vote(request).await.map_err(text)
@@ -164,7 +155,7 @@ impl Member {
 
     /// Votes, and says what the vote is worth.
     async fn ballot(self: Arc<Self>, incoming: Incoming) -> Answer {
-        let request = wire::read_vote(&incoming.payload).map_err(text)?;
+        let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         let ballot = self.begin_ballot()?;
         let answer = self.decide(request).await?;
         Ok(wire::ballot(&ballot(answer)).into())
@@ -172,7 +163,7 @@ impl Member {
 
     /// Says whether it would vote, and what the vote would be worth.
     async fn pre_ballot(self: Arc<Self>, incoming: Incoming) -> Answer {
-        let request = wire::read_vote(&incoming.payload).map_err(text)?;
+        let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         let ballot = self.begin_ballot()?;
         let answer = self.pre_decide(request).await?;
         Ok(wire::ballot(&ballot(answer)).into())
@@ -189,7 +180,7 @@ impl Member {
 
     /// A vote for a candidate of an earlier version, which counts each like any other.
     async fn vote(self: Arc<Self>, incoming: Incoming) -> Answer {
-        let request = wire::read_vote(&incoming.payload).map_err(text)?;
+        let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         if let Some(why) = self.votes.refusal() {
             return Err(why.to_owned());
         }
@@ -197,7 +188,7 @@ impl Member {
     }
 
     async fn pre_vote(self: Arc<Self>, incoming: Incoming) -> Answer {
-        let request = wire::read_vote(&incoming.payload).map_err(text)?;
+        let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         if let Some(why) = self.votes.refusal() {
             return Err(why.to_owned());
         }

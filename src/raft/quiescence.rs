@@ -2,7 +2,7 @@
 //! place of its heartbeats (`peers::heartbeats`). openraft knows nothing of this, so what a heartbeat does there is done here.
 //!
 //! **The promise.** A follower that accepts a coalesced heartbeat neither grants a vote nor asks for one for one longest election
-//! timeout, unless leadership is being handed over. That is the promise of any heartbeat, so the leader's lease goes on (`lease`).
+//! timeout, unless that leader hands over. That is the promise of any heartbeat, so the leader's lease goes on (`lease`).
 //! A follower accepts only if its written vote is for that leader, and no vote is in progress that could change it.
 //!
 //! **The election timer.** A follower's clock runs again when an election is due, counted from the last coalesced heartbeat.
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use super::types::{LeaderId, LogId};
+use super::types::{LeaderId, LogId, Vote};
 
 /// The state of one replica.
 #[derive(Default)]
@@ -36,6 +36,8 @@ struct State {
     /// The leader under which this replica is quiescent, which may be itself.
     under: Option<LeaderId>,
     promised_until: Option<Instant>,
+    /// The latest leader that has been given a promise.
+    promised_to: Option<LeaderId>,
     votes_in_progress: usize,
     /// On a leader: its last entry, and since when it is known to be the last.
     idle: Option<(LogId, Instant)>,
@@ -56,10 +58,12 @@ impl Quiescence {
         self.state.lock().under == Some(leader)
     }
 
-    /// `None` while a promise forbids the vote.
-    pub(super) fn begin_vote(&self, is_transfer: bool) -> Option<Voting<'_>> {
+    /// `None` while a promise forbids the vote. `transfer_from` is the leader that has asked for this election, if any.
+    pub(super) fn begin_vote(&self, transfer_from: Option<Vote>) -> Option<Voting<'_>> {
         let mut state = self.state.lock();
-        if !is_transfer && state.promised_until.is_some_and(|until| Instant::now() < until) {
+        // A delayed transfer by an earlier leader says nothing about the lease of the current one.
+        let is_released = transfer_from.is_some_and(|vote| Some(vote.leader_id) >= state.promised_to);
+        if !is_released && state.promised_until.is_some_and(|until| Instant::now() < until) {
             return None;
         }
         state.votes_in_progress += 1;
@@ -97,6 +101,7 @@ impl Quiescence {
 
     fn quiesce(&self, state: &mut State, leader: LeaderId, until: Instant) {
         state.promised_until = state.promised_until.max(Some(until));
+        state.promised_to = state.promised_to.max(Some(leader));
         if state.under.replace(leader) != Some(leader) {
             self.changed.notify_one();
         }
@@ -152,15 +157,19 @@ mod tests {
     async fn a_promise_and_a_vote_exclude_each_other() {
         let quiescence = Quiescence::default();
         let follow = || quiescence.follow(LEADER, Instant::now() + PROMISE, || true);
-        let voting = quiescence.begin_vote(false).expect("nothing was promised");
+        let voting = quiescence.begin_vote(None).expect("nothing was promised");
         assert!(!follow());
         drop(voting);
         assert!(follow());
         tokio::time::advance(PROMISE - Duration::from_millis(1)).await;
-        assert!(quiescence.begin_vote(false).is_none());
-        assert!(quiescence.begin_vote(true).is_some(), "the leader has given up its lease");
+        assert!(quiescence.begin_vote(None).is_none());
+        let transfer =
+            |term| quiescence.begin_vote(Some(Vote { leader_id: LeaderId { term, ..LEADER }, committed: true }));
+        assert!(transfer(LEADER.term).is_some(), "the leader has given up its lease");
+        assert!(transfer(LEADER.term + 1).is_some(), "the leader has been replaced");
+        assert!(transfer(LEADER.term - 1).is_none(), "a delayed request");
         tokio::time::advance(Duration::from_millis(1)).await;
-        assert!(quiescence.begin_vote(false).is_some());
+        assert!(quiescence.begin_vote(None).is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,7 +20,6 @@ use openraft::raft::ReadPolicy;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::clock::boottime_ns;
 use super::peers::Member;
 use super::{Group, wire};
 use crate::bus::{BusError, Class, Target, services};
@@ -151,34 +150,15 @@ async fn ask_quorum(member: Arc<Member>) -> Outcome {
     asked.unwrap_or(Err(ReadError::NoQuorum))
 }
 
-/// Asks openraft for the index, which sends heartbeats, and waits until a quorum has answered something that was sent
-/// after the question.
+/// Asks openraft for the index, which it gives when a quorum has answered a request that was sent after the question.
 async fn confirmed_by_quorum(member: &Member) -> Outcome {
-    let asked_ns = boottime_ns();
-    let id = match member.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-        Ok(linearizer) => *linearizer.read_log_id().log_id(),
+    match member.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+        Ok(linearizer) => Ok(LogIndex(linearizer.read_log_id().log_id().index).into()),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-            return Err(ReadError::NotLeader { leader: forward.leader_id.map(NodeId) });
+            Err(ReadError::NotLeader { leader: forward.leader_id.map(NodeId) })
         }
-        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => return Err(ReadError::NoQuorum),
-        Err(RaftError::Fatal(_)) => return Err(ReadError::Stopped),
-    };
-    // The index is that of an entry of the term in which this node leads.
-    let term = id.leader_id.term;
-    let metrics = member.raft.server_metrics();
-    loop {
-        let answered = member.gate.acknowledged.changed.notified();
-        tokio::pin!(answered);
-        answered.as_mut().enable();
-        let confirmed = {
-            let now = metrics.borrow_watched();
-            let voters = now.membership_config.membership().get_joint_config();
-            member.gate.acknowledged.by_quorum(term, now.id, voters)
-        };
-        if confirmed.is_some_and(|sent| sent > asked_ns) {
-            return Ok(LogIndex(id.index).into());
-        }
-        answered.await;
+        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ReadError::NoQuorum),
+        Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
     }
 }
 

@@ -142,16 +142,8 @@ impl Receiver {
         };
         tracing::info!(group = member.id.0, bytes = arriving.length, snapshot = %meta, "a snapshot has arrived");
         member.note_membership(&meta.last_membership);
-        let last = meta.last_log_id;
         let snapshot = openraft::alias::SnapshotOf::<super::types::TypeConfig, _> { meta, snapshot };
         let answer = member.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
-        // openraft skips a snapshot of entries that it knows to be committed, and answers even if they are not flushed here.
-        // The leader counts them as stored.
-        let installed = member.raft.with_raft_state(|state| state.snapshot_meta.last_log_id);
-        if installed.await.map_err(io::Error::other)? < last {
-            let log = Arc::clone(&member.log);
-            blocking(move || log.sync()).await??;
-        }
         self.current = None;
         Ok(SnapshotAnswer::Vote(answer.vote))
     }

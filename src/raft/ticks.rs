@@ -1,39 +1,36 @@
 //! Raft's clock is paused on a leader without other members, which has no heartbeat to send and no election to begin, and on a
 //! quiescent replica (`quiescence`).
 
+use std::sync::atomic::Ordering::Acquire;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use openraft::ServerState;
-use openraft::alias::{AsyncRuntimeOf, WatchReceiverOf};
+use openraft::alias::AsyncRuntimeOf;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::metrics::RaftServerMetrics;
 
 use super::peers::Member;
 use super::types::TypeConfig;
 
 /// Switches the clock on and off as the vote, the members and quiescence change, until the raft core ends.
-pub(super) async fn tick_when_needed(
-    member: Weak<Member>,
-    mut server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-) {
+pub(super) async fn tick_when_needed(member: Weak<Member>) {
     let shared = member.upgrade().map(|member| (Arc::clone(&member.gate), Arc::clone(member.raft.config())));
     let Some((gate, config)) = shared else { return };
     let election_timeout = || Duration::from_millis(config.new_rand_election_timeout::<AsyncRuntimeOf<TypeConfig>>());
-    loop {
+    while let Some(member) = member.upgrade().filter(|_| !gate.stopped.load(Acquire)) {
         let (is_alone, vote) = {
+            let server = member.raft.server_metrics();
             let metrics = server.borrow_watched();
             let mut nodes = metrics.membership_config.nodes();
             (metrics.state == ServerState::Leader && nodes.all(|(node, _)| *node == metrics.id), metrics.vote)
         };
         let is_quiescent = gate.quiescence.is_under(vote.leader_id);
-        match member.upgrade() {
-            Some(member) => member.raft.runtime_config().tick(!is_alone && !is_quiescent),
-            None => return,
-        }
+        member.raft.runtime_config().tick(!is_alone && !is_quiescent);
+        member.note_quiescence(is_quiescent);
+        drop(member);
         tokio::select! {
             biased;
-            changed = server.changed() => if changed.is_err() { return },
+            () = gate.server_changed.notified() => {}
             () = gate.quiescence.changed.notified() => {}
             () = gate.quiescence.wake_after_silence(election_timeout), if is_quiescent => {}
         }

@@ -63,10 +63,12 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Payload, u64, PeerNode>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, PeerNode>;
+    type Payload = openraft::EntryPayload<Payload, Membership>;
     type Entry = openraft::Entry<Self::LeaderId, Self::Payload>;
     #[cfg(not(test))]
-    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
+    type AsyncRuntime = openraft::impls::TokioRuntime;
     #[cfg(test)]
     type AsyncRuntime = super::tests::simulation::SeededRuntime;
     type Responder<T>

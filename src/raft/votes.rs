@@ -2,7 +2,8 @@
 //!
 //! **After a start.** A voter promises each leader that it hears to vote for nobody else for a while, and a
 //! leader's lease rests on that promise (`lease`). A restart forgets it. So a voter that was one before keeps
-//! quiet for one longest election timeout after its group is opened: every promise has run out by then.
+//! quiet for one longest election timeout after its group is opened: every promise has run out by then. openraft renews
+//! only the promise of a stored vote, which a damaged or restored log may lack.
 //!
 //! **After a loss.** A voter that may have lost acknowledged entries (they were not synced when the
 //! machine went down) has a log that is shorter than what it once confirmed. Its vote could elect a leader
@@ -211,21 +212,21 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn of(request: &Append) -> Self {
-        let reaches = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        let reaches = request.last_log_id();
         let is_of_its_term = request.leader_commit.is_some_and(|id| id.leader_id == request.vote.leader_id);
         Self { reaches, committed: request.leader_commit, is_of_its_term }
     }
 
     /// The log now has everything that was ever committed.
     pub(super) fn is_complete(&self, answer: &AppendAnswer) -> bool {
-        matches!(answer, AppendAnswer::Success)
-            && self.is_of_its_term
-            && self.reaches.map(|id| id.index) >= self.committed.map(|id| id.index)
+        answer.is_ok() && self.is_of_its_term && self.reaches.map(|id| id.index) >= self.committed.map(|id| id.index)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use openraft::raft::AppendError;
+
     use super::super::log::{FsyncPolicy, LogOptions, SharedLog};
     use super::super::notices::told_commit;
     use super::super::types::LeaderId;
@@ -279,18 +280,18 @@ mod tests {
         let request =
             |prev, commit| Append { vote, prev_log_id: Some(prev), entries: Vec::new(), leader_commit: Some(commit) };
         let complete = |request: &Append, answer| Progress::of(request).is_complete(&answer);
-        assert!(complete(&request(id(5, 9), id(5, 9)), AppendAnswer::Success));
-        assert!(!complete(&request(id(5, 9), id(5, 9)), AppendAnswer::Conflict));
-        assert!(!complete(&request(id(4, 8), id(5, 9)), AppendAnswer::Success), "not reached");
-        assert!(!complete(&request(id(4, 8), id(4, 7)), AppendAnswer::Success), "old news");
-        assert!(!complete(&Append { leader_commit: None, ..request(id(4, 8), id(4, 7)) }, AppendAnswer::Success));
+        assert!(complete(&request(id(5, 9), id(5, 9)), Ok(None)));
+        assert!(!complete(&request(id(5, 9), id(5, 9)), Err(AppendError::Conflict { log_id: id(5, 9), hint: None })));
+        assert!(!complete(&request(id(4, 8), id(5, 9)), Ok(None)), "not reached");
+        assert!(!complete(&request(id(4, 8), id(4, 7)), Ok(None)), "old news");
+        assert!(!complete(&Append { leader_commit: None, ..request(id(4, 8), id(4, 7)) }, Ok(None)));
         // The leader has committed 9 and 10, and is still applying 9.
         let told = |reached| {
             let request = request(id(5, reached), id(5, 10));
             Append { leader_commit: told_commit(&request, Some(id(5, 8))), ..request }
         };
-        assert!(!complete(&told(8), AppendAnswer::Success) && !complete(&told(9), AppendAnswer::Success));
-        assert!(complete(&told(10), AppendAnswer::Success));
+        assert!(!complete(&told(8), Ok(None)) && !complete(&told(9), Ok(None)));
+        assert!(complete(&told(10), Ok(None)));
         assert_eq!(told(7).leader_commit, Some(id(5, 8)), "who is far behind applies meanwhile");
     }
 }

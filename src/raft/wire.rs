@@ -9,8 +9,9 @@
 //!                   then the contents of all entries, concatenated
 //!                   kind 0 blank, 1 payload, 2 membership
 //! append answer     version u8 = 1 | code u8
-//!                   code 0 success | 1 conflict | 2 higher vote: vote | 3 success up to: option log id
-//! vote request      version u8 = 1 | vote | option log id: last | leadership is handed over u8
+//!                   code 0 success | 1 conflict | 2 higher vote: vote
+//! vote request      version u8 = 1 | vote | option log id: last | transfer u8
+//!                   transfer 0 none | 1 by an unnamed leader | 2 by this leader: vote (since level 7)
 //! vote answer       version u8 = 1 | vote | granted u8 | option log id: last
 //! ballot            version u8 = 1 | the voter's log u8: 0 whole, 1 cut, 2 unknown | a loss is accepted u8 | vote answer
 //! transfer request  version u8 = 1 | vote | to node u64 | option log id: last
@@ -27,16 +28,19 @@
 //! The contents of an append request come last so that they can be sent from where they are, uncopied.
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 
 use super::codec::{self, log_id, optional_log_id, put_log_id, put_optional_log_id, put_vote};
 use super::tally::Standing;
-use super::types::{Entry, EntryPayload, Payload, TypeConfig, Vote};
+use super::types::{Entry, EntryPayload, LogId, Payload, TypeConfig, Vote};
 use crate::bus::Body;
 use crate::codec::{DecodeError, Reader};
+use crate::level::Level;
 
 pub(super) type Append = AppendEntriesRequest<TypeConfig>;
-pub(super) type AppendAnswer = AppendEntriesResponse<TypeConfig>;
+pub(super) type AppendAnswer = AppendResult<TypeConfig>;
 pub(super) type VoteCall = VoteRequest<TypeConfig>;
 pub(super) type VoteAnswer = VoteResponse<TypeConfig>;
 pub(super) type Transfer = TransferLeaderRequest<TypeConfig>;
@@ -124,27 +128,28 @@ pub(super) fn read_append(frame: &Bytes) -> Result<Append, DecodeError> {
 pub(super) fn append_answer(answer: &AppendAnswer) -> Vec<u8> {
     let mut out = vec![VERSION];
     match answer {
-        AppendAnswer::Success => out.push(0),
-        AppendAnswer::Conflict => out.push(1),
-        AppendAnswer::HigherVote(vote) => {
+        Ok(_) => out.push(0),
+        Err(AppendError::Conflict { log_id: _, hint: _ }) => out.push(1),
+        Err(AppendError::HigherVote(vote)) => {
             out.push(2);
             put_vote(&mut out, vote);
-        }
-        AppendAnswer::PartialSuccess(upto) => {
-            out.push(3);
-            put_optional_log_id(&mut out, upto.as_ref());
         }
     }
     out
 }
 
-pub(super) fn read_append_answer(bytes: &[u8]) -> Result<AppendAnswer, DecodeError> {
+/// Reads the answer to a request whose entries follow `before` and end with `last`.
+pub(super) fn read_append_answer(
+    bytes: &[u8],
+    before: Option<LogId>,
+    last: Option<LogId>,
+) -> Result<AppendAnswer, DecodeError> {
     let mut reader = versioned(bytes)?;
-    let answer = match reader.u8()? {
-        0 => AppendAnswer::Success,
-        1 => AppendAnswer::Conflict,
-        2 => AppendAnswer::HigherVote(codec::vote(&mut reader)?),
-        3 => AppendAnswer::PartialSuccess(optional_log_id(&mut reader)?),
+    let answer = match (reader.u8()?, before) {
+        (0, _) => Ok(last),
+        (1, Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
+        (1, None) => return Err(reader.error("a conflict at the start of the log")),
+        (2, _) => Err(AppendError::HigherVote(codec::vote(&mut reader)?)),
         _ => return Err(reader.error("unknown reply type")),
     };
     reader.end()?;
@@ -152,17 +157,35 @@ pub(super) fn read_append_answer(bytes: &[u8]) -> Result<AppendAnswer, DecodeErr
 }
 
 pub(super) fn vote(request: &VoteCall) -> Vec<u8> {
+    vote_at(request, Level::in_force())
+}
+
+pub(super) fn vote_at(request: &VoteCall, level: Level) -> Vec<u8> {
     let mut out = vec![VERSION];
     put_vote(&mut out, &request.vote);
     put_optional_log_id(&mut out, request.last_log_id.as_ref());
-    out.push(u8::from(request.leadership_transfer));
+    match &request.leadership_transfer_from {
+        None => out.push(0),
+        Some(_) if level < Level::NAMED_TRANSFERS => out.push(1),
+        Some(leader) => {
+            out.push(2);
+            put_vote(&mut out, leader);
+        }
+    }
     out
 }
 
-pub(super) fn read_vote(bytes: &[u8]) -> Result<VoteCall, DecodeError> {
+/// Reads a vote request for a voter whose vote is `own`.
+pub(super) fn read_vote(bytes: &[u8], own: Option<Vote>) -> Result<VoteCall, DecodeError> {
     let mut reader = versioned(bytes)?;
     let mut request = VoteCall::new(codec::vote(&mut reader)?, optional_log_id(&mut reader)?);
-    request.leadership_transfer = reader.flag()?;
+    request.leadership_transfer_from = match reader.u8()? {
+        0 => None,
+        // A successor stands in the term after its leader's, so a leader of any other term has not authorised this request.
+        1 => own.filter(|own| own.committed && own.leader_id.term + 1 == request.vote.leader_id.term),
+        2 => Some(codec::vote(&mut reader)?),
+        _ => return Err(reader.error("unknown kind of leadership transfer")),
+    };
     reader.end()?;
     Ok(request)
 }
@@ -343,7 +366,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
     use std::fmt::Debug;
 
-    use super::super::types::{LeaderId, LogId, Membership, PeerNode};
+    use super::super::types::{LeaderId, Membership, PeerNode};
     use super::*;
 
     fn log_id(index: u64) -> LogId {
@@ -404,21 +427,21 @@ mod tests {
     #[test]
     fn answers_and_votes_round_trip_and_every_cut_is_an_error() {
         let answers = [
-            AppendAnswer::Success,
-            AppendAnswer::Conflict,
-            AppendAnswer::HigherVote(a_vote()),
-            AppendAnswer::PartialSuccess(Some(log_id(8))),
+            Ok(Some(log_id(8))),
+            Err(AppendError::Conflict { log_id: log_id(4), hint: None }),
+            Err(AppendError::HigherVote(a_vote())),
         ];
+        let read = |bytes: &Bytes| read_append_answer(bytes, Some(log_id(4)), Some(log_id(8)));
         for answer in answers {
             let bytes = Bytes::from(append_answer(&answer));
-            assert_eq!(read_append_answer(&bytes), Ok(answer));
-            every_cut_is_an_error(&bytes, |bytes| read_append_answer(bytes));
+            assert_eq!(read(&bytes), Ok(answer));
+            every_cut_is_an_error(&bytes, read);
         }
-        let mut call = VoteCall::new(a_vote(), Some(log_id(8)));
-        call.leadership_transfer = true;
-        let bytes = Bytes::from(vote(&call));
-        assert_eq!(read_vote(&bytes), Ok(call));
-        every_cut_is_an_error(&bytes, |bytes| read_vote(bytes));
+        assert!(read_append_answer(&[VERSION, 1], None, None).is_err(), "nothing precedes the first entry");
+        let call = VoteCall { leadership_transfer_from: Some(a_vote()), ..VoteCall::new(a_vote(), Some(log_id(8))) };
+        let bytes = Bytes::from(vote_at(&call, Level::NAMED_TRANSFERS));
+        assert_eq!(read_vote(&bytes, None), Ok(call));
+        every_cut_is_an_error(&bytes, |bytes| read_vote(bytes, None));
         let answer = VoteAnswer::new(a_vote(), None, true);
         let bytes = Bytes::from(vote_answer(&answer));
         assert_eq!(read_vote_answer(&bytes), Ok(answer.clone()));
@@ -437,6 +460,19 @@ mod tests {
         assert_eq!(read_read_index(&bytes), Ok((77, None)));
         every_cut_is_an_error(&bytes, |bytes| read_read_index(bytes));
         assert_eq!(read_read_index(&read_index(77, Some(-5))), Ok((77, Some(-5))));
+    }
+
+    #[test]
+    fn a_transfer_of_level_6_counts_only_against_the_leader_of_the_term_before() {
+        let vote = |term, committed| Vote { leader_id: LeaderId { term, node_id: 2 }, committed };
+        let plain = VoteCall::new(vote(4, false), None);
+        let bytes = vote_at(&VoteCall { leadership_transfer_from: Some(vote(3, true)), ..plain.clone() }, Level(6));
+        let mut released = vote_at(&plain, Level(6));
+        *released.last_mut().unwrap() = 1;
+        assert_eq!(bytes, released);
+        let from = |own| read_vote(&bytes, own).unwrap().leadership_transfer_from;
+        assert_eq!(from(Some(vote(3, true))), Some(vote(3, true)));
+        assert_eq!([None, Some(vote(2, true)), Some(vote(3, false)), Some(vote(4, true))].map(from), [None; 4]);
     }
 
     #[test]

@@ -253,7 +253,7 @@ impl Server {
 
     /// Takes a sample of the memory in use and compares it with `maxmemory`.
     pub fn sample_memory(&self) {
-        let memory::AllocatorUsage { used, retained, .. } = memory::allocator();
+        let memory::AllocatorUsage { allocated: used, retained, .. } = memory::allocator();
         crate::stats::address_space::sample(retained);
         self.used_memory.store(used, Ordering::Relaxed);
         self.stats.peak_memory.fetch_max(used, Ordering::Relaxed);

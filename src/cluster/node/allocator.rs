@@ -7,10 +7,8 @@ use crate::storage::hash;
 /// Bytes, by the allocator's statistics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AllocatorUsage {
-    /// Asked for by the program.
+    /// Asked for by the program: `used_memory`.
     pub allocated: u64,
-    /// `used_memory`: the same without what raft allocates in advance, which neither data nor clients change.
-    pub used: u64,
     /// In pages with something allocated in them.
     pub active: u64,
     /// In pages that are backed by memory.
@@ -27,7 +25,6 @@ pub fn allocator() -> AllocatorUsage {
     let allocated = allocated.saturating_sub(hash::idle_bytes() + hash::snapshot_bytes()) as u64;
     AllocatorUsage {
         allocated,
-        used: allocated.saturating_sub(crate::raft::reserved_bytes()),
         active: stats::active::read().unwrap_or_default() as u64,
         resident: stats::resident::read().unwrap_or_default() as u64,
         retained: stats::retained::read().unwrap_or_default() as u64,

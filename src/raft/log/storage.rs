@@ -338,10 +338,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
             return Ok(Vec::new());
         }
         let end = self.group.inner.lock().limit(start..end, APPEND_TARGET_BYTES as u64);
-        let entries = self.try_get_log_entries(start..end).await;
-        // A stream that openraft has given up holds back no purge. What is left would not follow the entry before `start`,
-        // and a segment may go while it is read.
-        if self.purged().is_some_and(|purged| purged.index >= start) { Ok(Vec::new()) } else { entries }
+        self.try_get_log_entries(start..end).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -3,13 +3,13 @@
 //! Each node reaches each other node through a proxy of its own, so every direction can be cut.
 
 mod anew;
+mod contract;
 #[path = "../../../tests/crash_image/mod.rs"]
 mod crash_image;
 mod disk;
 mod elections;
 mod leases;
 mod membership;
-mod openraft_bugs;
 mod quiescence;
 mod reads;
 mod restored;

@@ -5,6 +5,7 @@ use super::super::wire;
 use super::crash_image::copy_dir;
 use super::*;
 use crate::bus::{BusError, Class, services};
+use crate::level::Level;
 
 /// Asks a node for its vote, as a candidate with a long log in a later term would.
 pub(super) async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Result<bool, BusError> {
@@ -24,9 +25,8 @@ pub(super) async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Res
     }
 }
 
-/// A follower restarts; right after, another asks for its vote. Returns whether it was granted, and whether the
-/// leader still trusted its lease when that was known.
-async fn vote_after_a_restart(quiet_after_start: bool) -> (bool, bool) {
+/// A follower restarts; right after, another asks for its vote.
+async fn vote_after_a_restart(quiet_after_start: bool) -> Result<bool, BusError> {
     let mut cluster = Cluster::three().await;
     let leader = cluster.leader().await;
     let (restarted, candidate) = (cluster.followers(leader)[0], cluster.followers(leader)[1]);
@@ -37,26 +37,41 @@ async fn vote_after_a_restart(quiet_after_start: bool) -> (bool, bool) {
     cluster.stop(restarted).await;
     cluster.proxies[&(leader, restarted)].wire.send_replace(Wire::Cut);
     cluster.open(restarted, How { quiet_after_start, ..USUAL }).await;
-    let granted = ask_for_vote(&cluster, candidate, restarted).await.unwrap_or(false);
-    (granted, cluster.group(leader).read_gate())
+    ask_for_vote(&cluster, candidate, restarted).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_restarts_keeps_its_word() {
-    assert!(!vote_after_a_restart(true).await.0);
+    assert!(matches!(vote_after_a_restart(true).await, Err(BusError::Refused(_))));
+    assert_eq!(vote_after_a_restart(false).await, Ok(false), "openraft renews the promise of the stored vote");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_that_rule_another_can_be_elected_while_a_lease_lasts() {
-    // A slow machine may let the lease run out first; not ten times in a row.
-    for _ in 0..10 {
-        let (granted, lease) = vote_after_a_restart(false).await;
-        assert!(granted);
-        if lease {
-            return;
-        }
-    }
-    panic!("the lease never lasted until the vote");
+async fn a_delayed_transfer_does_not_override_the_lease_of_a_later_leader() {
+    let cluster = Cluster::three().await;
+    let earlier = cluster.leader().await;
+    let leader = cluster.followers(earlier)[0];
+    let vote_of = |node| cluster.nodes[&node].log.view(GROUP).vote().expect("it has voted");
+    let outdated = vote_of(earlier);
+    propose(cluster.group(earlier), 1).await.expect("applied");
+    cluster.agree_on(&[1]).await;
+    cluster.group(earlier).transfer_leader(NodeId(leader)).await.expect("it leads");
+    eventually("the vote is stored", || vote_of(earlier) == vote_of(leader)).await;
+    let is_granted = async |from: Vote, level| {
+        // Of two candidates in one term, the one with the higher ID wins.
+        let leader_id = LeaderId { term: from.leader_id.term + 1, node_id: 99 };
+        let request = wire::VoteCall {
+            vote: Vote { leader_id, committed: false },
+            last_log_id: Some(LogId { leader_id, index: 1_000 }),
+            leadership_transfer_from: Some(from),
+        };
+        let (bus, request) = (&cluster.nodes[&leader].bus, wire::vote_at(&request, level));
+        let answer = bus.call(&NodeId(earlier).into(), Class::Raft, services::VOTE, GROUP.0, request, LONG).await;
+        wire::read_vote_answer(&answer.expect("answered")).expect("sound").vote_granted
+    };
+    assert!(!is_granted(outdated, Level::NAMED_TRANSFERS).await);
+    assert!(!is_granted(outdated, Level(6)).await);
+    assert!(is_granted(vote_of(leader), Level::NAMED_TRANSFERS).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

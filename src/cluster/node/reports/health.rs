@@ -154,9 +154,8 @@ impl Memory {
     fn of(node: &ClusterNode) -> Self {
         let (budget, maxmemory) = (&node.factory.counters.budget, node.factory.settings.unsigned(Setting::Maxmemory));
         let is_maxmemory = maxmemory > 0;
-        let reserved_bytes = if is_maxmemory { 0 } else { crate::raft::reserved_bytes() };
         Self {
-            used_bytes: allocator().used + reserved_bytes,
+            used_bytes: allocator().allocated,
             limit_bytes: if is_maxmemory { maxmemory } else { machine::allowed_total() },
             available_bytes: machine::available(),
             is_maxmemory,

@@ -14,8 +14,8 @@
 //! (`chance`). So a run that failed can be reproduced:
 //!
 //! ```text
-//! KVORUM_SIMULATIONS=500 KVORUM_SIMULATION_SEED=1000 cargo test --release --lib seeded_faults     or: make simulate
-//! KVORUM_SIMULATION_SEED=1017 RUST_LOG=debug cargo test --release --lib one_simulation -- --ignored --nocapture
+//! KVORUM_SIMULATIONS=500 KVORUM_SIMULATION_SEED=1000 scripts/cargo-tests test --release --lib seeded_faults     or: make simulate
+//! KVORUM_SIMULATION_SEED=1017 RUST_LOG=debug scripts/cargo-tests test --release --lib one_simulation -- --ignored --nocapture
 //! ```
 //!
 //! What is different from a server: blocking work is done synchronously, and the log has no threads of its own, because

@@ -6,9 +6,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use openraft::OptionalSend;
-use openraft_rt::AsyncRuntime;
-use openraft_rt::deterministic_rng::DeterministicRng;
-use openraft_rt_tokio::TokioRuntime;
+use openraft::impls::TokioRuntime;
+use openraft::rt::AsyncRuntime;
+use openraft::rt::deterministic_rng::DeterministicRng;
 
 use super::chance;
 

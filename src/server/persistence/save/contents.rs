@@ -31,7 +31,7 @@ pub(super) fn write_file(
     writer.aux(b"redis-ver", REDIS_VERSION.as_bytes())?;
     writer.aux(b"redis-bits", b"64")?;
     writer.aux(b"ctime", (clock::now().0 / 1000).to_string().as_bytes())?;
-    writer.aux(b"used-mem", crate::server::monitoring::memory::allocator().used.to_string().as_bytes())?;
+    writer.aux(b"used-mem", crate::server::monitoring::memory::allocator().allocated.to_string().as_bytes())?;
     writer.aux(b"kvorum-ver", KVORUM_VERSION.as_bytes())?;
     writer.aux(ID_FIELD, directory_id.as_bytes())?;
     libraries.iter().try_for_each(|library| writer.library(&library.source.text))?;

@@ -1,4 +1,4 @@
-//! Bugs of the pinned openraft that its release 0.10.2 fixes, and that this module has to keep from mattering.
+//! Behaviour of openraft that kvorum relies on and has no guard of its own for.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -47,7 +47,6 @@ async fn initialize_returns_only_when_the_first_members_are_on_disk() {
     initializing.await.expect("initializes");
 }
 
-/// openraft does not back off when a stream fails to open. So opening never fails here, and the stream reports the error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replication_backs_off_from_a_peer_that_refuses_it() {
     let mut cluster = founded(1, 2).await;
@@ -67,23 +66,4 @@ async fn replication_backs_off_from_a_peer_that_refuses_it() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let count = requests.load(Relaxed) as u128;
     assert!(count < 10 + begun.elapsed().as_millis() / 50, "{count} requests in {:?}", begun.elapsed());
-}
-
-/// openraft purges entries that a stream is about to read. The log then returns none, and the stream has to end.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_ends_when_its_entries_are_purged() {
-    use futures_util::StreamExt as _;
-    use openraft::network::{RPCOption, RaftNetworkFactory as _, RaftNetworkV2};
-
-    let cluster = founded(1, 2).await;
-    let prev_log_id = cluster.group(1).gate().applied_id();
-    propose(cluster.group(1), 1).await.expect("applied");
-    cluster.agree_on(&[0, 1]).await;
-    let vote = cluster.nodes[&1].log.view(GROUP).vote().expect("it has voted");
-    eventually("it counts as applied", || cluster.group(1).gate().applied_id() > prev_log_id).await;
-    let leader_commit = cluster.group(1).gate().applied_id();
-    let endless = futures_util::stream::repeat(wire::Append { vote, prev_log_id, entries: Vec::new(), leader_commit });
-    let mut peer = cluster.group(1).peers.clone().new_client(2, &types::PeerNode::default()).await;
-    let answers = RaftNetworkV2::stream_append(&mut peer, endless, RPCOption::new(LONG)).await.expect("it opens");
-    assert_eq!(answers.take(10).count().await, 1);
 }
