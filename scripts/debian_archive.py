@@ -1,16 +1,20 @@
 """Downloads packages of any Debian release, whichever release the machine runs.
 
-apt does the work, with the machine's mirror and Debian's keyring, so it checks every signature and checksum. It gets a source
+apt does the work, with a Debian mirror and Debian's keyring, so it checks every signature and checksum. It gets a source
 list and state of its own: the system's are not changed, nothing is installed, and root is not needed.
 """
 
+import os
 import re
+import shutil
 import subprocess
 from pathlib import Path
 
-from harness import require
+from harness import CannotRun
 
 KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
+# Names Debian's default mirror, on Ubuntu too.
+TEMPLATE = Path("/usr/share/python-apt/templates/Debian.info")
 
 
 def output_of(*command: str | Path, cwd: Path | None = None) -> str:
@@ -22,21 +26,24 @@ def output_of(*command: str | Path, cwd: Path | None = None) -> str:
     return done.stdout
 
 
-def mirror() -> str:
-    """The address of the Debian archive in the machine's own source lists."""
+def mirror() -> str | None:
+    """The address of Debian's archive: DEBIAN_MIRROR, or the mirror in apt's source lists, or Debian's default."""
+    if named := os.environ.get("DEBIAN_MIRROR"):
+        return named
     targets = output_of("apt-get", "indextargets", "--no-release-info", "--format", "$(COMPONENT) $(REPO_URI)")
     # Cloud images name a file that lists the mirrors.
     found = re.search(r"^main (\S+/debian(\.list)?)/?$", targets, re.MULTILINE)
-    if not found or not KEYRING.exists():
-        raise SystemExit(f"downloading Debian's packages needs a Debian mirror in apt's source lists, and {KEYRING}")
-    return found[1]
+    if not found and TEMPLATE.exists():
+        found = re.search(r"^BaseURI: (\S+/debian)/?$", TEMPLATE.read_text(), re.MULTILINE)
+    return found[1] if found else None
 
 
 class Archive:
     """The `main` component of one release. Indexes and downloads go to the directory `work`."""
 
     def __init__(self, release: str, work: Path) -> None:
-        require("apt-get", "dpkg-deb", "tar")
+        if not (shutil.which("apt-get") and KEYRING.exists() and mirror()):
+            raise CannotRun(f"downloading Debian's packages needs apt, {KEYRING}, and a mirror in apt's sources or DEBIAN_MIRROR")
         self.release, self.work = release, work
         for folder in ("lists/partial", "archives/partial", "empty"):
             (work / folder).mkdir(parents=True)

@@ -36,6 +36,21 @@ class Violation(AssertionError):
     """Data was lost or wrong. A timeout or a failed start is no violation, and does not count as finding a planted bug."""
 
 
+class CannotRun(SystemExit):
+    """Ends a test program as skipped. In a pytest case, it skips the case."""
+
+    def __init__(self, reason: str):
+        super().__init__(CANNOT_RUN)
+        self.reason = reason
+        print(f"SKIPPED {reason}", flush=True)
+
+
+def skip_if_optional(missing: str) -> None:
+    """The quick suite installs no peer, client library or tool, and skips the cases that lack one."""
+    if os.environ.get("KVORUM_SKIP_MISSING") == "yes":
+        raise CannotRun(f"needs {missing}, which `make test-rest` installs")
+
+
 def part_of(checks):
     """The argparse type of `--only`: a part of the name of one of these checks, which are functions or names."""
     names = [getattr(check, "__name__", check) for check in checks]
@@ -588,4 +603,5 @@ def require(*programs):
     """Ends with a clear message when a program is not installed."""
     missing = [program for program in programs if shutil.which(program) is None]
     if missing:
+        skip_if_optional(", ".join(missing))
         raise SystemExit(f"not installed: {', '.join(missing)}; run `make setup`")
