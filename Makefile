@@ -1,7 +1,7 @@
 # One place for every command that a developer or CI runs; `make help` lists them.
 #
 # Everything is built with the release profile, lints and tests included: another profile would
-# compile RocksDB a second time. The build goes to the cache directory, so that it outlives a
+# compile all libraries again. The build goes to the cache directory, so that it outlives a
 # checkout and is shared by all of them.
 
 SHELL := /bin/bash
@@ -15,9 +15,6 @@ export CARGO_TARGET_DIR
 KVORUM := $(CARGO_TARGET_DIR)/release/kvorum
 # RocksDB is compiled by scripts/rocksdb, in a quarter of the time that its crate takes.
 export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb --where)
-export ROCKSDB_STATIC := 1
-# jemalloc's build reads this. Its default is -g3, and cargo strips the result.
-export EXTRA_CFLAGS ?= -g0
 
 # hash, lsm, btree or all.
 ENGINE ?= hash
@@ -38,15 +35,20 @@ WIDE := --nodes 6 --bus-delay-ms 0.5
 SIMULATIONS ?= 500
 PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 PORT ?= 6379
+# The number of shards of `make run-cluster`; empty for the cluster's own choice.
+SHARDS ?=
+# Whether `make test` skips a case whose peer or tool is not installed, instead of installing it or failing.
+SKIP_MISSING ?= yes
 # More arguments for the tool that a target runs, for example
 #   make bench ARGS="--only hash --commands SET,GET --pipelines 16"
 ARGS ?=
 
 # The commits of the releases from which tests upgrade, oldest first.
-RELEASES := 12815b5 e482f425
+RELEASES := 12815b5 e482f425 99a7d003
 # The release of feature level 4, whose B+ tree has no checksums.
 RELEASE_BIN := $(CACHE)/releases/12815b5/kvorum
-PYTEST := $(CACHE)/python-tools/bin/pytest
+# Test programs use the Python that scripts/setup has chosen, because the system's `python3` may be too old.
+PYTEST := PATH="$(CACHE)/python-tools/bin:$$PATH" pytest
 # Most tests wait more than they compute, but seven workers keep two cores busy.
 # tests/scheduling.py decides how many of them run a test.
 WORKERS ?= $(if $(filter 1 2,$(shell nproc)),7,8)
@@ -58,26 +60,25 @@ help: ## list the targets
 	@sed -nE 's/^([a-z-]+):[^#]*## (.*)/\1\t\2/p' $(MAKEFILE_LIST) | \
 		while IFS=$$'\t' read -r name does; do printf 'make %-22s%s\n' "$$name" "$$does"; done
 
-.PHONY: setup setup-build setup-fuzz
-setup: ## install what building and testing need, where it is missing
+.PHONY: setup setup-build setup-test setup-fuzz
+setup: ## install all tools and peers that tests, lints and benchmarks need
 	@scripts/setup all
-	@scripts/rocksdb
-setup-build:
-	@scripts/setup build
-	@scripts/rocksdb
-setup-fuzz:
-	@scripts/setup fuzz
+setup-build setup-test setup-fuzz:
+	@scripts/setup $(@:setup-%=%)
 
 .PHONY: build
+# RocksDB compiles beside the library, on the cores that rustc leaves idle. Unlike `&`, a pipeline passes Ctrl-C to both.
 build: setup-build ## build the server
-	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: about 20 minutes of CPU time"
-	cargo build --release --locked --bin kvorum
+	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: 15 to 25 minutes on two cores"
+	@scripts/rocksdb >&2 | scripts/cargo build --lib --release --locked
+	@scripts/cargo build --release --locked --bin kvorum
 
 .PHONY: install
 install: build ## put the program into PREFIX/bin (~/.cargo)
 	install -D $(KVORUM) $(PREFIX)/bin/kvorum
 
 .PHONY: dist
+dist: export CODEGEN_UNITS := 1
 dist: $(if $(filter no,$(PROFILED)),build,setup) ## build a tarball and a Debian package in dist/ (PROFILED=no: sooner, but slower)
 ifeq ($(PROFILED),no)
 	scripts/dist $(KVORUM) dist
@@ -88,34 +89,38 @@ endif
 
 .PHONY: check
 check: setup-build ## find errors without making a program: the quickest answer
-	cargo check --config profile.release.package.kvorum.incremental=true --release --locked --all-targets
+	scripts/cargo check --config profile.release.package.kvorum.incremental=true --release --locked --all-targets
 
 .PHONY: run
 run: build ## start a standalone server on port 6379 (PORT=)
 	exec $(KVORUM) server --config configs/standalone.toml --port $(PORT) $(ARGS)
 
 .PHONY: run-cluster
-run-cluster: build ## start a cluster of three nodes on ports 7001 to 7003
-	exec scripts/run-cluster $(KVORUM) $(ARGS)
+run-cluster: build ## start a cluster of three nodes on ports 7001 to 7003 (SHARDS=)
+	SHARDS=$(SHARDS) exec scripts/run-cluster $(KVORUM) $(ARGS)
 
-.PHONY: test
-test: setup ## everything that CI runs: builds, lints, Rust tests and system tests, in one queue
+.PHONY: test test-rest test-all
+test: setup-test build ## the quick suite: Rust tests, quick system tests and one fault round
+	KVORUM_SKIP_MISSING=$(SKIP_MISSING) $(QUEUE) tests -m quick $(ARGS)
+test-rest: setup build ## what CI runs after `make test`: lints, and all other system tests except the slow ones
+	$(QUEUE) tests -m "not quick and not slow" $(ARGS)
+test-all: setup build ## both of these in one queue
 	$(QUEUE) tests -m "not slow" $(ARGS)
 
 .PHONY: dev
-dev: setup ## the system tests whose name contains TEST, on an incremental, unoptimised build (TEST=name)
+dev: setup-test ## the system tests whose name contains TEST, on an incremental, unoptimised build (TEST=name)
 	@[ -n "$(TEST)" ] || { echo "usage: make dev TEST=name" >&2; exit 2; }
 	env -u CARGO_INCREMENTAL scripts/cargo-tests build --release --locked --bin kvorum
 	KVORUM_BIN=$(CARGO_TARGET_DIR)/tests/release/kvorum $(PYTEST) $(SYSTEM_TESTS) -k "$(TEST)" $(ARGS)
 
 .PHONY: test-rust
-test-rust: ## the Rust tests
-	scripts/cargo-tests nextest run --release --locked --tests $(ARGS)
+test-rust: setup-build ## the Rust tests
+	scripts/cargo-tests test --release --locked --no-fail-fast --tests $(ARGS)
 
 .PHONY: test-system test-slow upgrade release-build
 test-system: setup build ## the system tests, except the slow ones, on the release build (ARGS="-k NAME")
 	$(QUEUE) $(SYSTEM_TESTS) -m "not slow" $(ARGS)
-test-slow: setup build release-build ## the system tests that `make test` leaves out
+test-slow: setup build release-build ## the system tests that CI leaves out
 	$(PYTEST) $(SYSTEM_TESTS) -m slow $(ARGS)
 upgrade: setup build release-build ## upgrade a loaded cluster node by node from the real binary of each release
 	$(PYTEST) tests/system/test_upgrade.py $(ARGS)
@@ -148,9 +153,9 @@ lint-scripts:
 lint-dependencies:
 	scripts/check-dependencies
 lint-clippy:
-	cargo clippy --release --locked --all-targets --quiet -- -D warnings
+	scripts/cargo clippy --release --locked --all-targets --quiet -- -D warnings
 lint-rustdoc:
-	RUSTDOCFLAGS="-D warnings" cargo doc --release --locked --no-deps --lib --quiet
+	RUSTDOCFLAGS="-D warnings" scripts/cargo doc --release --locked --no-deps --lib --quiet
 # Without debug information, like the server, so that both use the same compiled dependencies.
 lint-fuzz:
 	cargo check --manifest-path fuzz/Cargo.toml --config profile.release.debug=false --release --locked --quiet
@@ -216,9 +221,11 @@ failover: setup build ## kill and pause leaders: 50 rounds of kill -9, 100 of SI
 
 .PHONY: simulate
 simulate: setup-build ## simulate raft groups under seeded faults (SIMULATIONS=500)
-	KVORUM_SIMULATIONS=$(SIMULATIONS) cargo nextest run --release --locked --lib --no-capture seeded_faults $(ARGS)
+	KVORUM_SIMULATIONS=$(SIMULATIONS) scripts/cargo-tests test --release --locked --lib seeded_faults -- --nocapture $(ARGS)
 
 .PHONY: bench
+# The published figures are those of a single codegen unit, whatever the number of cores.
+bench: export CODEGEN_UNITS := 1
 bench: setup build ## throughput, CPU and memory beside Valkey, Redis and Kvrocks; writes the performance pages
 	benches/compare/run.py $(ARGS)
 
@@ -236,7 +243,7 @@ bench-cluster: setup build ## what a cluster costs, beside standalone and etcd; 
 
 .PHONY: bench-features
 bench-features: setup build ## scripts, transactions, PUBLISH and tracking beside redis-server; writes benches/features/RESULTS.md
-	cargo build --release --locked --example load
+	scripts/cargo build --release --locked --example load
 	benches/features/run.py $(ARGS) | tee benches/features/RESULTS.md
 
 .PHONY: bench-extensions
@@ -251,7 +258,7 @@ bench-search: setup $(if $(KVORUM_BIN),,build) ## search on real embeddings besi
 
 .PHONY: bench-transactions
 bench-transactions: setup build ## transactions across shards against their targets; writes benches/transactions/RESULTS.md
-	cargo build --release --locked --example load
+	scripts/cargo build --release --locked --example load
 	benches/transactions/run.py $(ARGS) | tee benches/transactions/RESULTS.md
 
 .PHONY: bench-shards
@@ -285,11 +292,11 @@ bench-step-down: setup-build build ## how soon a node that cannot serve stops le
 
 .PHONY: bench-planner
 bench-planner: setup-build ## the planner with up to 1,000 simulated nodes; writes benches/planner/RESULTS.md
-	cargo run --release --locked --example planner_scale | tee benches/planner/RESULTS.md
+	scripts/cargo run --release --locked --example planner_scale | tee benches/planner/RESULTS.md
 
 .PHONY: bench-balance
 bench-balance: setup-build ## the balance of up to 1,000 simulated nodes; writes benches/balance/RESULTS.md and docs/balance.svg
-	cargo run --release --locked --example balance -- docs/balance.svg | tee benches/balance/RESULTS.md
+	scripts/cargo run --release --locked --example balance -- docs/balance.svg | tee benches/balance/RESULTS.md
 
 .PHONY: bench-large
 bench-large: setup-build build ## a data set four times its memory, LSM and B+ tree (root); writes benches/larger_than_memory/RESULTS.md
@@ -297,11 +304,11 @@ bench-large: setup-build build ## a data set four times its memory, LSM and B+ t
 
 .PHONY: microbench
 microbench: setup-build ## criterion benchmarks of single parts
-	cargo bench --locked $(ARGS)
+	scripts/cargo bench --locked $(ARGS)
 
 .PHONY: docs
 docs: setup-build ## regenerate docs/commands.md and docs/settings.md from the tables in the code
-	UPDATE_DOCS=1 scripts/cargo-tests nextest run --release --locked --test docs
+	UPDATE_DOCS=1 scripts/cargo-tests test --release --locked --test docs
 
 .PHONY: hot-functions
 hot-functions: setup build ## regenerate src/hot-functions.txt, by which the linker orders the code; needs valgrind

@@ -13,7 +13,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "scripts"))
 from debian_archive import Archive
-from harness import alone, cache_dir
+from harness import alone, cache_dir, skip_if_optional
 
 SERIES = "8.0"
 DEBIAN_RELEASE = "trixie"
@@ -26,6 +26,7 @@ def redis_source() -> Path:
     tree = cache_dir() / f"redis-{SERIES}"
     with alone("redis-source"):
         if not (tree / ".complete").exists():
+            skip_if_optional("Redis's source")
             fetch(tree)
     return tree
 
@@ -49,4 +50,4 @@ def fetch(tree: Path) -> None:
 
 
 if __name__ == "__main__":
-    print(redis_source())
+    redis_source()

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from debian_archive import Archive, output_of
-from harness import alone, cache_dir
+from harness import alone, cache_dir, skip_if_optional
 
 
 class Unavailable(Exception):
@@ -74,6 +74,7 @@ def program(peer: str, name: str | None = None) -> Path:
         return Path(found)
     with alone(f"peer-{peer}"):
         if not (prefix / ".complete").exists():
+            skip_if_optional(f"the peer {peer}")
             shutil.rmtree(prefix, ignore_errors=True)
             install(peer, prefix)
             (prefix / ".complete").touch()

@@ -1,22 +1,33 @@
-"""Sets up the queue, measures each test, and prints the summary. The fixtures for servers are in `system/conftest.py`."""
+"""Chooses the quick suite, sets up the queue, measures each test, and prints the summary. The fixtures for servers are in `system/conftest.py`."""
 
 import json
 import os
+import shutil
 import tempfile
 import time
+from collections import defaultdict
 from pathlib import Path
 
 import pytest
-from harness import alone
+from cases import SEED
+from harness import CannotRun, alone, skip_if_optional
 from programs import run_program
-from scheduling import Controller, Worker, read_times, write_times
+from scheduling import UNKNOWN_TIMES, Controller, Worker, read_times, write_times
 
 CPU_BEFORE_S = pytest.StashKey[float]()
 SUMMARY = pytest.StashKey[list]()
+# A case in system/ belongs to the quick suite if times.txt records no more than this.
+QUICK_WALL_S, QUICK_CPU_S = 5, 1
+# Programs that quick cases use, but `make test` does not install.
+OPTIONAL_TOOLS = ("git", "node", "openssl", "promtool", "redis-benchmark", "redis-cli", "redis-server", "strace")
 
 
 def pytest_addoption(parser):
     parser.addoption("--record-times", action="store_true", help="write the times of this run to tests/times.txt")
+
+
+def pytest_report_header():
+    return f"seed of the fault rounds: KVORUM_SEED={SEED}"
 
 
 def pytest_configure(config):
@@ -29,18 +40,39 @@ def pytest_configure(config):
     config.pluginmanager.register(Report(config))
 
 
+def is_quick(item, times):
+    wall_s, cpu_s = times.get(item.nodeid, UNKNOWN_TIMES)
+    is_plain = not any(map(item.get_closest_marker, ("root", "slow", "quiet", "required_in_ci")))
+    return item.nodeid.startswith("system/") and is_plain and wall_s <= QUICK_WALL_S and cpu_s <= QUICK_CPU_S
+
+
 @pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(config, items):
-    collected = list(items)
-    result = yield
-    # Otherwise the tests that `-k` selects would run on the server of an earlier build.
-    if config.option.keyword:
-        items[:0] = [item for item in collected if item.name == "test_server_compiles" and item not in items]
+def pytest_collection_modifyitems(items):
+    collected, times = list(items), read_times()
     for item in items:
-        # In a run of selected tests, the first of these waits for the compiler.
-        if "rust_tests" in item.fixturenames:
-            item.add_marker(pytest.mark.timeout(5400), append=False)
+        if is_quick(item, times):
+            item.add_marker("quick")
+    result = yield
+    if using_rust_tests := [item for item in items if "rust_tests" in item.fixturenames]:
+        # The queue orders these cases and the compiler's lints after this build, in whichever suite.
+        items[:0] = [item for item in collected if item.name == "test_rust_tests_compile" and item not in items]
+    for item in using_rust_tests:
+        # Without the queue, the first of these waits for the compiler.
+        item.add_marker(pytest.mark.timeout(5400), append=False)
     return result
+
+
+def skipping_what_cannot_run():
+    """Wraps a phase of a case."""
+    try:
+        try:
+            return (yield)
+        except FileNotFoundError as error:
+            if error.filename in OPTIONAL_TOOLS and not shutil.which(error.filename):
+                skip_if_optional(error.filename)
+            raise
+    except CannotRun as cause:
+        pytest.skip(cause.reason)
 
 
 def cpu_s():
@@ -48,9 +80,15 @@ def cpu_s():
     return sum(os.times()[:4])
 
 
-@pytest.hookimpl(tryfirst=True)
+@pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item):
     item.stash[CPU_BEFORE_S] = cpu_s()
+    return (yield from skipping_what_cannot_run())
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call():
+    return (yield from skipping_what_cannot_run())
 
 
 @pytest.hookimpl(wrapper=True)
@@ -75,6 +113,7 @@ class Report:
         self.ended = set()
         self.not_passed = set()
         self.lines = []
+        self.skipped = defaultdict(list)
 
     def pytest_runtest_logreport(self, report):
         wall_s, _ = self.times.get(report.nodeid, (0, 0))
@@ -82,6 +121,8 @@ class Report:
         self.lines += getattr(report, "summary", [])
         if not report.passed and not hasattr(report, "wasxfail"):
             self.not_passed.add(report.nodeid)
+            if report.skipped:
+                self.skipped[report.longrepr[2].removeprefix("Skipped: ")].append(report.nodeid)
         if report.when == "teardown" or report.failed:
             self.ended.add(report.nodeid)
         if report.failed:
@@ -97,11 +138,19 @@ class Report:
                 terminalreporter.line(f"{wall_s:5.0f} s, CPU {cpu_s:5.0f} s  {name}")
             total_cpu_s = sum(cpu_s for _, cpu_s in self.times.values())
             terminalreporter.line(f"{time.monotonic() - self.begun:5.0f} s, CPU {total_cpu_s:5.0f} s  the whole run")
+        if self.skipped:
+            terminalreporter.section("skipped")
+        for reason, cases in sorted(self.skipped.items()):
+            names = cases if len(cases) <= 3 else {case.partition("::")[0] for case in cases}
+            terminalreporter.line(f"{len(cases):4} x {reason}\n       {', '.join(sorted(names))}")
+        if self.config.option.markexpr == "quick":
+            terminalreporter.line("\nThis was the quick suite. `make test-rest` runs the lints and the longer system tests.")
 
     def pytest_sessionfinish(self, session):
         if self.config.option.record_times:
             option, recorded = self.config.option, read_times()
-            ran_all = not option.keyword and self.config.args == ["tests"] and len(self.ended) >= session.testscollected
+            chose_all = not option.keyword and option.markexpr in ("", "not slow") and self.config.args == ["tests"]
+            ran_all = chose_all and len(self.ended) >= session.testscollected
             kept = {name: times for name, times in recorded.items() if name in self.times or not ran_all}
             write_times(kept | {name: self.times[name] for name in self.ended - self.not_passed})
 
@@ -114,7 +163,7 @@ def summary(request):
 
 @pytest.fixture
 def rust_tests(request, tmp_path_factory):
-    """Builds the Rust tests and the differential client, once for each run. Returns nextest's list of the binaries."""
+    """Builds the Rust tests and the differential client, once for each run. Returns the test binaries by name."""
     shared = tmp_path_factory.getbasetemp()
     shared = shared.parent if hasattr(request.config, "workerinput") else shared
     listing, begun = shared / "rust-tests.json", shared / "rust-tests-begun"
@@ -124,10 +173,5 @@ def rust_tests(request, tmp_path_factory):
             run_program("scripts/build-tests", listing, low_priority=True)
     if not listing.exists():
         pytest.fail("the Rust tests did not compile", pytrace=False)
-    return listing
-
-
-@pytest.fixture
-def rust_test_binary(rust_tests):
-    """`rust_test_binary(name)` is the path of the program that was built from `tests/NAME.rs`."""
-    return lambda name: json.loads(rust_tests.read_text())["rust-binaries"][f"kvorum::{name}"]["binary-path"]
+    messages = map(json.loads, listing.read_text().splitlines())
+    return {it["target"]["name"]: it["executable"] for it in messages if it.get("profile", {}).get("test")}

@@ -13,7 +13,7 @@ import pytest
 from xdist.scheduler import LoadScheduling
 
 TIMES = Path(__file__).with_name("times.txt")
-TIMES_HEADER = "# Wall seconds, CPU seconds and name of each test. `make test ARGS=--record-times` updates this file.\n"
+TIMES_HEADER = "# Wall seconds, CPU seconds and name of each test. `make test-all ARGS=--record-times` updates this file.\n"
 # Wall and CPU seconds that are assumed for a test without a record.
 UNKNOWN_TIMES = (20.0, 10.0)
 # Tests start until they keep this share of the cores busy. The loads recorded on a saturated machine add up to 1, so
@@ -58,7 +58,7 @@ class Job(NamedTuple):
             0.0 if item.get_closest_marker("low_priority") else max(cpu_s, 0.01),
             bool(item.get_closest_marker("quiet")),
             builds and builds.args[0],
-            (needs.args if needs else ("server", "client_libraries")) + (("rust_tests",) if uses_rust_tests else ()),
+            (needs.args if needs else ("client_libraries",)) + (("rust_tests",) if uses_rust_tests else ()),
         )
 
     @property
@@ -147,11 +147,6 @@ class Queue(LoadScheduling):
             self.schedule()
         return job and job.name
 
-    def pytest_runtest_logreport(self, report):
-        # The remaining tests would run on the binary of an earlier build.
-        if report.failed and any(job.name == report.nodeid and job.builds == "server" for job in self.running.values()):
-            self.waiting.clear()
-
 
 class Controller:
     """The plugin for the process that starts the workers."""
@@ -163,9 +158,7 @@ class Controller:
         node.workerinput["jobs_path"] = str(self.jobs_path)
 
     def pytest_xdist_make_scheduler(self, config, log):
-        queue = Queue(config, log, self.jobs_path)
-        config.pluginmanager.register(queue)
-        return queue
+        return Queue(config, log, self.jobs_path)
 
 
 class Worker:

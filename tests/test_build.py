@@ -1,7 +1,4 @@
-"""The builds, the lints and the Rust tests, as entries of the queue.
-
-cargo locks its build directory, so the lints wait for the server. The Rust tests have a directory of their own.
-"""
+"""The Rust tests, the lints and the installation of client libraries, as entries of the queue."""
 
 import re
 import sys
@@ -16,23 +13,16 @@ import libraries
 
 # At low priority, a command may get little of the CPU for most of a run.
 pytestmark = pytest.mark.timeout(5400)
-# The Rust tests that compute much and wait for nothing.
-COMPUTING = (
-    "(test(/^(storage|types|cluster::metadata::ring|shard::slots::model)::/) - test(/^storage::rows::/))"
-    " | binary(engine_conformance) | binary(faults) | binary(walks)"
-)
-
-
-@pytest.mark.builds("server")
-@pytest.mark.needs
-def test_server_compiles():
-    run_program("make", "build")
+# The Rust test binaries; `kvorum` is that of the library.
+TIMED = ("kvorum", "raft_group", "raft_log", "shard")
+# These wait for nothing, so they can run at low priority.
+COMPUTING = ("balance", "differential", "docs", "engine_conformance", "faults", "golden", "settings", "tidy", "walks")
 
 
 @pytest.mark.builds("client_libraries")
 @pytest.mark.needs
 def test_client_libraries_install():
-    """Beside the build, so that no test spends its time limit on a download."""
+    """Before the other tests, so that none spends its time limit on a download."""
     clients, programs = cache_dir() / "clients", cache_dir() / "programs"
     libraries.install_python(clients / "python")
     libraries.install_python(clients / "embedding", libraries.EMBEDDING_PACKAGES)
@@ -43,20 +33,24 @@ def test_client_libraries_install():
     assert (libraries.install_node(programs / "node", libraries.NODE_PROGRAMS) / "bullmq").is_dir()
 
 
+@pytest.mark.quick
 @pytest.mark.builds("rust_tests")
 @pytest.mark.needs
 @pytest.mark.low_priority
-def test_rust_tests_compile(rust_test_binary):
-    assert rust_test_binary("golden")
+def test_rust_tests_compile(rust_tests):
+    assert set(rust_tests) == {*TIMED, *COMPUTING}, "add a new test binary to TIMED or COMPUTING"
 
 
+@pytest.mark.quick
 @pytest.mark.needs
-@pytest.mark.parametrize("part", ["timed", pytest.param("computing", marks=pytest.mark.low_priority)])
-def test_rust_tests_pass(rust_tests, summary, part):
-    chosen = COMPUTING if part == "computing" else f"not ({COMPUTING})"
-    # Given the binaries, nextest does not wait for cargo's lock.
-    output = run_program("cargo", "nextest", "run", "--binaries-metadata", rust_tests, "-E", chosen, low_priority=part == "computing")
-    summary += [f"Rust tests, {part}: {line}" for line in re.findall(r"Summary \[.*\] (.*?)(?:, \d+ skipped)?$", output, re.MULTILINE)]
+@pytest.mark.parametrize("binary", [*TIMED, *(pytest.param(it, marks=pytest.mark.low_priority) for it in COMPUTING)])
+def test_rust_tests_pass(rust_tests, summary, binary):
+    """Runs a binary as `cargo test` does, with all its tests in one process, but without waiting for cargo's lock."""
+    output = run_program(rust_tests[binary], limit_s=1800, low_priority=binary in COMPUTING)
+    passed = int(re.findall(r"test result: ok\. (\d+) passed", output)[-1])
+    assert passed > 0
+    summary.append(f"{passed:4} Rust tests pass in {binary}")
+    summary += [f"     ignored {name}: {why}" for name, why in re.findall(r"(?m)^test (\S+) \.\.\. ignored, (.*)", output)]
 
 
 @pytest.mark.low_priority
@@ -68,6 +62,7 @@ def test_lint(target, summary):
 
 
 @pytest.mark.low_priority
-@pytest.mark.needs("server")
+@pytest.mark.needs("rust_tests")
 def test_lint_with_the_compiler():
+    """Waits for the build of the Rust tests, because cargo locks its build directory."""
     run_program("make", "--keep-going", "lint-clippy", "lint-rustdoc", "lint-fuzz", low_priority=True)

@@ -6,7 +6,7 @@ import subprocess
 import venv
 from pathlib import Path
 
-from harness import alone
+from harness import alone, skip_if_optional
 
 PYTHON_PACKAGES = {"redis": "8.1.0"}
 EMBEDDING_PACKAGES = {"huggingface_hub": "2.8.0", "onnxruntime": "1.32.0", "redis": "8.1.0", "tokenizers": "1.0.1"}
@@ -41,6 +41,7 @@ def install_python(place: Path, packages: dict = PYTHON_PACKAGES) -> str:
     stamp, python = place / ".installed", str(place / "bin" / "python")
     with alone("clients"):
         if not stamp.exists() or stamp.read_text() != wanted:
+            skip_if_optional("client libraries")
             venv.create(place, with_pip=True, clear=True)
             subprocess.run([python, "-m", "pip", "install", "--quiet", *wanted.split()], check=True)
             stamp.write_text(wanted)
@@ -53,6 +54,7 @@ def install_node(place: Path, packages: dict = NODE_PACKAGES) -> Path:
     stamp = place / ".installed"
     with alone("clients"):
         if not stamp.exists() or stamp.read_text() != wanted:
+            skip_if_optional("client libraries")
             place.mkdir(parents=True, exist_ok=True)
             (place / "package.json").write_text(wanted)
             quiet = ["--no-package-lock", "--no-audit", "--no-fund", "--loglevel=error"]

@@ -8,7 +8,7 @@ import sys
 from contextlib import ExitStack
 
 import pytest
-from cases import SEED
+from cases import FIXED_SEED as SEED
 from comparison import Comparison
 from differences import RULES
 from generator import Generator

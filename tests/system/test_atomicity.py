@@ -17,7 +17,7 @@ from atomicity.queues import Sleepers
 from atomicity.registers import PlainRegisters, Registers
 from atomicity.rounds import FAULTS, Plan, Round, all_workloads, finish, plan
 from atomicity.stage import SETTINGS, SHARDS, Stage, check_no_panic, wait_unlocked
-from cases import SEED, WIDE_DELAY_MS, WIDE_NODES, seed_of
+from cases import FIXED_SEED, SEED, WIDE_DELAY_MS, WIDE_NODES, seed_of
 from harness import ENGINES, Violation
 
 pytestmark = pytest.mark.required_in_ci
@@ -111,7 +111,7 @@ def test_unordered_pipelines_show_a_cycle(stage):
     nodes[0].call("CONFIG", "SET", "ordered-pipelines", "no")
     with pytest.raises(Violation, match="sent on its connection before"):
         for number in range(ROUNDS_TO_FIND):
-            with Load(nodes, [Appends(f"round-{number}")], SEED + number) as load:
+            with Load(nodes, [Appends(f"round-{number}")], FIXED_SEED + number) as load:
                 load.wait_for_successes(20)
             load.finish()
 
@@ -119,7 +119,7 @@ def test_unordered_pipelines_show_a_cycle(stage):
 def test_split_commands_show_a_mixture(stage):
     nodes = stage("hash").nodes
     nodes[0].call("CONFIG", "SET", "multi-key-commands", "split")
-    with pytest.raises(Violation, match="mixture"), Load(nodes, [PlainRegisters("split")], SEED) as load:
+    with pytest.raises(Violation, match="mixture"), Load(nodes, [PlainRegisters("split")], FIXED_SEED) as load:
         deadline = time.monotonic() + 30
         while time.monotonic() < deadline:
             load.wait_for_successes(10)
@@ -130,8 +130,8 @@ def test_planted_defect_is_found(stage, defect):
     cluster, (faults, kinds) = stage("hash", defect), PLANTED[defect]
     with pytest.raises(Violation) as found:
         for number in range(ROUNDS_TO_FIND):
-            played = Round(cluster, Plan(SEED + number, faults[number % len(faults)], "hash", "lease"))
+            played = Round(cluster, Plan(FIXED_SEED + number, faults[number % len(faults)], "hash", "lease"))
             workloads = [kind(f"round-{number}-{index}") for index, kind in enumerate(kinds)]
-            played.load = Load(cluster.nodes, workloads, SEED + number)
+            played.load = Load(cluster.nodes, workloads, FIXED_SEED + number)
             print(played.play())
     print(found.value)

@@ -18,11 +18,11 @@ from atomicity.load import Load, Workload
 from atomicity.rounds import FAULTS, Plan, Round
 from atomicity.stage import Stage
 from backups import Archive, backup_status, kvorum, wait_for_full_backup
+from cases import SEED
 from harness import ENGINES, Disconnected, ReplyError, Violation, wait_until
 
 IS_LONG = "KVORUM_MARKS" in os.environ
 MARKS = int(os.environ.get("KVORUM_MARKS", 4))
-SEED = int(os.environ.get("KVORUM_SEED", 0))
 MARKS_OF_A_ROUND = 2
 # Migrations go on for a while, so they also meet the fault of the next round.
 ORDER = [it for fault in ("kill", *(it for it in FAULTS if it not in ("kill", "migrate"))) for it in ("migrate", fault)]

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from cases import SEED, WIDE, seed_of
+from cases import FIXED_SEED, WIDE, seed_of
 from harness import ENGINES
 from programs import run_program
 
@@ -13,13 +13,13 @@ pytestmark = pytest.mark.usefixtures("rust_tests")
 
 @pytest.mark.parametrize("peer", ["redis8", "valkey"])
 def test_standalone_replies_match(peer):
-    run_program(RUN, "--peer", peer, "--commands", 100_000, "--seed", 804910919119 + SEED)
+    run_program(RUN, "--peer", peer, "--commands", 100_000, "--seed", 804910919119 + FIXED_SEED)
 
 
 # An election makes replies differ.
 @pytest.mark.quiet
 @pytest.mark.timeout(1800)
 def test_replies_of_six_nodes_match():
-    seed = seed_of("differential")
+    seed = seed_of("differential", FIXED_SEED)
     engine = Random(seed).choice(ENGINES)
     run_program(RUN, "--cluster", *WIDE, "--peer", "redis8", "--engines", engine, "--commands", 5000, "--seed", seed)

@@ -1,4 +1,4 @@
-"""`make test` plays every kind of fault and every fail point."""
+"""CI plays every kind of fault and every fail point."""
 
 import re
 import sys

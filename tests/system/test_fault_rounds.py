@@ -1,10 +1,10 @@
 """One round of `tests/faults/run` for each kind of fault, and the tests of clocks and failover.
 
-A round draws its engine and read policy from its seed. KVORUM_SEED is added to every seed.
+A round draws its engine and read policy from its seed. KVORUM_SEED, or else a hash of the source, is added to every seed.
 """
 
 import pytest
-from cases import WIDE, seed_of, tables_of
+from cases import FIXED_SEED, SEED, WIDE, seed_of, tables_of
 from programs import run_program
 
 pytestmark = pytest.mark.required_in_ci
@@ -15,7 +15,8 @@ AGAINST_THE_LEASE = ("isolate", "one_way")
 
 
 def play(case, fault, *options):
-    run_program(RUN, "--faults", fault, "--seed", seed_of(f"{case} {fault}"), "--rounds", 1, "--think-ms", 25, *options)
+    seed = seed_of(f"{case} {fault}", FIXED_SEED if "--planted" in options else SEED)
+    run_program(RUN, "--faults", fault, "--seed", seed, "--rounds", 1, "--think-ms", 25, *options)
 
 
 def play_with_lease(fault, *options):
@@ -24,9 +25,10 @@ def play_with_lease(fault, *options):
 
 # These fill the cluster as fast as it can write. Without enough CPU, the writes that probe for outages time out meanwhile.
 FILLING = dict.fromkeys(("near_memory", "near_disk"), pytest.mark.quiet)
+MARKS = FILLING | {"kill": pytest.mark.quick}
 
 
-@pytest.mark.parametrize("fault", [pytest.param(it, marks=FILLING.get(it, ())) for it in tables_of(RUN).KINDS])
+@pytest.mark.parametrize("fault", [pytest.param(it, marks=MARKS.get(it, ())) for it in tables_of(RUN).KINDS])
 def test_round(fault):
     play("round", fault)
 

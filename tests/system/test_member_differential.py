@@ -4,7 +4,7 @@ import re
 from contextlib import ExitStack
 from random import Random
 
-from cases import seed_of
+from cases import FIXED_SEED, seed_of
 from harness import HOST, Client, ReplyError, free_port, wait_until
 
 KEYS = [f"{{{tag}}}{number}" for tag in "abcdef" for number in (1, 2)]
@@ -47,7 +47,7 @@ def test_member_ports_answer_as_redis_cluster_does(cluster, server):
     for peer in peers[1:]:
         peer.call("CLUSTER", "MEET", HOST, peers[0].port, peers[0].settings["cluster-port"])
     wait_until("Redis Cluster is up", lambda: all(b"cluster_state:ok" in it.call("CLUSTER", "INFO") for it in peers))
-    chance, sides = Random(seed_of("member ports")), [ours, [peer.port for peer in peers]]
+    chance, sides = Random(seed_of("member ports", FIXED_SEED)), [ours, [peer.port for peer in peers]]
     with ExitStack() as stack:
         clients = {port: stack.enter_context(Client(port)) for ports in sides for port in ports}
         for _ in range(1000):

@@ -40,6 +40,7 @@ def run_queue(tmp_path):
     (tests := tmp_path / "tests").mkdir()
     for name in ("pytest.ini", "conftest.py", "programs.py", "scheduling.py"):
         shutil.copy(ROOT / "tests" / name, tests)
+    (tests / "faults").symlink_to(ROOT / "tests/faults")
     (tmp_path / "scripts").symlink_to(ROOT / "scripts")
     write_times({"test_sample.py::test_gone": (1, 1)}, tests / "times.txt")
 
@@ -60,7 +61,7 @@ def test_crashes(): os._exit(1)
 def test_skips(): pytest.skip("no disk")
 @pytest.mark.xfail(reason="known bug")
 def test_fails_as_expected(): assert False
-@pytest.mark.builds("server")
+@pytest.mark.builds("client_libraries")
 @pytest.mark.needs
 def test_builds(): pathlib.Path("built").write_text("a note from the build")
 """)
@@ -70,14 +71,3 @@ def test_builds(): pathlib.Path("built").write_text("a note from the build")
         assert words in output
     recorded = {name.split("::")[1] for name in read_times(tmp_path / "tests/times.txt")}
     assert recorded == {"test_passes", "test_builds", "test_fails_as_expected"}
-
-
-def test_nothing_runs_on_an_old_server(run_queue):
-    status, output = run_queue("""
-def test_passes(): pass
-@pytest.mark.builds("server")
-@pytest.mark.needs
-def test_builds(): assert False
-""")
-    assert status == 1
-    assert "= 1 failed in" in output

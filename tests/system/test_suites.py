@@ -1,0 +1,54 @@
+"""CI's make targets together run every case that is not marked `slow`, and the quick suite says what it lacks."""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+
+import pytest
+from cases import source_seed
+from harness import ROOT
+from programs import run_program
+
+
+def collected(*arguments):
+    output = run_program(sys.executable, "-m", "pytest", "--collect-only", "--quiet", *arguments)
+    return {line for line in output.splitlines() if "::" in line}
+
+
+def test_ci_runs_every_case_but_the_slow_ones():
+    suites = []
+    for target in re.findall(r"(?m)^make (test\S*)", (ROOT / ".ci/run").read_text()):
+        (arguments,) = re.findall(r"pytest --numprocesses \d+ (.*)", run_program("make", "--dry-run", target))
+        suites.append(collected(*shlex.split(arguments)))
+    quick, rest = suites
+    assert quick | rest == collected("tests", "-m", "not slow")
+    assert quick & rest == {"test_build.py::test_rust_tests_compile"}
+    assert {"test_build.py::test_rust_tests_pass[kvorum]", "system/test_fault_rounds.py::test_round[kill]"} <= quick
+    assert "test_build.py::test_lint_with_the_compiler" in rest
+
+
+@pytest.mark.parametrize(("skip_missing", "verdict"), [("yes", "1 failed, 2 skipped"), ("no", "3 failed")])
+def test_a_missing_tool_is_a_skip_only_if_make_allows_it(tmp_path, skip_missing, verdict):
+    (tmp_path / "test_tools.py").write_text("""
+import harness, subprocess
+def test_started(): subprocess.run(["redis-cli", "--version"])
+def test_required(): harness.require("redis-cli")
+def test_other_file(): open("absent")
+""")
+    shutil.copy(ROOT / "tests/conftest.py", tmp_path)
+    command = [sys.executable, "-m", "pytest", "-c", ROOT / "tests/pytest.ini", "--rootdir=.", "--confcutdir=.", "."]
+    environment = os.environ | {"KVORUM_SKIP_MISSING": skip_missing, "PATH": str(tmp_path)}
+    output = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True).stdout
+    assert verdict in output, output
+    assert ("2 x needs redis-cli" in output) == (skip_missing == "yes")
+
+
+@pytest.mark.quick
+def test_the_seed_follows_the_source_and_not_its_place(tmp_path):
+    for checkout, text in (("one", "same"), ("two", "same"), ("three", "changed")):
+        (tmp_path / checkout / "raft").mkdir(parents=True)
+        (tmp_path / checkout / "raft/mod.rs").write_text(text)
+    assert source_seed(tmp_path / "one") == source_seed(tmp_path / "two") != source_seed(tmp_path / "three")
