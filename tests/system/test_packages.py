@@ -13,6 +13,17 @@ import pytest
 from harness import ENGINES, ROOT, Server, cache_dir, kvorum_binary
 
 UNIT = ROOT / "configs/package/kvorum.service"
+DROP_IN = ROOT / "configs/package/redis-server.conf"
+# The directives of each package's redis-server.service that the drop-in's are merged with.
+REDIS_UNITS = {
+    "debian": [
+        "SystemCallFilter=@system-service",
+        "SystemCallFilter=~@privileged @resources",
+        "NoExecPaths=/",
+        "ExecPaths=/usr/bin/redis-server /usr/lib /lib",
+    ],
+    "redis": [],
+}
 
 
 def run(*command, **options):
@@ -75,9 +86,38 @@ def system_calls(names):
             yield name
 
 
+def redis_service(directory, package, with_drop_in=True):
+    """The words of each setting of a package's service, as systemd merges them."""
+    unit = directory / "merged.service"
+    (drop_ins := directory / "merged.service.d").mkdir(parents=True)
+    unit.write_text("\n".join(["[Service]", "Type=notify", "ExecStart=/usr/bin/redis-server", *REDIS_UNITS[package], ""]))
+    if with_drop_in:
+        shutil.copy(DROP_IN, drop_ins)
+    # At this log level it prints the unit. Its exit status also depends on whether the server is installed.
+    command, environment = ["systemd-analyze", "verify", "--man=no", unit], os.environ | {"SYSTEMD_LOG_LEVEL": "debug"}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=60)
+    settings = {}
+    for name, value in re.findall(r"(?m)^\s+([\w ]+): (.*)", done.stdout):
+        settings.setdefault(name, []).extend(value.split())
+    assert settings.get("Unit Load State") == ["loaded"], done.stderr[-2000:]
+    return settings
+
+
+@pytest.mark.parametrize("package", REDIS_UNITS)
+def test_the_drop_in_runs_kvorum_with_debians_filter(tmp_path, package):
+    need("systemd-analyze")
+    debian, merged = redis_service(tmp_path / "before", "debian", with_drop_in=False), redis_service(tmp_path / "after", package)
+    assert merged["Command Line"][:3] == ["/usr/bin/kvorum", "server", "/etc/redis/redis.conf"]
+    assert "/usr/bin/kvorum" in merged["ExecPaths"]
+    assert "NoExecPaths" not in merged or "/usr/lib" in merged["ExecPaths"]
+    assert {call for call in merged["SystemCallFilter"] if "chown" not in call} == {*debian["SystemCallFilter"], "mincore"}
+    assert merged["SystemCallErrorNumber"] == ["EPERM"]
+
+
 def test_the_unit_allows_what_the_server_does(tmp_path):
     need("systemd-analyze", "strace")
     allowed = set(system_calls(re.search(r"(?m)^SystemCallFilter=(.*)", UNIT.read_text())[1].split()))
+    allowed_by_drop_in = set(redis_service(tmp_path / "unit", "redis")["SystemCallFilter"])
     for engine in ENGINES:
         trace = tmp_path / f"{engine}.trace"
         node = Server("kvorum", tmp_path / engine, {"backup-url": f"file://{tmp_path}/{engine}-backup"}, engine)
@@ -96,6 +136,7 @@ def test_the_unit_allows_what_the_server_does(tmp_path):
         used = set(re.findall(r"(?m)^\d+ +(\w+)\(", calls))
         assert "fdatasync" in used
         assert used - allowed == set()
+        assert used - allowed_by_drop_in == set()
         assert not re.search(r"PROT_WRITE\|PROT_EXEC|mprotect\(.*PROT_EXEC", calls), "MemoryDenyWriteExecute"
         assert set(re.findall(r"socket(?:pair)?\((\w+)", calls)) <= {"AF_INET", "AF_INET6", "AF_UNIX"}
 
