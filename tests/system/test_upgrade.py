@@ -39,9 +39,13 @@ VALUES = [
     )
 ]
 # Commands by the level that brought them.
-COMMANDS = {5: [("JSON.SET", "document", "$", "[1]"), ("BF.ADD", "filter", "item")]}
+COMMANDS = {
+    5: [("JSON.SET", "document", "$", "[1]"), ("BF.ADD", "filter", "item")],
+    6: [("FT.CREATE", "notes", "PREFIX", 1, "note:", "SCHEMA", "text", "TEXT")],
+}
 # The first level with JSON, Bloom filters, transactions across shards and backups.
 TRANSACTIONS_LEVEL = 5
+SEARCH_LEVEL = 6
 
 pytestmark = pytest.mark.slow
 
@@ -96,6 +100,18 @@ def digests_of_values(node):
         return [client.call("DEBUG", "DIGEST-VALUE", key) for _, key, *_ in VALUES]
 
 
+def index_products(node):
+    node.call("FT.CREATE", "products", "PREFIX", 1, "product:", "SCHEMA", "price", "NUMERIC")
+    for price in range(40):
+        node.call("HSET", f"product:{price}", "price", price)
+
+
+def check_search(node):
+    query = ("FT.SEARCH", "products", "@price:[10 29]", "NOCONTENT", "SORTBY", "price", "LIMIT", 0, 40)
+    found = wait_until("the index is built", lambda: node.call(*query))
+    assert found == [20, *(b"product:%d" % price for price in range(10, 30))]
+
+
 def newest_level(server, program):
     """A standalone server works at the newest level of its build."""
     node = server(start=False)
@@ -106,7 +122,7 @@ def newest_level(server, program):
 
 def test_node_by_node(tmp_path, cluster, server, engine, released):
     old_level, new_level = newest_level(server, released), newest_level(server, None)
-    has_transactions = old_level >= TRANSACTIONS_LEVEL
+    has_transactions, has_search = old_level >= TRANSACTIONS_LEVEL, old_level >= SEARCH_LEVEL
     archive, bank, documents = Archive(tmp_path), Bank("upgrade"), Documents("upgrade")
     # For each mark, how many numbers were acknowledged before it.
     marks = {}
@@ -122,6 +138,8 @@ def test_node_by_node(tmp_path, cluster, server, engine, released):
     with first.client() as client:
         for command in [("SELECT", 1), *VALUES, ("FUNCTION", "LOAD", LIBRARY), ("ACL", "SETUSER", "app", "on", ">secret")]:
             client.call(*command)
+    if has_search:
+        index_products(first)
     digests = digests_of_values(first)
     load = Load(made.nodes, [bank, documents], seed=1) if has_transactions else None
 
@@ -130,6 +148,8 @@ def test_node_by_node(tmp_path, cluster, server, engine, released):
         for node in made.nodes:
             wait_until("a script runs", lambda node=node: node.call("EVAL", ORDER_OF_PAIRS, 1, "orders"))
             node.call("BGREWRITEAOF")
+            if has_search:
+                check_search(node)
         time.sleep(1)
         if has_transactions:
             load.wait_for_successes(3)
@@ -199,6 +219,8 @@ def test_node_by_node(tmp_path, cluster, server, engine, released):
             bank.check(session)
             documents.check(session, count)
             assert digests_of_values(target) == digests, name
+            if has_search:
+                check_search(target)
     assert len(recorder.acknowledged) > 100, "there was no load"
     (histories := tmp_path / "histories").mkdir()
     check_all(made, recorder, terms, histories / "upgrade.jsonl")
