@@ -8,10 +8,12 @@ other's results, so the final digest alone would miss most differences. Therefor
 appends a hash of the reply or of the touched keys to a list, the *trace*. A test names the first entry that differs.
 
 The variant "shards" also has transactions across shards, and a backup archive with the state at each of its marks.
+The variant "search" has no random commands, but search indexes, `hash-tag-prefixes` and an encrypted archive.
 """
 
 import io
 import json
+import secrets
 import shutil
 import sys
 import tarfile
@@ -20,12 +22,16 @@ from pathlib import Path
 
 sys.path[:0] = [str(Path(__file__).resolve().parents[2] / folder) for folder in ("scripts", "tests/robustness")]
 import arguments
+import corpus_search
 from arguments import LIBRARY, PREFIXES, SCRIPTS, text
-from harness import ENGINES, ROOT, Disconnected, ReplyError, Server, free_port, info, wait_until
+from backups import backup_status, wait_for_full_backup
+from harness import ENGINES, ROOT, Cluster, Disconnected, ReplyError, Server, free_port, info, wait_until
 
 FIXTURES = ROOT / "tests/fixtures"
-# "mixed" and "shards" have a keyspace in each engine, and so log records that move values between engines.
-VARIANTS = (*ENGINES, "mixed", "shards")
+# The last three have a keyspace in each engine, and so log records that move values between engines.
+VARIANTS = (*ENGINES, "mixed", "shards", "search")
+# The key of an encrypted archive lies beside it.
+KEY_FILE = "archive.key"
 # Types by the prefix of their commands.
 EXTENSIONS = {"json": "json", "bf": "bloom"}
 TYPES = (*arguments.TYPES, *EXTENSIONS.values())
@@ -113,8 +119,10 @@ PROGRAMS = {
 def open_server(directory, variant):
     """A server with the corpus's settings, not yet started."""
     settings = dict(SETTINGS)
-    if variant == "shards":
+    if variant in ("shards", "search"):
         settings["shards"] = 4
+    if variant == "search":
+        settings["hash-tag-prefixes"] = corpus_search.TAG_PREFIXES
     if variant not in ENGINES:
         settings["config"] = directory.with_suffix(".toml")
         database = "database = 0\n" if variant == "mixed" else ""
@@ -131,6 +139,10 @@ def state(server):
         lists = client.pipeline([("LRANGE", key, 0, -1) for key in sorted(client.call("KEYS", "*"))])
         trace = [entry.decode(errors="replace") for entries in lists for entry in entries]
         return {"digest": text(client.call("DEBUG", "DIGEST")), "trace": trace}
+
+
+def search_state(server):
+    return state(server) | {"answers": corpus_search.answers(server)}
 
 
 class Requests(arguments.Requests):
@@ -354,31 +366,33 @@ def crash(server, fail_point, *request):
         server.process.wait()
 
 
+def mark(server, name):
+    wait_until("the mark is restorable", lambda: server.call("BACKUP", "MARK", name, timeout_s=60))
+
+
+def take_full_backup(server):
+    previous = backup_status(server)["last_full_id"]
+    server.call("BACKUP", "NOW")
+    wait_until("another full backup is complete", lambda: backup_status(server)["last_full_id"] != previous)
+
+
 def write_shards(directory):
     """Fills a data directory, and an archive beside it. Both end with one locked and one prepared transaction."""
     server, requests = open_server(directory, "shards"), Requests("corpus shards", free_port())
     (archive := directory.with_name("archive")).mkdir()
-    # With these limits only named marks are taken, and no open transaction is settled.
+    # With these limits only named marks are taken, and no transaction times out.
     server.settings |= {"backup-url": archive.as_uri(), "backup-mark-interval-ms": 60_000, "cross-shard-max-ms": 600_000}
     marks = {}
 
-    def full_backup_id():
-        status = server.call("BACKUP", "STATUS")
-        return int(status[status.index(b"last_full_id") + 1])
-
-    def mark(name):
-        wait_until("the mark is restorable", lambda: server.call("BACKUP", "MARK", name, timeout_s=60))
-
     with server, server.client(120) as client:
-        first_backup = wait_until("the first full backup is complete", full_backup_id)
+        wait_for_full_backup(server)
         client.call("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@read")
         writer = ShardWriter(client, requests)
         writer.rounds(1)
         writer.persist()
         marks["log"] = state(server)
-        mark("log")
-        client.call("BACKUP", "NOW")
-        wait_until("the second full backup is complete", lambda: full_backup_id() != first_backup)
+        mark(server, "log")
+        take_full_backup(server)
         client.call("DEBUG", "RELOAD")
         assert server.stop() == 0
     put_back = keep_shards(directory)
@@ -389,17 +403,22 @@ def write_shards(directory):
         client.call("SELECT", 0)
         writer.transactions()
         level, marks["image"] = info(client)["feature_level"], state(server)
-        mark("image")
+        mark(server, "image")
         script = "for _, key in ipairs(KEYS) do redis.call('set', key, 1) end"
         # Syncs the locks, which a transaction does not wait for otherwise.
         client.call("CONFIG", "SET", "appendfsync", "always")
         crash(server, "driver-tried", "EVAL", script, len(LOCKED), *LOCKED)
     with server, server.client(120) as client:
-        # One shard refuses to prepare, so the others abort what they have prepared.
-        assert str(client.pipeline([mset([LOCKED[0], *ACCOUNTS], 0)])[0]).startswith("TRYAGAIN")
+        # One shard refuses to prepare, so the others abort what they have prepared. The retry waits for the lock.
+        client.call(*mset([LOCKED[0], *ACCOUNTS[1:]], 0))
+        client.call("DEL", LOCKED[0])
+        client.call("CONFIG", "SET", "appendfsync", "always")
+        crash(server, "driver-tried", "EVAL", script, len(LOCKED), *LOCKED)
+    # Each of the next two runs has to end before the server settles the open transactions, which takes two seconds at most.
+    with server:
         crash(server, "driver-all-prepared", *mset(PREPARED, 1))
     with server, server.client(120) as client:
-        mark("unsettled")
+        mark(server, "unsettled")
         assert int(info(client)["cross_shard_locked_slots"]) == len(LOCKED + PREPARED)
     # The expected state is what the release settles on with its newest files, without a replay of the whole log.
     with open_server(shutil.copytree(directory, directory.with_name("settled")), "shards") as settled:
@@ -408,6 +427,30 @@ def write_shards(directory):
         assert marks["unsettled"]["trace"] == marks["image"]["trace"]
     put_back()
     return level, {**marks["unsettled"], "marks": marks}
+
+
+def write_search(directory):
+    """Fills a data directory, and an encrypted archive beside it. Definitions and documents change behind the snapshot."""
+    server, marks = open_server(directory, "search"), {}
+    (archive := directory.with_name("archive")).mkdir()
+    (key := directory.with_name(KEY_FILE)).write_text(secrets.token_hex(32))
+    server.settings |= {"backup-url": archive.as_uri(), "backup-mark-interval-ms": 60_000, "backup-encryption-key-file": key}
+    with server, server.client(120) as client:
+        wait_for_full_backup(server)
+        corpus_search.write_before_snapshot(client)
+        marks["log"] = search_state(server)
+        mark(server, "log")
+        take_full_backup(server)
+        client.call("DEBUG", "RELOAD")
+        assert server.stop() == 0
+    put_back = keep_shards(directory)
+    with server, server.client(120) as client:
+        corpus_search.write_after_snapshot(client)
+        level, marks["image"] = info(client)["feature_level"], search_state(server)
+        mark(server, "image")
+    put_back()
+    with Cluster(directory.with_name("cluster"), 1, 1, 1, corpus_search.NODE_SETTINGS) as cluster:
+        return level, {**marks["image"], "marks": marks, "slots": corpus_search.slots(cluster.nodes[0])}
 
 
 def pack(directory, expected, path):
@@ -421,6 +464,8 @@ def pack(directory, expected, path):
         archive.add(directory, "data", filter=anonymous)
         if "marks" in expected:
             archive.add(directory.with_name("archive"), "archive", filter=anonymous)
+        if (key := directory.with_name(KEY_FILE)).exists():
+            archive.add(key, KEY_FILE, filter=anonymous)
         member, content = tarfile.TarInfo("expected.json"), json.dumps(expected).encode()
         member.size = len(content)
         archive.addfile(member, io.BytesIO(content))
@@ -439,14 +484,15 @@ def unpack(path, directory):
 def replay(directory, variant):
     """The state to which the build under test replays an unpacked corpus."""
     with open_server(directory / "data", variant) as server:
-        return state(server)
+        return search_state(server) if variant == "search" else state(server)
 
 
 def main():
     for variant in sys.argv[1:] or VARIANTS:
         with tempfile.TemporaryDirectory(prefix="kvorum-corpus-") as work:
             written, replayed, packed = (Path(work) / name for name in ("written", "replayed", "corpus.tar.xz"))
-            level, expected = write_shards(written) if variant == "shards" else write(written, variant)
+            own_writer = {"shards": write_shards, "search": write_search}.get(variant)
+            level, expected = own_writer(written) if own_writer else write(written, variant)
             if (path := fixture(level, variant)).exists():
                 raise SystemExit(f"{path} exists; the corpus of a release is never replaced")
             pack(written, expected, packed)

@@ -2,12 +2,14 @@
 
 import pytest
 from backups import kvorum
-from corpus import ACCOUNTS, SETTINGS, VARIANTS, YEAR_9999_MS, fixture, open_server, replay, state, unpack
+from corpus import ACCOUNTS, KEY_FILE, SETTINGS, VARIANTS, YEAR_9999_MS, fixture, open_server, replay, search_state, state, unpack
+from corpus_search import NODE_SETTINGS, TAG_PREFIXES, slots
 from harness import ENGINES
 
 # The variants that each released level has.
-CORPORA = {4: (*ENGINES, "mixed"), 5: VARIANTS}
+CORPORA = {4: (*ENGINES, "mixed"), 5: (*ENGINES, "mixed", "shards"), 6: VARIANTS}
 ARCHIVED_LEVELS = [level for level, variants in CORPORA.items() if "shards" in variants]
+SEARCH_LEVELS = [level for level, variants in CORPORA.items() if "search" in variants]
 
 
 def assert_same_state(found, expected):
@@ -15,6 +17,7 @@ def assert_same_state(found, expected):
         assert ours == theirs, f"result {position} differs: a change of a command needs a new feature level"
     assert len(found["trace"]) == len(expected["trace"]), "the number of results differs"
     assert found["digest"] == expected["digest"], "the digest differs"
+    assert found.get("answers") == expected.get("answers"), "a reply differs"
 
 
 @pytest.mark.parametrize(("level", "variant"), [(level, variant) for level in CORPORA for variant in CORPORA[level]])
@@ -40,6 +43,35 @@ def test_restore_gives_the_released_state(tmp_path, server, level, mark, target_
 def test_a_released_archive_verifies(tmp_path, level):
     unpack(fixture(level, "shards"), tmp_path)
     assert "images match" in kvorum("backup", "verify", (tmp_path / "archive").as_uri(), "--replay", "--work-dir", tmp_path)
+
+
+@pytest.mark.parametrize(("mark", "target_engine"), [("log", "btree"), ("image", "hash")])
+@pytest.mark.parametrize("level", SEARCH_LEVELS)
+def test_an_encrypted_archive_restores_only_with_its_key(tmp_path, server, level, mark, target_engine):
+    expected = unpack(fixture(level, "search"), tmp_path)
+    target = server(SETTINGS | {"shards": 3, "hash-tag-prefixes": TAG_PREFIXES}, target_engine)
+    archive, key = ((tmp_path / "archive").as_uri(), "--work-dir", tmp_path), ("--encryption-key-file", tmp_path / KEY_FILE)
+    restore = ("restore", *archive, "--mark", mark, "--node", target.address)
+    assert "is encrypted" in kvorum(*restore, code=1)
+    kvorum(*restore, *key)
+    assert_same_state(search_state(target), expected["marks"][mark])
+    assert "images match" in kvorum("backup", "verify", *archive, "--replay", *key)
+
+
+@pytest.mark.parametrize("level", SEARCH_LEVELS)
+def test_a_released_directory_needs_its_prefix_rules(tmp_path, level):
+    unpack(fixture(level, "search"), tmp_path)
+    node = open_server(tmp_path / "data", "search")
+    del node.settings["hash-tag-prefixes"]
+    with pytest.raises(RuntimeError) as refusal, node:
+        pass
+    assert f'were stored with "{TAG_PREFIXES}"' in str(refusal.value)
+
+
+@pytest.mark.parametrize("level", SEARCH_LEVELS)
+def test_prefix_rules_give_the_released_slots(tmp_path, cluster, level):
+    node = cluster(nodes=1, replicas=1, settings=NODE_SETTINGS).nodes[0]
+    assert slots(node) == unpack(fixture(level, "search"), tmp_path)["slots"]
 
 
 def test_a_replay_that_differs_is_noticed(tmp_path):
