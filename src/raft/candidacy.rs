@@ -17,6 +17,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use super::election_timer::ElectionTimer;
 use super::peers::Member;
 use super::types::{Entry, EntryPayload, Membership, StoredMembership};
 
@@ -24,30 +25,12 @@ fn index_of(stored: &StoredMembership) -> u64 {
     stored.log_id().map_or(0, |id| id.index)
 }
 
-/// The conditions of openraft's election timer, which has a single switch.
-pub(super) struct Candidacy {
-    is_allowed: bool,
-    is_quiescent: bool,
-    /// The index of a membership that has this replica as its only voter and may be outdated.
-    alone_at: Option<u64>,
-}
-
-impl Candidacy {
-    pub(super) fn new(is_allowed: bool) -> Self {
-        Self { is_allowed, is_quiescent: false, alone_at: None }
-    }
-
-    fn timer_runs(&self) -> bool {
-        self.is_allowed && !self.is_quiescent
-    }
-}
-
 impl Member {
-    fn change_candidacy(&self, change: impl FnOnce(&mut Candidacy)) {
-        let mut candidacy = self.candidacy.lock();
-        let timer_ran = candidacy.timer_runs();
-        change(&mut candidacy);
-        if candidacy.timer_runs() != timer_ran {
+    fn change_candidacy(&self, change: impl FnOnce(&mut ElectionTimer)) {
+        let mut timer = self.election_timer.lock();
+        let timer_ran = timer.runs();
+        change(&mut timer);
+        if timer.runs() != timer_ran {
             self.raft.runtime_config().elect(!timer_ran);
         }
     }
@@ -106,7 +89,7 @@ impl Member {
             let Some(member) = member.upgrade().filter(|member| member.may_lack_memberships()) else { return };
             let index = member.raft.with_raft_state(|state| index_of(state.membership_state.effective()));
             let Ok(index) = index.await else { return };
-            member.candidacy.lock().alone_at.take_if(|alone_at| index > *alone_at);
+            member.election_timer.lock().alone_at.take_if(|alone_at| index > *alone_at);
             member.allow_elections();
         }
     }

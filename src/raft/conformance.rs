@@ -65,7 +65,7 @@ impl StoreBuilder<TypeConfig, GroupLog, Adapter, Guard> for Builder {
         let group = log.group(ShardId(1)).expect("nobody else has it");
         let snapshots = dir.path().join("snapshots");
         std::fs::create_dir(&snapshots).expect("a new directory");
-        let adapter = Adapter::new(Box::new(Counter::default()), snapshots, None, None);
+        let adapter = Adapter::new(Box::new(Counter::default()), group.clone(), snapshots, None, None);
         Ok(((dir, log), group, adapter))
     }
 }

@@ -151,7 +151,7 @@ impl Group {
             None => None,
         };
         let (alive, machine_gone) = tokio::sync::mpsc::channel(1);
-        let adapter = Adapter::new(Box::new(machine), dir.clone(), current, Some(alive));
+        let adapter = Adapter::new(Box::new(machine), log.clone(), dir.clone(), current, Some(alive));
         let (gate, failure) = (Arc::clone(&adapter.gate), Arc::clone(&adapter.failure));
         let may_elect = votes.as_ref().is_some_and(|votes| votes.silence().is_none() && !votes.may_lack_memberships());
         let config = config(id, timing, cluster.as_ref(), may_elect).validate();
@@ -377,15 +377,8 @@ impl Group {
     /// Waits until the group ends by itself, and tells why: an error of the log or of the state
     /// machine.
     pub async fn wait_stopped(&self) -> GroupError {
-        loop {
-            let changed = self.gate.changed.notified();
-            tokio::pin!(changed);
-            changed.as_mut().enable();
-            if self.gate.stopped.load(Acquire) {
-                return self.stop_reason();
-            }
-            changed.await;
-        }
+        self.gate.wait_stopped().await;
+        self.stop_reason()
     }
 
     /// Looks at the error of the state machine with which the group has ended, if it was that.
@@ -583,7 +576,7 @@ impl Group {
         if let Some(member) = self.member() {
             Registry::of(&member.bus).remove(member);
         }
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::error!(group = self.id.0, %error, "the raft core panicked");
         }
         self.gate.stopped.store(true, Release);

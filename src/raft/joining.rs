@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::candidacy::Candidacy;
+use super::election_timer::ElectionTimer;
 use super::errors::GroupError;
 use super::group::Group;
 use super::peers::{Member, Registry};
@@ -21,6 +21,7 @@ impl Group {
     /// Makes what the bus's services and the group's own tasks share.
     pub(super) fn become_member(&self, bus: Arc<Bus>, votes: Votes) -> &Arc<Member> {
         self.member.get_or_init(|| {
+            let is_allowed = self.raft().config().enable_elect;
             let member = Arc::new(Member {
                 id: self.id(),
                 node: NodeId(*self.raft().node_id()),
@@ -29,7 +30,7 @@ impl Group {
                 raft: self.raft().clone(),
                 gate: Arc::clone(&self.peers.gate),
                 votes,
-                candidacy: Candidacy::new(self.raft().config().enable_elect).into(),
+                election_timer: ElectionTimer { is_allowed, ..Default::default() }.into(),
                 tally: Tally::default(),
                 pre_tally: Tally::default(),
                 reads: ReadIndex::new(Arc::clone(&self.peers.urgent)),

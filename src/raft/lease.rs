@@ -292,6 +292,17 @@ impl Gate {
         receiver
     }
 
+    /// Waits until the raft core has ended.
+    pub(super) async fn wait_stopped(&self) {
+        loop {
+            let changed = self.changed.notified();
+            if self.stopped.load(Acquire) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     fn stop(&self) {
         self.set_leader_term(0);
         self.stopped.store(true, SeqCst);

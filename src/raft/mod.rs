@@ -20,7 +20,7 @@
 //! | [`clock`] | the clocks that leases are measured on |
 //! | `lease`, `votes` | when a leader may read without asking; what a voter that forgot something may do |
 //! | `quiescence`, `peers::heartbeats`, `ticks` | idle groups: their state, their coalesced heartbeats, and when raft's clock runs |
-//! | `candidacy` | when a replica may stand for election |
+//! | `candidacy`, `election_timer` | when a replica may stand for election |
 //! | `hold` | pauses a leader's state machine for the mark of a backup |
 //! | `tally` | whose votes make a leader |
 //! | `acknowledged` | what the voters have acknowledged, and when it was sent |
@@ -48,6 +48,7 @@ pub mod clock;
 pub mod codec;
 mod copies;
 mod demand;
+mod election_timer;
 mod errors;
 pub mod group;
 mod hold;

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
+use futures_util::StreamExt;
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -301,7 +302,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             Box::pin(Appends::new(self, input, option.soft_ttl()))
         } else {
             let input = Paced::new(input, Arc::clone(&self.gate), NodeId(self.node));
-            Box::pin(Appends::new(self, input, APPEND_TIMEOUT))
+            // openraft reads a closed stream to its end, and holds the group's log meanwhile. A slow peer must not delay a reopening.
+            Box::pin(Appends::new(self, input, APPEND_TIMEOUT).take_until(self.gate.wait_stopped()))
         };
         Box::pin(std::future::ready(Ok(stream)))
     }
@@ -378,7 +380,7 @@ struct Appends<'a, S> {
     peer: &'a Peer,
     /// `None`: there is nothing more to send.
     input: Option<S>,
-    /// A long request that waits for those in flight.
+    /// A request that waits for room.
     next: Option<wire::Append>,
     under_way: VecDeque<UnderWay>,
     bytes: usize,
@@ -403,11 +405,8 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>) {
-        while self.input.is_some()
-            && self.under_way.len() < APPENDS_IN_FLIGHT_MAX
-            && self.bytes < APPENDS_IN_FLIGHT_MAX_BYTES
-            && self.peer.bus.poll_room(&self.peer.target, Class::Raft, context).is_ready()
-        {
+        // The input is polled without room too: its unfinished read of the log would block a purge, and with it the raft core.
+        loop {
             let request = match self.poll_request(context) {
                 Poll::Ready(Some(request)) => request,
                 Poll::Ready(None) => {
@@ -416,10 +415,13 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
                 }
                 Poll::Pending => return,
             };
-            // On its own connection it could overtake the requests in flight.
             let (bus, target) = (&self.peer.bus, &self.peer.target);
+            let has_room = self.under_way.len() < APPENDS_IN_FLIGHT_MAX
+                && self.bytes < APPENDS_IN_FLIGHT_MAX_BYTES
+                && bus.poll_room(target, Class::Raft, context).is_ready();
+            // On its own connection, a long request could overtake those in flight.
             let mut has_way = || self.under_way.is_empty() && bus.poll_room(target, Class::Bulk, context).is_ready();
-            if is_long(&request) && !has_way() {
+            if !has_room || (is_long(&request) && !has_way()) {
                 self.next = Some(request);
                 return;
             }

@@ -15,7 +15,7 @@ use crate::types::{NodeId, ShardId};
 /// for a random time between `election_min_ms` and `election_max_ms`, before it wants to lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Time between two heartbeats; raft's clock ticks five times as often.
+    /// Time between two heartbeats.
     pub heartbeat_ms: u64,
     /// Shortest time before a follower wants to lead.
     pub election_min_ms: u64,

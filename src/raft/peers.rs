@@ -12,8 +12,8 @@ use std::sync::{Arc, Weak};
 use openraft::Raft;
 use parking_lot::{Mutex, RwLock};
 
-use super::candidacy::Candidacy;
 use super::copies::Copies;
+use super::election_timer::ElectionTimer;
 use super::lease::Gate;
 use super::reads::ReadIndex;
 use super::receive::Receiver;
@@ -40,7 +40,7 @@ pub(crate) struct Member {
     pub(super) raft: Raft<TypeConfig, Adapter>,
     pub(super) gate: Arc<Gate>,
     pub(super) votes: Votes,
-    pub(super) candidacy: Mutex<Candidacy>,
+    pub(super) election_timer: Mutex<ElectionTimer>,
     /// What others say to this node as a candidate, and when it asks whether it could be one.
     pub(super) tally: Tally,
     pub(super) pre_tally: Tally,

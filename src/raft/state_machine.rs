@@ -12,13 +12,14 @@ use std::sync::Arc;
 use futures_core::Stream;
 use futures_util::StreamExt;
 use openraft::OptionalSend;
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::storage::{EntryResponder, RaftLogReader, RaftSnapshotBuilder, RaftStateMachine};
 use parking_lot::Mutex;
 
 use super::blocking::blocking;
 use super::lease::Gate;
+use super::log::GroupLog;
 use super::snapshot::{self, SnapshotFile, Unnamed};
-use super::types::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use super::types::{Entry, EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use super::{SnapshotJob, StateMachine};
 use crate::fail_point::FailPoint;
 use crate::limits::APPLY_TURN_ENTRIES;
@@ -55,6 +56,7 @@ pub struct Adapter {
     /// Behind a lock only because openraft wants `Sync`; there is never a second user. `None`
     /// while a snapshot is being restored on another thread.
     machine: Mutex<Option<Box<dyn StateMachine>>>,
+    log: GroupLog,
     dir: PathBuf,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -77,16 +79,23 @@ fn missing_machine() -> io::Error {
     io::Error::other("the state machine is unavailable after a failed snapshot restore")
 }
 
+/// Whether the log's `entries_stream` may have left out an entry's payload.
+fn lacks_payload(entry: &Entry) -> bool {
+    matches!(&entry.payload, EntryPayload::Normal(payload) if payload.0.is_empty())
+}
+
 impl Adapter {
     /// Wraps a machine that is empty, or as its own files have it. `current` was verified.
     pub(super) fn new(
         machine: Box<dyn StateMachine>,
+        log: GroupLog,
         dir: PathBuf,
         current: Option<Snapshot>,
         alive: Option<tokio::sync::mpsc::Sender<()>>,
     ) -> Self {
         Self {
             machine: Mutex::new(Some(machine)),
+            log,
             dir,
             applied: None,
             membership: StoredMembership::default(),
@@ -173,6 +182,13 @@ impl Adapter {
         Ok(())
     }
 
+    async fn read_entry(&mut self, id: LogId) -> io::Result<Entry> {
+        let entry = self.log.try_get_log_entries(id.index..id.index + 1).await?.pop();
+        entry
+            .filter(|entry| entry.log_id == id)
+            .ok_or_else(|| io::Error::other(format!("committed entry {id} is not in the log")))
+    }
+
     fn note_applied(&mut self, id: LogId) {
         self.applied = Some(id);
         if self.gate.note_applied_id(id) {
@@ -195,7 +211,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     {
         let mut turns = entries.ready_chunks(APPLY_TURN_ENTRIES);
         while let Some(turn) = turns.next().await {
-            if turn.len() == APPLY_TURN_ENTRIES {
+            if turn.len() == APPLY_TURN_ENTRIES && !turn.iter().flatten().any(|(entry, _)| lacks_payload(entry)) {
                 // A long log is replayed beside the runtime's other tasks: heartbeats, say. A machine that left the runtime
                 // for each entry would start threads faster than a busy processor runs them.
                 block_in_place(|| turn.into_iter().try_for_each(|entry| self.apply_entry(entry?)))?;
@@ -203,10 +219,14 @@ impl RaftStateMachine<TypeConfig> for Adapter {
                 continue;
             }
             for entry in turn {
+                let (mut entry, responder) = entry?;
+                if lacks_payload(&entry) {
+                    entry = self.read_entry(entry.log_id).await?;
+                }
                 if self.gate.hold.is_set() {
                     self.gate.hold.wait().await;
                 }
-                self.apply_entry(entry?)?;
+                self.apply_entry((entry, responder))?;
             }
         }
         Ok(())

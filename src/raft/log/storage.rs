@@ -6,6 +6,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures_core::Stream;
 use openraft::OptionalSend;
 use openraft::storage::{LogState, RaftLogReader, RaftLogStorage};
 
@@ -16,7 +17,7 @@ use super::owner::Claim;
 use super::queue::{Batch, Placement, Waiter, check_open};
 use super::record::{self, Body, Framer, HEAD_BYTES};
 use super::{FsyncPolicy, LogError, Segment, Shared, SharedLog, segment};
-use crate::limits::{APPEND_TARGET_BYTES, LOG_QUEUE_MAX_BYTES, LOG_READ_CHUNK_BYTES};
+use crate::limits::{APPEND_TARGET_BYTES, APPLY_PREFETCH_PAYLOAD_MAX_BYTES, LOG_QUEUE_MAX_BYTES, LOG_READ_CHUNK_BYTES};
 use crate::types::{ShardId, is_damage};
 
 /// One group's part of the [`SharedLog`], for its owner; clones are handles to the same.
@@ -304,6 +305,15 @@ fn read_full(file: &dyn super::LogFile, mut buffer: &mut [u8], mut offset: u64) 
     Ok(total)
 }
 
+fn without_long_payload(mut entry: Entry) -> Entry {
+    if let EntryPayload::Normal(payload) = &mut entry.payload
+        && payload.0.len() > APPLY_PREFETCH_PAYLOAD_MAX_BYTES
+    {
+        payload.0 = bytes::Bytes::new();
+    }
+    entry
+}
+
 impl RaftLogReader<TypeConfig> for GroupLog {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
@@ -339,6 +349,24 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         }
         let end = self.group.inner.lock().limit(start..end, APPEND_TARGET_BYTES as u64);
         self.try_get_log_entries(start..end).await
+    }
+
+    /// Entries for the state machine. openraft prefetches 1,024 of them whatever their size, so long payloads are left empty, and
+    /// the state machine reads each in its turn.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+        let (mut rest, mut entries) = (bounds(&range), Vec::new());
+        while !rest.is_empty() {
+            let part = self.limited_get_log_entries(rest.start, rest.end).await.unwrap_or_else(|error| {
+                entries.push(Err(error));
+                Vec::new()
+            });
+            rest.start = part.last().map_or(rest.end, |last| last.log_id.index + 1);
+            entries.extend(part.into_iter().map(without_long_payload).map(Ok));
+        }
+        futures_util::stream::iter(entries)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

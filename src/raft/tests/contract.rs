@@ -1,4 +1,4 @@
-//! Behaviour of openraft that kvorum relies on and has no guard of its own for.
+//! Behaviour of openraft that kvorum relies on, or guards against.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -66,4 +66,42 @@ async fn replication_backs_off_from_a_peer_that_refuses_it() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let count = requests.load(Relaxed) as u128;
     assert!(count < 10 + begun.elapsed().as_millis() / 50, "{count} requests in {:?}", begun.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_stalled_peer_does_not_hold_the_log_of_a_group_that_has_ended() {
+    let cluster = founded(1, 2).await;
+    let _held = cluster.nodes[&2].disk.hold_syncs();
+    let written = propose(cluster.group(1), 1).await.expect("applied");
+    eventually("the entry is in flight", || cluster.group(2).status().last_log_index >= Some(written.0)).await;
+    cluster.group(1).shutdown().await;
+    let reopened = tokio::time::timeout(4 * EARLY, cluster.nodes[&1].log.group_when_free(GROUP)).await;
+    assert!(matches!(reopened, Ok(Ok(_))), "the log is free before the request times out");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_backlog_of_long_entries_is_applied_but_not_prefetched() {
+    use futures_util::StreamExt as _;
+    use openraft::storage::RaftLogReader as _;
+
+    let cluster = founded(1, 2).await;
+    let (release, lingers) = std::sync::mpsc::channel::<()>();
+    *cluster.nodes[&2].machine.lingers.lock() = Some(lingers);
+    let first = propose(cluster.group(1), 1).await.expect("applied");
+    for number in 2..30_u64 {
+        cluster.group(1).propose(number.to_le_bytes().repeat(40_000).into(), drop).await.expect("queued");
+    }
+    let last = propose(cluster.group(1), 30).await.expect("applied");
+    eventually("the learner has a backlog", || cluster.group(2).status().committed >= Some(last.0)).await;
+    drop(release);
+    cluster.agree_on(&Vec::from_iter(0..=30)).await;
+
+    cluster.group(2).shutdown().await;
+    let mut log = cluster.nodes[&2].log.group_when_free(GROUP).await.expect("free");
+    let length = |entry: io::Result<types::Entry>| match entry.expect("readable").payload {
+        types::EntryPayload::Normal(payload) => payload.0.len(),
+        other => panic!("{other:?}"),
+    };
+    let lengths: Vec<_> = log.entries_stream(first.0..last.0 + 1).await.map(length).collect().await;
+    assert_eq!(lengths, [&[8][..], &[0; 28], &[8]].concat());
 }

@@ -146,6 +146,7 @@ async fn term_after_a_follower_was_cut_off(pre_vote: bool) -> (u64, u64, u64) {
     let leader = cluster.leader().await;
     let before = cluster.group(leader).status().term;
     let cut = cluster.followers(leader)[0];
+    eventually("it knows that it is a voter", || cluster.group(cut).applied().is_some()).await;
     cluster.around(cut, Wire::Cut);
     tokio::time::sleep(Duration::from_millis(2500)).await;
     let alone = cluster.group(cut).status().term;
