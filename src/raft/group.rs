@@ -16,7 +16,6 @@ use tokio::sync::watch;
 use super::StateMachine;
 use super::blocking::blocking;
 use super::clock::boottime_ns;
-use super::errors::{GroupError, ProposeError, SnapshotError};
 use super::lease::{Gate, Leadership, lease_of, watch_leadership};
 use super::log::{GroupLog, GroupView};
 use super::network::BusPeers;
@@ -31,6 +30,10 @@ use super::votes::{self, Votes};
 use crate::limits::{LOG_PAYLOAD_MAX_BYTES, LOG_TAIL_KEPT_ENTRIES, PROPOSAL_QUEUE_MAX};
 use crate::runtime;
 use crate::types::{LogIndex, NodeId, ShardId};
+
+// Paths of 0.5.0.
+#[doc(hidden)]
+pub use super::errors::{GroupError, ProposeError, SnapshotError};
 
 /// A group's state, for INFO.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 
 use kvorum::cluster::forwarding::ForwardingState;
 use kvorum::cluster::metadata::state::Map;
+use kvorum::raft::group::{GroupError, ProposeError, SnapshotError};
 use kvorum::server::banner::{BannerFacts, banner, version};
 use kvorum::server::configuration::check;
 use kvorum::server::daemon::report_failure;
