@@ -128,12 +128,13 @@ def target_parts(results: Results) -> list[str]:
 def summary_parts(results: Results) -> list[str]:
     """The median of each comparison, beside its worst case."""
     lines, origins = [], list[Origin]()
-    for comparison in HEADLINES.values():
+    for comparison in (*HEADLINES.values(), COMPARISONS["sharded"]):
         if rows := comparison.rows(results):
             by_depth = [[row.rate.value for row in rows if row.pipeline == depth] for depth in (1, 16)]
             worst, losses = min(rows, key=lambda row: row.rate.value), sum(row.rate.value < 1 for row in rows)
             lowest = f"{worst.rate.value:.2f} ({worst.command}, pipeline {worst.pipeline})"
-            cells = [f"{median(ratios):.2f}" if ratios else "" for ratios in by_depth]
+            one_client = [row.rate.value for row in rows if row.command == "SET_ONE_CLIENT"]
+            cells = [f"{median(ratios):.2f}" if ratios else "" for ratios in (one_client, *by_depth)]
             lines.append([comparison.title, *cells, f"{losses} of {len(rows)}", lowest])
             origins.append(results[comparison.section].origin)
     if not lines:
@@ -149,7 +150,7 @@ def summary_parts(results: Results) -> list[str]:
         f"A round takes as little as {min(each.seconds for each in origins):g} s per server, and leaves out the "
         "compactions and snapshots that follow it."
     )
-    heads = ["requests per second", "no pipeline", "pipeline of 16", "slower in", "lowest"]
+    heads = ["requests per second", "SET, one client", "no pipeline", "pipeline of 16", "slower in", "lowest"]
     return [table(heads, lines), paragraph(text)]
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 import pytest
-from harness import HOST, ROOT, free_port, kvorum_binary
+from harness import HOST, ROOT, free_port, kvorum_binary, leader_ports, wait_until
 
 FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 CODE_SPAN = re.compile(r"(`+).+?\1", re.DOTALL)
@@ -69,7 +69,7 @@ class Reader:
 
     def __init__(self, server, directory):
         self.server, self.directory = server, directory
-        self.ports, self.values = {}, {}
+        self.ports, self.nodes, self.values = {}, {}, {}
         self.environment = {"PATH": os.environ["PATH"]}
 
     def follow(self, line):
@@ -78,6 +78,13 @@ class Reader:
                 pass
             case ["make", target]:
                 self.make(target)
+            case ["make", "run-cluster", shards] if shards.startswith("SHARDS="):
+                self.restart_with_shards(shards.removeprefix("SHARDS="))
+            case ["kill", "-9", "$(cat", file]:
+                self.nodes[Path(file).stem].kill()
+            case ["redis-benchmark", "-p", port, *options]:
+                output = self.run("redis-benchmark", "-h", HOST, "-p", str(self.ports[port]), *options, "-n", "500")
+                assert output.count("requests per second") == 2, output
             case ["redis-cli", "-p", port, *command]:
                 self.redis_cli(port, command)
             case ["redis-cli", *command]:
@@ -94,10 +101,16 @@ class Reader:
             nodes = [self.start_configured(file) for file in sorted(ROOT.glob("configs/cluster/node-*.toml"))]
             self.run(kvorum_binary(), "cluster", "create", "--nodes", ",".join(node.address for node in nodes))
 
+    def restart_with_shards(self, count):
+        first = self.nodes["node-1"].start()
+        wait_until("the killed node is back", lambda: leader_ports(first))
+        self.run(kvorum_binary(), "cluster", "shards", count, "--node", first.address)
+        wait_until("several nodes lead", lambda: len({entry[2][1] for entry in first.call("CLUSTER", "SLOTS")}) > 1)
+
     def start_configured(self, file):
         port = re.search(r"^port = (\d+)", file.read_text(), re.MULTILINE)[1]
         node = self.server({"config": file, "cluster-port": free_port()}, directory=self.directory / file.stem)
-        self.ports[port] = node.port
+        self.ports[port], self.nodes[file.stem] = node.port, node
         return node
 
     def redis_cli(self, port, command):
