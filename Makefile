@@ -110,7 +110,7 @@ test-all: setup build ## both of these in one queue
 .PHONY: dev
 dev: setup-test ## the system tests whose name contains TEST, on an incremental, unoptimised build (TEST=name)
 	@[ -n "$(TEST)" ] || { echo "usage: make dev TEST=name" >&2; exit 2; }
-	env -u CARGO_INCREMENTAL scripts/cargo-tests build --release --locked --bin kvorum
+	scripts/cargo-tests build --release --locked --bin kvorum
 	KVORUM_BIN=$(CARGO_TARGET_DIR)/tests/release/kvorum $(PYTEST) $(SYSTEM_TESTS) -k "$(TEST)" $(ARGS)
 
 .PHONY: test-rust

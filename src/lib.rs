@@ -32,6 +32,9 @@
 //!
 //! `ARCHITECTURE.md` tells how a request passes through them.
 
+// The layout of a future includes all that it awaits, down to the channels inside the Raft library.
+#![recursion_limit = "256"]
+
 pub mod acl;
 pub mod backup;
 pub mod bus;

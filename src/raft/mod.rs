@@ -27,6 +27,7 @@
 //! | `reads`, `members` | read indexes; voters, learners, and handing leadership over |
 //! | [`rebuild`] | a replica that has lost its files, or its votes |
 //! | [`restored`], `screen` | a replica whose files are an older copy; the peers that raft may talk to |
+//! | `async_runtime`, `watch` | the tasks, timers and channels that openraft runs on |
 //! | [`types`], [`codec`] | openraft's type parameters, and their bytes |
 //!
 //! # The way of a proposal
@@ -42,6 +43,7 @@
 
 mod acknowledged;
 mod archiving;
+mod async_runtime;
 mod blocking;
 mod candidacy;
 pub mod clock;
@@ -76,6 +78,7 @@ mod ticks;
 pub mod types;
 mod votes;
 mod waking;
+mod watch;
 mod wire;
 
 #[cfg(test)]

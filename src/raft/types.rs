@@ -67,10 +67,7 @@ impl RaftTypeConfig for TypeConfig {
     type MembershipEdit = openraft::ChangeMembers<u64, PeerNode>;
     type Payload = openraft::EntryPayload<Payload, Membership>;
     type Entry = openraft::Entry<Self::LeaderId, Self::Payload>;
-    #[cfg(not(test))]
-    type AsyncRuntime = openraft::impls::TokioRuntime;
-    #[cfg(test)]
-    type AsyncRuntime = super::tests::simulation::SeededRuntime;
+    type AsyncRuntime = super::async_runtime::RaftRuntime;
     type Responder<T>
         = ProposalResponder<T>
     where

@@ -40,7 +40,7 @@ use std::time::Duration;
 use super::FsyncPolicy;
 use crate::level::Level;
 use faults::Faults;
-pub(in crate::raft) use runtime::SeededRuntime;
+pub(in crate::raft) use runtime::{SeededRng, seeded_rng};
 use world::World;
 
 /// For how long faults come.
