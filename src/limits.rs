@@ -271,8 +271,8 @@ pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
 pub const APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// Bytes of append requests of one group to one follower that may be unanswered before the next is sent.
 pub const APPENDS_IN_FLIGHT_MAX_BYTES: usize = 16 * 1024 * 1024;
-/// The longest payload that stays in memory while its entry waits for the state machine.
-pub const APPLY_PREFETCH_PAYLOAD_MAX_BYTES: usize = 16 * 1024;
+/// Bytes of long payloads that wait in memory for one state machine; the last one may exceed this.
+pub const APPLY_PREFETCH_MAX_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of entries in one append request, unless a single entry is longer.
 pub const APPEND_TARGET_BYTES: usize = 4 * 1024 * 1024;
 /// Bytes of a snapshot in one request.

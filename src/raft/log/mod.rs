@@ -16,6 +16,7 @@
 //! | `damage` | what cannot be read, and what it costs each group |
 //! | `owner` | who may use a group's part of the log |
 //! | `archiving` | holding and reading entries for backups |
+//! | `prefetch` | the memory of entries that wait for the state machine |
 //! | `storage` | openraft's traits, on [`GroupLog`] |
 //! | `threads` | the writer's thread and the one that syncs every second |
 //!
@@ -43,6 +44,7 @@ mod flushes;
 mod group;
 mod mount;
 mod owner;
+mod prefetch;
 mod queue;
 mod record;
 mod recovery;

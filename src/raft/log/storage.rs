@@ -14,10 +14,11 @@ use super::super::blocking::blocking;
 use super::super::types::{Entry, EntryPayload, Flushed, LeaderId, LogId, TypeConfig, Vote};
 use super::group::{GroupInner, GroupState, Run};
 use super::owner::Claim;
+use super::prefetch::Prefetched;
 use super::queue::{Batch, Placement, Waiter, check_open};
 use super::record::{self, Body, Framer, HEAD_BYTES};
 use super::{FsyncPolicy, LogError, Segment, Shared, SharedLog, segment};
-use crate::limits::{APPEND_TARGET_BYTES, APPLY_PREFETCH_PAYLOAD_MAX_BYTES, LOG_QUEUE_MAX_BYTES, LOG_READ_CHUNK_BYTES};
+use crate::limits::{APPEND_TARGET_BYTES, LOG_QUEUE_MAX_BYTES, LOG_READ_CHUNK_BYTES};
 use crate::types::{ShardId, is_damage};
 
 /// One group's part of the [`SharedLog`], for its owner; clones are handles to the same.
@@ -27,12 +28,13 @@ pub struct GroupLog {
     group: Arc<GroupState>,
     /// Whether a payload is synced under any policy that writes to disk.
     must_sync: fn(&[u8]) -> bool,
+    prefetched: Prefetched,
     _claim: Arc<Claim>,
 }
 
 impl GroupLog {
     pub(super) fn new(log: Arc<SharedLog>, group: Arc<GroupState>, claim: Claim) -> Self {
-        Self { log, group, must_sync: |_| false, _claim: Arc::new(claim) }
+        Self { log, group, must_sync: |_| false, prefetched: Prefetched::default(), _claim: Arc::new(claim) }
     }
 
     /// Has the payloads that pass a test synced, like changes of members.
@@ -305,15 +307,6 @@ fn read_full(file: &dyn super::LogFile, mut buffer: &mut [u8], mut offset: u64) 
     Ok(total)
 }
 
-fn without_long_payload(mut entry: Entry) -> Entry {
-    if let EntryPayload::Normal(payload) = &mut entry.payload
-        && payload.0.len() > APPLY_PREFETCH_PAYLOAD_MAX_BYTES
-    {
-        payload.0 = bytes::Bytes::new();
-    }
-    entry
-}
-
 impl RaftLogReader<TypeConfig> for GroupLog {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
@@ -351,8 +344,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         self.try_get_log_entries(start..end).await
     }
 
-    /// Entries for the state machine. openraft prefetches 1,024 of them whatever their size, so long payloads are left empty, and
-    /// the state machine reads each in its turn.
+    /// Entries for the state machine. In a backlog, long payloads are left empty (`prefetch`).
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -364,7 +356,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
                 Vec::new()
             });
             rest.start = part.last().map_or(rest.end, |last| last.log_id.index + 1);
-            entries.extend(part.into_iter().map(without_long_payload).map(Ok));
+            entries.extend(part.into_iter().map(|entry| Ok(self.prefetched.admit(entry))));
         }
         futures_util::stream::iter(entries)
     }

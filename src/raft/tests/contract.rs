@@ -80,16 +80,17 @@ async fn a_stalled_peer_does_not_hold_the_log_of_a_group_that_has_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_backlog_of_long_entries_is_applied_but_not_prefetched() {
+async fn a_backlog_of_long_entries_is_applied_but_prefetched_only_in_part() {
     use futures_util::StreamExt as _;
     use openraft::storage::RaftLogReader as _;
 
+    const LONG_BYTES: usize = crate::limits::APPLY_PREFETCH_MAX_BYTES / 16;
     let cluster = founded(1, 2).await;
     let (release, lingers) = std::sync::mpsc::channel::<()>();
     *cluster.nodes[&2].machine.lingers.lock() = Some(lingers);
     let first = propose(cluster.group(1), 1).await.expect("applied");
     for number in 2..30_u64 {
-        cluster.group(1).propose(number.to_le_bytes().repeat(40_000).into(), drop).await.expect("queued");
+        cluster.group(1).propose(number.to_le_bytes().repeat(LONG_BYTES / 8).into(), drop).await.expect("queued");
     }
     let last = propose(cluster.group(1), 30).await.expect("applied");
     eventually("the learner has a backlog", || cluster.group(2).status().committed >= Some(last.0)).await;
@@ -102,6 +103,9 @@ async fn a_backlog_of_long_entries_is_applied_but_not_prefetched() {
         types::EntryPayload::Normal(payload) => payload.0.len(),
         other => panic!("{other:?}"),
     };
-    let lengths: Vec<_> = log.entries_stream(first.0..last.0 + 1).await.map(length).collect().await;
-    assert_eq!(lengths, [&[8][..], &[0; 28], &[8]].concat());
+    // Dropping the entries makes room again.
+    for _ in 0..2 {
+        let lengths: Vec<_> = log.entries_stream(first.0..last.0 + 1).await.map(length).collect().await;
+        assert_eq!(lengths, [&[8][..], &[LONG_BYTES; 16], &[0; 12], &[8]].concat());
+    }
 }
