@@ -10,7 +10,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from harness import CannotRun
+from harness import skip
 
 KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 # Names Debian's default mirror, on Ubuntu too.
@@ -43,7 +43,7 @@ class Archive:
 
     def __init__(self, release: str, work: Path) -> None:
         if not (shutil.which("apt-get") and KEYRING.exists() and mirror()):
-            raise CannotRun(f"downloading Debian's packages needs apt, {KEYRING}, and a mirror in apt's sources or DEBIAN_MIRROR")
+            skip(f"downloading Debian's packages needs apt, {KEYRING}, and a mirror in apt's sources or DEBIAN_MIRROR")
         self.release, self.work = release, work
         for folder in ("lists/partial", "archives/partial", "empty"):
             (work / folder).mkdir(parents=True)

@@ -17,6 +17,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
@@ -36,19 +37,18 @@ class Violation(AssertionError):
     """Data was lost or wrong. A timeout or a failed start is no violation, and does not count as finding a planted bug."""
 
 
-class CannotRun(SystemExit):
-    """Ends a test program as skipped. In a pytest case, it skips the case."""
-
-    def __init__(self, reason: str):
-        super().__init__(CANNOT_RUN)
-        self.reason = reason
-        print(f"SKIPPED {reason}", flush=True)
+def skip(reason: str) -> None:
+    """Ends the current pytest case, or else this test program, as skipped."""
+    if pytest := sys.modules.get("pytest"):
+        pytest.skip(reason)
+    print(f"SKIPPED {reason}", flush=True)
+    raise SystemExit(CANNOT_RUN)
 
 
 def skip_if_optional(missing: str) -> None:
     """The quick suite installs no peer, client library or tool, and skips the cases that lack one."""
     if os.environ.get("KVORUM_SKIP_MISSING") == "yes":
-        raise CannotRun(f"needs {missing}, which `make test-rest` installs")
+        skip(f"needs {missing}, which `make test-rest` installs")
 
 
 def part_of(checks):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from cases import SEED
-from harness import CannotRun, alone, skip_if_optional
+from harness import alone, skip_if_optional
 from programs import run_program
 from scheduling import UNKNOWN_TIMES, Controller, Worker, read_times, write_times
 
@@ -62,17 +62,14 @@ def pytest_collection_modifyitems(items):
     return result
 
 
-def skipping_what_cannot_run():
+def skipping_without_tool():
     """Wraps a phase of a case."""
     try:
-        try:
-            return (yield)
-        except FileNotFoundError as error:
-            if error.filename in OPTIONAL_TOOLS and not shutil.which(error.filename):
-                skip_if_optional(error.filename)
-            raise
-    except CannotRun as cause:
-        pytest.skip(cause.reason)
+        return (yield)
+    except FileNotFoundError as error:
+        if error.filename in OPTIONAL_TOOLS and not shutil.which(error.filename):
+            skip_if_optional(error.filename)
+        raise
 
 
 def cpu_s():
@@ -83,12 +80,12 @@ def cpu_s():
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item):
     item.stash[CPU_BEFORE_S] = cpu_s()
-    return (yield from skipping_what_cannot_run())
+    return (yield from skipping_without_tool())
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call():
-    return (yield from skipping_what_cannot_run())
+    return (yield from skipping_without_tool())
 
 
 @pytest.hookimpl(wrapper=True)
