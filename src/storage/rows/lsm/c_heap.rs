@@ -35,6 +35,9 @@ mod tests {
 
     #[test]
     fn a_block_is_mapped_also_after_a_larger_one_was_freed() {
+        if crate::own_process::ran_in_own_process() {
+            return;
+        }
         return_memtables();
         let block_bytes = MEMTABLE_BLOCK_BYTES as usize;
         assert!(is_mapped(16 * block_bytes));
