@@ -69,7 +69,7 @@ setup-build setup-test setup-fuzz:
 .PHONY: build
 # RocksDB compiles beside the library, on the cores that rustc leaves idle. Unlike `&`, a pipeline passes Ctrl-C to both.
 build: setup-build ## build the server
-	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: 15 to 25 minutes on two cores"
+	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: about 20 minutes on two cores"
 	@scripts/rocksdb >&2 | scripts/cargo build --lib --release --locked
 	@scripts/cargo build --release --locked --bin kvorum
 
