@@ -5,16 +5,16 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
+use openraft::{ChangeMembers, Precondition};
 
 use super::Role;
 use super::clock::boottime_ns;
 use super::copies::CopyProgress;
 use super::group::Group;
 use super::peers::{DAMAGED, Member, UNFIT};
-use super::types::{LeaderId, PeerNode, TypeConfig, Vote};
+use super::types::{EntryPayload, LeaderId, Membership, PeerNode, TypeConfig, Vote};
 use super::wire;
 use crate::bus::{BusError, Class, services};
 use crate::types::NodeId;
@@ -231,9 +231,25 @@ impl Group {
         if !voters.iter().eq([own]) {
             self.gate().give_up_being_alone();
         }
-        let changes = ChangeMembers::ReplaceAllVoters(voters);
         self.wake().await;
-        self.raft().change_membership(changes, retain).await.map_err(write_error)?;
+        let current = self.raft().with_raft_state(|state| Arc::clone(state.membership_state.effective()));
+        let current = current.await.map_err(|_| MembershipError::Stopped)?;
+        let mut nodes: BTreeMap<u64, PeerNode> = current.nodes().map(|(id, node)| (*id, node.clone())).collect();
+        let (sides, mut steps) = (current.get_joint_config(), Vec::new());
+        // openraft's `change_membership` omits this step if only one voter differs. Recovery and migrations rely on it: no
+        // entry is committed by the new voters alone before a majority of the old ones has stored the change.
+        if !sides.contains(&voters) {
+            let both = sides.last().into_iter().chain([&voters]).cloned().collect();
+            steps.push(Membership::new(both, nodes.clone()).map_err(invalid)?);
+        }
+        nodes.retain(|id, _| retain || voters.contains(id) || !sides.iter().any(|side| side.contains(id)));
+        steps.push(Membership::new(vec![voters], nodes).map_err(invalid)?);
+        let mut last_membership_log_id = *current.log_id();
+        for step in steps {
+            let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id }];
+            let appended = self.raft().append_membership(step, EntryPayload::Blank, unchanged).await;
+            last_membership_log_id = Some(appended.map_err(write_error)?.log_id);
+        }
         Ok(())
     }
 

@@ -109,3 +109,15 @@ async fn a_backlog_of_long_entries_is_applied_but_prefetched_only_in_part() {
         assert_eq!(lengths, [&[8][..], &[LONG_BYTES; 16], &[0; 12], &[8]].concat());
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn one_of_two_voters_does_not_commit_alone_before_the_other_knows() {
+    let cluster = founded(1, 2).await;
+    let (both, alone) = ([NodeId(1), NodeId(2)].into(), [NodeId(1)].into());
+    cluster.group(1).change_voters(&both, true).await.expect("changed");
+    let held = cluster.nodes[&2].disk.hold_syncs();
+    let mut changing = std::pin::pin!(cluster.group(1).change_voters(&alone, true));
+    assert!(tokio::time::timeout(EARLY / 2, &mut changing).await.is_err(), "the joint membership was left out");
+    drop(held);
+    changing.await.expect("changed");
+}
