@@ -76,6 +76,9 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
             numbers.clone()
         };
         cluster.agree_on(&write(&cluster).await).await;
+        // A stream that backs off delays the next purge, and the follower could then catch up without a copy.
+        cluster.group(leader).snapshot().await.expect("written");
+        eventually("the log is cut", || cluster.group(leader).status().purged_index.is_some()).await;
         cluster.stop(follower).await;
         fs::remove_dir_all(cluster.dir.path().join(format!("node-{follower}"))).expect("removed");
         write(&cluster).await;
