@@ -148,6 +148,8 @@ impl Level {
     pub const RECOVERY_COMMANDS: Self = Self(6);
     /// A vote request names the leader that transfers its leadership.
     pub const NAMED_TRANSFERS: Self = Self(7);
+    /// Requests have IDs by which lost replies are recovered, and a failed node or shard affects fewer clients.
+    pub const FAILOVER: Self = Self(7);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(7);
