@@ -1,6 +1,8 @@
-"""The bus between the nodes of a cluster, through proxies that can cut, delay and reset it."""
+"""The bus between the nodes of a cluster, through proxies that can cut, stall, delay and reset it."""
 
+import math
 import random
+import select
 import socket
 import struct
 import threading
@@ -10,6 +12,8 @@ from harness import HOST, Cluster, info
 
 # What a stream waits before it sends again what was lost (RFC 6298's minimum, as Linux has it).
 RETRANSMIT_S = 0.2
+# How long after its held bytes the end of a stalled connection arrives, so that the receiver has time to act on them.
+LINGER_S = 0.5
 # Of a frame on the bus (`src/bus/frame.rs`): its header, and the length field, which does not count itself.
 HEADER_BYTES, LENGTH_BYTES = 20, 4
 PROOF_BYTES = 32
@@ -43,6 +47,8 @@ class Network:
         self.refused = set()  # (who dials, who is dialled)
         self.diallers = {}  # connection -> such a pair
         self.held_back = False  # whether a cut has ever kept anything from arriving
+        self.stalled = {}  # (connection, whether from its dialler) -> when its bytes flow again
+        self.despite_reset = False
         self.delay_s = 0.0
         self.loss = 0.0
         self.connections = set()
@@ -111,12 +117,16 @@ class Network:
                 while random.random() < self.loss:
                     time.sleep(wait_s)
                     wait_s *= 2
+                if self.stalled and not self._hold(pair, forward):
+                    break
                 while direction in self.blocked and not self.closed:
                     self.held_back = True
                     time.sleep(0.002)
                 sink.sendall(data)
         except OSError:
             pass
+        while any(self._is_stalled(pair, way, LINGER_S) for way in (True, False)):
+            time.sleep(0.01)
         with self.lock:
             self.connections.discard(pair)
             self.diallers.pop(pair, None)
@@ -126,6 +136,45 @@ class Network:
             except OSError:
                 pass
             end.close()
+
+    def _is_stalled(self, pair, forward, longer_s=0.0) -> bool:
+        return time.monotonic() < self.stalled.get((pair, forward), -math.inf) + longer_s
+
+    def _hold(self, pair, forward) -> bool:
+        """Waits for the end of a stall. Returns whether the held bytes are delivered."""
+        if not self._is_stalled(pair, forward):
+            return True
+        self.held_back = True
+        sender = select.poll()
+        # A reset raises POLLHUP. An orderly close does so only once bytes reach the closed socket, which then resets.
+        sender.register(pair[not forward], select.POLLHUP)
+        while self._is_stalled(pair, forward):
+            time.sleep(0.01)
+        return self.despite_reset or not sender.poll(0)
+
+    def links(self, node, inward=True, outward=True) -> list:
+        """The ordered pairs to and from a node."""
+        index = self.nodes.index(node)
+        others = [other for other in range(len(self.nodes)) if other != index]
+        return [(other, index) for other in others if inward] + [(index, other) for other in others if outward]
+
+    def stall(self, pairs, despite_reset=False):
+        """Loses all packets between ordered pairs until `resume` or `heal`, after which TCP delivers the bytes late.
+
+        Neither end learns meanwhile that the other has closed. A sender that resets its connection discards its held
+        bytes. With `despite_reset` they arrive anyway, as if they had been waiting in a router or a proxy.
+        """
+        pairs, self.despite_reset = set(pairs), despite_reset
+        for connection, ends in self.diallers.copy().items():
+            for forward, direction in ((True, ends), (False, ends[::-1])):
+                if direction in pairs:
+                    self.stalled[connection, forward] = math.inf
+        self.cut(pairs)
+
+    def resume(self, late_s=math.inf):
+        """Ends a stall for new connections. Those that were open have backed off, and follow after `late_s` or at `heal`."""
+        self.blocked, due = set(), time.monotonic() + late_s
+        self.stalled = {stream: min(until, due) for stream, until in self.stalled.items()}
 
     def cut(self, pairs):
         """Holds back everything between ordered pairs."""
@@ -149,7 +198,8 @@ class Network:
 
     def heal(self):
         """Lets everything pass at once."""
-        self.blocked, self.refused = set(), set()
+        self.resume(0)
+        self.refused = set()
         self.delay_s = self.loss = 0.0
 
     def close(self):
