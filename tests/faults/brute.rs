@@ -18,7 +18,9 @@ fn search(operations: &[Operation], done: &mut Vec<bool>, state: &State) -> bool
         let operation = &operations[at];
         let overtakes = (0..operations.len())
             .any(|other| waits(other, done) && operations[other].returned_ns < operation.invoked_ns);
-        if done[at] || overtakes || matches!(operation.outcome, Outcome::NotExecuted(_)) {
+        let is_late = operation.is_bounded()
+            && (0..operations.len()).any(|other| done[other] && operation.returned_ns < operations[other].invoked_ns);
+        if done[at] || overtakes || is_late || matches!(operation.outcome, Outcome::NotExecuted(_)) {
             continue;
         }
         let (after, reply) = state.step(&operation.action);

@@ -33,9 +33,9 @@ impl Violation {
     pub(crate) fn new(operations: &[&Operation], impossible: &Operation, states: Vec<State>) -> Self {
         let mut sorted: Vec<&Operation> = operations.to_vec();
         sorted.sort_by_key(|operation| operation.returned_ns);
-        let with_reply = || sorted.iter().copied().filter(|operation| operation.reply().is_some());
-        let before: Vec<_> = with_reply().filter(|op| op.returned_ns < impossible.invoked_ns).collect();
-        let overlapping = with_reply().filter(|operation| {
+        let bounded = || sorted.iter().copied().filter(|operation| operation.is_bounded());
+        let before: Vec<_> = bounded().filter(|op| op.returned_ns < impossible.invoked_ns).collect();
+        let overlapping = bounded().filter(|operation| {
             operation.returned_ns >= impossible.invoked_ns && operation.invoked_ns <= impossible.returned_ns
         });
         let last = &before[before.len().saturating_sub(BEFORE_SHOWN)..];

@@ -88,6 +88,8 @@ pub(crate) enum Outcome {
     Replied(Reply),
     /// It may take effect at any time after its invocation, or never. Why that is.
     Unknown(String),
+    /// It failed, and its connection got a later reply at `returned_ns`. It took effect before that, or never does.
+    Fenced(String),
     /// The server said that it did nothing. Its words.
     NotExecuted(String),
 }
@@ -112,8 +114,13 @@ impl Operation {
     pub(crate) fn reply(&self) -> Option<&Reply> {
         match &self.outcome {
             Outcome::Replied(reply) => Some(reply),
-            Outcome::Unknown(_) | Outcome::NotExecuted(_) => None,
+            Outcome::Unknown(_) | Outcome::Fenced(_) | Outcome::NotExecuted(_) => None,
         }
+    }
+
+    /// Whether it cannot take effect after `returned_ns`, but may have before.
+    pub(crate) fn is_bounded(&self) -> bool {
+        matches!(self.outcome, Outcome::Replied(_) | Outcome::Fenced(_))
     }
 
     pub(crate) fn is_unknown(&self) -> bool {
@@ -136,6 +143,7 @@ impl fmt::Display for Operation {
             Outcome::Replied(Reply::NotAnInteger) => write!(f, " -> not an integer")?,
             Outcome::Replied(Reply::Other(text)) => write!(f, " -> {}", shown(text))?,
             Outcome::Unknown(why) => write!(f, " -> outcome unknown ({})", shown(why))?,
+            Outcome::Fenced(why) => write!(f, " -> failed, and fenced by then ({})", shown(why))?,
             Outcome::NotExecuted(why) => write!(f, " -> not executed ({})", shown(why))?,
         }
         if self.node.is_empty() { Ok(()) } else { write!(f, "  at {}", self.node) }
@@ -166,7 +174,7 @@ impl History {
         let count = |wanted: fn(&Outcome) -> bool| self.operations.iter().filter(|op| wanted(&op.outcome)).count();
         Counts {
             replied: count(|outcome| matches!(outcome, Outcome::Replied(_))),
-            unknown: count(|outcome| matches!(outcome, Outcome::Unknown(_))),
+            unknown: count(|outcome| matches!(outcome, Outcome::Unknown(_) | Outcome::Fenced(_))),
             not_executed: count(|outcome| matches!(outcome, Outcome::NotExecuted(_))),
         }
     }

@@ -10,7 +10,9 @@ from harness import HOST, wait_until
 from network import bridge, isolate, one_way
 
 CUTS = ("isolate", "one_way", "bridge", "partition")
-DEFECTS = {"acknowledge": "ACKNOWLEDGE-BEFORE-COMMIT", "read": "READ-WITHOUT-LEASE"}
+DEFECTS = {
+    "acknowledge": "ACKNOWLEDGE-BEFORE-COMMIT", "read": "READ-WITHOUT-LEASE", "repeat": "REPEAT-LOST-WRITE", "no-fence": "NO-FENCE",
+}  # fmt: skip
 
 
 class Faults:

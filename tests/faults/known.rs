@@ -160,6 +160,16 @@ fn unknown_write_may_surface_later() {
 }
 
 #[test]
+fn fenced_write_does_not_surface_later() {
+    let failed = Operation { outcome: Outcome::Fenced("lost".to_owned()), ..op(1, 0, 11, set("late"), Reply::Ok) };
+    let read = |at_ms, reply| op(1, at_ms, at_ms + 1, Action::Get, reply);
+    passes(&[failed.clone(), read(10, Reply::Nil), read(12, Reply::Nil)]);
+    passes(&[failed.clone(), read(10, value("late")), read(12, value("late"))]);
+    let text = fails(&[failed, op(1, 10, 11, set("b"), Reply::Ok), read(12, value("b")), read(14, value("late"))], 3);
+    assert!(text.contains("fenced"), "{text}");
+}
+
+#[test]
 fn unknown_write_that_surfaced_does_not_vanish() {
     let history = [
         unknown(1, 0, set("late")),

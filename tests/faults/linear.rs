@@ -13,6 +13,7 @@
 //! - An operation with an unknown outcome may be linearized at any time after its invocation, or not at all. Of equal ones
 //!   the one that was invoked first is taken first; and a set is not looked at when one with the same state and
 //!   fewer of them was, because what is left over can only help.
+//! - A fenced operation is treated like one with a reply, except that any reply fits and that it may be left out.
 //! - A register whose values are all different is easier: a value that is still to be read is not overwritten, and one
 //!   that nobody is going to read is written just before the next one that somebody does.
 //!
@@ -116,7 +117,7 @@ fn until(operations: &[&Operation], time_ns: u64) -> Vec<Operation> {
     let sent = operations.iter().filter(|operation| operation.invoked_ns <= time_ns);
     let mut cut: Vec<Operation> = sent.map(|operation| (*operation).clone()).collect();
     for operation in &mut cut {
-        if operation.reply().is_some() && operation.returned_ns > time_ns {
+        if operation.is_bounded() && operation.returned_ns > time_ns {
             operation.outcome = Outcome::Unknown("under way".to_owned());
         }
     }
@@ -153,10 +154,10 @@ impl Bits {
     }
 }
 
-/// An operation with a reply.
+/// An operation with a reply, or a fenced one.
 struct Known<'a> {
     operation: &'a Operation,
-    reply: &'a Reply,
+    reply: Option<&'a Reply>,
     /// Its bit while it is under way; used again by others afterwards.
     slot: usize,
 }
@@ -186,9 +187,9 @@ struct Plan<'a> {
 impl<'a> Plan<'a> {
     /// `look_ahead` is whether to make use of who reads which value.
     fn new(operations: &[&'a Operation], look_ahead: bool) -> Self {
-        let with_reply = operations.iter().filter_map(|operation| Some((*operation, operation.reply()?)));
+        let bounded = operations.iter().filter(|operation| operation.is_bounded());
         let mut known: Vec<_> =
-            with_reply.map(|(operation, reply)| Known { operation, reply, slot: usize::MAX }).collect();
+            bounded.map(|operation| Known { operation, reply: operation.reply(), slot: usize::MAX }).collect();
         known.sort_by_key(|known| known.operation.returned_ns);
         let mut unknown: Vec<&Operation> =
             operations.iter().copied().filter(|op| op.is_unknown() && !op.action.is_read()).collect();
@@ -241,8 +242,8 @@ fn readers_of<'a>(known: &[Known<'a>]) -> HashMap<Option<&'a str>, Vec<usize>> {
     let mut readers: HashMap<_, Vec<usize>> = HashMap::new();
     for (at, known) in known.iter().enumerate().filter(|(_, known)| !matches!(known.operation.action, Action::Set(_))) {
         match known.reply {
-            Reply::Nil => readers.entry(None).or_default().push(at),
-            Reply::Value(value) => readers.entry(Some(value.as_str())).or_default().push(at),
+            Some(Reply::Nil) => readers.entry(None).or_default().push(at),
+            Some(Reply::Value(value)) => readers.entry(Some(value.as_str())).or_default().push(at),
             _ => {}
         }
     }
@@ -408,13 +409,16 @@ impl Search<'_> {
             let known = &plan.known[at];
             if !point.early.contains(known.slot) {
                 let (after, reply) = state.step(&known.operation.action);
-                if reply == *known.reply && !self.buries(point, &state, Some(at)) {
+                if known.reply.is_none_or(|seen| *seen == reply) && !self.buries(point, &state, Some(at)) {
                     let mut next = Point { state: self.states.number(after), ..point.clone() };
                     next.early.insert(known.slot);
                     self.hide_unread(&mut next, &known.operation.action);
                     stack.push(next);
                 }
             }
+        }
+        if plan.known[point.replies].reply.is_none() {
+            stack.push(Point { replies: point.replies + 1, ..point.clone() });
         }
     }
 
@@ -447,7 +451,7 @@ impl Search<'_> {
         let next = std::iter::once(point.replies);
         for at in self.plan.under_way[point.replies].iter().copied().chain(next) {
             let Known { operation, reply, slot } = &self.plan.known[at];
-            let blind = matches!(operation.action, Action::Set(_)) && **reply == Reply::Ok;
+            let blind = matches!(operation.action, Action::Set(_)) && *reply == Some(&Reply::Ok);
             if blind && !point.early.contains(*slot) && !self.is_awaited(point, operation.action.written(), None) {
                 point.early.insert(*slot);
             }
@@ -459,10 +463,11 @@ impl Search<'_> {
 ///
 /// That it happens to change nothing here is not enough: a SET of the value that is there already may be needed later.
 fn leaves_alone(known: &Known<'_>, state: &State) -> bool {
-    let idle = match (&known.operation.action, known.reply) {
+    let Some(seen) = known.reply else { return false };
+    let idle = match (&known.operation.action, seen) {
         (Action::Get | Action::HashGet, _) | (_, Reply::WrongType | Reply::NotAnInteger) => true,
         (Action::SetNx(_) | Action::Del | Action::Renew(_) | Action::Persist, reply) => *reply == Reply::Number(0),
         _ => false,
     };
-    idle && state.step(&known.operation.action).1 == *known.reply
+    idle && state.step(&known.operation.action).1 == *seen
 }

@@ -111,12 +111,15 @@ fn small_histories_are_judged_as_by_brute_force() {
         let mut operations = simulate(seed, simulation);
         assert!(is_linearizable(&operations), "seed {seed}: {operations:#?}");
         assert!(brute::is_linearizable(&operations), "seed {seed}: {operations:#?}");
-        for _ in 0..=rng.below(2) {
+        for _ in 0..rng.below(3) {
             let at = usize::try_from(rng.below(operations.len() as u64)).unwrap();
             match &mut operations[at].outcome {
                 Outcome::Replied(reply) => *reply = random_reply(&mut rng),
                 outcome => *outcome = Outcome::Replied(random_reply(&mut rng)),
             }
+        }
+        for operation in operations.iter_mut().filter(|op| op.is_unknown() && rng.below(2) == 0) {
+            operation.outcome = Outcome::Fenced("lost".to_owned());
         }
         let expected = brute::is_linearizable(&operations);
         assert_eq!(is_linearizable(&operations), expected, "seed {seed}: {operations:#?}");

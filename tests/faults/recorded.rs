@@ -34,6 +34,7 @@ fn parse(line: &str) -> Option<Operation> {
         "not_an_integer" => Outcome::Replied(Reply::NotAnInteger),
         "other" => Outcome::Replied(Reply::Other(text)),
         "unknown" => Outcome::Unknown(text),
+        "fenced" => Outcome::Fenced(text),
         "not_executed" => Outcome::NotExecuted(text),
         _ => return None,
     };

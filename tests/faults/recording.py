@@ -17,8 +17,8 @@ from network import bus_number
 POLICIES = ("lease", "read-index", "follower")
 KEYS = 6
 CLIENTS = 6
-# A client that waits longer than this gives up, and never knows.
-PATIENCE_S = 8.0
+# A client that waits longer than this gives up, and never knows. A node reports an unknown outcome sooner.
+PATIENCE_S = 12.0
 # The same of those that only read.
 READ_PATIENCE_S = 0.3
 # Long enough that no clock jump makes it end.
@@ -42,13 +42,53 @@ def two_engines(directory: Path, engine: str) -> Path:
     return config
 
 
+class Connection(Client):
+    """A recorded connection. A write that fails on it may take effect only until its next successful reply."""
+
+    def __init__(self, recorder, node):
+        super().__init__(node.port, PATIENCE_S)
+        self.recorder, self.node, self.id = recorder, node, recorder._client_id()
+        # The operations with an unknown outcome since the last successful reply.
+        self.failed = []
+
+    def record(self, key, action, words):
+        """Sends one command and returns its reply, which may be an error. Raises if the connection is lost."""
+        recorder, expects_fence = self.recorder, self.recorder.expects_fence
+        operation = {"client": self.id, "key": key, "invoked_ns": time.monotonic_ns(), "node": self.node.address, "action": action}
+        try:
+            reply = self.pipeline([[words[0], key, *words[1:]]])[0]
+        except (Disconnected, OSError) as problem:
+            recorder._count(problem)
+            self._add(operation, {"unknown": str(problem) or "disconnected"}, words)
+            self.close()
+            raise
+        self._add(operation, recorder._outcome(reply), words)
+        if not isinstance(reply, ReplyError):
+            for failed in self.failed:
+                failed.update(returned_ns=operation["returned_ns"], outcome={"fenced": failed["outcome"]["unknown"]})
+            self.failed.clear()
+        elif expects_fence and "unknown" in operation["outcome"]:
+            self.failed.append(operation)
+        return reply
+
+    def _add(self, operation, outcome, words):
+        operation.update(returned_ns=time.monotonic_ns(), outcome=outcome)
+        recorder, action = self.recorder, operation["action"]
+        with recorder.lock:
+            recorder.operations.append(operation)
+            if isinstance(action, dict) and (began := action.get("set_expiring") or action.get("renew")):
+                recorder.operations.append(recorder._end_of(operation, began, words[-1]))
+
+
 class Recorder:
     """Clients, and what they did and saw."""
 
-    def __init__(self, nodes, seed: int, think_s: float, knows_time: bool):
+    def __init__(self, nodes, seed: int, think_s: float, knows_time: bool, expects_fence=True):
         self.nodes, self.think_s = list(nodes), think_s
         # Whether lifetimes are as long here as for the nodes.
         self.knows_time = knows_time
+        # Whether the feature level in force fences failed writes.
+        self.expects_fence = expects_fence
         self.stop = threading.Event()
         self.operations, self.acknowledged = [], []
         # Error replies and lost connections, counted by their text.
@@ -145,40 +185,22 @@ class Recorder:
         }[kind]
 
     def _operate(self, chance):
-        client = connection = None
-        number = 0
+        connection, number = None, 0
         while not self.stop.is_set():
+            number += 1
             try:
-                if connection is None:
-                    node = chance.choice(self.nodes)
-                    connection, client = Client(node.port, PATIENCE_S), self._client_id()
-            except OSError:
+                connection = connection or Connection(self, chance.choice(self.nodes))
+                key, action, words = self._action(chance, connection.id * 1_000_000 + number)
+                # After a failure, a program reads the key or writes it again.
+                while connection.failed and key != connection.failed[0]["key"]:
+                    key, action, words = self._action(chance, connection.id * 1_000_000 + number)
+                connection.record(key, action, words)
+            except (Disconnected, OSError):
+                connection = None
                 time.sleep(0.02)
                 continue
-            number += 1
-            key, action, words = self._action(chance, client * 1_000_000 + number)
-            invoked = time.monotonic_ns()
-            try:
-                reply = connection.pipeline([[words[0], key, *words[1:]]])[0]
-                outcome = self._outcome(reply)
-            except (Disconnected, OSError) as problem:
-                self._count(problem)
-                outcome = {"unknown": str(problem) or "disconnected"}
-            returned = time.monotonic_ns()
-            if "unknown" in outcome:
-                # Who does not know goes on as somebody else: a client does one thing at a time.
-                connection.close()
-                connection = None
-            operation = {
-                "client": client, "key": key, "invoked_ns": invoked, "returned_ns": returned,
-                "node": f"{HOST}:{node.port}", "action": action, "outcome": outcome,
-            }  # fmt: skip
-            with self.lock:
-                self.operations.append(operation)
-                if isinstance(action, dict) and (began := action.get("set_expiring") or action.get("renew")):
-                    self.operations.append(self._end_of(operation, began, words[-1]))
             time.sleep(self.think_s * chance.random() * 2)
-            if connection is not None and chance.random() < 0.02:
+            if chance.random() < 0.02:
                 connection.close()
                 connection = None
 

@@ -13,9 +13,10 @@ from atomicity.bank import Bank
 from atomicity.load import Load, Workload
 from atomicity.session import Session
 from backups import Archive, kvorum
-from harness import ROOT, ReplyError, Violation, info, wait_until
+from harness import ROOT, ReplyError, Violation, wait_until
 from programs import released_program
 from recording import Recorder, Terms, check_all, check_histories, two_engines
+from upgrading import FENCE_LEVEL, level
 
 RELEASES = re.search(r"^RELEASES := (.+)", (ROOT / "Makefile").read_text(), re.MULTILINE)[1].split()
 LIBRARY = "#!lua name=jobs\nredis.register_function('size', function(keys) return redis.call('llen', keys[1]) end)"
@@ -87,11 +88,6 @@ class Documents(Workload):
 @pytest.fixture(params=RELEASES)
 def released(request):
     return released_program(request.param)
-
-
-def level(node):
-    with node.client() as client:
-        return int(info(client)["feature_level"])
 
 
 def digests_of_values(node):
@@ -199,7 +195,8 @@ def test_node_by_node(tmp_path, cluster, server, engine, released):
         work()
         mark("upgraded")
 
-    recorder, terms = Recorder(made.nodes, seed=1, think_s=0.01, knows_time=True), Terms(made.nodes)
+    recorder = Recorder(made.nodes, seed=1, think_s=0.01, knows_time=True, expects_fence=old_level >= FENCE_LEVEL)
+    terms = Terms(made.nodes)
     terms.start()
     recorder.start()
     try:
