@@ -45,6 +45,7 @@ ARGS ?=
 
 # The commits of the releases from which tests upgrade, oldest first.
 RELEASES := 12815b5 e482f425 99a7d003
+LAST_RELEASE_BIN := $(CACHE)/releases/$(lastword $(RELEASES))/kvorum
 # The release of feature level 4, whose B+ tree has no checksums.
 RELEASE_BIN := $(CACHE)/releases/12815b5/kvorum
 # Test programs use the Python that scripts/setup has chosen, because the system's `python3` may be too old.
@@ -175,6 +176,11 @@ programs: setup build ## BullMQ, Celery, RQ, Sidekiq, Django and others on clust
 	tests/clients/programs --cluster --shards 4 --no-tag $(ARGS)
 	tests/clients/programs --cluster --shards 4 --no-tag $(WIDE) $(ARGS)
 
+.PHONY: lifecycle
+lifecycle: setup build ## job queues and counters on every node, through stalls, restarts, leader kills and growth
+	tests/clients/lifecycle $(ARGS)
+	tests/clients/lifecycle --shards 4 $(ARGS)
+
 .PHONY: crash
 crash: setup build ## the long crash loop (CRASH_ROUNDS=50), power losses (POWER_ROUNDS=100, as root) and the full disk
 	tests/crash/run --rounds $(CRASH_ROUNDS) --verbose $(ARGS)
@@ -198,6 +204,8 @@ cluster-tests: setup build ## a cluster as users and operators meet it (ENGINE=h
 faults: setup build ## long fault rounds with the linearizability checker (FAULT_ROUNDS=200)
 	tests/faults/run --rounds $(FAULT_ROUNDS) $(ARGS)
 	tests/faults/run --rounds $$((($(FAULT_ROUNDS) + 2) / 3)) $(WIDE) $(ARGS)
+	scripts/build-release $(lastword $(RELEASES)) $(LAST_RELEASE_BIN)
+	tests/faults/run --rounds $$((($(FAULT_ROUNDS) + 9) / 10)) --upgrade-from $(LAST_RELEASE_BIN) $(ARGS)
 	tests/scripts/replicas --long --rounds 3
 
 .PHONY: faults-members
@@ -210,9 +218,11 @@ faults-slots: setup build ## fail points while slots migrate (SLOT_ROUNDS=300), 
 	for defect in take-early take-back-on-timeout take-back-on-no; do tests/faults/slots --planted $$defect --rounds 20; done
 
 .PHONY: faults-planted
-faults-planted: setup build ## show that the fault tests find two planted defects
+faults-planted: setup build ## show that the fault tests find four planted defects
 	tests/faults/run --planted acknowledge --rounds 60 $(ARGS)
 	tests/faults/run --planted read --rounds 60 $(ARGS)
+	tests/faults/run --planted repeat --rounds 20 $(ARGS)
+	tests/faults/run --planted no-fence --rounds 20 $(ARGS)
 
 .PHONY: failover
 failover: setup build ## kill and pause leaders: 50 rounds of kill -9, 100 of SIGSTOP

@@ -22,6 +22,12 @@ def test_program_on_six_nodes(name):
     run_program(RUN, "--only", name, "--cluster", *WIDE, "--shards", 4, "--no-tag", "--no-kill")
 
 
+# An election has to end within the five seconds for which a command waits.
+@pytest.mark.quiet
+def test_programs_notice_no_restart_failover_or_growth():
+    run_program("tests/clients/lifecycle", "--short")
+
+
 @pytest.fixture
 def node_without(cluster, request):
     """`node_without(key)` is one of six nodes, with a delay on their bus, that has no replica of the key."""

@@ -19,9 +19,11 @@ if $PROGRAM_NAME == __FILE__
   require "sidekiq/scheduled"
   left = 10
   (0..).each do |number|
+    is_paced = $stdin.read(1)
     is_over = File.exist?("stop")
     begin
-      number.even? ? Job.perform_async(number) : Job.perform_in(0.01, number)
+      # A paced run waits for its jobs, and the worker is slow to find scheduled ones.
+      is_paced || number.even? ? Job.perform_async(number) : Job.perform_in(0.01, number)
       File.write("accepted", "#{number}\n", mode: "a")
     rescue Redis::BaseError => error
       raise if is_over || !File.exist?("faults")

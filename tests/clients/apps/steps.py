@@ -17,6 +17,7 @@ def run(step) -> int:
     """Calls `step` with 0, 1, … and returns how many calls succeeded. The server may answer errors only during a fault."""
     left, good = STEPS_AFTER_STOP, 0
     for number in itertools.count():
+        os.read(0, 1)
         is_over = os.path.exists("stop")
         try:
             step(number)
