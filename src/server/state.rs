@@ -127,6 +127,7 @@ pub struct Server {
     pub(super) search: super::search::Search,
     /// Connections.
     pub clients: Clients,
+    pub(super) drain: super::connection::draining::Drain,
     /// Clients that are shown all commands.
     pub monitors: Monitors,
     /// Clients that are sent pushes.
@@ -193,6 +194,7 @@ impl Server {
             scripts: Default::default(),
             search: Default::default(),
             clients: Clients::default(),
+            drain: Default::default(),
             monitors: Monitors::default(),
             pubsub,
             has_sentinel_clients: AtomicBool::new(false),

@@ -139,11 +139,16 @@ pub(super) fn shutdown(call: &mut Call<'_>) -> Executed {
         (false, false) => (FileNeed::IfComplete, Occasion::Exit),
     };
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    let client = Arc::clone(&call.session.client);
     Ok(Some(Box::pin(async move {
         match server.save_and_end(need, occasion).await {
             Err(error) => tracing::error!(%error, "SHUTDOWN failed; the server keeps running"),
             // Usually nothing is answered: the connection ends with the process.
-            Ok(()) => server.shutdown_aborted().await,
+            Ok(()) => {
+                client.awaits_exit.store(true, Ordering::Relaxed);
+                server.shutdown_aborted().await;
+                client.awaits_exit.store(false, Ordering::Relaxed);
+            }
         }
         late_error(&server, protocol, FAILED)
     })))

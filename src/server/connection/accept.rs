@@ -75,6 +75,9 @@ fn enter(entrance: &Entrance, stream: Stream, peer: SocketAddr) {
 
 /// Serves a new connection, if there is a place for it.
 pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer: SocketAddr, input: Vec<u8>) {
+    if server.drain.has_begun() {
+        return;
+    }
     server.stats.connections.fetch_add(1, Ordering::Relaxed);
     // Until the client is listed, so that no change of users overlooks it.
     let _users = server.acl.users.read();

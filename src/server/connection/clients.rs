@@ -99,6 +99,8 @@ pub struct Client {
     pub replica: OnceLock<RedisReplica>,
     /// It is loading a backup (`RESTORING BEGIN`), and is never redirected.
     pub restores: AtomicBool,
+    /// Its SHUTDOWN has succeeded, so its connection ends with the process.
+    pub(in crate::server) awaits_exit: AtomicBool,
     /// It is to be closed.
     killed: AtomicBool,
     /// Its name and its library's.
@@ -182,6 +184,7 @@ impl Client {
             relays: Mutex::default(),
             replica: OnceLock::new(),
             restores: AtomicBool::new(false),
+            awaits_exit: AtomicBool::new(false),
             killed: AtomicBool::new(false),
             labels: Mutex::default(),
             mailbox,

@@ -8,6 +8,7 @@ pub mod arrival;
 mod buffers;
 pub(super) mod client_kind;
 pub mod clients;
+pub(super) mod draining;
 mod exec;
 mod export;
 pub mod monitor;

@@ -68,6 +68,9 @@ impl Socket {
     /// Sends what can be sent without waiting, and enforces the limits of what may wait. If the client has gone away, its
     /// replies are dropped: what it sent before is executed all the same.
     pub(super) fn flush(&mut self) -> Result<(), End> {
+        if self.server.drain.is_over() && self.client.replica.get().is_none() {
+            return Err(End::Gone);
+        }
         if self.output.is_cut() {
             return self.enforce_limits();
         }

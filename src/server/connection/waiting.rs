@@ -87,6 +87,9 @@ impl Connection {
                 return Poll::Ready(end);
             }
         }
+        if reads && self.server.drain.has_begun() {
+            return Poll::Ready(End::Closed);
+        }
         if reads && self.session.client.inbox.has_pushes() && !self.session.holds_pushes() {
             self.session.take_pushes(&self.server, &mut self.socket.output);
             if let Err(end) = self.flush() {
@@ -110,6 +113,9 @@ impl Connection {
     /// Waits until there is something to read or to show, and sends meanwhile what the client takes.
     pub(super) async fn wait(&mut self) -> Result<(), End> {
         loop {
+            if self.server.drain.has_begun() {
+                return Err(End::Closed);
+            }
             self.note_buffers();
             let mut arrival = std::mem::take(&mut self.arrival);
             let wants_write = self.socket.output.unsent() > 0;

@@ -54,8 +54,8 @@ use crate::types::{NodeId, ShardId};
 const HOUSEKEEPING: Duration = Duration::from_millis(100);
 /// How often it is looked whether the process can still do its work.
 const BROKEN_LOOK: Duration = Duration::from_millis(500);
-/// How long clients get to read their last replies when the process ends.
-const FAREWELL: Duration = Duration::from_millis(200);
+/// How long Redis replicas get to read the last writes when the process ends.
+const FAREWELL: Duration = Duration::from_millis(50);
 /// How long one step of the end may take on a disk that does not answer.
 const SHUTDOWN_STEP_MAX: Duration = Duration::from_secs(20);
 /// How long a node that returns to its cluster waits to hear who leads before it lets clients in.
@@ -401,6 +401,7 @@ async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Re
     if let Some(node) = server.cluster.as_ref() {
         leaders::hand_everything_over(node).await;
     }
+    server.drain.run(&server.clients).await;
     server.driver.finish().await;
     // On a full disk the groups wait for the log, and could not end before it gives up.
     let closed_early = if server.log.is_stalled().is_some() { Some(close_log(server).await) } else { None };
@@ -416,7 +417,9 @@ async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Re
             tracing::error!("timed out waiting for a Raft group to stop");
         }
     }
-    tokio::time::sleep(FAREWELL.min(Duration::from_millis(if server.clients.is_empty() { 0 } else { 50 }))).await;
+    if !server.clients.is_empty() {
+        tokio::time::sleep(FAREWELL).await;
+    }
     let closed = match closed_early {
         Some(closed) => closed,
         None => close_log(server).await,
