@@ -38,6 +38,12 @@ pub const UNAUTHENTICATED_OUTPUT_MAX_BYTES: usize = 1024;
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long it is waited between two attempts to find a shard's leader.
 pub const FORWARD_RETRY: Duration = Duration::from_millis(10);
+/// The longest replies to one request that survive the loss of its leader, and the most bytes of reads that are logged for that.
+pub const KEPT_REPLIES_MAX_BYTES: usize = 8 * 1024 * 1024;
+/// The memory of a process's outcome tables beyond which they keep only short replies.
+pub const OUTCOME_TABLES_MAX_BYTES: usize = 64 * 1024 * 1024;
+/// How long replicas keep the outcome of a request, at least.
+pub const OUTCOME_RETENTION: Duration = Duration::from_secs(30);
 /// How long a request waits at a shard for a slot whose hand-over is announced, before it asks the source again.
 pub const TAKE_WAIT_MAX: Duration = Duration::from_millis(50);
 /// How long a command waits for slots that transactions have locked, before its client is told to retry.

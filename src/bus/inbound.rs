@@ -1,14 +1,15 @@
 //! The side that was dialled: accepts connections, checks who they are from, hands requests to services
 //! and sends the answers back in whatever order they come.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use super::lobby::Lobby;
 use super::outbox::{Outbox, Urgency, write_frames};
 use super::socket::{Listener, Socket};
 use super::stream::{BusStream, FrameReader};
-use super::{Answer, BoxFuture, Class, Incoming, PANICKED, Shared};
+use super::{Answer, BoxFuture, Bus, Class, Incoming, PANICKED, Shared};
 use crate::limits::{
     BUS_CONNECTIONS_MAX, BUS_FRAME_MAX_BYTES, BUS_GREETING_MAX, BUS_GREETINGS_MAX, BUS_GUEST_QUEUE_MAX_BYTES,
     BUS_GUEST_REQUESTS_IN_FLIGHT_MAX, BUS_GUEST_STAYS_MAX, BUS_GUESTS_MAX, BUS_INBOUND_SILENCE_MAX,
@@ -48,6 +49,8 @@ pub(super) struct Inbound {
     pub(super) counters: Counters,
     /// When the last frame came, in ms since it was connected.
     heard_ms: AtomicU64,
+    /// Checks for silence since then. Unlike time, they stop while this process does.
+    silent_checks: AtomicU32,
     outbox: Outbox,
     /// It is from a node of the same cluster; others are guests.
     is_member: bool,
@@ -80,6 +83,18 @@ impl Inbound {
         let header = Header { kind, ..*request };
         // A closed outbox: nobody is there to be answered.
         self.outbox.push(OutFrame::new(&header, body), urgency);
+    }
+}
+
+impl Bus {
+    /// Ends the forwarding connections of the nodes that have sent nothing, on any connection, since so many earlier calls.
+    pub fn end_forwarding_of_silent_nodes(&self, calls: u32) {
+        let all = self.shared.inbound.lock();
+        let heard = all.iter().filter(|it| it.silent_checks.fetch_add(1, Relaxed) < calls);
+        let heard: BTreeSet<NodeId> = heard.map(|it| it.node).collect();
+        for silent in all.iter().filter(|it| it.is_member && it.class == Class::Forward && !heard.contains(&it.node)) {
+            silent.has_ended.send_replace(true);
+        }
     }
 }
 
@@ -143,6 +158,7 @@ async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address
         since: Instant::now(),
         counters: Counters::default(),
         heard_ms: AtomicU64::new(0),
+        silent_checks: AtomicU32::new(0),
         outbox: Outbox::new(queue_max_bytes),
         is_member: peer.is_member,
         has_ended: Arc::new(watch::Sender::new(false)),
@@ -192,7 +208,9 @@ async fn serve(
             };
         }
     };
+    let mut has_ended = inbound.has_ended.subscribe();
     tokio::select! {
+        _ = has_ended.changed() => {}
         _ = reading => {}
         () = writing => {}
         _ = changes.changed() => {}
@@ -222,6 +240,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             inbound.counters.bytes_in.fetch_add(count as u64, Relaxed);
             inbound.counters.frames_in.fetch_add(1, Relaxed);
             inbound.heard_ms.store(inbound.since.elapsed().as_millis() as u64, Relaxed);
+            inbound.silent_checks.store(0, Relaxed);
         };
         let is_wanted = |header: &Header| shared.service(header.service, inbound.is_member).is_some();
         let (header, payload) = match reader.next(count_bytes, is_wanted).await {

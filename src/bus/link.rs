@@ -215,7 +215,7 @@ impl Link {
     }
 
     async fn run(self: Arc<Self>, shared: Arc<Shared>) {
-        let mut changes = shared.changes();
+        let (mut changes, dialled) = (shared.changes(), Instant::now());
         let outcome = tokio::select! {
             outcome = self.connect_and_serve(&shared) => outcome,
             () = self.hang_up.notified() => BusError::Disconnected,
@@ -227,7 +227,8 @@ impl Link {
             state.is_running = false;
             state.failures = if was_connected { 1 } else { state.failures.saturating_add(1) };
             let backoff = BACKOFF_MIN.saturating_mul(1 << state.failures.min(10).saturating_sub(1)).min(BACKOFF_MAX);
-            state.retry_at = Some(Instant::now() + backoff);
+            // An attempt that has timed out has waited long enough, and a stall may end at any moment.
+            state.retry_at = Some(if was_connected { Instant::now() } else { dialled } + backoff);
             state.silent_since = None;
             state.writing = None;
             state.last_error = Some(outcome.clone());
@@ -295,6 +296,9 @@ impl Link {
             BusError::Stranger(why)
         };
         let socket = Socket::connect(&address).await.map_err(unreachable)?;
+        if self.class == Class::Forward {
+            socket.reset_on_close().map_err(unreachable)?;
+        }
         let stream = BusStream::dialled(socket, shared.tls.as_ref()).await.map_err(|error| match error.kind() {
             // It does not speak TLS, or its certificate is from another CA.
             io::ErrorKind::InvalidData => stranger(format!("{address}: {error}")),

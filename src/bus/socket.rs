@@ -61,6 +61,15 @@ pub(super) enum Socket {
 }
 
 impl Socket {
+    /// Makes closing the socket drop what the peer has not received. The kernel would go on sending it for minutes.
+    pub(super) fn reset_on_close(&self) -> io::Result<()> {
+        match self {
+            Socket::Os(stream) => socket2::SockRef::from(stream).set_linger(Some(std::time::Duration::ZERO)),
+            #[cfg(test)]
+            Socket::Simulated(_) => Ok(()),
+        }
+    }
+
     /// Dials `host:port`.
     pub(super) async fn connect(address: &str) -> io::Result<Self> {
         #[cfg(test)]

@@ -5,25 +5,26 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use crate::bus::{Answer, BusError, Class, Urgency};
+pub use crate::cluster::node::leader::Replica;
+use crate::cluster::node::leader::{LeaderSearch, NoLeader};
 use crate::cluster::node::router::{Router, Target};
 use crate::cluster::node::{ClusterNode, services};
+use crate::codec;
 use crate::command::{CommandSpec, find};
-use crate::limits::{FORWARD_RETRY, LOG_PAYLOAD_MAX_BYTES};
+use crate::limits::LOG_PAYLOAD_MAX_BYTES;
 use crate::raft::Leadership;
 use crate::shard::Shard;
 use crate::shard::locks::{Action, Call, Response, Step, Try};
 use crate::types::{NodeId, ShardId};
-use crate::{clock, codec};
 
 /// How long a former leader may take to answer once another is known.
 const GRACE: Duration = Duration::from_millis(500);
-/// The first pause before a call is sent again.
-const FIRST_RETRY: Duration = Duration::from_millis(1);
 /// Most bytes of a call that is executed where the connections between nodes are served.
 const QUICK_CALL_MAX_BYTES: usize = 16 * 1024;
 
@@ -37,15 +38,6 @@ pub struct Patience {
     pub search_until: Instant,
     /// An answer that has not come by then is lost.
     pub answer_by: Instant,
-}
-
-/// The replica that has answered a call.
-#[derive(Clone)]
-pub enum Replica {
-    /// The one in this process.
-    Here(Arc<Shard>),
-    /// That of another node.
-    At(NodeId),
 }
 
 /// The shards, as this process reaches them.
@@ -72,7 +64,8 @@ fn is_repeatable(call: &Call) -> bool {
 }
 
 impl<'a> Participants<'a> {
-    fn target(self, shard: ShardId) -> Option<Cow<'a, Target>> {
+    /// A shard, if this node knows of it.
+    pub fn target(self, shard: ShardId) -> Option<Cow<'a, Target>> {
         self.router.find(shard).map(Cow::Borrowed).or_else(|| self.node?.newest_target(shard).map(Cow::Owned))
     }
 
@@ -94,76 +87,48 @@ impl<'a> Participants<'a> {
     /// [`Response::NotLeader`] means that no leader was found and nothing was executed. A deleted shard responds with
     /// [`Response::Moved`] without slots.
     pub async fn call_leader(self, shard: ShardId, call: &Call, patience: Patience) -> (Response, Option<Replica>) {
-        let (mut target, mut encoded) = (self.target(shard), None);
-        let (mut avoid, mut pause, mut failure) = (None, Duration::ZERO, Response::NotLeader(None));
-        loop {
-            let replica = target.as_deref().and_then(|target| self.likely_leader(target, avoid));
-            avoid = None;
-            if let (Some(target), Some(replica)) = (target.as_deref(), replica) {
-                let response = self.deliver(target, &replica, call, &mut encoded, patience.answer_by).await;
-                let has_failed = matches!(response, Response::NotLeader(_) | Response::Unknown);
-                match replica {
-                    Replica::At(node) if has_failed => {
-                        target.heard().note_in_vain(node);
-                        avoid = Some(node);
+        let unknown = || Cow::Owned(Target::replicated(shard, None, Vec::new(), Arc::default()));
+        let (target, was_lost) = (&*self.target(shard).unwrap_or_else(unknown), &AtomicBool::new(false));
+        let ask = |replica| async move {
+            match self.deliver(target, &replica, call, patience.answer_by).await {
+                Response::NotLeader(leader) => Err(leader),
+                Response::Unknown if is_repeatable(call) => {
+                    was_lost.store(true, Relaxed);
+                    Err(None)
+                }
+                response => {
+                    match replica {
+                        Replica::At(node) if response == Response::Unknown => target.heard().note_in_vain(node),
+                        // Any replica answers a trial.
+                        Replica::At(node) if !matches!(call, Call::Try(_)) => target.heard().note(node),
+                        Replica::At(_) | Replica::Here(_) => {}
                     }
-                    // Any replica answers a trial.
-                    Replica::At(node) if !matches!(call, Call::Try(_)) => target.heard().note(node),
-                    Replica::At(_) | Replica::Here(_) => {}
-                }
-                match response {
-                    Response::NotLeader(Some(leader)) => target.heard().note(leader),
-                    Response::NotLeader(None) => {}
-                    Response::Unknown if is_repeatable(call) => failure = Response::Unknown,
-                    response => return (response, Some(replica)),
+                    Ok((response, Some(replica)))
                 }
             }
-            // Not `ClusterNode::is_deleted`: a shard that is newer than this node's metadata may have voted.
-            if self.node.and_then(ClusterNode::state).is_some_and(|state| state.is_retired(shard)) {
-                return (Response::Moved(Vec::new()), None);
-            }
-            if clock::instant() >= patience.search_until.min(patience.answer_by) {
-                return (failure, None);
-            }
-            if !pause.is_zero() {
-                tokio::time::sleep(pause).await;
-            }
-            pause = (pause * 2).clamp(FIRST_RETRY, FORWARD_RETRY);
-            target = self.node.and_then(|node| node.newest_target(shard)).map(Cow::Owned).or(target);
-        }
+        };
+        let search = LeaderSearch::new(self.node, target, patience.search_until.min(patience.answer_by));
+        search.call_leader(ask).await.unwrap_or_else(|why| match why {
+            NoLeader::Moved => (Response::Moved(Vec::new()), None),
+            NoLeader::TimedOut if was_lost.load(Relaxed) => (Response::Unknown, None),
+            NoLeader::TimedOut => (Response::NotLeader(None), None),
+        })
     }
 
     /// Calls one replica, once.
     pub async fn call_replica(self, shard: ShardId, replica: &Replica, call: &Call, answer_by: Instant) -> Response {
         match self.target(shard) {
-            Some(target) => self.deliver(&target, replica, call, &mut None, answer_by).await,
+            Some(target) => self.deliver(&target, replica, call, answer_by).await,
             None => Response::NotLeader(None),
         }
     }
 
-    fn likely_leader(self, target: &Target, avoid: Option<NodeId>) -> Option<Replica> {
-        match target.local().filter(|shard| shard.is_leader()) {
-            Some(shard) => Some(Replica::Here(Arc::clone(shard))),
-            None => target.leader(self.node?.number, avoid).map(Replica::At),
-        }
-    }
-
-    async fn deliver(
-        self,
-        target: &Target,
-        replica: &Replica,
-        call: &Call,
-        encoded: &mut Option<Bytes>,
-        answer_by: Instant,
-    ) -> Response {
+    async fn deliver(self, target: &Target, replica: &Replica, call: &Call, answer_by: Instant) -> Response {
         let responding = async {
             match (replica, self.node) {
                 (Replica::Here(shard), _) => shard.participate(call.clone()).await,
                 (Replica::At(peer), Some(node)) => {
-                    if encoded.is_none() {
-                        *encoded = codec::encode(call).ok().map(Bytes::from);
-                    }
-                    let Some(payload) = encoded.clone() else { return Response::TooLarge };
+                    let Ok(payload) = codec::encode(call) else { return Response::TooLarge };
                     send(node, target, *peer, payload).await
                 }
                 (Replica::At(_), None) => Response::NotLeader(None),
@@ -174,7 +139,7 @@ impl<'a> Participants<'a> {
 }
 
 /// Sends a call to a node; gives up soon after another is elected, or it is down.
-async fn send(node: &ClusterNode, target: &Target, to: NodeId, payload: Bytes) -> Response {
+async fn send(node: &ClusterNode, target: &Target, to: NodeId, payload: Vec<u8>) -> Response {
     let (bus, peer) = (&node.bus, to.into());
     let asked = async {
         std::future::poll_fn(|context| bus.poll_room(&peer, Class::Forward, context)).await;

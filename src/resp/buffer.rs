@@ -333,6 +333,11 @@ impl ReplyBuffer {
         }
     }
 
+    /// All bytes, including those of the first chunk that were sent.
+    pub fn chunks(&self) -> impl Iterator<Item = &[u8]> {
+        self.closed.chunks.iter().chain([&self.open]).map(Vec::as_slice)
+    }
+
     /// All bytes that are to be sent, in one vector.
     pub fn to_vec(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.unsent());

@@ -37,6 +37,7 @@
 //! several replicas has one. On a standalone server, only entries that were decided in this way do.
 
 mod encoder;
+mod labels;
 mod markers;
 mod records;
 #[cfg(test)]
@@ -47,6 +48,8 @@ use crate::level::Level;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::UnixMs;
 pub use encoder::Encoder;
+pub use labels::RequestId;
+pub(super) use labels::{Label, Subject};
 pub use markers::Marker;
 pub use records::{Guard, Record, Records};
 
@@ -66,6 +69,8 @@ pub const FULL_KEYSPACES: &[u8] = b"full-keyspaces";
 pub const WAITERS: &[u8] = b"waiters";
 /// Not a setting: the requests that may be undone, since level 5. See [`Marker`].
 pub const UNDOABLE: &[u8] = b"undoable";
+/// Not a setting: the IDs of the requests, since level 7. See `labels`.
+pub const LABELS: &[u8] = b"ids";
 /// What errors call the bytes that are read here.
 const ENTRY: &str = "log entry";
 /// Bytes before the first record.
@@ -153,9 +158,13 @@ pub fn set_fence(entry: &mut [u8], term: u64) {
 
 /// Adds a setting to an entry, once for each value.
 pub fn insert_settings<'t>(entry: &mut Vec<u8>, name: &[u8], values: impl Iterator<Item = &'t [u8]>) {
-    let records = entry.split_off(HEADER_BYTES + fence_of(entry).map_or(0, |term| 1 + size_of_val(&term)));
-    values.for_each(|value| Encoder(entry).setting(name, value));
-    entry.extend(records);
+    let (start, end) = (HEADER_BYTES + fence_of(entry).map_or(0, |term| 1 + size_of_val(&term)), entry.len());
+    let mut settings = Vec::with_capacity(64);
+    values.for_each(|value| Encoder(&mut settings).setting(name, value));
+    entry.reserve_exact(settings.len());
+    entry.resize(end + settings.len(), 0);
+    entry.copy_within(start..end, start + settings.len());
+    entry[start..][..settings.len()].copy_from_slice(&settings);
 }
 
 /// The value of [`WAITERS`]. A point is the number of a command in the entry, from 1, behind which the clients are looked at.

@@ -17,6 +17,7 @@
 //! | `write/` | | `Proposer`, `DryRun`, `ScratchRun` | submitting, the proposer, conditional transactions, writes across engines |
 //! | [`log_entry`] | | | the format of an entry |
 //! | `apply/` | | `Machine`, `Execution` | the state machine, and the guard that checks slot ownership and locks |
+//! | [`outcomes`] | `Outcomes` | | what became of writes whose replies were lost |
 //! | `applied.rs` | `Applied` | | how far the log is applied |
 //! | `read/` | `Reads` | | the store's lock, reads, read barriers, [`Shard::execute`] |
 //! | `time/` | `Time` | | the time of entries and reads |
@@ -39,7 +40,7 @@
 //!   snapshot.
 //! - Entries carry their time. It does not go back from one entry to the next, except by an entry that says so (`clock`).
 //! - No lock is held across an await.
-//! - A batch whose entry was lost in flight gets an error that says the outcome is unknown, not that it failed.
+//! - A batch whose entry was lost in flight is reported as lost, never as failed.
 
 mod applied;
 mod apply;
@@ -51,6 +52,7 @@ pub mod locks;
 pub mod log_entry;
 mod moving;
 pub mod offline;
+pub mod outcomes;
 mod queue;
 mod read;
 mod recovery;
@@ -175,6 +177,7 @@ pub struct Shard {
     store: RwLock<Store>,
     shared: RwLock<Shared>,
     queue: queue::Queue,
+    outcomes: outcomes::Outcomes,
     /// Its watches, blocked clients and other subscribers to changes.
     pub events: events::Events,
     group: OnceLock<Group>,
@@ -238,7 +241,7 @@ impl Shard {
 }
 
 /// Waits for a submitted batch, whose replies are appended to `out`. Returns the outcome of its last command; `None` when it
-/// was not executed and never will be, because this replica does not lead.
+/// was not executed and never will be, because this replica does not lead, or when it is [lost](Mailbox::take_lost).
 pub async fn wait_done(mailbox: &Mailbox, out: &mut ReplyBuffer) -> Option<CommandOutcome> {
     std::future::poll_fn(|cx| mailbox.poll_done(cx, out)).await
 }

@@ -92,6 +92,8 @@ pub struct Counters {
     pub migrations: MigrationStats,
     /// Transactions across shards.
     pub cross_shard: CrossShard,
+    /// Writes whose replies were lost.
+    pub outcomes: super::outcomes::OutcomeStats,
     /// Where clients wait for keys in several slots.
     pub awaited: super::awaited::AwaitedKeys,
     /// What `DEBUG PLANT` has planted.
@@ -173,6 +175,7 @@ impl Default for Counters {
             import: ImportHold::default(),
             migrations: MigrationStats::default(),
             cross_shard: CrossShard::default(),
+            outcomes: Default::default(),
             awaited: Default::default(),
             planted: PlantedBugs::default(),
             scrub: Default::default(),
@@ -285,6 +288,7 @@ impl Counters {
         self.traffic.reset_slots();
         self.budget.reset();
         self.cross_shard.reset();
+        self.outcomes.reset();
         for counter in [&self.hits, &self.misses, &self.expired, &self.expired_fields].into_iter().chain(&self.reads) {
             counter.store(0, Ordering::Relaxed);
         }

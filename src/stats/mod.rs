@@ -18,6 +18,7 @@ pub mod latency;
 pub mod load;
 pub mod machine;
 pub mod migrations;
+pub mod outcomes;
 pub mod planted;
 pub mod process;
 pub mod scripts;

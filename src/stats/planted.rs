@@ -47,6 +47,10 @@ bugs! {
     TakeBackOnTimeout = "TAKE-BACK-ON-TIMEOUT",
     /// The source takes slots back when the target has not confirmed that it took them.
     TakeBackOnNo = "TAKE-BACK-ON-NO",
+    /// A write whose reply was lost is sent again, although it may have been executed.
+    RepeatLostWrite = "REPEAT-LOST-WRITE",
+    /// A write whose reply was lost gets an error, and may still be executed later.
+    NoFence = "NO-FENCE",
 }
 
 impl Bug {

@@ -2,36 +2,32 @@
 //!
 //! # What is executed how often
 //! A batch that was certainly not executed (the request was not sent, or its receiver is not the leader) is retried at the next
-//! leader until the client's timeout. A batch of reads is retried after any failure, unless its cost depends on the data and it has
-//! run for long: it may have caused the loss of leadership, and would do so again. A batch whose shard does not own its slots was
-//! not executed either: [`reroute`] sends its commands to their owners. Writes whose reply was lost are never retried: their
-//! clients are told that the outcome is unknown.
+//! leader until the client's timeout. A batch of reads is retried after any failure, but only once if its cost depends on the data
+//! and it has run for long: it may have caused the failure. A batch whose shard does not own its slots was not executed either:
+//! [`reroute`] sends its commands to their owners. A write whose reply was lost is retried only if [`recover`] says that it was not
+//! executed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::time::Instant;
-
+use super::call::call;
+use super::recovery::recover;
 use super::reroute::{Hints, Rerouting};
 use super::wire::{Answered, read_logged_answer, request, request_with_texts};
-use crate::bus::{Body, Bus, BusError, Class, Urgency};
+use crate::bus::BusError;
+use crate::clock;
 use crate::cluster::node::errors::{LOST_READ, NO_LEADER, PANICKED, REPLIES_OVER_LIMIT, TOO_LARGE, UNKNOWN};
+use crate::cluster::node::leader::{LeaderSearch, NoLeader, Replica};
 use crate::cluster::node::router::Target;
 use crate::cluster::node::{ClusterNode, services};
 use crate::command::CommandOutcome;
-use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::limits::FORWARD_TIMEOUT;
+use crate::shard::outcomes::Fate;
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Moved, Replies, Shard};
 use crate::stats::command_log::{LogKind, Relayed};
-use crate::types::{NodeId, ShardId};
+use crate::types::{LogIndex, NodeId, ReadPolicy, ShardId};
 
-/// How long to wait for the former leader's reply once a new leader is known.
-const GRACE: Duration = Duration::from_millis(500);
-
-/// The first pause before a batch is sent again. A hand-over takes a few of them.
-const FIRST_RETRY: Duration = Duration::from_millis(1);
-
-/// A batch of reads that has been in flight for longer is not retried.
+/// A batch of reads that has been in flight for longer is retried only once.
 const SHORT_READ: Duration = Duration::from_secs(1);
 
 /// Executes a batch on whatever replica may, and waits for its replies. Commands whose slots have migrated follow them.
@@ -69,13 +65,13 @@ pub async fn reroute(
         bytes.reply(options.protocol).null_array();
         return Replies::single(bytes, CommandOutcome::Nothing);
     }
-    let deadline = Instant::now() + FORWARD_TIMEOUT;
+    let deadline = clock::instant() + FORWARD_TIMEOUT;
     let (mut rerouting, mut hints) = (Rerouting::new(batch, moved.shard), Hints::default());
     if takes_back || batch.may_be_handed_back() {
         rerouting.hand_back();
     }
     hints.learn(moved);
-    while !rerouting.is_done() && Instant::now() < deadline {
+    while !rerouting.is_done() && clock::instant() < deadline {
         hints.next_round().await;
         let state = node.state().unwrap_or_default();
         let shares = rerouting.divide(|slot| hints.shard_of(&state, slot).unwrap_or(moved.shard));
@@ -101,7 +97,8 @@ pub async fn reroute(
     rerouting.finish(bytes, options.protocol)
 }
 
-/// Executes a batch on whatever replica of one shard may, and waits for its replies.
+/// Executes a batch on whatever replica of one shard may, and waits for its replies. If the mailbox says that the batch
+/// [is lost](Mailbox::is_lost), the caller has submitted it already, and holds its lane.
 ///
 /// # Errors
 /// When nothing was executed because the shard does not own all slots of the batch. Also when the shard has no leader, and
@@ -113,112 +110,166 @@ pub async fn execute_at(
     mailbox: &Arc<Mailbox>,
     options: ExecuteOptions,
 ) -> Result<Replies, Moved> {
-    let deadline = Instant::now() + FORWARD_TIMEOUT;
     batch.tracker = mailbox.tracker();
-    let commands = batch.len();
-    let refused = |text: &str| Ok(Replies::error(text, commands, options.protocol));
-    let only_reads = batch.is_read_only();
-    let is_long_read = only_reads && !batch.is_short();
-    let mut encoded: Option<Bytes> = None;
-    let (mut avoid, mut pause) = (None, FIRST_RETRY);
-    // A replica that has come to this node after the routing table was made.
-    let mut opened_since: Option<Arc<Shard>> = None;
-    // A follower may refuse for a long time, because it lags or is waiting to be rebuilt.
-    let mut may_ask_replica = only_reads && target.may_read_here(options.policy);
+    let mut search = LeaderSearch::new(Some(node), target, clock::instant() + FORWARD_TIMEOUT);
+    let mut lane = if batch.is_read_only() { None } else { target.lane() };
+    let mut delivery = Delivery { node, target, batch, mailbox, options, has_texts: false, was_lost: false };
+    let mut executed = mailbox.take_lost().map_or(Executed::NotLeader(None), Executed::Lost);
+    // Only once: a follower may refuse for a long time, because it lags or is waiting to be rebuilt.
+    if let Some(shard) =
+        target.local().filter(|_| delivery.batch.is_read_only() && target.may_read_here(options.policy))
+    {
+        executed = delivery.execute_here(shard).await;
+    }
     loop {
-        let local = target.local().filter(|shard| shard.is_leader() || may_ask_replica);
-        let local = local.or(opened_since.as_ref().filter(|shard| shard.is_leader()));
-        let not_leader = if let Some(shard) = local {
-            let must_flush = super::server::must_flush_messages(shard, batch);
-            match Box::pin(shard.execute(batch, mailbox, options)).await {
-                Executed::Done(replies) => {
-                    if must_flush {
-                        Box::pin(node.flush_messages()).await;
-                    }
+        match executed {
+            Executed::Done(replies) => return Ok(replies),
+            Executed::Moved(moved) => return Err(moved),
+            Executed::Refused(text) => return Ok(delivery.error(text)),
+            Executed::NotLeader(_) => {}
+            Executed::Lost(after) => {
+                if let Some(replies) = Box::pin(delivery.recover(after)).await {
                     return Ok(replies);
                 }
-                Executed::Moved(moved) => return Err(moved),
-                Executed::Refused(text) => return refused(text),
-                Executed::NotLeader(leader) => {
-                    may_ask_replica = false;
-                    Some(leader)
+                if !std::mem::replace(&mut delivery.was_lost, true) {
+                    search.until = clock::instant() + FORWARD_TIMEOUT;
                 }
             }
-        } else if let Some(leader) = target.leader(node.number, avoid) {
-            let payload = encoded.get_or_insert_with(|| request(batch, options).into()).clone();
-            node.forwarding.count_forwarded();
-            let sent = Instant::now();
-            match call(&node.bus, target, leader, payload, only_reads).await {
-                Ok(bytes) => match read_logged_answer(&bytes, commands, |entry| log_here(node, entry, mailbox)) {
-                    Ok(Answered::Done(replies, work)) => {
-                        mailbox.note_work(work);
-                        batch.note_stayed(replies.ends.len());
-                        target.heard().note(leader);
-                        return Ok(replies);
-                    }
-                    Ok(Answered::Moved(slots)) => {
-                        target.heard().note(leader);
-                        return Err(Moved { shard: target.id(), slots });
-                    }
-                    Ok(Answered::Refused(text)) => return refused(&text),
-                    Ok(Answered::LacksText) => {
-                        encoded = Some(request_with_texts(batch, options).into());
-                        Some(Some(leader))
-                    }
-                    Ok(Answered::NotLeader(other)) => {
-                        target.heard().note_in_vain(leader);
-                        avoid = Some(leader);
-                        Some(other)
-                    }
-                    Err(error) => {
-                        tracing::error!(%error, "invalid response to forwarded commands");
-                        return refused(UNKNOWN);
-                    }
-                },
-                Err(BusError::Panicked) if only_reads => return refused(PANICKED),
-                Err(BusError::TooLarge) => return refused(TOO_LARGE),
-                Err(error) if is_long_read && !error.is_unsent() && sent.elapsed() > SHORT_READ => {
-                    tracing::warn!(shard = target.id().0, %error, "a slow read is not retried on another leader");
-                    return refused(LOST_READ);
-                }
-                Err(error) if error.is_unsent() || only_reads || matches!(error, BusError::Refused(_)) => {
-                    target.heard().note_in_vain(leader);
-                    avoid = Some(leader);
-                    None
-                }
-                Err(error) => {
-                    target.heard().note_in_vain(leader);
-                    tracing::debug!(%error, "the response to a forwarded batch was lost");
-                    return refused(UNKNOWN);
-                }
-            }
-        } else {
-            avoid = None;
-            None
+        }
+        let replica = match search.next(|| is_outdated(node, target.id(), delivery.batch)).await {
+            Ok(replica) => replica,
+            Err(NoLeader::Moved) => return Err(Moved { shard: target.id(), slots: Vec::new() }),
+            Err(NoLeader::TimedOut) => return Ok(delivery.error(NO_LEADER)),
         };
-        if let Some(Some(leader)) = not_leader {
-            target.heard().note(leader);
-            if avoid == Some(leader) {
-                avoid = None;
-            } else if Instant::now() < deadline {
-                // Somebody else leads: at once.
-                avoid = None;
-                tokio::task::yield_now().await;
-                if leader != node.number {
-                    continue;
-                }
-            }
-        }
-        if Instant::now() >= deadline {
-            return refused(NO_LEADER);
-        }
-        tokio::time::sleep(pause).await;
-        pause = FORWARD_RETRY.min(pause * 2);
-        opened_since = node.shard(target.id());
-        if pause == FORWARD_RETRY && is_outdated(node, target.id(), batch) {
-            return Err(Moved { shard: target.id(), slots: Vec::new() });
+        delivery.batch.attempt = lane.as_mut().map(|lane| search.attempt(lane, &replica));
+        executed = match &replica {
+            Replica::Here(shard) => delivery.execute_here(shard).await,
+            Replica::At(leader) => delivery.forward(*leader).await,
+        };
+        match executed {
+            Executed::NotLeader(leader) => search.missed(&replica, leader),
+            Executed::Lost(_) => search.missed(&replica, None),
+            _ => {}
         }
     }
+}
+
+/// A batch on its way to one shard.
+struct Delivery<'a> {
+    node: &'a ClusterNode,
+    target: &'a Target,
+    batch: &'a mut CommandBatch,
+    mailbox: &'a Arc<Mailbox>,
+    options: ExecuteOptions,
+    /// The request carries the texts of its scripts.
+    has_texts: bool,
+    /// An earlier attempt got no answer.
+    was_lost: bool,
+}
+
+impl Delivery<'_> {
+    fn error(&self, text: &str) -> Replies {
+        Replies::error(text, self.batch.len(), self.options.protocol)
+    }
+
+    async fn execute_here(&mut self, shard: &Arc<Shard>) -> Executed {
+        let must_flush = super::server::must_flush_messages(shard, self.batch);
+        let executed = Box::pin(shard.execute(self.batch, self.mailbox, self.options)).await;
+        if must_flush && matches!(executed, Executed::Done(_)) {
+            Box::pin(self.node.flush_messages()).await;
+        }
+        executed
+    }
+
+    async fn forward(&mut self, leader: NodeId) -> Executed {
+        let Self { node, target, mailbox, options, .. } = *self;
+        let (only_reads, sent) = (self.batch.is_read_only(), clock::instant());
+        let payload =
+            if self.has_texts { request_with_texts(self.batch, options) } else { request(self.batch, options) };
+        node.forwarding.count_forwarded();
+        let bytes = match call(&node.bus, target, (leader, services::FORWARD), payload, only_reads).await {
+            Ok(bytes) => bytes,
+            Err(error) => return self.without_answer(&error, sent.elapsed()),
+        };
+        match read_logged_answer(&bytes, self.batch.len(), |entry| log_here(node, entry, mailbox)) {
+            Ok(Answered::Done(replies, work)) => {
+                mailbox.note_work(work);
+                self.batch.note_stayed(replies.ends.len());
+                target.heard().note(leader);
+                Executed::Done(replies)
+            }
+            Ok(Answered::Moved(slots)) => Executed::Moved(Moved { shard: target.id(), slots }),
+            Ok(Answered::Refused(text)) => Executed::Done(self.error(&text)),
+            Ok(Answered::NotLeader(other)) => Executed::NotLeader(other),
+            Ok(Answered::Lost) => Executed::Lost(LogIndex(0)),
+            Ok(Answered::LacksText) => {
+                self.has_texts = true;
+                Executed::NotLeader(Some(leader))
+            }
+            Ok(Answered::Outdated(position)) => {
+                target.heard().lanes.note_position(position);
+                Executed::NotLeader(Some(leader))
+            }
+            Err(error) => {
+                tracing::error!(%error, "invalid response to forwarded commands");
+                Executed::Lost(LogIndex(0))
+            }
+        }
+    }
+
+    fn without_answer(&mut self, error: &BusError, waited: Duration) -> Executed {
+        match error {
+            BusError::TooLarge => Executed::Refused(TOO_LARGE),
+            _ if error.is_unsent() || matches!(error, BusError::Refused(_)) => Executed::NotLeader(None),
+            _ if !self.batch.is_read_only() => {
+                tracing::debug!(%error, "the response to a forwarded batch was lost");
+                Executed::Lost(LogIndex(0))
+            }
+            BusError::Panicked => Executed::Refused(PANICKED),
+            _ if !self.batch.is_short() && waited > SHORT_READ && std::mem::replace(&mut self.was_lost, true) => {
+                tracing::warn!(shard = self.target.id().0, %error, "a slow read is not retried on another leader");
+                Executed::Refused(LOST_READ)
+            }
+            _ => Executed::NotLeader(None),
+        }
+    }
+
+    /// The replies to the last attempt, or `None` if it was not executed.
+    async fn recover(&self, after: LogIndex) -> Option<Replies> {
+        let Self { node, target, mailbox, options, .. } = *self;
+        let kept = match recover(node, target, (self.batch.attempt, after), FORWARD_TIMEOUT).await {
+            Fate::Executed { replies, .. } => replies,
+            Fate::NotExecuted => return None,
+            Fate::Unknown => return Some(self.error(UNKNOWN)),
+        };
+        let outcome = kept.last().map_or(CommandOutcome::Done, |last| Replies::outcome_of(last));
+        let mut replies = Replies { outcome, ..Replies::default() };
+        for reply in kept {
+            replies.bytes.push(reply);
+            replies.ends.push(replies.bytes.len());
+        }
+        let mut reads = self.batch.trailing_reads();
+        if !reads.is_empty() && replies.ends.len() + reads.len() == self.batch.len() {
+            // They must see the writes.
+            let options = ExecuteOptions { policy: options.policy.stricter(ReadPolicy::Lease), ..options };
+            let mut rest = execute_boxed(node, target, &mut reads, mailbox, options).await;
+            replies.ends.extend(rest.ends.iter().map(|end| replies.bytes.len() + end));
+            replies.bytes.append(&mut rest.bytes);
+            replies.outcome = rest.outcome;
+        }
+        Some(replies)
+    }
+}
+
+/// Names the type of the future, without which the compiler cannot tell that the recursion is `Send`.
+fn execute_boxed<'a>(
+    node: &'a ClusterNode,
+    target: &'a Target,
+    batch: &'a mut CommandBatch,
+    mailbox: &'a Arc<Mailbox>,
+    options: ExecuteOptions,
+) -> futures_util::future::BoxFuture<'a, Replies> {
+    Box::pin(execute(node, target, batch, mailbox, options, false))
 }
 
 /// Logs a slow or large command that another node has executed for a client of this one.
@@ -237,45 +288,4 @@ fn is_outdated(node: &ClusterNode, shard: ShardId, batch: &CommandBatch) -> bool
     let state = node.state().unwrap_or_default();
     let is_elsewhere = |slot| state.owners.of(slot).is_some_and(|owner| owner != shard);
     node.is_deleted(shard) || (!batch.has_unscoped_write() && batch.needs().to_set().iter().any(is_elsewhere))
-}
-
-/// Sends a batch to a node; gives up soon after it is known that another leads.
-async fn call(bus: &Bus, target: &Target, leader: NodeId, payload: Bytes, only_reads: bool) -> Result<Bytes, BusError> {
-    let peer = leader.into();
-    let asked = async {
-        let room = std::future::poll_fn(|context| bus.poll_room(&peer, Class::Forward, context));
-        if tokio::time::timeout(FORWARD_TIMEOUT, room).await.is_err() {
-            return Err(BusError::Unreachable(
-                "the leader in time: too many requests are waiting for the connection".to_owned(),
-            ));
-        }
-        // The bus ends the call if the leader falls silent. As long as it is there, a command takes as long as it takes.
-        bus.start_call(&peer, Class::Forward, services::FORWARD, target.id().0, payload.into(), Urgency::Now)?.await
-    };
-    let Some(shard) = target.local() else { return asked.await };
-    let mut leadership = shard.leadership();
-    let term = leadership.borrow().term;
-    let other_leads = async {
-        let elected =
-            |now: &crate::raft::Leadership| now.term > term && now.leader.is_some_and(|other| other != leader);
-        let elected = leadership.wait_for(elected).await.is_ok();
-        if !elected {
-            std::future::pending::<()>().await;
-        }
-        // A leader that has handed over still learns what became of the writes, and answers.
-        if !only_reads {
-            Box::pin(until_silent(bus, leader)).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        answer = asked => answer,
-        () = other_leads => Err(BusError::Timeout),
-    }
-}
-
-async fn until_silent(bus: &Bus, node: NodeId) {
-    let peer = node.into();
-    let sign_of_life = || bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), GRACE);
-    while tokio::join!(sign_of_life(), tokio::time::sleep(GRACE)).0.is_ok() {}
 }

@@ -4,12 +4,15 @@
 //! |---|---|
 //! | `wire` | encodes batches and their answers |
 //! | `server` | executes what other nodes send |
-//! | `client` | finds the leader, and retries |
+//! | `client`, `call` | send a batch to the leader, and retry |
+//! | `recovery` | finds out what became of a write whose reply was lost |
 //! | `reroute` | divides a batch again whose slots have migrated |
 //! | `remote_wait` | blocked clients that wait at a leader on another node |
 //! | `remote_probe` | asks a leader on another node whether a key has something for a blocked client |
 
+mod call;
 mod client;
+pub mod recovery;
 pub mod remote_probe;
 pub mod remote_wait;
 pub mod reroute;
@@ -30,6 +33,7 @@ use super::node::ClusterNode;
 /// Answers the other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     server::serve(node);
+    recovery::serve(node);
     remote_wait::serve(node);
     remote_probe::serve(node);
 }

@@ -11,7 +11,7 @@ use crate::cluster::node::{ClusterNode, errors, services};
 use crate::codec;
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX, REMOTE_WAITS_MAX};
 use crate::shard::{Probe, Probed, Turn};
-use crate::types::ShardId;
+use crate::types::{NodeId, ShardId};
 
 /// Probes of other nodes that may wait here; more are answered at once.
 const WAITING_MAX: usize = REMOTE_WAITS_MAX;
@@ -61,11 +61,10 @@ fn serve_one(node: &Arc<ClusterNode>, service: u8, room: Arc<Semaphore>) {
 /// The text for the client, if the probe is too large for the bus.
 pub(crate) async fn ask(
     node: &ClusterNode,
-    target: &Target,
+    (target, leader): (&Target, NodeId),
     probe: &Probe,
     turn: Option<Turn>,
 ) -> Result<Probed, &'static str> {
-    let Some(leader) = target.leader(node.number, None) else { return Ok(Probed::NotLeader(None)) };
     let (service, payload) = match turn {
         Some(_) => (services::KEY_TURN, codec::encode(&(probe, turn))),
         None => (services::KEY_PROBE, codec::encode(probe)),
@@ -83,14 +82,9 @@ pub(crate) async fn ask(
         answered = node.bus.call(&peer, Class::Forward, service, target.id().0, payload, timeout) => answered,
         () = other_leads => return Ok(Probed::NotLeader(None)),
     };
-    let probed = match answered {
-        Ok(bytes) => codec::decode(&bytes).unwrap_or(Probed::NotLeader(None)),
-        Err(BusError::TooLarge) => return Err(errors::TOO_LARGE),
-        Err(_) => Probed::NotLeader(None),
-    };
-    match probed {
-        Probed::NotLeader(_) => target.heard().note_in_vain(leader),
-        _ => target.heard().note(leader),
+    match answered {
+        Ok(bytes) => Ok(codec::decode(&bytes).unwrap_or(Probed::NotLeader(None))),
+        Err(BusError::TooLarge) => Err(errors::TOO_LARGE),
+        Err(_) => Ok(Probed::NotLeader(None)),
     }
-    Ok(probed)
 }

@@ -12,6 +12,7 @@
 //!          4 timed out
 //!          5 called off
 //!          6 moved        the shard that got the slot u32, 0 if unknown | it has waited here u8 | place u64 | commands, as they are now
+//!          7 outdated, 8 lost: as in `wire`
 //! call off ticket u128; one way
 //! ```
 //!
@@ -30,11 +31,13 @@ use crate::bus::{Body, Class, Incoming, Urgency};
 use crate::clock;
 use crate::cluster::node::{ClusterNode, errors, services};
 use crate::codec::{DecodeError, Reader};
+use crate::level::Level;
 use crate::limits::{BUS_FRAME_MAX_BYTES, REMOTE_WAITS_MAX};
 use crate::resp::ReplyBuffer;
 use crate::runtime;
+use crate::shard::outcomes::Position;
 use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, SentTo, Unserved};
-use crate::types::{NodeId, ShardId};
+use crate::types::{LogIndex, NodeId, ShardId};
 
 /// How long another node's client waits here before its node has to ask again.
 pub const REMOTE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -49,14 +52,16 @@ pub(crate) enum Answer {
     StillWaiting(u64),
     /// Wait on at another shard, with this place.
     Moved(Unserved, u64),
-    /// Nobody knows.
-    Lost,
+    /// Ask again with an attempt for this position.
+    Outdated(Position),
 }
 
 /// The clients of other nodes that wait here, by ticket.
 #[derive(Default)]
 struct RemoteWaits(Mutex<BTreeMap<u128, Arc<CallOff>>>);
 
+/// Nobody knows whether the client was served.
+const LOST: Answer = Answer::Over(Blocked::Lost(LogIndex(0)));
 /// The code of that answer.
 const CALLED_OFF: u8 = 5;
 /// The code of the answer that the slot has migrated.
@@ -85,8 +90,10 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 let waiting = async move {
                     wait_here(&leader, shard, remote_wait, incoming).await.map_err(|error| error.to_string())
                 };
-                // Cut off, it may have taken something: the client must not wait on.
-                Ok(node.on_workers(waiting).await.unwrap_or_else(|_| refused(errors::UNKNOWN)))
+                // Cut off, it may have taken something: the client must not simply wait on.
+                let cut_off =
+                    |_| if Level::FAILOVER.is_in_force() { vec![wire::LOST].into() } else { refused(errors::UNKNOWN) };
+                Ok(node.on_workers(waiting).await.unwrap_or_else(cut_off))
             }
         }),
     );
@@ -156,7 +163,7 @@ async fn wait_here(
     let mut order = (place != 0).then_some(place);
     let Some(shard) = node.shard(shard) else { return Ok(not_leader(None, &[])) };
     let call_off = remote_wait.as_ref().map(|remote_wait| Arc::clone(&remote_wait.call_off)).unwrap_or_default();
-    if call_off.is_off() {
+    if call_off.is_off() || *has_ended.borrow() {
         // Nobody would have what it takes.
         return Ok(vec![CALLED_OFF].into());
     }
@@ -164,9 +171,17 @@ async fn wait_here(
     if let Some(refusal) = server::refusal(&shard, &batch).filter(|_| place == 0) {
         return Ok(refused(refusal));
     }
+    let _admitted = match batch.attempt.map(|attempt| shard.admit(attempt, Some(Arc::clone(&call_off)))).transpose() {
+        Ok(admitted) => admitted,
+        Err(position) if shard.is_leader() => return Ok(wire::outdated(position).into()),
+        Err(_) => return Ok(not_leader(shard.leader(), &[])),
+    };
     let left = (left_ms > 0).then(|| Duration::from_millis(left_ms));
-    // A client for which there is no room gets a single look at its keys.
-    let lasts = if remote_wait.is_some() { REMOTE_WAIT_MAX } else { Duration::ZERO };
+    // Its node must know at once what `$` stands for, or the next leader would skip entries.
+    let has_last_id = || batch.single().is_some_and(|step| step.args.iter().any(|arg| arg == b"$"));
+    let is_unresolved = place == 0 && batch.is_read_only() && Level::FAILOVER.is_in_force() && has_last_id();
+    // A client for which there is no room gets a single look at its keys too.
+    let lasts = if remote_wait.is_some() && !is_unresolved { REMOTE_WAIT_MAX } else { Duration::ZERO };
     let is_last = left.is_some_and(|left| left <= lasts);
     let deadline = clock::instant() + left.unwrap_or(lasts).min(lasts);
     let max_bytes = node.forwarding.replies_max_bytes();
@@ -193,6 +208,7 @@ async fn wait_here(
             let (shard, place) = (shard.map_or(0, |shard| shard.0), order.unwrap_or(0));
             [&[MOVED], &shard.to_le_bytes()[..], &[has_waited.into()], &place.to_le_bytes(), &now()].concat().into()
         }
+        Blocked::Lost(_) => vec![wire::LOST].into(),
         Blocked::Refused(text) => refused(text),
         Blocked::Unserved(Unserved::TimedOut) if !is_last => waits_on(order.unwrap_or(0), &now()),
         Blocked::Unserved(Unserved::TimedOut) => vec![4].into(),
@@ -274,18 +290,20 @@ pub(crate) async fn ask(
     };
     waiting.is_over = true;
     match answered {
-        Ok(bytes) => read_answer(&bytes, batch).unwrap_or(Answer::Lost),
+        Ok(bytes) => read_answer(&bytes, batch).unwrap_or(LOST),
         Err(error) if error.is_unsent() => Answer::Over(Blocked::Unserved(Unserved::NotLeader(None))),
         Err(BusError::TooLarge) => Answer::Failed(errors::TOO_LARGE.to_owned()),
         Err(BusError::Refused(_)) => Answer::Over(Blocked::Unserved(Unserved::NotLeader(None))),
         Err(_) => {
-            runtime::spawn(call_off_for_certain(Arc::clone(node), shard, leader, ticket));
-            Answer::Lost
+            if batch.attempt.is_none() && !batch.is_read_only() {
+                runtime::spawn(call_off_for_certain(Arc::clone(node), shard, leader, ticket));
+            }
+            LOST
         }
     }
 }
 
-/// Calls off a wait whose answer was lost, as soon as the leader can be reached. It may not have noticed that the connection is gone,
+/// Below level 7, calls off a wait whose answer was lost. The leader may not have noticed that the connection is gone,
 /// and the client may wait there again by then: what is pushed for it must not go to the earlier wait.
 async fn call_off_for_certain(node: Arc<ClusterNode>, shard: ShardId, leader: NodeId, ticket: u128) {
     let peer = leader.into();
@@ -327,6 +345,8 @@ fn read_answer(bytes: &[u8], batch: &mut CommandBatch) -> Result<Answer, DecodeE
                 place,
             )
         }
+        wire::OUTDATED => Answer::Outdated(wire::read_position(&mut reader)?),
+        wire::LOST => LOST,
         4 => Answer::Over(Blocked::Unserved(Unserved::TimedOut)),
         CALLED_OFF => Answer::Over(Blocked::Unserved(Unserved::Cancelled)),
         _ => return Err(reader.error("unknown response code")),

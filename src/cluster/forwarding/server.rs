@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::wire::{self, answer, answer_with_work, read_request};
-use crate::bus::Answer;
 use crate::cluster::node::errors::{REPLIES_OVER_LIMIT, STILL_MIGRATING, UNKNOWN};
 use crate::cluster::node::{ClusterNode, services};
 use crate::shard::{Admission, CommandBatch, Executed, Mailbox, Shard};
@@ -36,8 +35,14 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 shard.scripts.keep_sources(&batch);
             }
             let writes = !batch.is_read_only();
+            let admitted = match batch.attempt.map(|attempt| shard.admit(attempt, None)).transpose() {
+                Ok(admitted) => admitted,
+                Err(position) if shard.is_leader() => return Ok(wire::answer_outdated(position)),
+                Err(_) => return Ok(answer(Executed::NotLeader(shard.leader()))),
+            };
+            let cut_off = cut_off(&batch);
             while writes && node.pauses.lasted_ms().is_some() && shard.is_leader() && batch.may_change_data() {
-                if node.is_ending() {
+                if node.is_ending() || *incoming.has_ended.borrow() {
                     return Ok(answer(Executed::NotLeader(None)));
                 }
                 tokio::time::sleep(crate::limits::FORWARD_RETRY).await;
@@ -49,7 +54,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             let is_quick =
                 || batch.is_short() && batch.bytes() <= QUICK_READS_MAX_BYTES && !shard.keyspaces.has_row_engines();
             let is_short = if writes { !shard.executes_alone(&batch) } else { is_quick() };
-            let mailbox = if wire::wants_logs(&incoming.payload) { Mailbox::with_relay() } else { Mailbox::new() };
+            let mailbox = Mailbox::of_connection(incoming.has_ended, wire::wants_logs(&incoming.payload));
             mailbox.set_tracker(batch.tracker);
             mailbox.limit_replies(node.forwarding.replies_max_bytes());
             let wants_work = wire::wants_work(&incoming.payload);
@@ -59,13 +64,14 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                     Executed::Done(replies) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
                     executed => executed,
                 };
+                drop(admitted);
                 if let Some(node) = publisher {
                     Box::pin(node.flush_messages()).await;
                 }
                 let logged = mailbox.take_relayed();
                 Ok(answer_with_work(executed, if wants_work { mailbox.take_work_ns() } else { 0 }, &logged))
             };
-            if is_short { executing.await } else { or_unknown(node.on_workers(executing).await, writes) }
+            if is_short { executing.await } else { node.on_workers(executing).await.or_else(|_| Ok(answer(cut_off))) }
         }),
     );
 }
@@ -84,25 +90,27 @@ pub(super) fn refusal(shard: &Shard, batch: &CommandBatch) -> Option<&'static st
     Admission::of(shard).refusal_of_batch(batch).filter(|_| shard.is_leader())
 }
 
-/// What is refused is sent to another leader. So writes that were cut off, as when the process ends, are not refused: they may be
-/// executed.
-fn or_unknown(answered: Answer, writes: bool) -> Answer {
-    answered.or_else(|why| if writes { Ok(answer(Executed::Refused(UNKNOWN))) } else { Err(why) })
+/// The answer to a batch whose execution is cut off, as when the process ends.
+fn cut_off(batch: &CommandBatch) -> Executed {
+    match batch.attempt {
+        Some(attempt) => Executed::Lost(attempt.sent_at.index),
+        None if batch.is_read_only() => Executed::NotLeader(None),
+        None => Executed::Refused(UNKNOWN),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
-    use super::wire::{Answered, read_answer};
     use super::*;
+    use crate::command::find;
+    use crate::types::Db;
 
     #[test]
     fn a_write_that_was_cut_off_has_an_unknown_outcome() {
-        let cut_off = || Err("task 7 was cancelled".to_owned());
-        let body = or_unknown(cut_off(), true).expect("an answer");
-        let bytes = Bytes::from(body.pieces().flat_map(|piece| piece.to_vec()).collect::<Vec<u8>>());
-        assert!(matches!(read_answer(&bytes, 1), Ok(Answered::Refused(text)) if text == UNKNOWN));
-        assert!(or_unknown(cut_off(), false).is_err(), "reads are asked again");
+        let mut batch = CommandBatch::default();
+        batch.push(find(b"GET").unwrap(), Db(0), &[b"GET", b"key"]);
+        assert!(matches!(cut_off(&batch), Executed::NotLeader(None)), "reads are asked again");
+        batch.push(find(b"INCR").unwrap(), Db(0), &[b"INCR", b"key"]);
+        assert!(matches!(cut_off(&batch), Executed::Refused(UNKNOWN)));
     }
 }

@@ -1,9 +1,18 @@
 //! The reply limit and the counters of forwarding.
 
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+use tokio::sync::mpsc;
+
+use crate::cluster::node::lanes::Unfenced;
+use crate::cluster::node::router::Target;
+use crate::shard::outcomes::Attempt;
 use crate::stats::striped::StripedCounter;
+
+/// A write whose client has got an error.
+pub(super) type Abandoned = (Target, Attempt, Unfenced);
 
 /// A node's part in forwarding.
 #[derive(Default)]
@@ -12,6 +21,7 @@ pub struct ForwardingState {
     forwarded: AtomicU64,
     rerouted: AtomicU64,
     requests: [StripedCounter; 2],
+    abandoned: OnceLock<mpsc::UnboundedSender<Abandoned>>,
 }
 
 impl ForwardingState {
@@ -39,6 +49,18 @@ impl ForwardingState {
     /// The requests of the clients that are redirected to the leaders, or of the others.
     pub fn requests(&self, is_redirected: bool) -> u64 {
         self.requests[usize::from(is_redirected)].sum()
+    }
+
+    /// Called once, by the task that sets the fences.
+    pub(super) fn receive_abandoned(&self) -> mpsc::UnboundedReceiver<Abandoned> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.abandoned.get_or_init(|| sender);
+        receiver
+    }
+
+    pub(super) fn abandon(&self, write: Abandoned) {
+        // The task ends only with the process.
+        self.abandoned.get().inspect(|sender| drop(sender.send(write)));
     }
 
     pub(super) fn replies_max_bytes(&self) -> usize {

@@ -11,6 +11,7 @@
 //!          length varint, records of the writes | length varint, records of the reads
 //!          with flag 128: the client's tracker u64
 //!          with flag 32, since level 4, the slots that commands about all keys concern: length varint, a `SlotSet`
+//!          with flag 16, since level 7, the attempt: lane u64 | sequence varint | term varint | index varint
 //! answer   version u8 = 1 | code u8
 //!          code 0 done        replies: varint | for each: length varint | then their bytes
 //!          code 1 not leader  leader u64, 0 if unknown
@@ -19,6 +20,8 @@
 //!          code 4 send it again with the texts of its scripts; nothing was executed
 //!          code 5 moved       for each slot that the shard lacks: slot u16 | the shard that got it u32, 0 if unknown
 //!          code 6 logged      length varint, entries for the sender's slow log and command logs | then another answer
+//!          code 7 outdated    term u64 | index u64 for another attempt; nothing was executed
+//!          code 8 lost        the attempt may be in the log
 //! ```
 //!
 //! Since level 5 an answer may have fewer replies than the batch has requests. The others are handed back, because a script has
@@ -41,9 +44,11 @@ use crate::limits::{BATCH_WORK_MAX_NS, BUS_FRAME_MAX_BYTES};
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::script::Source;
+use crate::shard::log_entry::RequestId;
+use crate::shard::outcomes::{Attempt, Position};
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Replies};
 use crate::stats::command_log::Relayed;
-use crate::types::{NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot};
+use crate::types::{LogIndex, NodeId, ReadPolicy, SLOT_COUNT, ShardId, Slot};
 
 const VERSION: u8 = 1;
 const DONE: u8 = 0;
@@ -53,12 +58,15 @@ const TOOK_LONG: u8 = 3;
 const LACKS_TEXT: u8 = 4;
 const MOVED: u8 = 5;
 const LOGGED: u8 = 6;
+pub(super) const OUTDATED: u8 = 7;
+pub(super) const LOST: u8 = 8;
 /// Where a request has its flags.
 const FLAGS_AT: usize = 2;
 const FLAG_TOUCH: u8 = 1;
 const FLAG_COUNT: u8 = 2;
 const FLAG_WORK: u8 = 4;
 const FLAG_LOGS: u8 = 8;
+const FLAG_ATTEMPT: u8 = 16;
 const FLAG_SCOPE: u8 = 32;
 const FLAG_TEXTS: u8 = 64;
 /// Where it has the texts.
@@ -73,7 +81,7 @@ pub(super) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> 
         | flag(options.count, FLAG_COUNT)
         | FLAG_WORK
         | flag(Level::REDIS_8.is_in_force(), FLAG_LOGS);
-    let mut out = Vec::with_capacity(batch.bytes() + batch.len() * 4 + 32);
+    let mut out = Vec::with_capacity(batch.bytes() + batch.len() * 4 + 48);
     out.extend_from_slice(&[VERSION, protocol, flags, options.policy as u8]);
     batch.encode(&mut out);
     if batch.tracker != TrackerId::NONE {
@@ -83,6 +91,11 @@ pub(super) fn request(batch: &CommandBatch, options: ExecuteOptions) -> Vec<u8> 
     if let Some(scope) = &batch.scope {
         out[FLAGS_AT] |= FLAG_SCOPE;
         push_sized(&mut out, &crate::codec::encode(scope).expect("slots can be encoded"));
+    }
+    if let Some(Attempt { id, sent_at, .. }) = batch.attempt {
+        out[FLAGS_AT] |= FLAG_ATTEMPT;
+        out.extend_from_slice(&id.lane.to_le_bytes());
+        [id.sequence, sent_at.term, sent_at.index.0].into_iter().for_each(|number| push_varint(&mut out, number));
     }
     out
 }
@@ -122,6 +135,11 @@ pub(super) fn read_request(bytes: &[u8]) -> Result<(CommandBatch, ExecuteOptions
     if flags & FLAG_SCOPE != 0 {
         batch.limit_to(crate::codec::decode(reader.sized()?).map_err(|_| reader.error("invalid scope"))?);
     }
+    if flags & FLAG_ATTEMPT != 0 {
+        let id = RequestId { lane: reader.u64()?, sequence: reader.varint()? };
+        let sent_at = Position { term: reader.varint()?, index: LogIndex(reader.varint()?) };
+        batch.attempt = Some(Attempt { id, sent_at, is_forwarded: true });
+    }
     reader.end()?;
     Ok((batch, ExecuteOptions { protocol, touch, policy, count }))
 }
@@ -144,6 +162,20 @@ pub(super) fn wants_logs(request: &[u8]) -> bool {
 /// The answer that asks for the request again, with the texts of its scripts.
 pub(super) fn answer_lacks_text() -> Body {
     vec![VERSION, LACKS_TEXT].into()
+}
+
+/// The answer to an attempt that was not admitted.
+pub(super) fn answer_outdated(position: Position) -> Body {
+    [&[VERSION], &outdated(position)[..]].concat().into()
+}
+
+/// Its code and fields, which blocked clients get too.
+pub(super) fn outdated(Position { term, index }: Position) -> Vec<u8> {
+    [&[OUTDATED], &term.to_le_bytes()[..], &index.0.to_le_bytes()].concat()
+}
+
+pub(super) fn read_position(reader: &mut Reader<'_>) -> Result<Position, DecodeError> {
+    Ok(Position { term: reader.u64()?, index: LogIndex(reader.u64()?) })
 }
 
 pub(super) fn answer(executed: Executed) -> Body {
@@ -181,6 +213,7 @@ pub(super) fn answer_with_work(executed: Executed, work_ns: u64, logged: &VecDeq
             head.push(NOT_LEADER);
             head.extend_from_slice(&leader.map_or(0, |node| node.0).to_le_bytes());
         }
+        Executed::Lost(_) => head.push(LOST),
         Executed::Refused(text) => {
             head.push(REFUSED);
             head.extend_from_slice(text.as_bytes());
@@ -242,6 +275,8 @@ pub(super) enum Answered {
     NotLeader(Option<NodeId>),
     Refused(String),
     LacksText,
+    Outdated(Position),
+    Lost,
     Moved(Vec<(Slot, Option<ShardId>)>),
 }
 
@@ -302,6 +337,8 @@ pub(super) fn read_answer(bytes: &Bytes, commands: usize) -> Result<Answered, De
             }
             Ok(Answered::Moved(slots))
         }
+        OUTDATED => Ok(Answered::Outdated(read_position(&mut reader)?)),
+        LOST => Ok(Answered::Lost),
         LACKS_TEXT => Ok(Answered::LacksText),
         REFUSED => Ok(Answered::Refused(String::from_utf8_lossy(reader.take_rest()).into_owned())),
         _ => Err(reader.error("unknown response code")),
@@ -319,6 +356,8 @@ mod tests {
         let mut batch = CommandBatch::default();
         batch.push_write(find(b"SET").expect("a command"), Db(3), &[b"SET", b"key", b"value"]);
         batch.push_read(find(b"GET").expect("a command"), Db(3), &[b"GET", b"key"]);
+        let (id, sent_at) = (RequestId { lane: u64::MAX, sequence: 300 }, Position { term: 2, index: LogIndex(9) });
+        batch.attempt = Some(Attempt { id, sent_at, is_forwarded: true });
         batch
     }
 

@@ -16,8 +16,11 @@ use crate::bus::BusError;
 use crate::bus::{Body, Class, Target};
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
+use crate::codec::Reader;
+use crate::level::Level;
 use crate::raft::{Role, Screen};
-use crate::types::{NodeId, ShardId};
+use crate::shard::outcomes::Position;
+use crate::types::{LogIndex, NodeId, ShardId};
 
 /// How often nodes are asked for a sign of life, and leaders are looked at.
 const ROUND: Duration = Duration::from_secs(1);
@@ -29,7 +32,8 @@ const LEADERLESS: Duration = Duration::from_secs(3);
 const RANGES_MAX: usize = 8;
 
 /// Answers those who ask for a sign of life with whether this node uses more memory than it may, u8, and the shards that it leads: for
-/// each its number, u32, and the term, u64, little endian. Older builds say nothing.
+/// each its number, u32, and the term, u64, little endian. Older builds say nothing. Since level 7 a request that is not empty
+/// also gets each shard's applied index, u64.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
     let (weak, screen) = (Arc::downgrade(node), Screen::of(&node.bus));
     node.bus.serve(
@@ -37,31 +41,41 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
         Arc::new(move |incoming| {
             // A restored directory may lead shards that it has no right to.
             let is_verified = screen.admits(incoming.node);
-            let led = weak.upgrade().filter(|_| is_verified).map(|node| led_by(&node)).unwrap_or_default();
+            let led = weak
+                .upgrade()
+                .filter(|_| is_verified)
+                .map(|node| led_by(&node, !incoming.payload.is_empty()))
+                .unwrap_or_default();
             Box::pin(std::future::ready(Ok(Body::from(led))))
         }),
     );
 }
 
-fn led_by(node: &ClusterNode) -> Vec<u8> {
+fn led_by(node: &ClusterNode, with_indexes: bool) -> Vec<u8> {
     let mut led = vec![u8::from(node.factory.counters.budget.is_full())];
     for (id, shard) in &node.shards.by_id() {
         let now = *shard.leadership().borrow();
         if now.role == Role::Leader {
             led.extend_from_slice(&id.0.to_le_bytes());
             led.extend_from_slice(&now.term.to_le_bytes());
+            if with_indexes {
+                led.extend_from_slice(&shard.applied_index().0.to_le_bytes());
+            }
         }
     }
     led
 }
 
-/// Reads what [`led_by`] wrote: for each shard the term, and whether its leader uses too much memory.
-fn read_led(bytes: &[u8]) -> impl Iterator<Item = (ShardId, u64, bool)> {
+/// Reads what [`led_by`] wrote: for each shard the position, and whether its leader uses too much memory.
+fn read_led(bytes: &[u8], with_indexes: bool) -> impl Iterator<Item = (ShardId, Position, bool)> {
     let (is_over, entries) = bytes.split_first().map_or((false, bytes), |(flag, entries)| (*flag != 0, entries));
-    entries.chunks_exact(size_of::<u32>() + size_of::<u64>()).filter_map(move |entry| {
-        let (id, term) = entry.split_first_chunk()?;
-        Some((ShardId(u32::from_le_bytes(*id)), u64::from_le_bytes(*term.first_chunk()?), is_over))
-    })
+    entries.chunks_exact(size_of::<u32>() + size_of::<u64>() * (1 + usize::from(with_indexes))).filter_map(
+        move |entry| {
+            let mut reader = Reader::new(entry, "sign of life");
+            let (id, term, index) = (reader.u32().ok()?, reader.u64().ok()?, reader.u64().unwrap_or(0));
+            Some((ShardId(id), Position { term, index: LogIndex(index) }, is_over))
+        },
+    )
 }
 
 /// Watches the other nodes and the leaders until the node ends.
@@ -76,16 +90,21 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
         let name = |number: NodeId| state.label(number);
         // The bus also knows nodes that are not in this node's metadata yet.
         let others = node.bus.known_nodes().into_iter().filter(|number| !state.removed.contains(number));
-        let asked = &node;
-        let asking = others.map(|number| async move { (number, is_there(asked, number).await) });
+        let (asked, with_indexes) = (&node, Level::FAILOVER.is_in_force());
+        let asking = others.map(|number| async move { (number, is_there(asked, number, with_indexes).await) });
         let mut led: BTreeMap<ShardId, (u64, NodeId, bool)> = BTreeMap::new();
         let own_terms: Vec<_> = node.shards.all().iter().map(|it| (it.id(), it.leadership().borrow().term)).collect();
         let answers = futures_util::future::join_all(asking).await;
         node.peers.set_away(answers.iter().filter(|(_, there)| there.is_err()).map(|(number, _)| *number).collect());
         for (number, there) in answers {
-            for (shard, term, is_over) in there.iter().flat_map(|bytes| read_led(bytes)) {
+            for (shard, position @ Position { term, .. }, is_over) in
+                there.iter().flat_map(|it| read_led(it, with_indexes))
+            {
                 let newest = led.entry(shard).or_insert((term, number, is_over));
                 *newest = (*newest).max((term, number, is_over));
+                if with_indexes && newest.0 == term && state.shards.contains_key(&shard) {
+                    node.heard_of(shard).lanes.note_position(position);
+                }
             }
             match peers.note(number, there.is_ok(), clock::instant()) {
                 Some(Change::Away) => {
@@ -114,12 +133,13 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
 }
 
 /// Whether a node answers, and what. A refusal is an answer too.
-async fn is_there(node: &ClusterNode, number: NodeId) -> Result<Bytes, BusError> {
+async fn is_there(node: &ClusterNode, number: NodeId, with_indexes: bool) -> Result<Bytes, BusError> {
     let peer = Target::Node(number);
-    let answer = match node.bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), ROUND).await {
-        Err(BusError::Refused(_)) => Ok(Bytes::new()),
-        answered => answered,
-    };
+    let answer =
+        match node.bus.call(&peer, Class::Raft, services::PRESENCE, 0, vec![1; with_indexes.into()], ROUND).await {
+            Err(BusError::Refused(_)) => Ok(Bytes::new()),
+            answered => answered,
+        };
     answer.inspect(|_| node.peers.note_heard(number))
 }
 

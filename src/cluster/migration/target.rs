@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::error::MigrationError;
 use super::messages::{Message, Reply, TIMEOUT, relay, send};
@@ -12,11 +11,10 @@ use super::{claims, durable};
 use crate::bus::Class;
 use crate::clock;
 use crate::cluster::capacity::admission;
-use crate::cluster::node::router::Target;
+use crate::cluster::node::leader::{LeaderSearch, Replica};
 use crate::cluster::node::{ClusterNode, services};
 use crate::fail_point::FailPoint;
 use crate::level::Level;
-use crate::limits::FORWARD_RETRY;
 use crate::runtime::block_in_place;
 use crate::shard::Shard;
 use crate::shard::slots::{Answer, Step, is_of_image};
@@ -118,36 +116,17 @@ pub(super) async fn send_to_leader(
     message: &Message,
     data: Bytes,
 ) -> Result<Reply, MigrationError> {
-    let deadline = Instant::now() + SEARCH_TIMEOUT;
-    let (mut avoid, mut told) = (None, None);
-    while Instant::now() < deadline {
-        let holders = node.state().map(|state| state.holders(shard)).unwrap_or_default();
-        let target = Target::replicated(shard, node.shard(shard), holders, node.heard_of(shard));
-        let leads_here = target.local().is_some_and(|local| local.is_leader()).then_some(node.number);
-        let Some(leader) = leads_here.or(told.take()).or_else(|| target.leader(node.number, avoid.take())) else {
-            tokio::time::sleep(FORWARD_RETRY).await;
-            continue;
+    let (target, data) = (&node.target(&node.state().unwrap_or_default(), shard), &data);
+    let ask = |replica| async move {
+        let reply = match replica {
+            Replica::Here(_) => answer(node, shard, message.clone(), data).await,
+            Replica::At(leader) => {
+                let reply = send(node, (leader, shard), class, message, data.clone()).await;
+                reply.inspect_err(|_| target.heard().note_in_vain(leader))
+            }
         };
-        let reply = if leader == node.number {
-            answer(node, shard, message.clone(), &data).await
-        } else {
-            send(node, (leader, shard), class, message, data.clone()).await
-        };
-        match reply {
-            Ok(Reply::NotLeader(other)) => {
-                target.heard().note_in_vain(leader);
-                (avoid, told) = (Some(leader), other.filter(|other| *other != leader));
-                tokio::time::sleep(FORWARD_RETRY).await;
-            }
-            Ok(reply) => {
-                target.heard().note(leader);
-                return Ok(reply);
-            }
-            Err(why) => {
-                target.heard().note_in_vain(leader);
-                return Err(why);
-            }
-        }
-    }
-    Err(MigrationError::NoLeader(shard.0))
+        if let Ok(Reply::NotLeader(leader)) = reply { Err(leader) } else { Ok(reply) }
+    };
+    let search = LeaderSearch::past_fences(node, target, clock::instant() + SEARCH_TIMEOUT);
+    search.call_leader(ask).await.unwrap_or(Err(MigrationError::NoLeader(shard.0)))
 }

@@ -10,6 +10,8 @@ pub(super) mod allocator;
 pub mod ask;
 pub(super) mod closed;
 pub mod errors;
+pub mod lanes;
+pub mod leader;
 mod lifecycle;
 pub mod listings;
 pub mod merge;
@@ -275,7 +277,7 @@ impl ClusterNode {
         self.controller.troubles().into_iter().chain(closed).chain(found).collect()
     }
 
-    pub(super) fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         self.lifecycle.is_ending()
     }
 

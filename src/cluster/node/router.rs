@@ -13,9 +13,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use smallvec::SmallVec;
 
+use super::lanes::{Lane, Lanes};
 use super::merge::Merge;
 pub use crate::command::error::CROSS_SLOT;
 use crate::command::{CommandSpec, Shards, keys_of, slot_of_only_key};
+use crate::level::Level;
 use crate::raft::Role;
 use crate::shard::Shard;
 use crate::types::slot::slot_of;
@@ -46,6 +48,8 @@ pub struct Heard {
     is_over_memory: AtomicBool,
     /// The replica in this process is coming or going. It may be empty, and may hear of no leader.
     is_in_transit: AtomicBool,
+    /// For the writes that this node sends there.
+    pub(crate) lanes: Arc<Lanes>,
 }
 
 impl Heard {
@@ -111,7 +115,13 @@ impl Target {
     /// The replica in this process, if it may execute commands now, without asking anybody.
     #[inline]
     pub fn serving(&self) -> Option<&Arc<Shard>> {
-        self.local.as_ref().filter(|shard| self.replicas.is_empty() || shard.leads())
+        self.local.as_ref().filter(|shard| self.replicas.is_empty() || (shard.leads() && self.heard.lanes.are_fenced()))
+    }
+
+    /// A lane for the attempts of a write, if the shard can keep their outcomes.
+    #[inline]
+    pub fn lane(&self) -> Option<Lane> {
+        (!self.replicas.is_empty() && Level::FAILOVER.is_in_force()).then(|| self.heard.lanes.take())
     }
 
     /// Whether this node, `own`, should have a complete replica.
@@ -121,7 +131,9 @@ impl Target {
 
     /// Whether the replica in this process may answer a read although it does not lead.
     pub fn may_read_here(&self, policy: ReadPolicy) -> bool {
-        policy.any_replica() && !self.heard.is_in_transit()
+        policy.any_replica()
+            && !self.heard.is_in_transit()
+            && (policy == ReadPolicy::Stale || self.heard.lanes.are_fenced())
     }
 
     /// Who leads, as far as is known here.

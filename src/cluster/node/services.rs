@@ -94,3 +94,5 @@ pub(in crate::cluster) const CLIENTS: u8 = SERVICE_FIRST_FREE + 124;
 pub(in crate::cluster) const KEY_TURN: u8 = SERVICE_FIRST_FREE + 125;
 /// My clients wait for these keys; see `awaited`.
 pub(in crate::cluster) const AWAITED_KEYS: u8 = SERVICE_FIRST_FREE + 126;
+/// What became of this write? See `recovery`.
+pub(in crate::cluster) const RESOLVE: u8 = SERVICE_FIRST_FREE + 140;

@@ -182,6 +182,7 @@ impl Member {
         let error = ReplyReader::new(&reply).error();
         if error.is_some_and(|error| [UNDECIDED, REPLY_LOST].iter().any(|text| error.starts_with(text.as_bytes()))) {
             server.counters.cross_shard.unknown_outcomes.fetch_add(1, Relaxed);
+            server.counters.outcomes.unknown.fetch_add(1, Relaxed);
         }
         if self.is_counted {
             self.count(server, &reply, took);

@@ -17,6 +17,7 @@
 //! | `trial.rs`, `access.rs`, `execute/` | commands and scripts that run before anything is written |
 //! | `predictions.rs`, `mirrors.rs` | scripts go on without waiting for other nodes |
 //! | `early_replies.rs` | replies that do not wait for `Commit` |
+//! | `kept_replies.rs` | replies that outlive the answer to `Commit` |
 //! | `routes.rs`, `failure.rs` | where calls go, and why an attempt ends |
 //! | `colocation.rs` | a large key is renamed within one shard |
 //! | `renewing.rs`, `settling.rs` | drivers keep their locks alive; leaders finish what drivers have left |
@@ -36,6 +37,7 @@ mod failure;
 mod gathering;
 mod groups;
 mod job;
+mod kept_replies;
 mod member;
 mod mirrors;
 mod overtaking;

@@ -115,7 +115,7 @@ fn divide(routes: &Routes, batch: &[Member]) -> (BTreeMap<ShardId, Vec<Action>>,
     let assemblies = batch.iter().map(|member| division.add(&member.request, &|slot| routes.shard_of(slot))).collect();
     let action = |operation: Operation| match operation {
         Operation::Command { db, args } => Some(Action::Command { db, args }),
-        Operation::Put { .. } | Operation::EndArrivals | Operation::EndRequest => None,
+        Operation::Put { .. } | Operation::EndArrivals | Operation::EndRequest | Operation::KeepReplies { .. } => None,
     };
     let shares = division.operations.into_iter();
     (

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::clock;
 use crate::cluster::node::ask;
+use crate::cluster::node::leader::{LeaderSearch, NoLeader, Replica};
 use crate::cluster::node::router::{Router, Target};
 use crate::command::Shared;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
@@ -92,31 +93,19 @@ impl Server {
             let shard = target.local().ok_or(CannotRead)?;
             return ask::answer_for(shard, question).await.map_err(|_| CannotRead);
         };
-        let deadline = clock::instant() + FORWARD_TIMEOUT;
-        loop {
-            let leader = target.known_leader().or_else(|| target.leader(node.number, None));
-            if let Some(leader) = leader {
-                match node.ask(leader, question).await {
-                    Ok(ask::Reply::NotLeader(other)) => {
-                        target.heard().note_in_vain(leader);
-                        if other != 0 {
-                            target.heard().note(NodeId(other));
-                        }
-                    }
-                    Ok(reply) => return Ok(reply),
-                    Err(error) => {
-                        target.heard().note_in_vain(leader);
-                        tracing::debug!(%error, "request to a shard leader failed");
-                    }
+        let ask = |replica: Replica| async move {
+            match node.ask(if let Replica::At(leader) = replica { leader } else { node.number }, question).await {
+                Ok(ask::Reply::NotLeader(other)) => Err((other != 0).then_some(NodeId(other))),
+                Ok(reply) => Ok(reply),
+                Err(error) => {
+                    tracing::debug!(%error, "request to a shard leader failed");
+                    Err(None)
                 }
             }
-            if node.is_deleted(target.id()) {
-                return Ok(ask::Reply::Moved(SentTo(None)));
-            }
-            if clock::instant() >= deadline {
-                return Err(CannotRead);
-            }
-            tokio::time::sleep(FORWARD_RETRY).await;
+        };
+        match LeaderSearch::new(Some(node), target, clock::instant() + FORWARD_TIMEOUT).call_leader(ask).await {
+            Err(NoLeader::Moved) => Ok(ask::Reply::Moved(SentTo(None))),
+            answered => answered.map_err(|_| CannotRead),
         }
     }
 

@@ -5,17 +5,17 @@
 //! [`REMOTE_WAIT_MAX`](crate::cluster::forwarding::remote_wait::REMOTE_WAIT_MAX). In the last case it names the client's place in the order. This
 //! node then asks again with it, and the client is back in its place.
 //!
-//! So a node that goes away without a word leaves its clients at the leader for a few seconds only. An element may be given to
-//! a client that is gone in that time. A client that goes away by itself is called off at once.
+//! A client that goes away is called off at once, and so are all clients of a node that falls silent.
 //!
 //! When the slot migrates, the client waits on at the target, with its place and the time that it has left.
 //!
-//! A leader that steps down says so, and its clients wait on at the next one. If the connection to it is lost instead, nobody
-//! knows whether the client was being served, and it is told so.
+//! A leader that steps down says so, and its clients wait on at the next one. If the connection to it is lost instead, this node
+//! first asks whether the client was served. If nobody can tell, the client is disconnected.
 //!
 //! A client with keys in several slots waits on its own node instead: see `across_slots`.
 
 mod across_slots;
+mod at_leader;
 mod command;
 pub(super) mod pipelines;
 pub(in crate::server) mod polling;
@@ -29,30 +29,19 @@ use std::time::{Duration, Instant};
 use super::dispatcher::{Dispatcher, Outcome, Timed};
 use super::request::Request;
 use crate::clock;
-use crate::cluster::forwarding::remote_wait;
-use crate::cluster::forwarding::reroute::Hints;
-use crate::cluster::node::router::Target;
-use crate::cluster::node::{ClusterNode, errors};
+use crate::command::error::CROSS_SLOT;
 use crate::command::{CommandSpec, Waiting};
-use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::resp::Reply;
 use crate::server::Server;
 use crate::server::connection::clients::Client;
 use crate::server::connection::waiter::Waiter;
-use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply};
-use crate::shard::{Blocked, CallOff, CommandBatch, ExecuteOptions, Moved, SentTo, Unserved};
+use crate::server::replies::LateReply;
+use crate::shard::{CommandBatch, ExecuteOptions};
 use crate::types::Slot;
 use crate::types::slot::slot_of;
-
-/// A leader at which a client waited for so long did lead.
-const WAITED_WELL: Duration = Duration::from_secs(1);
-/// How long it takes at least until a leader is asked again.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+use command::BlockingCommand;
 
 pub(in crate::server) const CALLED_OFF: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-/// The answer when the leader was lost while a client waited there.
-const LEADER_LOST: &str =
-    "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
 /// While it lives, others can end the client's wait.
 pub(in crate::server) struct Shown(Arc<Client>);
@@ -93,9 +82,19 @@ impl Dispatcher<'_> {
         batch.push(spec, request.session.db, args);
         // What is wrong with the arguments any shard can say.
         let slot = waiting.keys(spec, args).first().map_or(Slot(0), |key| slot_of(key));
+        let is_redirected = self.server.redirects(request.session);
         Outcome::Wait(Box::pin(async move {
-            let wait = Wait { server: &blocking.server, slot, options: blocking.options, deadline: blocking.deadline };
-            blocking.reply(wait.run(&mut batch, &blocking.waiter.call_off)).await
+            let wait = async {
+                match blocking.run_at_leader(slot, &mut batch).await {
+                    // One shard had all its keys when it came.
+                    End::Failed(text) if text == CROSS_SLOT && !is_redirected && blocking.server.has_transactions() => {
+                        let step = batch.single().expect("the batch has one command");
+                        Box::pin(blocking.run_across_slots(BlockingCommand::new(step, waiting))).await
+                    }
+                    end => end,
+                }
+            };
+            blocking.reply(wait).await
         }))
     }
 
@@ -133,6 +132,11 @@ impl Blocking {
         let shown = Shown::new(client, waiter);
         server.check_again(client, self.user_generation);
         let end = shown.during(pin!(wait)).await;
+        if server.cluster.is_some() && end.is_unknown() {
+            // Workers reconnect when their connection breaks, but exit on an error.
+            client.kill();
+            return Vec::new().into();
+        }
         let error = match end {
             End::Served(bytes) => {
                 waiter.is_served.store(true, Ordering::Relaxed);
@@ -163,142 +167,12 @@ enum End {
     Failed(String),
 }
 
-struct Wait<'a> {
-    server: &'a Arc<Server>,
-    slot: Slot,
-    options: ExecuteOptions,
-    deadline: Option<Instant>,
-}
-
-impl Wait<'_> {
-    /// Waits wherever the shard is led.
-    async fn run(&self, batch: &mut CommandBatch, call_off: &CallOff) -> End {
-        let mut order = None;
-        // Whether a leader has looked at the keys: without that nobody knows that there is nothing.
-        let mut was_tried = false;
-        // Since when nobody leads.
-        let mut lost_since: Option<Instant> = None;
-        let mut hints = Hints::default();
-        loop {
-            // This node's replica may have been opened meanwhile.
-            let router = self.server.router();
-            let target = &*self.server.likely_owner(&router, &hints, self.slot);
-            let started = clock::instant();
-            let local = target.local().filter(|shard| shard.is_leader());
-            let outcome = match (local, self.server.cluster.as_ref()) {
-                (Some(shard), _) => {
-                    let max_bytes = self.server.limits.replies_max_bytes.load(Ordering::Relaxed);
-                    shard.execute_blocking(batch, self.options, self.deadline, &mut order, call_off, max_bytes).await
-                }
-                (None, Some(node)) => {
-                    match self.wait_remotely(node, target, batch, (&mut order, &mut was_tried), call_off).await {
-                        Ok(outcome) => outcome,
-                        Err(end) => return end,
-                    }
-                }
-                (None, None) => return End::Failed(CANNOT_SERVE_TEXT.to_owned()),
-            };
-            let led_before = lost_since.is_none();
-            let is_moved = matches!(outcome, Blocked::Unserved(Unserved::Moved { .. }));
-            match outcome {
-                Blocked::Served(replies) if replies.is_cut() => {
-                    self.server.counters.errors.count(errors::REPLIES_OVER_LIMIT);
-                    return End::Served(LateReply::error(errors::REPLIES_OVER_LIMIT, self.options.protocol).bytes);
-                }
-                Blocked::Served(replies) => return End::Served(replies.into_vec()),
-                Blocked::Refused(text) => return End::Failed(text.to_owned()),
-                Blocked::Unserved(Unserved::TimedOut) => return End::TimedOut,
-                Blocked::Unserved(Unserved::Cancelled) => return End::CalledOff,
-                Blocked::Unserved(Unserved::Moved { sent_to: SentTo(sent_to), has_waited }) => {
-                    if has_waited {
-                        // This is another migration.
-                        (hints, lost_since) = (Hints::default(), None);
-                    }
-                    hints.learn(&Moved { shard: target.id(), slots: vec![(self.slot, sent_to)] });
-                }
-                Blocked::Unserved(Unserved::NotLeader(leader)) => {
-                    if let Some(leader) = leader {
-                        target.heard().note(leader);
-                    }
-                    if self.server.limits.redirects.load(Ordering::Relaxed) && led_before {
-                        return End::Failed(LEADER_LOST.to_owned());
-                    }
-                }
-            }
-            // Once its time is over it waits for a last look only.
-            let over_since = self.deadline.filter(|&at| at <= clock::instant());
-            if started.elapsed() > WAITED_WELL && over_since.is_none() {
-                lost_since = None;
-            }
-            let lost = *lost_since.get_or_insert_with(clock::instant);
-            let since = over_since.map_or(lost, |at| at.max(lost));
-            if since.elapsed() > FORWARD_TIMEOUT {
-                return End::Failed(if is_moved { errors::STILL_MIGRATING } else { errors::NO_LEADER }.to_owned());
-            }
-            if call_off.is_off() {
-                return End::CalledOff;
-            }
-            if is_moved {
-                hints.next_round().await;
-            } else {
-                // The shard that a hint has named may have given the slot on, and lost its leader since.
-                if lost.elapsed() > WAITED_WELL {
-                    hints = Hints::default();
-                }
-                tokio::time::sleep(FORWARD_RETRY).await;
-            }
-        }
-    }
-
-    /// Waits at a leader on another node, and asks again as often as it takes.
-    async fn wait_remotely(
-        &self,
-        node: &Arc<ClusterNode>,
-        target: &Target,
-        batch: &mut CommandBatch,
-        (order, was_tried): (&mut Option<u64>, &mut bool),
-        call_off: &CallOff,
-    ) -> Result<Blocked, End> {
-        let Some(leader) = target.leader(node.number, None) else {
-            return Ok(Blocked::Unserved(Unserved::NotLeader(None)));
-        };
-        loop {
-            if call_off.is_off() {
-                return Err(End::CalledOff);
-            }
-            let asked = clock::instant();
-            let left = match self.deadline {
-                None => None,
-                Some(at) => match at.checked_duration_since(clock::instant()) {
-                    None if *was_tried => return Err(End::TimedOut),
-                    left => Some(left.unwrap_or_default()),
-                },
-            };
-            match remote_wait::ask(node, target.id(), leader, (&mut *batch, self.options), left, *order, call_off).await
-            {
-                remote_wait::Answer::Over(outcome) => {
-                    if matches!(outcome, Blocked::Unserved(Unserved::NotLeader(_))) {
-                        target.heard().note_in_vain(leader);
-                    }
-                    return Ok(outcome);
-                }
-                remote_wait::Answer::Failed(text) => return Err(End::Failed(text)),
-                remote_wait::Answer::StillWaiting(place) => {
-                    *was_tried = true;
-                    *order = (place != 0).then_some(place);
-                    // It has no room for more.
-                    tokio::time::sleep(ASK_AGAIN.saturating_sub(asked.elapsed())).await;
-                }
-                remote_wait::Answer::Moved(moved, place) => {
-                    *order = (place != 0).then_some(place);
-                    return Ok(Blocked::Unserved(moved));
-                }
-                remote_wait::Answer::Lost => {
-                    target.heard().note_in_vain(leader);
-                    let why = if batch.is_read_only() { LEADER_LOST } else { errors::UNKNOWN };
-                    return Err(End::Failed(why.to_owned()));
-                }
-            }
+impl End {
+    fn is_unknown(&self) -> bool {
+        match self {
+            Self::Served(reply) => reply.starts_with(b"-ERR outcome unknown"),
+            Self::Failed(text) => text.starts_with("ERR outcome unknown"),
+            Self::TimedOut | Self::CalledOff => false,
         }
     }
 }

@@ -92,7 +92,9 @@ pub(super) async fn execute_limited(
         };
         match executed {
             Executed::Done(replies) => replies,
-            Executed::NotLeader(_) | Executed::Moved(_) => Replies::error(CANNOT_SERVE_TEXT, 1, options.protocol),
+            Executed::NotLeader(_) | Executed::Moved(_) | Executed::Lost(_) => {
+                Replies::error(CANNOT_SERVE_TEXT, 1, options.protocol)
+            }
             Executed::Refused(text) => Replies::error(text, 1, options.protocol),
         }
     }

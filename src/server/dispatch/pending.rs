@@ -363,7 +363,7 @@ impl PendingBatches {
         if self.order.is_empty() {
             let part = &mut self.parts[0];
             how.mailbox.limit_replies(self.replies_max_bytes);
-            part.state = submit(&mut part.batch, how, part.position, how.mailbox, false).await;
+            part.state = submit((&mut part.batch, &mut part.lane), how, part.position, how.mailbox, false).await;
             let handed_back = if matches!(part.state, State::Submitted) && wait_done(how.mailbox, out).await.is_some() {
                 if part.batch.may_be_handed_back() { how.mailbox.take_handed_back() } else { 0 }
             } else {
@@ -427,7 +427,7 @@ impl PendingBatches {
             let mailbox = if index == 0 { how.mailbox } else { part.mailbox.get_or_insert_with(own) };
             mailbox.limit_replies(self.replies_max_bytes);
             mailbox.set_tracker(how.mailbox.tracker());
-            part.state = submit(&mut part.batch, how, part.position, mailbox, true).await;
+            part.state = submit((&mut part.batch, &mut part.lane), how, part.position, mailbox, true).await;
         }
         // Those on other nodes run concurrently.
         let finishing = parts.iter_mut().zip(range).map(|(part, index)| async move {
@@ -493,7 +493,7 @@ impl PendingBatches {
             part.batch.clear();
             part.replies = ReplyBuffer::default();
             part.ends.clear();
-            part.taken = 0;
+            (part.taken, part.lane) = (0, None);
             part.policy = ReadPolicy::Stale;
             part.state = State::default();
         }

@@ -111,6 +111,10 @@ impl Dispatcher<'_> {
                 } else {
                     self.route(&mut call)
                 };
+                if !prepared.spec.is_write() && !prepared.is_undoable && self.server.cluster.is_some() {
+                    // Followers do not run it, so they could not keep the replies of a batch in which a write follows.
+                    request.batches.hold_writes();
+                }
                 request.session.client.note_command(spec);
                 outcome
             }

@@ -214,4 +214,8 @@ fn write_cluster(page: &mut Exposition, server: &Server) {
         "Command batches forwarded to other nodes.",
         node.forwarding.forwarded_batches(),
     );
+    let outcomes = &server.counters.outcomes;
+    page.single("recovered_outcomes_total", "Lost replies that no client noticed.", outcomes.recovered.load(Relaxed));
+    page.single("unknown_outcomes_total", "Lost replies that were not recovered.", outcomes.unknown.load(Relaxed));
+    page.single("outcome_table_bytes", "Memory of the replies kept for recovery.", outcomes.table_bytes.load(Relaxed));
 }

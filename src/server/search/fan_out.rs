@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use super::messages::{Message, answer_here};
 use crate::clock;
 use crate::cluster::node::errors::{NO_LEADER, STILL_MIGRATING};
+use crate::cluster::node::leader::{LeaderSearch, NoLeader, Replica};
 use crate::cluster::node::router::Target;
-use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::limits::FORWARD_TIMEOUT;
 use crate::runtime::block_in_place;
 use crate::search::{Budget, Definition, Result, SearchError, quoted};
 use crate::server::Server;
@@ -105,32 +106,30 @@ impl FanOut<'_> {
     }
 
     /// Asks this node's replica if it may answer, and otherwise whoever leads.
-    async fn ask(&self, mut target: Target, question: &Arc<Question>) -> Answer {
+    async fn ask(&self, target: Target, question: &Arc<Question>) -> Answer {
         let (until, policy) = (clock::instant() + FORWARD_TIMEOUT, self.policy.stricter(ReadPolicy::Follower));
-        let mut may_follow = target.may_read_here(policy);
-        loop {
-            let answer = match target.local().filter(|shard| std::mem::take(&mut may_follow) || shard.is_leader()) {
-                Some(shard) => answer_here(self.server, shard, question, policy).await,
-                None => self.ask_leader(&target, question).await.unwrap_or(Answer::NotLeader(None)),
-            };
-            let (&Answer::NotLeader(leader), Some(node)) = (&answer, self.server.cluster.as_ref()) else {
-                return answer;
-            };
-            if node.is_deleted(target.id()) {
-                return Answer::Moved(Vec::new());
-            }
-            if clock::instant() >= until {
+        let (target, node) = (&target, self.server.cluster.as_deref());
+        if let Some(shard) = target.local().filter(|_| node.is_none() || target.may_read_here(policy)) {
+            let answer = answer_here(self.server, shard, question, policy).await;
+            if node.is_none() || !matches!(answer, Answer::NotLeader(_)) {
                 return answer;
             }
-            leader.inspect(|&leader| target.heard().note(leader));
-            tokio::time::sleep(FORWARD_RETRY).await;
-            target = node.newest_target(target.id()).unwrap_or(target);
         }
+        let ask = |replica| async move {
+            let answer = match replica {
+                Replica::Here(shard) => answer_here(self.server, &shard, question, policy).await,
+                Replica::At(leader) => self.ask_leader(target, leader, question).await.ok_or(None)?,
+            };
+            if let Answer::NotLeader(leader) = answer { Err(leader) } else { Ok(answer) }
+        };
+        LeaderSearch::new(node, target, until).call_leader(ask).await.unwrap_or_else(|why| match why {
+            NoLeader::Moved => Answer::Moved(Vec::new()),
+            NoLeader::TimedOut => Answer::NotLeader(None),
+        })
     }
 
-    async fn ask_leader(&self, target: &Target, question: &Arc<Question>) -> Option<Answer> {
+    async fn ask_leader(&self, target: &Target, leader: NodeId, question: &Arc<Question>) -> Option<Answer> {
         let node = self.server.cluster.as_ref()?;
-        let leader: NodeId = target.leader(node.number, None)?;
         let message = Message::Part(Arc::clone(question), self.policy == ReadPolicy::ReadIndex);
         let is_replaced = async {
             tokio::time::sleep(LEADER_POLL).await;
@@ -138,13 +137,9 @@ impl FanOut<'_> {
                 tokio::time::sleep(LEADER_POLL).await;
             }
         };
-        let answer = tokio::select! {
+        tokio::select! {
             answer = message.send(node, leader, question.timeout + FORWARD_TIMEOUT) => answer,
             () = is_replaced => None,
-        };
-        if matches!(answer, None | Some(Answer::NotLeader(_))) {
-            target.heard().note_in_vain(leader);
         }
-        answer
     }
 }

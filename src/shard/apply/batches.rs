@@ -28,6 +28,7 @@ impl<'p> Execution<'_, 'p> {
         let mut ops = ops.iter();
         let mut failure = None;
         for batch in &*batches {
+            let all_own = &ops.as_slice()[..batch.ops];
             let mut own = ops.by_ref().take(batch.ops);
             if batch.is_guarded && failure.is_none() {
                 match self.pass_next_guard(&mut args) {
@@ -113,7 +114,13 @@ impl<'p> Execution<'_, 'p> {
                 }
             }
             if batch.wants_ends {
+                let kept =
+                    if let [.., Op::Write { .. }] = all_own { answered } else { Op::up_to_last_write(all_own).1 };
+                self.record_forwarded(batch, &replies, &ends[..kept.min(ends.len())]);
                 batch.mailbox.put_ends(ends);
+            } else {
+                // Of the forwarded batches, only that of a blocked client wants no ends.
+                self.record_forwarded(batch, &replies, &[replies.len()]);
             }
             self.count_changes();
             batch.mailbox.note_work(self.begun - begun);
@@ -137,6 +144,7 @@ impl<'p> Execution<'_, 'p> {
             if let Err(error) = &result {
                 replies = Replies::error(stopped_by(error), 1, batch.protocol);
             }
+            self.record_forwarded(&batch, &replies.bytes, &replies.ends);
             batch.mailbox.put_ends(replies.ends);
             self.wakers.extend(batch.deliver(replies.bytes, replies.outcome));
         }

@@ -14,9 +14,9 @@ use crate::command::Shared;
 use crate::command::events::EventFilter;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
-use crate::limits::{BULK_MAX_BYTES_MAX, LOOK_AHEAD_COMMANDS_MAX, SHORT_WRITE_MAX_BYTES};
+use crate::limits::{BULK_MAX_BYTES_MAX, KEPT_REPLIES_MAX_BYTES, LOOK_AHEAD_COMMANDS_MAX, SHORT_WRITE_MAX_BYTES};
 use crate::pubsub::TrackerId;
-use crate::resp::{Reply, ReplyBuffer};
+use crate::resp::{Protocol, Reply, ReplyBuffer};
 use crate::shard::ChangedKeys;
 use crate::shard::locks::{Answer, Client, Command, Operation, PendingSteps, Step, TransactionId, Work};
 use crate::shard::log_entry::{Header, Record};
@@ -40,7 +40,7 @@ fn too_new(detail: String) -> StorageError {
 fn look_ups(operations: &[Operation]) -> SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> {
     let keys = operations.iter().take(LOOK_AHEAD_COMMANDS_MAX).filter_map(|operation| match operation {
         Operation::Command { db, args } => Some(LookUp { at: Address::new(*db, args.get(1)?), member: None }),
-        Operation::Put { .. } | Operation::EndArrivals | Operation::EndRequest => None,
+        Operation::Put { .. } | Operation::EndArrivals | Operation::EndRequest | Operation::KeepReplies { .. } => None,
     });
     keys.collect()
 }
@@ -87,7 +87,17 @@ impl Execution<'_, '_> {
         call: Option<&mut PendingSteps>,
     ) -> StorageResult<()> {
         let (header, shared) = (self.header, self.shared);
-        let client = call.as_ref().map_or_else(Client::default, |call| call.client);
+        let mut client = call.as_ref().map_or_else(Client::default, |call| call.client);
+        let kept = work.operations.iter().find_map(|operation| match *operation {
+            Operation::KeepReplies { id, is_resp3 } if self.keeps_outcomes() => Some((id, is_resp3)),
+            _ => None,
+        });
+        if let Some((_, is_resp3)) = kept {
+            // The call may be that of a leader that settles the transaction, and knows no client.
+            let max_bytes = if call.is_some() { client.room_behind(0) } else { KEPT_REPLIES_MAX_BYTES };
+            let protocol = if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+            client = Client::new(protocol, client.touch(), client.tracker(), max_bytes);
+        }
         self.shard.events.invalidations().report(TrackerId::NONE);
         self.send_effects();
         (self.scope, self.only_whole) = (None, false);
@@ -97,12 +107,16 @@ impl Execution<'_, '_> {
         self.set_context(at_its_time, if work.answers { shared } else { as_tried });
         self.shard.search.set_is_committing(true);
         self.is_committing = true;
-        let replies = call.filter(|_| work.answers).map(|call| &mut call.replies);
-        let result = self.operate_all(work, header, client, replies);
+        let mut only_kept = kept.map(|_| Vec::new());
+        let mut replies = call.filter(|_| work.answers).map(|call| &mut call.replies).or(only_kept.as_mut());
+        let result = self.operate_all(work, header, client, replies.as_deref_mut());
         self.is_committing = false;
         self.shard.search.set_is_committing(false);
         self.set_context(header, shared);
         result?;
+        if let Some(((id, _), replies)) = kept.zip(replies) {
+            self.record_each(id, replies.iter().all(|reply| reply != REPLY_OVER_LIMIT).then_some(&replies[..]));
+        }
         if let Some(effects) = &mut self.effects {
             let shards = self
                 .shard
@@ -149,7 +163,8 @@ impl Execution<'_, '_> {
             buffer.take_back(0, false);
             buffer.limit(if replies.is_some() { client.room_behind(reply_bytes) } else { UNREAD_REPLY_MAX_BYTES });
             self.operate(operation, replies.is_some().then_some(client), &mut buffer.reply(client.protocol()))?;
-            if let Some(replies) = replies.as_mut().filter(|_| *operation != Operation::EndArrivals) {
+            let has_reply = !matches!(operation, Operation::EndArrivals | Operation::KeepReplies { .. });
+            if let Some(replies) = replies.as_mut().filter(|_| has_reply) {
                 let reply =
                     if buffer.is_cut() { REPLY_OVER_LIMIT.to_vec() } else { std::mem::take(&mut buffer).into_vec() };
                 reply_bytes += reply.len();
@@ -179,11 +194,13 @@ impl Execution<'_, '_> {
                     // The entry's own commands count upwards from its seed.
                     let seed = self.header.seed.wrapping_sub(self.operations);
                     self.change(part, spec, *db, args, seed, reply)?;
-                } else if let Some(client) = reader {
+                } else if let Some(client) = reader.filter(|_| self.shard.queue.is_own(&self.header)) {
                     self.read(spec, *db, args, client.touch(), reply)?;
+                } else if reader.is_some() {
+                    self.read_without_trace(spec, *db, args, reply)?;
                 }
             }
-            Operation::EndRequest => {}
+            Operation::EndRequest | Operation::KeepReplies { .. } => {}
             Operation::EndArrivals => self.shard.slots.decline_arrivals(self.store),
             Operation::Put { key, .. } if !self.store.owns(slot_of(key)) => {
                 reply.error(NOT_OWNED);

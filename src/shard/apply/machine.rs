@@ -89,6 +89,7 @@ impl StateMachine for Machine {
         self.guarded("restoring a snapshot", |shard| {
             // Nobody reads what is half there.
             shard.lifecycle.suspend_service();
+            shard.outcomes.note_gap(index);
             shard.events.feeds().end("a snapshot has replaced a replica of this node");
             snapshot::restore(shard, (index, term), body, body_offset).inspect_err(|_| shard.stop())?;
             // The entries that it stands for may have been steps of migrations.

@@ -8,6 +8,7 @@ mod handlers;
 mod machine;
 pub(super) mod outcome;
 mod pacing;
+mod recording;
 mod records;
 mod skipping;
 mod undo;
@@ -38,6 +39,7 @@ use crate::command::effects::Effects;
 use crate::command::events::EventFilter;
 use crate::command::{Shared, table};
 use crate::level::Level;
+use crate::limits::KEPT_REPLIES_MAX_BYTES;
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::runtime::block_in_place;
@@ -50,6 +52,7 @@ use commands::Commands;
 pub(super) use machine::Machine;
 use outcome::{STOPPED_UNKNOWN, stopped_by};
 use pacing::Pacing;
+use recording::Labelled;
 use undo::Undo;
 use waiters::Waiters;
 
@@ -196,6 +199,7 @@ fn execute(
         dirty: 0,
         effects: shard.events.feeds().any().then(Effects::default),
         waiters: None,
+        labelled: Labelled::default(),
         offers: &offers,
         wakers,
         is_committing: false,
@@ -206,7 +210,7 @@ fn execute(
         execution.waiters = Waiters::decode(&settings.waiters)?;
         let result = match &mut proposal {
             Some(proposal) => execution.run_proposal(proposal),
-            None => execution.replay(),
+            None => execution.read_labels().and_then(|()| execution.replay()),
         };
         execution.tally.flush(&shard.counters);
         execution.count_changes();
@@ -290,6 +294,7 @@ pub(super) struct Execution<'a, 'p> {
     waiters: Option<Box<Waiters<'p>>>,
     /// Where their replies go. Only the leader has these.
     offers: &'a [Offer],
+    labelled: Labelled<'p>,
     /// The clients to wake once the store is unlocked.
     wakers: &'a mut Vec<Waker>,
     /// A commit is being executed, whose effects must reach Redis replicas together.
@@ -335,6 +340,7 @@ impl<'p> Execution<'_, 'p> {
         let mut markers = Marker::decode_all(&self.settings.markers)?.into_iter().peekable();
         // The marker of the request that is being executed.
         let mut open: Option<Marker> = None;
+        let mut recording = None;
         while let Some(record) = self.commands.next(self.store, &mut args)? {
             match record {
                 Record::Command { db } => {
@@ -342,12 +348,24 @@ impl<'p> Execution<'_, 'p> {
                         let name = args.first().map(|name| String::from_utf8_lossy(name).into_owned());
                         StorageError::TooNew { what: "log entry", detail: format!("command {name:?}") }
                     })?;
-                    replies.truncate(0);
-                    if replies.is_cut() {
-                        replies = ReplyBuffer::default();
+                    if recording.is_none() {
+                        recording = self.begin_recording();
+                        replies.truncate(0);
+                        if replies.is_cut() {
+                            replies = ReplyBuffer::default();
+                        }
+                        // The leader's client was cut off at its limit; here nobody would be.
+                        replies.limit(if recording.is_some() {
+                            KEPT_REPLIES_MAX_BYTES
+                        } else {
+                            UNREAD_REPLY_MAX_BYTES
+                        });
                     }
-                    // The leader's client was cut off at its limit; here nobody would be.
-                    replies.limit(UNREAD_REPLY_MAX_BYTES);
+                    let mut protocol = Protocol::Resp2;
+                    if let Some(batch) = &mut recording {
+                        protocol = batch.protocol;
+                        self.before_write(batch, &mut replies)?;
+                    }
                     let mut may_run = true;
                     // Guards may have skipped some.
                     while let Some(marker) = markers.next_if(|marker| marker.before <= self.ordinal) {
@@ -356,11 +374,16 @@ impl<'p> Execution<'_, 'p> {
                         }
                     }
                     let is_undone = if may_run {
-                        self.write(spec, db, &args, &mut replies.reply(Protocol::Resp2))?.has_left()
+                        self.write(spec, db, &args, &mut replies.reply(protocol))?.has_left()
                     } else {
                         self.ordinal += 1;
                         true
                     };
+                    if let Some(batch) = &mut recording
+                        && self.after_write(batch, &mut replies, is_undone && open.is_some())?
+                    {
+                        recording = None;
+                    }
                     if let Some(marker) = open.take_if(|it| is_undone || self.ordinal == it.before + it.writes) {
                         if is_undone {
                             self.roll_back()?;

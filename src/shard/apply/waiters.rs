@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::Execution;
 use super::outcome::{LEFT_OUT, fail};
-use super::{Execution, UNREAD_REPLY_MAX_BYTES};
 use crate::clock::Tick;
 use crate::command::streams::has_news;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, ReadContext, Waiting, find};
 use crate::level::Level;
+use crate::limits::KEPT_REPLIES_MAX_BYTES;
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::shard::events::key_events::{ChangedKeys, KeySubscriber};
@@ -171,7 +172,7 @@ impl<'p> Execution<'_, 'p> {
                 continue;
             }
             let client = self.offers.get(position).map(|offer| &offer.submitted);
-            if self.execute_waiter(Part::Waiter(position), &waiter, at.db, client)?
+            if self.execute_waiter(position, &waiter, at.db, client)?
                 && let Some(waiters) = &mut self.waiters
             {
                 waiters.all[position] = None;
@@ -200,17 +201,18 @@ impl<'p> Execution<'_, 'p> {
     /// Returns whether the client was served.
     fn execute_waiter(
         &mut self,
-        part: Part,
+        position: usize,
         Waiter { spec, args, .. }: &Waiter<'_>,
         db: Db,
         client: Option<&Submitted>,
     ) -> StorageResult<bool> {
+        let (part, label) = (Part::Waiter(position), self.labelled.waiters.get(&position).copied());
         let mut replies = client.map(|client| client.mailbox.take_buffer()).unwrap_or_default();
         if client.is_none() {
-            replies.limit(UNREAD_REPLY_MAX_BYTES);
+            replies.limit(KEPT_REPLIES_MAX_BYTES);
         }
         let _ignored = client.is_some_and(|client| !client.touch).then(IgnoredAccesses::begin);
-        let protocol = client.map_or(Protocol::Resp2, |client| client.protocol);
+        let protocol = client.map(|it| it.protocol).or(label.map(|it| it.protocol)).unwrap_or(Protocol::Resp2);
         let seed = self.header.seed.wrapping_add(self.ordinal);
         let outcome = if self.shard.recovery.panics().leave_out(self.index, part) {
             self.shard.note_left_out(self.index);
@@ -220,6 +222,9 @@ impl<'p> Execution<'_, 'p> {
             self.change(part, spec, db, args, seed, &mut replies.reply(protocol))?
         };
         let is_served = !matches!(outcome, CommandOutcome::Nothing);
+        if let Some(label) = label.filter(|_| is_served) {
+            self.shard.outcomes.record((label.id, self.index), Some((&replies, &[replies.len()])), false);
+        }
         if let Some(client) = client {
             self.send_effects();
             self.shard.events.invalidations().report(client.mailbox.tracker());
@@ -254,6 +259,7 @@ impl<'p> Execution<'_, 'p> {
         if counters.traffic.is_watched() {
             counters.traffic.note(spec, args, nanos, replies.len(), || client.mailbox.origin());
         }
+        self.record_forwarded(client, &replies, &[replies.len()]);
         self.wakers.extend(client.deliver(replies, outcome));
     }
 }

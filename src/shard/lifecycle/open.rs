@@ -16,6 +16,7 @@ use crate::shard::events::Events;
 use crate::shard::expiry::ActiveExpiry;
 use crate::shard::locks::Locking;
 use crate::shard::moving::Keyspaces;
+use crate::shard::outcomes::Outcomes;
 use crate::shard::queue::Queue;
 use crate::shard::read::Reads;
 use crate::shard::recovery::Recovery;
@@ -128,6 +129,7 @@ impl Shard {
             scripts: Scripts::new(slow_scripts),
             search: crate::shard::search::Indexes::new(options.dir.clone()),
             reads: Reads::default(),
+            outcomes: Outcomes::new(Arc::clone(&options.counters)),
             counters: Arc::clone(&options.counters),
             pubsub: Arc::clone(&options.pubsub),
             stats: ShardStats::default(),

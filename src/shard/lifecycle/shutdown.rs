@@ -31,14 +31,7 @@ impl Shard {
         self.stop();
         self.lifecycle.end_tasks().await;
         self.queue.close_for_good();
-        for proposal in self.queue.refuse_waiting() {
-            if self.is_replicated() {
-                // It came when leadership was handed over already.
-                proposer::bounce(proposal);
-            } else {
-                proposer::refuse(proposal, "ERR the shard has stopped; the command was not executed");
-            }
-        }
+        proposer::refuse_all(self);
         self.group().shutdown().await;
         crate::shard::search::close(self).await;
     }
@@ -88,9 +81,9 @@ impl Shard {
     fn end(&self) {
         self.stop();
         self.queue.close_for_good();
-        proposer::refuse_all(&self.queue);
+        proposer::refuse_all(self);
         for proposal in self.queue.abandon_all() {
-            proposer::refuse(proposal, ENDED_UNKNOWN);
+            proposer::lose(proposal, ENDED_UNKNOWN);
         }
     }
 }

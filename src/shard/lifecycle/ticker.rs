@@ -10,7 +10,7 @@ use crate::shard::expiry::sweep_expired;
 use crate::shard::snapshot::start_snapshot_if_due;
 use crate::shard::space::retry_engines;
 use crate::shard::time::TICK;
-use crate::shard::write::proposer::{DISK_FULL, OUTCOME_UNKNOWN, bounce, refuse};
+use crate::shard::write::proposer::{DISK_FULL, OUTCOME_UNKNOWN, bounce, lose, refuse};
 use crate::shard::{Shard, moving, search};
 
 /// The retry interval for an engine whose files cannot grow.
@@ -50,6 +50,7 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         sweep_expired(&shard);
         sweep_garbage(&shard);
         shard.report_memory();
+        shard.outcomes.sweep(clock::instant());
         shard.events.watches().forget_overdue(leadership.borrow().term);
         shard.serve_again();
         shard.maintain_locks();
@@ -85,7 +86,7 @@ fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
     } else if cut_off_since.get_or_insert_with(clock::instant).elapsed() >= QUORUM_TIMEOUT {
         shard.queue.refuse_waiting().into_iter().for_each(bounce);
         for proposal in shard.queue.abandon_all() {
-            refuse(proposal, OUTCOME_UNKNOWN);
+            lose(proposal, OUTCOME_UNKNOWN);
         }
     }
 }

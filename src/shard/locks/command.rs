@@ -58,7 +58,9 @@ impl Work {
             Operation::Command { args, .. } => {
                 args.first().and_then(|name| find(name)).is_some_and(CommandSpec::is_about_all_keys)
             }
-            Operation::Put { .. } | Operation::EndArrivals | Operation::EndRequest => false,
+            Operation::Put { .. } | Operation::EndArrivals | Operation::EndRequest | Operation::KeepReplies { .. } => {
+                false
+            }
         })
     }
 }
@@ -72,7 +74,7 @@ impl Operation {
                 None => Some(Vec::new()),
             },
             Self::Put { db, key, .. } => Some(vec![(*db, key)]),
-            Self::EndArrivals | Self::EndRequest => Some(Vec::new()),
+            Self::EndArrivals | Self::EndRequest | Self::KeepReplies { .. } => Some(Vec::new()),
         }
     }
 
@@ -83,7 +85,7 @@ impl Operation {
                 Command::parse(*db, args).map(|it| pushed_keys(it.spec, *db, &it.args)).unwrap_or_default()
             }
             Self::Put { db, key, .. } => vec![(*db, key)],
-            Self::EndArrivals | Self::EndRequest => Vec::new(),
+            Self::EndArrivals | Self::EndRequest | Self::KeepReplies { .. } => Vec::new(),
         }
     }
 }
@@ -94,7 +96,7 @@ impl Step {
         let writes = |operation: &Operation| match operation {
             Operation::Command { db, args } => Command::parse(*db, args).is_none_or(|command| command.is_write()),
             Operation::Put { .. } | Operation::EndArrivals => true,
-            Operation::EndRequest => false,
+            Operation::EndRequest | Operation::KeepReplies { .. } => false,
         };
         matches!(self, Self::Prepare { work, .. } if work.operations.iter().any(writes))
     }

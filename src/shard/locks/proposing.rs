@@ -272,7 +272,7 @@ impl StepAdmission<'_> {
                         && keys.iter().all(|(_, key)| slots.contains(slot_of(key)))
                 }
                 Operation::EndArrivals => true,
-                Operation::EndRequest => work.answers,
+                Operation::EndRequest | Operation::KeepReplies { .. } => work.answers,
                 Operation::Put { db, key, object, .. } => {
                     demand.add(admission, (find(b"SET")?, *db, &[b"SET", key, object]));
                     slots.contains(slot_of(key)) && Object::decode(object).is_ok()
@@ -296,7 +296,7 @@ impl StepAdmission<'_> {
                     }
                 }
                 Operation::Put { db, key, .. } => contested.add_key(self.shard, *db, key),
-                Operation::EndArrivals | Operation::EndRequest => {}
+                Operation::EndArrivals | Operation::EndRequest | Operation::KeepReplies { .. } => {}
             }
         }
         contested

@@ -3,6 +3,7 @@
 //! These types are stored in logs and snapshots and cross the bus, so new variants go at the end.
 
 use crate::codec::{Decode, Encode};
+use crate::shard::log_entry::RequestId;
 use crate::types::{Db, NodeId, ShardId, Slot, UnixMs};
 
 /// Names one attempt of a transaction. A retry has a new id.
@@ -68,6 +69,13 @@ pub enum Operation {
     EndArrivals,
     /// Since level 6: ends a request that may have pushed, so blocked clients are served here. Its reply is empty.
     EndRequest,
+    /// Since level 7: all replicas keep the replies to the work, whoever commits it. It has no reply itself.
+    KeepReplies {
+        /// By which the driver asks for them.
+        id: RequestId,
+        /// Their protocol.
+        is_resp3: bool,
+    },
 }
 
 impl Operation {
@@ -76,7 +84,7 @@ impl Operation {
         match self {
             Self::Command { args, .. } => args.iter().map(Vec::len).sum(),
             Self::Put { key, object, .. } => key.len() + object.len(),
-            Self::EndArrivals | Self::EndRequest => 0,
+            Self::EndArrivals | Self::EndRequest | Self::KeepReplies { .. } => 0,
         }
     }
 }

@@ -150,7 +150,7 @@ impl<'a> Records<'a> {
     }
 
     /// Bytes that are not read yet.
-    pub(super) fn remaining_bytes(&self) -> usize {
+    pub(in crate::shard) fn remaining_bytes(&self) -> usize {
         self.reader.remaining()
     }
 

@@ -9,6 +9,7 @@ use crate::pubsub::TrackerId;
 use crate::script::{HabitKey, Invocation, Source};
 use crate::shard::events::watch::WatchId;
 use crate::shard::log_entry::Encoder;
+use crate::shard::outcomes::Attempt;
 use crate::shard::scripts::script_texts::Sources;
 use crate::types::{Db, Slot, SlotSet};
 pub(in crate::shard) use steps::Push;
@@ -35,6 +36,22 @@ pub(crate) enum Op {
         /// How many; none of them is a transaction.
         commands: u32,
     },
+}
+
+impl Op {
+    /// The operations up to the end of the last request that writes, and the number of their requests. The rest can be repeated.
+    pub(crate) fn up_to_last_write(ops: &[Self]) -> (&[Self], usize) {
+        let (mut end, mut requests, mut found) = (0, 0, (0, 0));
+        while let Some(op) = ops.get(end) {
+            let start = end;
+            end += if let Self::Transaction { commands } = op { 1 + *commands as usize } else { 1 };
+            requests += 1;
+            if ops[start..end].iter().any(|op| matches!(op, Self::Write { .. })) {
+                found = (end, requests);
+            }
+        }
+        (&ops[..found.0], found.1)
+    }
 }
 
 /// One connection's commands for a shard, in order.
@@ -74,6 +91,8 @@ pub struct CommandBatch {
     pub(crate) scope: Option<SlotSet>,
     /// Its scope has too many keys to be flushed one by one.
     pub(in crate::shard) only_whole: bool,
+    /// Set for writes in a cluster, since level 7.
+    pub(crate) attempt: Option<Attempt>,
 }
 
 impl CommandBatch {
@@ -254,6 +273,7 @@ impl CommandBatch {
             self.watched_slots = Vec::new();
         }
         (self.scope, self.only_whole) = (None, false);
+        self.attempt = None;
         self.wants_ends = false;
         self.is_part = false;
         self.ops.shrink_to(KEPT_BYTES_MAX / size_of::<Op>());

@@ -7,11 +7,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::command::CommandOutcome;
 use crate::pubsub::TrackerId;
 use crate::resp::ReplyBuffer;
 use crate::stats::command_log::{Origin, Relay, Relayed};
+use crate::types::LogIndex;
 
 /// What a connection is woken through: replies of its batch, and orders from others.
 #[derive(Default)]
@@ -30,6 +32,10 @@ pub struct Mailbox {
     met_lock: AtomicBool,
     /// So many requests at the end of the last batch have no reply.
     handed_back: AtomicUsize,
+    /// One more than the index that [`Mailbox::take_lost`] returns, or 0.
+    lost: AtomicU64,
+    /// Tells whether the connection has ended on which another node sent the batch.
+    sender_has_left: Option<Arc<watch::Sender<bool>>>,
 }
 
 #[derive(Default)]
@@ -56,6 +62,31 @@ impl Mailbox {
     /// A mailbox for a forwarded batch, which collects the entries for the command logs of the client's node.
     pub fn with_relay() -> Arc<Self> {
         Arc::new(Self { relay: Some(OnceLock::new()), ..Self::default() })
+    }
+
+    /// A mailbox for a batch that came on a bus connection, [with a relay](Self::with_relay) or without.
+    pub fn of_connection(has_ended: Arc<watch::Sender<bool>>, has_relay: bool) -> Arc<Self> {
+        Arc::new(Self { relay: has_relay.then(OnceLock::new), sender_has_left: Some(has_ended), ..Self::default() })
+    }
+
+    /// Whether the node that sent the batch has stopped waiting for it.
+    pub(in crate::shard) fn is_abandoned(&self) -> bool {
+        self.sender_has_left.as_ref().is_some_and(|has_left| *has_left.borrow())
+    }
+
+    /// Notes that the batch may be in the log behind an entry; to be called before it is bounced.
+    pub(super) fn note_lost(&self, after: LogIndex) {
+        self.lost.store(after.0 + 1, Ordering::Relaxed);
+    }
+
+    /// Whether this replica cannot tell what became of the batch that was bounced last.
+    pub fn is_lost(&self) -> bool {
+        self.lost.load(Ordering::Relaxed) != 0
+    }
+
+    /// If the batch [is lost](Self::is_lost), an entry up to which the log does not have it.
+    pub fn take_lost(&self) -> Option<LogIndex> {
+        self.lost.swap(0, Ordering::Relaxed).checked_sub(1).map(LogIndex)
     }
 
     /// Takes the entries that were [collected](Self::with_relay).

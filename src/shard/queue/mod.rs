@@ -8,6 +8,7 @@
 pub(super) mod command_batch;
 mod deciding;
 mod in_flight;
+mod labelling;
 mod lock_steps;
 pub(super) mod mailbox;
 mod microseconds;

@@ -51,6 +51,11 @@ pub(crate) struct Offer {
 }
 
 impl Proposal {
+    /// Whether it has anything but the shard's own records.
+    pub(crate) fn has_clients(&self) -> bool {
+        !(self.batches.is_empty() && self.answers.is_empty() && self.offers.is_empty() && self.calls.is_empty())
+    }
+
     /// Everybody who waits for a reply.
     pub(crate) fn clients(&mut self) -> impl Iterator<Item = Submitted> {
         let answers = std::mem::take(&mut self.answers).into_iter().map(|(submitted, _)| submitted);

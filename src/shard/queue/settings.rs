@@ -7,7 +7,7 @@ use crate::limits::{BULK_MAX_BYTES_DEFAULT, DATABASES_DEFAULT};
 use crate::script::Source;
 use crate::shard::fault_injection::PlantedPanic;
 use crate::shard::log_entry::{
-    BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, UNDOABLE, WAITERS,
+    BULK_MAX_BYTES, DATABASES, Encoder, FULL_KEYSPACES, LABELS, PLANTED_PANIC, ROWS_OF, SCRIPT_TEXT, UNDOABLE, WAITERS,
     settings_of,
 };
 use crate::storage::{EncodingSettings, StorageResult};
@@ -33,6 +33,8 @@ pub(crate) struct Settings {
     pub(crate) waiters: Vec<u8>,
     /// The markers of the requests that may be undone, encoded.
     pub(crate) markers: Vec<u8>,
+    /// The labels of its requests, encoded.
+    pub(crate) labels: Vec<u8>,
     /// A defect that tests plant.
     pub(crate) planted: Option<PlantedPanic>,
 }
@@ -48,6 +50,7 @@ impl Default for Settings {
             full_keyspaces: FullKeyspaces::default(),
             waiters: Vec::new(),
             markers: Vec::new(),
+            labels: Vec::new(),
             planted: None,
         }
     }
@@ -58,7 +61,9 @@ impl Settings {
     pub(crate) fn of(entry: &[u8]) -> StorageResult<Self> {
         let (mut settings, mut full_keyspaces) = (Self::default(), Ok(FullKeyspaces::default()));
         settings_of(entry, |name, value| {
-            if name == BULK_MAX_BYTES {
+            if name == LABELS {
+                settings.labels = value.to_vec();
+            } else if name == BULK_MAX_BYTES {
                 settings.bulk_max_bytes = parse_i64(value).unwrap_or(settings.bulk_max_bytes);
             } else if name == ROWS_OF {
                 settings.rows_of = parse_u64(value).map(NodeId);

@@ -11,12 +11,13 @@ use crate::command::CommandOutcome;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::script::Source;
 use crate::shard::log_entry::Marker;
+use crate::shard::outcomes::Attempt;
 
 /// The answer to commands that nobody has answered.
 const FORGOTTEN: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
 
 /// A submitted batch: where its replies go and how it is shaped. It is answered once: dropped without an answer, whatever the
-/// reason, it tells its client that the outcome is unknown.
+/// reason, it is [lost](Self::lose).
 pub(crate) struct Submitted {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) protocol: Protocol,
@@ -35,6 +36,9 @@ pub(crate) struct Submitted {
     pub(crate) markers: Vec<(usize, Marker)>,
     /// Number of its replies.
     pub(crate) replies: usize,
+    /// Bytes of its reads in the proposal.
+    pub(super) read_bytes: usize,
+    pub(crate) attempt: Option<Attempt>,
     is_answered: Cell<bool>,
 }
 
@@ -52,6 +56,8 @@ impl Submitted {
             is_part: batch.is_part && !batch.has_message(),
             markers: if batch.may_be_handed_back() { batch.markers() } else { Vec::new() },
             replies: batch.len(),
+            read_bytes: batch.local.len(),
+            attempt: batch.attempt,
             is_answered: Cell::new(false),
         }
     }
@@ -81,6 +87,17 @@ impl Submitted {
         if self.is_answered.replace(true) { None } else { self.mailbox.bounce() }
     }
 
+    /// Says that the batch may or may not be executed. Its node finds out if it has an ID; otherwise it gets an error.
+    pub(crate) fn lose(&self, text: &str) {
+        match self.attempt.filter(|_| !self.is_answered.get()) {
+            Some(attempt) => {
+                self.mailbox.note_lost(attempt.sent_at.index);
+                self.bounce();
+            }
+            None => self.refuse(text),
+        }
+    }
+
     /// Answers every command with the same error, unless the batch has its replies.
     pub(crate) fn refuse(&self, text: &str) {
         if self.is_answered.get() {
@@ -103,6 +120,6 @@ impl Submitted {
 
 impl Drop for Submitted {
     fn drop(&mut self) {
-        self.refuse(FORGOTTEN);
+        self.lose(FORGOTTEN);
     }
 }

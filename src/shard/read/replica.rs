@@ -63,6 +63,8 @@ pub enum Executed {
     Refused(&'static str),
     /// Nothing was executed and nothing will be: the shard does not own all slots of the batch, or [turns it away](Shard::turns_away).
     Moved(Moved),
+    /// It may or may not be in the log, behind this entry. Only for a batch with an ID, by which it can be [resolved](Shard::resolve).
+    Lost(LogIndex),
 }
 
 /// What one engine of a replica holds.
@@ -283,8 +285,10 @@ impl Shard {
             }
             let executed = self.execute_once(batch, mailbox, options, ticket).await;
             let is_moved = matches!(&executed, Executed::Moved(moved) if !moved.slots.is_empty());
-            must_wait =
-                mailbox.take_met_lock() && !is_moved && !matches!(executed, Executed::Done(_)) && self.is_leader();
+            must_wait = mailbox.take_met_lock()
+                && !is_moved
+                && !matches!(executed, Executed::Done(_) | Executed::Lost(_))
+                && self.is_leader();
             if must_wait {
                 continue;
             }
@@ -368,6 +372,9 @@ impl Shard {
         batch.want_ends();
         batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(batch, scope));
         loop {
+            if mailbox.is_abandoned() {
+                return Executed::NotLeader(None);
+            }
             // `submit` counts the other batches itself.
             let is_decided_later = steps.is_some() || batch.condition.is_some();
             let submitted = if is_decided_later && !self.space.admit_to_disk(batch) {
@@ -391,7 +398,7 @@ impl Shard {
         let mut bytes = ReplyBuffer::default();
         match wait_done(mailbox, &mut bytes).await {
             Some(outcome) => Executed::Done(Replies { bytes, ends: mailbox.take_ends(), outcome }),
-            None => self.not_executed(batch),
+            None => mailbox.take_lost().map_or_else(|| self.not_executed(batch), Executed::Lost),
         }
     }
 

@@ -143,6 +143,15 @@ impl Shard {
         self.set_rows_are_foreign(true);
     }
 
+    /// A leader's log has every committed entry, so rows beyond its end are of lost ones. Their terms need not show that: a log that
+    /// was rolled back has lost its votes too.
+    pub(in crate::shard) fn check_rows_as_leader(&self) {
+        let ahead_until = self.replica().ahead_until();
+        if ahead_until > self.log.view(self.id).last_index().unwrap_or_default().max(self.applied_index()).0 {
+            self.note_rows_of_lost_entries(ahead_until);
+        }
+    }
+
     /// An entry says whose rows are the shard's.
     pub(in crate::shard) fn note_rows_of(&self, node: NodeId, index: LogIndex) {
         self.recovery.note_departure(index, "the replicas adopted a state that does not follow from their log");

@@ -9,7 +9,9 @@ use crate::clock;
 use crate::limits::PROPOSALS_IN_FLIGHT_MAX;
 use crate::raft::{FsyncPolicy, Leadership, ProposeError, Role};
 use crate::shard::Shard;
-use crate::shard::queue::{Proposal, Queue};
+use crate::shard::log_entry::{LABELS, fence_of, insert_settings, set_fence};
+use crate::shard::outcomes::Position;
+use crate::shard::queue::Proposal;
 use crate::shard::time::TICK;
 use crate::types::{LogIndex, UnixMs};
 
@@ -47,7 +49,7 @@ impl Proposer {
         // How many batches the last entry had: so many connections have just been answered, or will be.
         let mut expected = 0;
         let mut leadership = shard.leadership();
-        let begun = clock::instant();
+        let (begun, mut checked_term) = (clock::instant(), 0);
         loop {
             shard.queue.changed().await;
             while shard.keyspaces.has_row_engines()
@@ -63,7 +65,7 @@ impl Proposer {
             while shard.queue.in_flight() < PROPOSALS_IN_FLIGHT_MAX {
                 if shard.lifecycle.is_stopped() {
                     // What was being decided when the shard stopped has come back to the queue.
-                    return refuse_all(&shard.queue);
+                    return refuse_all(&shard);
                 }
                 let Leadership { role, term, .. } = *leadership.borrow_and_update();
                 if shard.is_replicated() && role == Role::Leader && shard.group().applied_term() != term {
@@ -78,6 +80,9 @@ impl Proposer {
                 }
                 // Should this replica begin to lead just now, the entry does not count.
                 let term = if role == Role::Leader { term } else { 0 };
+                if shard.is_replicated() && term > std::mem::replace(&mut checked_term, term) {
+                    shard.check_rows_as_leader();
+                }
                 let full_keyspaces = shard.counters.budget.full_keyspaces();
                 shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
                 sequence += 1;
@@ -171,7 +176,25 @@ fn clock_seed(now: UnixMs, sequence: u64) -> u64 {
     now.0.unsigned_abs().rotate_left(32) ^ sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-async fn propose(shard: &Arc<Shard>, sequence: u64, payload: Vec<u8>) {
+/// Adds the labels to a closed entry. If one of its requests must not be executed, the entry gets a fence that no leader has, so
+/// all are sent again.
+fn label(shard: &Shard, sequence: u64, payload: &mut Vec<u8>) {
+    let now = Position { term: fence_of(payload).unwrap_or(0), index: shard.applied_index() };
+    let labels = shard.queue.with_proposal(sequence, |proposal| {
+        // Clients may have been queued before the replica knew that it has diverged.
+        proposal.labels(now).filter(|_| !(shard.recovery.is_foreign() && proposal.has_clients()))
+    });
+    match labels.flatten() {
+        Some(labels) if labels.is_empty() => {}
+        Some(labels) => insert_settings(payload, LABELS, [&labels[..]].into_iter()),
+        None => set_fence(payload, u64::MAX),
+    }
+}
+
+async fn propose(shard: &Arc<Shard>, sequence: u64, mut payload: Vec<u8>) {
+    if shard.is_replicated() {
+        label(shard, sequence, &mut payload);
+    }
     let done = {
         let (shard, round) = (Arc::clone(shard), shard.is_replicated().then(|| shard.log.rounds.enter(shard.id())));
         move |result: Result<LogIndex, ProposeError>| {
@@ -192,7 +215,7 @@ fn abandon(shard: &Shard, sequence: u64, error: &ProposeError) {
     let text = match error {
         ProposeError::NotLeader { .. } | ProposeError::Stopped if shard.is_replicated() => return bounce(proposal),
         ProposeError::NotLeader { .. } => "CLUSTERDOWN this node does not lead the shard; the command was not executed",
-        ProposeError::Unknown => OUTCOME_UNKNOWN,
+        ProposeError::Unknown => return lose(proposal, OUTCOME_UNKNOWN),
         ProposeError::Stopped => "ERR the shard has stopped; the command was not executed",
         ProposeError::TooLarge => "ERR the commands are too large for one log entry; they were not executed",
     };
@@ -222,10 +245,20 @@ pub(in crate::shard) fn refuse(mut proposal: Proposal, text: &str) {
     }
 }
 
-/// Refuses all commands that wait for a shard that has stopped.
-pub(in crate::shard) fn refuse_all(queue: &Queue) {
-    for proposal in queue.refuse_waiting() {
-        refuse(proposal, "ERR the shard has stopped; the command was not executed. See the server's log");
+/// Gives up on a proposal that may still be committed. Batches without an ID get the error.
+pub(in crate::shard) fn lose(mut proposal: Proposal, text: &str) {
+    proposal.clients().for_each(|batch| batch.lose(text));
+    refuse(proposal, text);
+}
+
+/// Turns away all commands that wait for a shard that has stopped.
+pub(in crate::shard) fn refuse_all(shard: &Shard) {
+    for proposal in shard.queue.refuse_waiting() {
+        if shard.is_replicated() {
+            bounce(proposal);
+        } else {
+            refuse(proposal, "ERR the shard has stopped; the command was not executed. See the server's log");
+        }
     }
 }
 

@@ -59,6 +59,9 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
     out.field("tracking_total_prefixes", tracking.prefixes);
     out.zeros(&["unexpected_error_replies"]);
     out.field("total_error_replies", shard.errors.total());
+    out.field("recovered_outcomes", shard.outcomes.recovered.load(Relaxed));
+    out.field("unknown_outcomes", shard.outcomes.unknown.load(Relaxed));
+    out.field("outcome_table_bytes", shard.outcomes.table_bytes.load(Relaxed));
     out.zeros(&["dump_payload_sanitizations"]);
     out.field("total_reads_processed", stats.reads.sum());
     out.field("total_writes_processed", stats.writes.sum());

@@ -12,6 +12,7 @@ use crate::limits::FORWARD_RETRY;
 use crate::server::cross_shard::division::ShardReplies;
 use crate::server::cross_shard::early_replies;
 use crate::server::cross_shard::failure::{ENTRY_TOO_LARGE, Failure};
+use crate::server::cross_shard::kept_replies::KeptReplies;
 use crate::server::cross_shard::routes::{brief, until};
 use crate::server::cross_shard::settling::{ask_votes, first_answer};
 use crate::shard::locks::{
@@ -20,8 +21,8 @@ use crate::shard::locks::{
 use crate::types::{ShardId, Slot, UnixMs};
 use crate::{runtime, shard};
 
-/// The time that the votes get, and then the commits, however late the request is. It covers an election.
-const FINISH_MIN: Duration = Duration::from_secs(3);
+/// The time that the votes get, and then the commits, however late the request is. It covers an election or a short stall.
+const FINISH_MIN: Duration = Duration::from_secs(5);
 /// How long a `Prepare` waits for its turn while another shard may be prepared already.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
 /// How long a `Commit` that nobody waits for may wait for another entry of its shard.
@@ -86,6 +87,10 @@ impl Attempt {
         }
         let shards: Vec<(ShardId, Basis)> = proposal.slots.keys().map(|&shard| (shard, self.basis(shard))).collect();
         let cached = self.cached_keys(&proposal);
+        let mut kept = KeptReplies::default();
+        if proposal.needs_replies {
+            kept = KeptReplies::request(&self.routes, &mut proposal.operations, proposal.client.protocol());
+        }
         let mut votes = self.prepare(&shards, &mut proposal).await;
         if let Some(replies) = votes.committed.take() {
             self.note_commit();
@@ -119,7 +124,9 @@ impl Attempt {
             self.deferred = Some((calls, permit));
             return Ok(ShardReplies::new());
         }
-        Ok(self.send_commits(calls).await)
+        let mut replies = self.send_commits(calls).await;
+        kept.recover(&self.routes, &mut replies, self.finish_by()).await;
+        Ok(replies)
     }
 
     /// The keys to invalidate ahead of the messages; `None` for all. The shards do that only when they execute the writes.

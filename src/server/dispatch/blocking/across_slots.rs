@@ -62,7 +62,7 @@ struct Attempt {
 }
 
 impl Blocking {
-    async fn run_across_slots(&self, mut command: BlockingCommand) -> End {
+    pub(super) async fn run_across_slots(&self, mut command: BlockingCommand) -> End {
         let (server, call_off) = (&self.server, &self.waiter.call_off);
         let mut place = server.wait_queues.enter(command.topics());
         let mut is_first = true;

@@ -8,6 +8,7 @@ use crate::clock;
 use crate::cluster::forwarding::remote_probe;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::errors;
+use crate::cluster::node::leader::{LeaderSearch, Replica};
 use crate::cluster::relay::awaited;
 use crate::command::Group;
 use crate::level::Level;
@@ -19,8 +20,8 @@ use crate::shard::{Finding, Moved, PATIENCE, PROBE_WAIT_MAX, Probe, Probed, Sent
 use crate::stats::awaited::KeyHash;
 use crate::types::Slot;
 
-/// The longest pause between two attempts to find a leader.
-const RETRY_MAX: Duration = Duration::from_millis(160);
+/// How long a leader is searched for before the slot is routed again. Its shard may have given it away and then lost its majority.
+pub(super) const ROUTE_LASTS: Duration = Duration::from_secs(1);
 /// The shortest time between two probes of an empty key. It matters when the leader has no room for a probe to wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// That time grows by this for each queue of the node, which bounds the rate of all probes.
@@ -39,29 +40,31 @@ pub(in crate::server) async fn probe_owner(
     probe: &Probe,
     turn: Option<Turn>,
 ) -> Result<Finding, &'static str> {
-    let (until, mut hints, mut pause) = (clock::instant() + FORWARD_TIMEOUT, Hints::default(), FORWARD_RETRY);
+    let (until, mut hints) = (clock::instant() + FORWARD_TIMEOUT, Hints::default());
     loop {
         hints.next_round().await;
-        let router = server.router();
+        let (router, node) = (server.router(), server.cluster.as_deref());
         let target = &*server.likely_owner(&router, &hints, slot);
-        let probed = match (target.local().filter(|shard| shard.is_leader()), server.cluster.as_ref()) {
-            (Some(shard), _) => probe.answer(shard, turn).await,
-            (None, Some(node)) => remote_probe::ask(node, target, probe, turn).await?,
-            (None, None) => return Err(CANNOT_SERVE_TEXT),
+        let ask = |replica| async move {
+            let probed = match (replica, node) {
+                (Replica::Here(shard), _) => Ok(probe.answer(&shard, turn).await),
+                (Replica::At(leader), Some(node)) => remote_probe::ask(node, (target, leader), probe, turn).await,
+                (Replica::At(_), None) => Err(CANNOT_SERVE_TEXT),
+            };
+            if let Ok(Probed::NotLeader(leader)) = probed { Err(leader) } else { Ok(probed) }
         };
-        let failure = match probed {
+        let search = LeaderSearch::new(node, target, until.min(clock::instant() + ROUTE_LASTS));
+        let failure = match search.call_leader(ask).await.unwrap_or(Ok(Probed::NotLeader(None)))? {
             Probed::Found(finding) => return Ok(finding),
             Probed::Locked => return Err(SLOTS_LOCKED),
             Probed::Moved(SentTo(sent_to)) => {
                 hints.learn(&Moved { shard: target.id(), slots: vec![(slot, sent_to)] });
                 errors::STILL_MIGRATING
             }
-            Probed::NotLeader(leader) => {
-                if let Some(leader) = leader {
-                    target.heard().note(leader);
-                }
-                tokio::time::sleep(pause).await;
-                pause = RETRY_MAX.min(pause * 2);
+            Probed::NotLeader(_) if node.is_none() => return Err(CANNOT_SERVE_TEXT),
+            Probed::NotLeader(_) => {
+                hints = Hints::default();
+                tokio::time::sleep(FORWARD_RETRY).await;
                 errors::NO_LEADER
             }
         };

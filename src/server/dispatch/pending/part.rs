@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use super::{DRIVER, How};
 use crate::cluster::forwarding;
+use crate::cluster::node::lanes::Lane;
 use crate::cluster::node::router::Target;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::resp::ReplyBuffer;
 use crate::server::dispatch::driven::is_whole;
 use crate::server::replies::CANNOT_SERVE_TEXT;
+use crate::shard::outcomes::Position;
 use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Executed, Mailbox, Refusal};
 use crate::types::ReadPolicy;
 
@@ -34,6 +36,8 @@ pub(super) struct ShardBatch {
     /// Where the replies arrive; the first part uses the client's own mailbox.
     pub(super) mailbox: Option<Arc<Mailbox>>,
     pub(super) state: State,
+    /// Held while the outcome of the submitted batch may have to be recovered.
+    pub(super) lane: Option<Lane>,
     pub(super) replies: ReplyBuffer,
     /// Where each reply ends.
     pub(super) ends: Vec<usize>,
@@ -49,6 +53,7 @@ impl Default for ShardBatch {
             policy: ReadPolicy::Stale,
             mailbox: None,
             state: State::default(),
+            lane: None,
             replies: ReplyBuffer::default(),
             ends: Vec::new(),
             taken: 0,
@@ -88,7 +93,8 @@ impl ShardBatch {
                 let target = how.router.target(self.position);
                 let options = ExecuteOptions { policy: self.policy, ..how.options };
                 // A batch that its guard has stopped need not go through the log again.
-                let bounced_by = target.local().filter(|_| matches!(self.state, State::Submitted));
+                let bounced_by =
+                    target.local().filter(|_| matches!(self.state, State::Submitted) && !mailbox.is_lost());
                 let delivered = match bounced_by.and_then(|shard| shard.moved(&self.batch)) {
                     Some(moved) => {
                         Box::pin(forwarding::reroute(cluster, &moved, &self.batch, mailbox, options, how.may_transact))
@@ -111,7 +117,7 @@ impl ShardBatch {
                             return;
                         }
                         Executed::Refused(text) => text,
-                        Executed::NotLeader(_) | Executed::Moved(_) => CANNOT_SERVE_TEXT,
+                        Executed::NotLeader(_) | Executed::Moved(_) | Executed::Lost(_) => CANNOT_SERVE_TEXT,
                     }
                 }
                 None => CANNOT_SERVE_TEXT,
@@ -127,7 +133,7 @@ impl ShardBatch {
 
 /// Gives a batch to the shard's replica here, if it leads.
 pub(super) async fn submit(
-    batch: &mut CommandBatch,
+    (batch, lane): (&mut CommandBatch, &mut Option<Lane>),
     how: &How<'_>,
     position: usize,
     mailbox: &Arc<Mailbox>,
@@ -152,6 +158,11 @@ pub(super) async fn submit(
     }
     if want_ends {
         batch.want_ends();
+    }
+    if how.cluster.is_some() {
+        *lane = how.router.target(position).lane();
+        let now = Position { term: shard.group().applied_term(), index: shard.applied_index() };
+        batch.attempt = lane.as_mut().map(|lane| lane.attempt(now, false));
     }
     loop {
         match shard.submit(batch, mailbox, how.options.protocol, how.options.touch) {

@@ -77,7 +77,7 @@ impl Supplies {
                     }
                 }
                 Operation::Put { db, key, .. } => _ = supplies.add(&state.lock(), (*db, key), Supply::UNKNOWN),
-                Operation::EndArrivals | Operation::EndRequest => {}
+                Operation::EndArrivals | Operation::EndRequest | Operation::KeepReplies { .. } => {}
             }
         }
         supplies

@@ -17,6 +17,7 @@ use crate::raft::{Leadership, Role};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::locks::{Mode, SLOTS_LOCKED, Ticket};
+use crate::shard::outcomes::Attempt;
 use crate::shard::queue::command_batch::{CommandBatch, Step};
 use crate::shard::queue::mailbox::Mailbox;
 use crate::shard::write::cross_engine::ScratchRun;
@@ -24,7 +25,7 @@ use crate::shard::{ExecuteOptions, Executed, SentTo, Shard, wait_done};
 use crate::storage::store::Store;
 use crate::storage::{EncodingSettings, Kind};
 use crate::types::slot::slot_of;
-use crate::types::{Db, NodeId, ReadPolicy};
+use crate::types::{Db, LogIndex, NodeId, ReadPolicy};
 
 /// Why a client stops waiting without having been served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +54,8 @@ pub enum Blocked {
     Refused(&'static str),
     /// It stopped waiting.
     Unserved(Unserved),
+    /// See [`Executed::Lost`].
+    Lost(LogIndex),
 }
 
 /// Cancels the wait of a blocked client.
@@ -281,14 +284,14 @@ impl<'a> BlockingRequest<'a> {
             reads = Some(Step { args: wait.map_or(step.args.clone(), |wait| wait.args), ..step });
             if let Some(step) = reads.as_ref().filter(|_| is_prepared) {
                 if self.batch.is_read_only() {
-                    *self.batch = batch_of(step);
+                    *self.batch = batch_of(step, None);
                     stage = Stage::Idle;
                 } else if self.order.is_some() && !may_claim(step) {
-                    (first, stage) = (Some(batch_of(step)), Stage::Idle);
+                    (first, stage) = (Some(batch_of(step, self.batch.attempt)), Stage::Idle);
                 } else {
                     // The consumer is made whether or not there is anything to read, once. So is a claimer's index,
                     // which this replica may lack.
-                    later = Some(batch_of(step));
+                    later = Some(batch_of(step, self.batch.attempt));
                 }
             }
         }
@@ -369,6 +372,7 @@ impl<'a> BlockingRequest<'a> {
                         None
                     }
                     Executed::Refused(text) => return Some(Blocked::Refused(text)),
+                    Executed::Lost(after) => return Some(Blocked::Lost(after)),
                     Executed::NotLeader(_) | Executed::Moved(_) => None,
                 },
                 () = due => {
@@ -400,6 +404,9 @@ impl<'a> BlockingRequest<'a> {
                 }
             };
             let Some(outcome) = outcome else {
+                if let Some(after) = place.mailbox.take_lost() {
+                    return Some(Blocked::Lost(after));
+                }
                 let is_moved = shard.moved(self.batch).is_some();
                 if place.mailbox.take_met_lock() && !is_moved && shard.is_leader() {
                     let until = *held_until.get_or_insert_with(|| clock::instant() + LOCK_WAIT_MAX);
@@ -437,8 +444,9 @@ impl<'a> BlockingRequest<'a> {
 }
 
 /// A batch of one command.
-fn batch_of(step: &Step) -> CommandBatch {
+fn batch_of(step: &Step, attempt: Option<Attempt>) -> CommandBatch {
     let mut batch = CommandBatch::default();
+    batch.attempt = attempt;
     batch.push(step.spec, step.db, &step.borrowed());
     batch
 }

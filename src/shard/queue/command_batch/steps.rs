@@ -83,6 +83,18 @@ impl CommandBatch {
         requests
     }
 
+    /// The requests behind the last one that writes.
+    pub(crate) fn trailing_reads(&self) -> Self {
+        let mut reads = Self { scope: self.scope.clone(), ..Self::default() };
+        for Request { steps, is_transaction } in self.requests().into_iter().skip(Op::up_to_last_write(&self.ops).1) {
+            if is_transaction {
+                reads.push_transaction(steps.len());
+            }
+            steps.iter().for_each(|step| reads.push_read(step.spec, step.db, &step.borrowed()));
+        }
+        reads
+    }
+
     /// The commands of its transactions.
     pub(crate) fn in_transactions(&self) -> Vec<Step> {
         let transactions = self.requests().into_iter().filter(|request| request.is_transaction);

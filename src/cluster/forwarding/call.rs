@@ -1,0 +1,61 @@
+//! One request to the leader on another node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::bus::{Body, Bus, BusError, Class, Urgency};
+use crate::cluster::node::router::Target;
+use crate::cluster::node::services;
+use crate::limits::FORWARD_TIMEOUT;
+use crate::types::NodeId;
+
+/// How long to wait for the former leader's reply once a new leader is known.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// Sends a request to a node; gives up soon after it is known that another leads.
+pub(super) async fn call(
+    bus: &Bus,
+    target: &Target,
+    (leader, service): (NodeId, u8),
+    payload: Vec<u8>,
+    only_reads: bool,
+) -> Result<Bytes, BusError> {
+    let peer = leader.into();
+    let asked = async {
+        let room = std::future::poll_fn(|context| bus.poll_room(&peer, Class::Forward, context));
+        if tokio::time::timeout(FORWARD_TIMEOUT, room).await.is_err() {
+            return Err(BusError::Unreachable(
+                "the leader in time: too many requests are waiting for the connection".to_owned(),
+            ));
+        }
+        // The bus ends the call if the leader falls silent. As long as it is there, a command takes as long as it takes.
+        bus.start_call(&peer, Class::Forward, service, target.id().0, payload.into(), Urgency::Now)?.await
+    };
+    let Some(shard) = target.local() else { return asked.await };
+    let mut leadership = shard.leadership();
+    let term = leadership.borrow().term;
+    let other_leads = async {
+        let elected =
+            |now: &crate::raft::Leadership| now.term > term && now.leader.is_some_and(|other| other != leader);
+        let elected = leadership.wait_for(elected).await.is_ok();
+        if !elected {
+            std::future::pending::<()>().await;
+        }
+        // A leader that has handed over still learns what became of the writes, and answers.
+        if !only_reads {
+            Box::pin(until_silent(bus, leader)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = asked => answer,
+        () = other_leads => Err(BusError::Timeout),
+    }
+}
+
+async fn until_silent(bus: &Bus, node: NodeId) {
+    let peer = node.into();
+    let sign_of_life = || bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), GRACE);
+    while tokio::join!(sign_of_life(), tokio::time::sleep(GRACE)).0.is_ok() {}
+}

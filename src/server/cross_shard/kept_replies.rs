@@ -1,0 +1,44 @@
+//! Recovers the replies to a commit, if its answer was lost or a leader has settled the transaction first.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use super::division::ShardReplies;
+use super::routes::Routes;
+use crate::cluster::forwarding::recovery;
+use crate::cluster::node::lanes::Lane;
+use crate::cluster::node::router::Target;
+use crate::resp::Protocol;
+use crate::shard::locks::Operation;
+use crate::shard::outcomes::{Attempt, Position};
+use crate::types::ShardId;
+
+/// The IDs under which the shards of a transaction keep their replies.
+#[derive(Default)]
+pub(super) struct KeptReplies(Vec<(Target, Attempt, Lane)>);
+
+impl KeptReplies {
+    /// Adds to the work of each shard that its replies are to be kept.
+    pub(super) fn request(routes: &Routes, work: &mut BTreeMap<ShardId, Vec<Operation>>, protocol: Protocol) -> Self {
+        let kept = work.iter_mut().filter_map(|(&shard, operations)| {
+            let target = routes.participants().target(shard)?;
+            let mut lane = target.lane()?;
+            // The votes decide whether it is executed, so no term has to fence it.
+            let attempt = lane.attempt(Position::default(), true);
+            operations.insert(0, Operation::KeepReplies { id: attempt.id, is_resp3: protocol == Protocol::Resp3 });
+            Some((target.into_owned(), attempt, lane))
+        });
+        Self(kept.collect())
+    }
+
+    /// Asks the shards that have committed without sending their replies.
+    pub(super) async fn recover(self, routes: &Routes, all: &mut ShardReplies, until: Instant) {
+        for (target, attempt, _lane) in self.0 {
+            if let Some(node) = routes.participants().node
+                && let Some(replies) = all.get_mut(&target.id()).filter(|replies| replies.is_empty())
+            {
+                *replies = Box::pin(recovery::kept_replies(node, &target, attempt, until)).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Fills the outcome table. A replica on which no client waits makes the same replies as the leader, from the entry's labels.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::Execution;
+use crate::clock;
+use crate::codec::Reader;
+use crate::command::events::EventFilter;
+use crate::command::{CommandSpec, Flags, Handler, find};
+use crate::limits::{KEPT_REPLIES_MAX_BYTES, OUTCOME_RETENTION};
+use crate::resp::{Protocol, Reply, ReplyBuffer};
+use crate::shard::log_entry::{Label, Record, Records, RequestId, Subject};
+use crate::shard::queue::submitted::Submitted;
+use crate::storage::StorageResult;
+use crate::types::Db;
+
+/// The labelled requests of an entry that are still to be executed.
+#[derive(Default)]
+pub(super) struct Labelled<'p> {
+    batches: VecDeque<Recording<'p>>,
+    /// By their positions among the entry's blocked clients.
+    pub(super) waiters: BTreeMap<usize, Label<'p>>,
+    /// Where the replies of the current batch end.
+    ends: Vec<usize>,
+}
+
+/// A batch whose replies are being made.
+pub(super) struct Recording<'p> {
+    id: RequestId,
+    pub(super) protocol: Protocol,
+    /// The command records before its first.
+    before: u64,
+    shape: Reader<'p>,
+    reads: Records<'p>,
+    /// The commands that the current transaction still has.
+    left: u64,
+    /// All its reads could be executed here.
+    is_whole: bool,
+}
+
+impl Recording<'_> {
+    fn is_at_write(&self) -> bool {
+        self.shape.clone().take_rest().first() == Some(&Label::WRITE)
+    }
+}
+
+impl<'p> Execution<'_, 'p> {
+    /// Whether the entry's outcomes are kept. If not, the table learns of the gap.
+    pub(super) fn keeps_outcomes(&self) -> bool {
+        let is_old = self.index <= self.shard.applied.log_end_at_start()
+            && clock::now().0.abs_diff(self.header.now.0) > OUTCOME_RETENTION.as_millis() as u64;
+        // An engine that is ahead of the log seems empty.
+        let keeps = self.shard.is_replicated() && !is_old && self.store.ahead_until() == 0;
+        if !keeps {
+            self.shard.outcomes.note_gap(self.index);
+        }
+        keeps
+    }
+
+    /// On the leader, keeps the replies that another node may not receive.
+    pub(super) fn record_forwarded(&self, batch: &Submitted, replies: &ReplyBuffer, ends: &[usize]) {
+        if let Some(attempt) = batch.attempt.filter(|attempt| attempt.is_forwarded) {
+            self.shard.outcomes.record((attempt.id, self.index), Some((replies, ends)), true);
+        }
+    }
+
+    /// Keeps replies that are not in one buffer.
+    pub(super) fn record_each(&self, id: RequestId, replies: Option<&[impl AsRef<[u8]>]>) {
+        let (mut buffer, mut ends) = (ReplyBuffer::default(), Vec::new());
+        let replies =
+            replies.filter(|all| all.iter().map(|reply| reply.as_ref().len()).sum::<usize>() <= KEPT_REPLIES_MAX_BYTES);
+        for reply in replies.unwrap_or_default() {
+            buffer.open().extend_from_slice(reply.as_ref());
+            ends.push(buffer.len());
+        }
+        self.shard.outcomes.record((id, self.index), replies.map(|_| (&buffer, &ends[..])), false);
+    }
+
+    /// Reads the labels of an entry whose clients do not wait here.
+    pub(super) fn read_labels(&mut self) -> StorageResult<()> {
+        if self.settings.labels.is_empty() || !self.keeps_outcomes() {
+            return Ok(());
+        }
+        Label::decode_all(&self.settings.labels, |label @ Label { id, protocol, subject }| match subject {
+            Subject::Batch { before, shape, reads } => {
+                let (shape, reads) = (Reader::new(shape, "shape of a batch"), Records::over(reads));
+                self.labelled.batches.push_back(Recording {
+                    id,
+                    protocol,
+                    before,
+                    shape,
+                    reads,
+                    left: 0,
+                    is_whole: true,
+                });
+            }
+            Subject::Waiter(position) => _ = self.labelled.waiters.insert(position, label),
+            Subject::Effects { reply } => self.record_each(id, (!reply.is_empty()).then_some(&[reply][..])),
+        })
+    }
+
+    /// The labelled batch that begins with the next write. Guards may have skipped earlier ones.
+    #[inline]
+    pub(super) fn begin_recording(&mut self) -> Option<Recording<'p>> {
+        self.labelled.ends.clear();
+        std::iter::from_fn(|| self.labelled.batches.pop_front_if(|batch| batch.before <= self.ordinal))
+            .find(|batch| batch.before == self.ordinal)
+    }
+
+    /// Executes the reads before the next write.
+    #[inline]
+    pub(super) fn before_write(&mut self, batch: &mut Recording<'p>, replies: &mut ReplyBuffer) -> StorageResult<()> {
+        while !batch.is_at_write() {
+            self.advance(batch, replies)?;
+        }
+        Ok(())
+    }
+
+    /// Executes the reads that follow a write in its transaction: blocked clients are served behind them. Returns whether the
+    /// batch is over.
+    #[inline]
+    pub(super) fn after_write(
+        &mut self,
+        batch: &mut Recording<'p>,
+        replies: &mut ReplyBuffer,
+        is_undone: bool,
+    ) -> StorageResult<bool> {
+        if !is_undone {
+            batch.shape.u8()?;
+            self.end_reply(batch, replies);
+            while batch.left > 0 && !batch.is_at_write() {
+                self.advance(batch, replies)?;
+            }
+        }
+        let is_over = is_undone || batch.shape.remaining() == 0;
+        if is_over {
+            let replies = batch.is_whole.then_some((&*replies, &self.labelled.ends[..]));
+            self.shard.outcomes.record((batch.id, self.index), replies, false);
+        }
+        Ok(is_over)
+    }
+
+    #[inline]
+    fn end_reply(&mut self, batch: &mut Recording<'p>, replies: &ReplyBuffer) {
+        batch.left = batch.left.saturating_sub(1);
+        if batch.left == 0 {
+            self.labelled.ends.push(replies.len());
+        }
+    }
+
+    /// Begins a transaction, or executes a read.
+    fn advance(&mut self, batch: &mut Recording<'p>, replies: &mut ReplyBuffer) -> StorageResult<()> {
+        let (reply, mut args) = (&mut replies.reply(batch.protocol), Vec::new());
+        if let Some(commands) = batch.shape.varint()?.checked_sub(Label::TRANSACTION) {
+            reply.array(commands as usize);
+            batch.left = commands + 1;
+        } else if let Some(Record::Command { db }) = batch.reads.next(&mut args)?
+            && let Some(spec) = args.first().and_then(|name| find(name)).map(|it| it.for_shard(&args).in_block())
+            // SCRIPT KILL could end a script only on the leader.
+            && matches!(spec.handler, Handler::Read(_)) && !spec.flags.has(Flags::SCRIPT)
+        {
+            self.read_without_trace(spec, db, &args, reply)?;
+        } else {
+            batch.is_whole = false;
+        }
+        self.end_reply(batch, replies);
+        Ok(())
+    }
+
+    /// Executes a read that only the leader counts and announces.
+    pub(super) fn read_without_trace(
+        &mut self,
+        spec: &'static CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+        reply: &mut Reply<'_>,
+    ) -> StorageResult<()> {
+        if spec.is_message() {
+            reply.integer(0);
+            return Ok(());
+        }
+        let before = (self.tally.hits, self.tally.misses, std::mem::replace(&mut self.shared.events, EventFilter::OFF));
+        let read = self.read(spec, db, args, false, reply);
+        (self.tally.hits, self.tally.misses, self.shared.events) = before;
+        read.map(drop)
+    }
+}

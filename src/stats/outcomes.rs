@@ -1,0 +1,21 @@
+//! What became of the writes whose replies were lost.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+/// The counters of a process.
+#[derive(Default)]
+pub struct OutcomeStats {
+    /// Requests whose replies were recovered, or that turned out not to be executed.
+    pub recovered: AtomicU64,
+    /// Requests whose outcome stayed unknown.
+    pub unknown: AtomicU64,
+    /// The memory of all replicas' outcome tables.
+    pub table_bytes: AtomicUsize,
+}
+
+impl OutcomeStats {
+    pub(super) fn reset(&self) {
+        self.recovered.store(0, Relaxed);
+        self.unknown.store(0, Relaxed);
+    }
+}
