@@ -134,7 +134,7 @@ def test_replicas_names_and_a_dead_master(cluster):
         [[_, _, primary, replica, _]] = client.call("CLUSTER", "SLOTS")
         assert (primary[0], primary[2:]) == (HOST.encode(), [dead.encode(), {b"hostname": b"localhost"}])
     with Client(replica[1]) as client:
-        assert client.pipeline([["DBSIZE"], ["READONLY"], ["DBSIZE"], ["GET", "key:0"]]) == [0, "OK", KEYS, b"1"]
+        assert client.pipeline([["DBSIZE"], ["READONLY"], ["DBSIZE"], ["GET", "key:0"]]) == [KEYS, "OK", KEYS, b"1"]
     assert other.call("CLUSTER", "NODES").count(b",localhost ") == 3
 
     ask = ("SENTINEL", "get-master-addr-by-name", "mymaster")

@@ -180,7 +180,7 @@ fn keys_in_slot(
         return if is_expected { Err(CommandError::Static(STILL_MIGRATING)) } else { Ok(0) };
     };
     let may_follow = !server.redirects(session) || session.read_policy.is_some_and(ReadPolicy::any_replica);
-    if !may_follow && !shard.is_leader() && !server.own_shards(session).contains(&shard.id()) {
+    if !may_follow && !shard.is_leader() && !server.own_shards().contains(&shard.id()) {
         return Ok(0);
     }
     let db = session.db;

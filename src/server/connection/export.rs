@@ -57,7 +57,7 @@ pub(super) async fn export(server: &Arc<Server>, session: &Session, socket: &mut
     socket.output.limit(0);
     let mut export = Export { server, client, socket, replica, parser: RequestParser::new(), input: Vec::new() };
     // A cluster tool syncs from every primary.
-    let scope = if session.kind.is_member() { Scope::Only(server.own_shards(session)) } else { Scope::All };
+    let scope = if session.kind.is_member() { Scope::Only(server.own_shards()) } else { Scope::All };
     if let Err(why) = export.run(&feed, wishes, &scope).await {
         tracing::info!(client = %client.peer, %why, "closing the connection to a Redis replica");
         client.kill();

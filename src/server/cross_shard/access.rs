@@ -340,6 +340,11 @@ impl Access {
         owners.filter(|&(shard, _)| seen.insert(shard)).collect()
     }
 
+    /// The shards that a redirected client sees in commands on all keys.
+    pub(super) fn own_shards(&self) -> Vec<ShardId> {
+        self.routes.server.own_shards()
+    }
+
     /// Whether this node leads a shard.
     pub(super) fn is_led_here(&self, shard: ShardId) -> bool {
         self.routes.participants().local(shard).is_some_and(|replica| replica.is_leader())

@@ -67,7 +67,7 @@ impl Dispatcher<'_> {
         if spec.is_write() || !self.server.redirects(session) {
             return SlotSet::all();
         }
-        let (targets, own) = (self.router.targets().iter(), self.server.own_shards(session));
+        let (targets, own) = (self.router.targets().iter(), self.server.own_shards());
         let leads: Vec<bool> = targets.map(|target| own.binary_search(&target.id()).is_ok()).collect();
         (0..SLOT_COUNT).map(Slot).filter(|&slot| leads[self.router.position_of(slot)]).collect()
     }

@@ -11,7 +11,7 @@ use crate::server::connection::client_kind::ClientKind;
 use crate::server::connection::clients::Client;
 use crate::server::connection::session::Session;
 use crate::settings::Setting;
-use crate::types::{NodeId, ReadPolicy, ShardId};
+use crate::types::{NodeId, ShardId};
 
 impl Server {
     /// The kind of a client that has just connected.
@@ -35,17 +35,15 @@ impl Server {
         (session.kind.is_member() || self.limits.redirects.load(Relaxed)) && !session.client.restores.load(Relaxed)
     }
 
-    /// The shards for whose keys this node answers such a client: those of which it is the primary. After READONLY a replica
-    /// answers for its primary's. In ascending order.
-    pub(in crate::server) fn own_shards(&self, session: &Session) -> Vec<ShardId> {
+    /// The shards for whose keys this node answers such a client: those of which it is the primary. A replica answers for its
+    /// primary's, because a client with an old slot map would take an empty reply for the truth. In ascending order.
+    pub(in crate::server) fn own_shards(&self) -> Vec<ShardId> {
         let Some((node, state)) = self.cluster.as_ref().and_then(|node| Some((node, node.state()?))) else {
             return Vec::new();
         };
         let router = self.router();
         let roles = node.roles(&state, router.targets().iter().map(|target| target.id()));
-        let followed =
-            roles.follows.get(&node.number).filter(|_| session.read_policy.is_some_and(ReadPolicy::any_replica));
-        let primary = followed.copied().unwrap_or(node.number);
+        let primary = roles.follows.get(&node.number).copied().unwrap_or(node.number);
         roles.shards.keys().copied().filter(|shard| roles.primary(*shard) == Some(primary)).collect()
     }
 }

@@ -34,14 +34,14 @@ fn count(server: &Server, shard: &Shard) -> Counts {
 
 pub(super) fn keyspace(out: &mut Writer, server: &Server) {
     out.title("Keyspace");
-    let covers_others = !out.is_for_member && server.covers_other_nodes();
+    let covers_others = out.own_shards.is_none() && server.covers_other_nodes();
     // With each sum, the number of keys that its TTLs stand for. A busy shard gives none.
     let mut sums = BTreeMap::<Db, (Count, u64)>::new();
     for target in server.router().targets() {
         let counts = if covers_others && !server.keeps(target) {
             server.remote_counts.of(target.id())
         } else {
-            target.local().filter(|shard| !out.is_for_member || shard.is_leader()).map(|shard| count(server, shard))
+            target.local().filter(|shard| out.describes(shard)).map(|shard| count(server, shard))
         };
         for (db, count) in counts.into_iter().flatten() {
             let (sum, sampled) = sums.entry(db).or_default();

@@ -20,6 +20,7 @@ use crate::resp::Reply;
 use crate::runtime;
 use crate::server::Server;
 use crate::shard::Shard;
+use crate::types::ShardId;
 use crate::types::text::one_line;
 
 /// A section: its name in arguments, whether it is shown by default, and what writes it.
@@ -73,8 +74,8 @@ fn search(out: &mut Writer, server: &Server) {
 #[derive(Default)]
 struct Writer {
     text: String,
-    /// The client adds up the keys of all nodes.
-    is_for_member: bool,
+    /// The shards that this node answers for, if the client adds up the keys of all primaries.
+    own_shards: Option<Vec<ShardId>>,
     /// The client is told TLS ports.
     is_tls: bool,
     /// The client is told that this is a node of a cluster.
@@ -84,7 +85,11 @@ struct Writer {
 impl Writer {
     /// The replicas whose keys are described.
     fn shards(&self, server: &Server) -> Vec<Arc<Shard>> {
-        server.router().shards().filter(|shard| !self.is_for_member || shard.is_leader()).cloned().collect()
+        server.router().shards().filter(|shard| self.describes(shard)).cloned().collect()
+    }
+
+    fn describes(&self, shard: &Shard) -> bool {
+        self.own_shards.as_ref().is_none_or(|own| shard.is_leader() || own.contains(&shard.id()))
     }
 
     /// Begins a section.
@@ -126,7 +131,7 @@ fn backup(out: &mut Writer, server: &Server) {
 pub(super) fn info(call: &mut Call<'_>) -> Executed {
     let wanted = Wanted::parse(&call.args[1..]);
     let mut writer = Writer {
-        is_for_member: call.server.redirects(call.session),
+        own_shards: call.server.redirects(call.session).then(|| call.server.own_shards()),
         is_tls: call.server.is_tls_client(&call.session.client),
         says_cluster: call.server.says_cluster(call.session),
         ..Writer::default()

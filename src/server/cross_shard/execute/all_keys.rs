@@ -138,7 +138,10 @@ impl Scene {
     /// The replies of all shards to a command without keys, in the same order every time.
     async fn ask_all(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Stop> {
         let mut shards = self.access.shards();
-        shards.retain(|&(shard, _)| self.declared.is_none() || self.access.is_led_here(shard));
+        if self.declared.is_some() {
+            let own = self.access.own_shards();
+            shards.retain(|(shard, _)| own.contains(shard));
+        }
         shards.sort_unstable();
         let parts: Vec<Part> = shards.into_iter().map(|(_, slot)| Part::read_at(slot, db, args, &[])).collect();
         self.probe(parts).await
