@@ -1,22 +1,26 @@
 //! Channels and patterns with their subscribers.
 //!
-//! Other nodes get these records; the last three since level 6:
+//! Other nodes get these records; 2 to 4 since level 6, and the gaps since level 7:
 //!
 //! ```text
 //! message           0 u8, or 1 for a shard channel | length varint, channel | length varint, message
 //! keyspace event    2 u8 | the same
 //! subscribers       3 u8 | 0 for a channel, 1 for a pattern, 2 for a shard channel: u8 | length varint, name | count varint
 //! all counts follow 4 u8
+//! gap               5 u8 | `Missed` u8 | age in ms varint
+//! gap to pass on    6 u8 | node u64 | the same
 //! ```
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::gaps::Gap;
 use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
 use super::remote_counts::RemoteCounts;
@@ -36,6 +40,8 @@ const SHARD_MESSAGE: u8 = 1;
 const EVENT: u8 = 2;
 const COUNT: u8 = 3;
 const RESET: u8 = 4;
+const GAP: u8 = 5;
+const GAP_OF_NODE: u8 = 6;
 
 /// The subscriptions of all clients of the process.
 #[derive(Default)]
@@ -173,10 +179,48 @@ impl PubSub {
                     state.remote.hear(sender).set(kind, reader.sized()?, reader.varint()? as usize);
                 }
                 RESET => state.remote.hear(sender).reset(),
+                GAP => state.close_subscribers(Gap::decode(&mut reader)?, "messages from another node were lost"),
+                GAP_OF_NODE => {
+                    let (node, gap) = (NodeId(reader.u64()?), Gap::decode(&mut reader)?);
+                    state.peers.get(&node).inspect(|peer| peer.queue.note_gap(gap));
+                }
                 _ => return Err(reader.error("an unknown kind of record")),
             }
         }
         Ok(self.state.lock().remote.hear(sender).is_complete)
+    }
+
+    /// Closes the connections of this node's subscribers that a gap affects.
+    pub fn close_subscribers(&self, gap: Gap, why: &str) {
+        self.state.lock().close_subscribers(gap, why);
+    }
+
+    /// The record that makes another node do so.
+    pub fn gap_record(gap: Gap) -> Vec<u8> {
+        gap.encode(vec![GAP])
+    }
+
+    /// Asks the other nodes to tell a node of what this one has not delivered to it. They may still reach it.
+    pub fn delegate_gap(&self, node: NodeId) {
+        let state = self.state.lock();
+        let gap = state.peers.get(&node).and_then(|peer| peer.queue.undelivered());
+        if let Some(gap) = gap.filter(|_| Level::FAILOVER.is_in_force()) {
+            let others = state.queues_except(node);
+            PeerQueue::push_to_all(others, || gap.encode([&[GAP_OF_NODE][..], &node.0.to_le_bytes()].concat()));
+        }
+    }
+
+    /// Notes how long a node took to acknowledge a chunk of records.
+    pub fn note_round_trip(&self, node: NodeId, took: Duration) {
+        let state = self.state.lock();
+        if let Some(peer) = state.peers.get(&node) {
+            peer.queue.note_round_trip(took, state.queues_except(node));
+        }
+    }
+
+    /// Is false if a node is silent, or has no subscriber.
+    pub fn may_have_subscribers(&self, node: NodeId) -> bool {
+        !Level::ALL_CLIENTS.is_in_force() || self.state.lock().remote.may_have_subscribers(node)
     }
 
     /// Replaces the other nodes.
@@ -272,6 +316,23 @@ impl PubSub {
 }
 
 impl State {
+    fn queues_except(&self, node: NodeId) -> impl Iterator<Item = &PeerQueue> {
+        self.peers.iter().filter(move |(id, _)| **id != node).map(|(_, peer)| &peer.queue)
+    }
+
+    fn close_subscribers(&self, gap: Gap, why: &str) {
+        let mut clients = 0;
+        for kind in Subscription::ALL {
+            for (name, topic) in &self.topics[kind as usize] {
+                let affected = topic.subscribers.values().filter(|inbox| gap.affects(inbox, kind, name));
+                affected.for_each(|inbox| clients += usize::from(inbox.note_gap()));
+            }
+        }
+        if clients > 0 {
+            tracing::warn!(clients, "closing subscribers that may have missed messages: {why}");
+        }
+    }
+
     fn count_record(&self, kind: Subscription, name: &[u8]) -> Vec<u8> {
         let mut record = vec![COUNT, kind as u8];
         push_sized(&mut record, name);
@@ -290,7 +351,7 @@ impl State {
         let sharded = (is_sharded && !self.peers.is_empty()).then(|| (slot_of(channel), Instant::now()));
         let peers = self.peers.values();
         let peers = peers.filter(|peer| sharded.is_none_or(|(slot, now)| peer.slot_lease.may_want(slot, now)));
-        PeerQueue::push_to_all(peers.map(|peer| &peer.queue), || {
+        PeerQueue::publish_to_all(peers.map(|peer| &peer.queue), || {
             let mut record = Vec::with_capacity(1 + 2 * VARINT_MAX_BYTES + channel.len() + message.len());
             record.push(code);
             push_sized(&mut record, channel);

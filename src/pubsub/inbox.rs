@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::codec::{Decode, Encode};
 use crate::limits::INBOX_MAX_BYTES;
@@ -30,7 +31,7 @@ impl Subscription {
     pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
 }
 
-/// An inbox has exceeded its limit and lost pushes. Its connection has to end.
+/// An inbox has exceeded its limit and lost pushes, or [has a gap](Inbox::has_gap). Its connection has to end.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Overflow;
 
@@ -55,7 +56,15 @@ pub struct Inbox {
 struct State {
     bytes: Vec<u8>,
     protocol: Protocol,
-    has_overflowed: bool,
+    loss: Option<Loss>,
+    /// Since when the client has had a subscription without interruption.
+    subscribed_at: Option<Instant>,
+}
+
+#[derive(PartialEq, Eq)]
+enum Loss {
+    Overflow,
+    Gap,
 }
 
 impl Inbox {
@@ -101,7 +110,29 @@ impl Inbox {
     pub fn take(&self) -> Result<Vec<u8>, Overflow> {
         let mut state = self.state.lock();
         self.has_pushes.store(false, Relaxed);
-        if state.has_overflowed { Err(Overflow) } else { Ok(std::mem::take(&mut state.bytes)) }
+        if state.loss.is_some() { Err(Overflow) } else { Ok(std::mem::take(&mut state.bytes)) }
+    }
+
+    /// Is true if a message was lost before it reached this inbox.
+    pub fn has_gap(&self) -> bool {
+        self.state.lock().loss == Some(Loss::Gap)
+    }
+
+    /// Makes the connection end without a further push. Returns false if it is ending already.
+    pub(super) fn note_gap(&self) -> bool {
+        let mut state = self.state.lock();
+        if state.loss.is_some() {
+            return false;
+        }
+        (state.bytes, state.loss) = (Vec::new(), Some(Loss::Gap));
+        self.has_pushes.store(true, Relaxed);
+        drop(state);
+        (self.wake)();
+        true
+    }
+
+    pub(super) fn was_subscribed_at(&self, time: Instant) -> bool {
+        self.state.lock().subscribed_at.is_some_and(|since| since <= time)
     }
 
     /// Appends a push that is made for this client alone.
@@ -123,7 +154,7 @@ impl Inbox {
     #[inline]
     fn append(&self, max_bytes: usize, write: impl FnOnce(&mut Vec<u8>, Protocol)) {
         let mut state = self.state.lock();
-        if state.has_overflowed {
+        if state.loss.is_some() {
             return;
         }
         let (is_first, protocol) = (!self.has_pushes(), state.protocol);
@@ -133,7 +164,7 @@ impl Inbox {
         }
         write(&mut state.bytes, protocol);
         if state.bytes.len() > max_bytes {
-            (state.bytes, state.has_overflowed) = (Vec::new(), true);
+            (state.bytes, state.loss) = (Vec::new(), Some(Loss::Overflow));
         }
         drop(state);
         if is_first {
@@ -166,7 +197,9 @@ impl Inbox {
     pub(super) fn add(&self, kind: Subscription, name: &[u8]) {
         if self.names.lock()[kind as usize].insert(name.to_vec()) {
             self.names_bytes.fetch_add(name.len(), Relaxed);
-            self.is_subscribed.store(true, Relaxed);
+            if !self.is_subscribed.swap(true, Relaxed) {
+                self.state.lock().subscribed_at = Some(Instant::now());
+            }
         }
     }
 

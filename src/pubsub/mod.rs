@@ -7,9 +7,10 @@
 //! # Invariants
 //! - Nothing here waits for a socket or locks a store. So the state machine may publish.
 //! - All subscribers of a node see messages in the same order.
-//! - Messages are not in the log. A subscriber gets each at most once.
+//! - Messages are not in the log. A subscriber gets each at most once, and is disconnected after a known [`Gap`].
 
 mod channels;
+mod gaps;
 mod inbox;
 mod peer_queue;
 mod remote_counts;
@@ -20,6 +21,7 @@ mod tracker;
 mod tracking;
 
 pub use channels::{Peer, PubSub, Selection, SubscriberCounts};
+pub use gaps::{Gap, Missed};
 pub use inbox::{Inbox, Overflow, Subscription};
 pub use peer_queue::PeerQueue;
 pub use remote_counts::RemoteCounts;

@@ -1,13 +1,24 @@
 //! Records queued for another node.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+use super::gaps::{Gap, Missed};
 use crate::limits::{PEER_CHUNK_BYTES, PEER_QUEUE_MAX_BYTES};
+
+/// A round trip is slow if it takes this many times as long as that of the quickest other node, plus the margin. If all nodes
+/// are slow, the cause is this node or the whole network, and commits take as long.
+const SLOW_FACTOR: u32 = 4;
+const SLOW_MARGIN: Duration = Duration::from_millis(20);
+/// A node is slow once its consecutive slow round trips add up to this. A busy machine has some quick ones in between.
+const SLOW_AFTER: Duration = Duration::from_secs(3);
+/// The most that one round trip adds, so that a single pause makes no node slow.
+const COUNTED_TRIP_MAX: Duration = Duration::from_millis(250);
 
 /// A bounded queue that never makes its writers wait. One task reads it, in chunks of whole records.
 #[derive(Default)]
@@ -30,9 +41,25 @@ struct State {
     finished_bytes: u64,
     /// A flush has timed out since the reader last advanced.
     is_stalled: bool,
+    last_trip: Option<Duration>,
+    /// The sum of the round trips since the last quick one.
+    slow_for: Duration,
+    /// Where the newest message ends, in `pushed_bytes`, and when it was published. Losing other records is no gap.
+    last_message: Option<(u64, Instant)>,
+    /// The gap that the node has not been told of.
+    gap: Option<Gap>,
 }
 
 impl State {
+    fn note_gap(&mut self, gap: Gap) {
+        self.gap = Some(gap.merge(self.gap));
+    }
+
+    fn undelivered(&self) -> Option<Gap> {
+        let unfinished = self.last_message.filter(|&(end, _)| end > self.finished_bytes);
+        unfinished.map(|(_, until)| Gap { missed: Missed::Messages, until }.merge(self.gap)).or(self.gap)
+    }
+
     fn close_chunk(&mut self) {
         if !self.open.is_empty() {
             self.closed.push_back(std::mem::take(&mut self.open).into());
@@ -44,19 +71,34 @@ impl PeerQueue {
     /// Appends a record to some queues. They share a long one, so its memory does not grow with the cluster.
     pub(super) fn push_to_all<'q>(queues: impl Iterator<Item = &'q Self>, encode: impl Fn() -> Vec<u8>) {
         let mut record = None;
-        queues.for_each(|queue| queue.push(record.get_or_insert_with(|| encode().into())));
+        queues.for_each(|queue| queue.push(record.get_or_insert_with(|| encode().into()), None));
+    }
+
+    /// The same for a message, whose loss is a gap.
+    pub(super) fn publish_to_all<'q>(queues: impl Iterator<Item = &'q Self>, encode: impl Fn() -> Vec<u8>) {
+        let mut message = None;
+        for queue in queues {
+            let (record, now) = message.get_or_insert_with(|| (encode().into(), Instant::now()));
+            queue.push(record, Some(*now));
+        }
     }
 
     /// Appends a record, or drops it if the queue is full.
-    fn push(&self, record: &Bytes) {
+    fn push(&self, record: &Bytes, published_at: Option<Instant>) {
         let mut state = self.state.lock();
         if state.bytes >= PEER_QUEUE_MAX_BYTES {
             state.has_dropped = true;
+            if let Some(until) = published_at {
+                state.note_gap(Gap { missed: Missed::Messages, until });
+            }
             return;
         }
         let was_empty = state.bytes == 0;
         state.bytes += record.len();
         state.pushed_bytes += record.len() as u64;
+        if let Some(published_at) = published_at {
+            state.last_message = Some((state.pushed_bytes, published_at));
+        }
         if state.open.len() + record.len() > PEER_CHUNK_BYTES {
             state.close_chunk();
         }
@@ -84,6 +126,26 @@ impl PeerQueue {
                 return;
             }
         }
+    }
+
+    /// The same, but gives a stalled reader another chance.
+    pub async fn drain(&self, deadline: Instant) {
+        self.state.lock().is_stalled = false;
+        self.flush(deadline).await;
+    }
+
+    /// Notes how long the node took to acknowledge a chunk, and compares that with the other nodes.
+    pub(super) fn note_round_trip<'q>(&self, took: Duration, others: impl Iterator<Item = &'q Self>) {
+        let quickest = others.filter_map(|other| other.state.lock().last_trip).min().unwrap_or_default();
+        let is_slow = took > SLOW_FACTOR * quickest + SLOW_MARGIN;
+        let mut state = self.state.lock();
+        state.slow_for = if is_slow { state.slow_for + took.min(COUNTED_TRIP_MAX) } else { Duration::ZERO };
+        state.last_trip = Some(took);
+    }
+
+    /// Is true if the node is persistently slow.
+    pub fn is_slow(&self) -> bool {
+        self.state.lock().slow_for >= SLOW_AFTER
     }
 
     fn is_flushed(&self, wanted_bytes: u64) -> bool {
@@ -119,9 +181,25 @@ impl PeerQueue {
         Some(chunk)
     }
 
-    /// Drops all records.
+    /// The gap that the node would have if nothing more reached it.
+    pub(super) fn undelivered(&self) -> Option<Gap> {
+        self.state.lock().undelivered()
+    }
+
+    /// Notes a gap that the node has to be told of.
+    pub fn note_gap(&self, gap: Gap) {
+        self.state.lock().note_gap(gap);
+    }
+
+    /// Takes that gap.
+    pub fn take_gap(&self) -> Option<Gap> {
+        self.state.lock().gap.take()
+    }
+
+    /// Drops all records. The unfinished chunk counts as lost too.
     pub fn clear(&self) {
         let mut state = self.state.lock();
+        state.gap = state.undelivered();
         (state.closed, state.open, state.bytes, state.has_dropped) = (VecDeque::new(), Vec::new(), 0, true);
     }
 
@@ -149,7 +227,7 @@ mod tests {
     #[test]
     fn a_full_queue_drops_records_and_says_so() {
         let (queue, record) = (PeerQueue::default(), Bytes::from(vec![0; PEER_CHUNK_BYTES]));
-        let push = || queue.push(&record);
+        let push = || queue.push(&record, None);
         let fitting = PEER_QUEUE_MAX_BYTES / PEER_CHUNK_BYTES;
         (0..fitting).for_each(|_| push());
         assert!(!queue.take_dropped());

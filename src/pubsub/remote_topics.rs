@@ -85,6 +85,12 @@ impl RemoteTopics {
         self.0.values().filter(|node| node.is_current()).map(move |node| &node.counts[kind as usize])
     }
 
+    /// Whether a node has subscribers, or is about to send its counts.
+    pub(super) fn may_have_subscribers(&self, node: NodeId) -> bool {
+        let known = self.0.get(&node).filter(|it| it.is_current());
+        known.is_some_and(|it| !it.is_complete || it.counts.iter().any(|counts| !counts.is_empty()))
+    }
+
     /// A node's subscribers of a shard channel, if all its counts are known.
     pub(super) fn shard_subscribers(&self, node: NodeId, channel: &[u8]) -> Option<usize> {
         let known = self.0.get(&node).filter(|it| it.is_complete && it.is_current())?;

@@ -3,6 +3,7 @@
 //! | file | what it carries |
 //! |---|---|
 //! | `publishing` | messages for subscribers; `subscriptions` knows on which nodes they are |
+//! | `gaps` | the news that subscribers have missed messages |
 //! | `invalidations` | changed keys that clients may have cached |
 //! | `scripts` | SCRIPT KILL |
 //! | `clients` | CLIENT LIST, KILL and UNBLOCK, MONITOR, cached scripts, searches, exports, key counts |
@@ -14,6 +15,7 @@
 pub mod awaited;
 pub mod clients;
 pub mod evictor;
+mod gaps;
 pub(super) mod invalidations;
 pub mod pauses;
 pub(super) mod publishing;

@@ -1,7 +1,8 @@
 //! Carries published messages to the other nodes.
 //!
 //! Each peer has its own queue and task, so a slow peer blocks no other. The task keeps one chunk in flight while the
-//! next accumulates. It resends a chunk whose reply was lost, and the peer detects the duplicate by its number.
+//! next accumulates. It resends a chunk whose reply was lost, and the peer detects the duplicate by its number. If
+//! messages were dropped, the next chunk begins with the gap, so no subscriber gets a later message first.
 //!
 //! ```text
 //! request  the sender's process u64 | number of the chunk u64 | records, see `pubsub::channels`
@@ -30,10 +31,12 @@ use crate::types::NodeId;
 const RETRY: Duration = Duration::from_millis(50);
 /// How often a node that has subscribers shows that it is alive.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// Losses of one peer are logged at most once in this time.
+/// Each warning about one peer is logged at most once in this time.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
-/// How long a client waits for a slow peer to keep the order of its messages.
+/// How long a client waits for a stalled peer to keep the order of its messages.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a node that stops waits for its messages to arrive.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// By sender, the process and the number of the last chunk that was delivered.
 type Delivered = Mutex<BTreeMap<NodeId, (u64, u64)>>;
@@ -60,24 +63,41 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
         Ok(())
     });
     node.bus.serve(services::FLUSH_MESSAGES, flush);
+    runtime::spawn(super::gaps::watch(Arc::clone(node)));
     runtime::spawn(follow_peers(Arc::clone(node)));
 }
 
 impl ClusterNode {
-    /// Waits until the messages that this node has published have reached the connected nodes.
+    /// Waits until the messages that this node has published have reached the subscribers of other nodes. The wait only
+    /// refines the order of messages, so slow nodes are skipped.
     pub async fn flush_messages(&self) {
+        self.flush_queues(|id, peer| !peer.queue.is_slow() && self.factory.pubsub.may_have_subscribers(id)).await;
+    }
+
+    /// Waits until some of the connected nodes have all records that are queued for them.
+    pub(super) async fn flush_queues(&self, is_awaited: impl Fn(NodeId, &Peer) -> bool) {
         let deadline = tokio::time::Instant::now() + FLUSH_TIMEOUT;
         for (id, peer) in self.factory.pubsub.peers() {
-            if self.is_connected(id) {
+            if is_awaited(id, &peer) && self.is_connected(id) {
                 peer.queue.flush(deadline).await;
             }
         }
     }
 
-    /// The same for the messages of all other nodes.
+    /// Sends the queued messages to the connected nodes before this one stops. A node that does not get them in time learns of
+    /// the gap from the others.
+    pub async fn drain_messages(&self) {
+        let (peers, deadline) = (self.factory.pubsub.peers(), tokio::time::Instant::now() + DRAIN_TIMEOUT);
+        let connected = peers.iter().filter(|(id, _)| self.is_connected(**id));
+        join_all(Vec::from_iter(connected.map(|(_, peer)| peer.queue.drain(deadline)))).await;
+        peers.keys().for_each(|&id| self.factory.pubsub.delegate_gap(id));
+        self.flush_queues(|_, _| true).await;
+    }
+
+    /// Has the other nodes call [`flush_messages`](Self::flush_messages), except the slow ones.
     pub async fn flush_messages_of_peers(&self) {
         let mut peers = self.factory.pubsub.peers();
-        peers.retain(|&id, _| Level::REDIS_8.is_in_force() && self.is_connected(id));
+        peers.retain(|&id, peer| Level::REDIS_8.is_in_force() && self.is_connected(id) && !peer.queue.is_slow());
         let asking: Vec<_> = peers.keys().map(|&id| self.call::<(), ()>(id, services::FLUSH_MESSAGES, &())).collect();
         let _ = tokio::time::timeout(2 * FLUSH_TIMEOUT, join_all(asking)).await;
     }
@@ -125,22 +145,27 @@ async fn follow_peers(node: Arc<ClusterNode>) {
 async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
     let (bus, queue) = (&node.bus, &peer.queue);
     let (pubsub, mut quiet_until, mut lacks_counts) = (&node.factory.pubsub, clock::instant(), false);
-    let mut counts_due = clock::instant();
+    let (mut counts_due, mut slow_warning_due) = (clock::instant(), clock::instant());
     for number in 0..u64::MAX {
         let records = tokio::time::timeout(HEARTBEAT, queue.next()).await.unwrap_or_default();
         let tells_counts = Level::ALL_CLIENTS.is_in_force();
-        let is_needless = records.is_empty() && !(tells_counts && pubsub.has_subscribers() && !node.is_down(id));
+        if records.is_empty() && node.is_down(id) {
+            continue;
+        }
+        let gap = queue.take_gap().filter(|_| Level::FAILOVER.is_in_force());
+        let is_needless = records.is_empty() && gap.is_none() && !(tells_counts && pubsub.has_subscribers());
         if is_needless || !Level::PROGRAMS.is_in_force() {
             continue;
         }
         let head = [node.process.to_le_bytes(), number.to_le_bytes()].concat();
         let begun = clock::instant();
         loop {
-            let mut body = Body::from(head.clone());
+            let mut body = Body::from([head.clone(), gap.map(PubSub::gap_record).unwrap_or_default()].concat());
             body.push(records.clone());
             if let Ok(answer) =
                 bus.call(&id.into(), Class::Publish, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await
             {
+                pubsub.note_round_trip(id, begun.elapsed());
                 lacks_counts |= !answer.is_empty();
                 // Behind a backlog they would be asked for again and again.
                 if tells_counts && begun >= counts_due && std::mem::take(&mut lacks_counts) {
@@ -152,9 +177,17 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
             }
             if begun.elapsed() >= PUBLISH_RETRY_MAX {
                 queue.clear();
+                pubsub.delegate_gap(id);
+                if let Some(gap) = gap {
+                    queue.note_gap(gap);
+                }
                 break;
             }
             tokio::time::sleep(RETRY).await;
+        }
+        if queue.is_slow() && begun >= slow_warning_due {
+            slow_warning_due = begun + WARNING_PAUSE;
+            tracing::warn!(node = id.0, "a node is slow: its subscribers may get messages out of order");
         }
         let has_dropped = queue.take_dropped();
         lacks_counts |= has_dropped;

@@ -31,6 +31,7 @@ impl Session {
                 out.push(pushes);
                 out.limit(server.limits.replies_max_bytes.load(Relaxed));
             }
+            Err(Overflow) if self.client.inbox.has_gap() => self.client.kill(),
             Err(Overflow) => {
                 tracing::warn!(client = %self.client.peer, id = self.client.id, "closing a client whose push messages exceed its output buffer limit");
                 server.stats.output_limit_disconnections.fetch_add(1, Relaxed);

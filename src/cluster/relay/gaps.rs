@@ -1,0 +1,58 @@
+//! Gaps (`pubsub::gaps`) that no queue notices: messages that were never sent, or that cannot reach this node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::clients::live_peers;
+use crate::cluster::node::ClusterNode;
+use crate::command::events::EventFilter;
+use crate::pubsub::{Gap, Missed};
+use crate::settings::Setting;
+
+const ROUND: Duration = Duration::from_millis(500);
+/// Rounds without a majority after which subscribers are closed. A pause of this process counts as one round.
+const CUT_OFF_ROUNDS: u32 = 20;
+
+impl ClusterNode {
+    /// Makes all nodes disconnect their subscribers, because a message may never have been sent.
+    pub fn report_message_gap(&self) {
+        self.report_gap(Gap::until_now(Missed::Messages));
+    }
+
+    /// The same for the subscribers of keyspace notifications, if those are on.
+    pub fn report_event_gap(&self) {
+        if self.has_notifications() {
+            self.report_gap(Gap::until_now(Missed::Events));
+        }
+    }
+
+    fn report_gap(&self, gap: Gap) {
+        self.factory.pubsub.close_subscribers(gap, "a leader failed while it was publishing");
+        self.factory.pubsub.peers().values().for_each(|peer| peer.queue.note_gap(gap));
+    }
+
+    fn has_notifications(&self) -> bool {
+        EventFilter::parse(&self.factory.settings.string(Setting::NotifyKeyspaceEvents)).is_on()
+    }
+}
+
+/// Closes the subscribers that this node can no longer serve.
+pub(super) async fn watch(node: Arc<ClusterNode>) {
+    let close = |missed, why| node.factory.pubsub.close_subscribers(Gap::until_now(missed), why);
+    let (mut cut_off_rounds, mut was_primary) = (0, false);
+    loop {
+        tokio::time::sleep(ROUND).await;
+        let Some(state) = node.state() else { continue };
+        let has_majority = 2 * (1 + live_peers(&node).len()) > state.nodes.len();
+        cut_off_rounds = if has_majority { 0 } else { cut_off_rounds % CUT_OFF_ROUNDS + 1 };
+        let is_primary = node.shards.all().iter().any(|shard| shard.is_leader());
+        if node.is_removed() {
+            close(Missed::Messages, "this node was removed from its cluster");
+        } else if cut_off_rounds == CUT_OFF_ROUNDS {
+            close(Missed::Messages, "this node cannot reach a majority of the nodes");
+        } else if was_primary && !is_primary && node.has_notifications() {
+            close(Missed::LocalEvents, "this node no longer leads a shard");
+        }
+        was_primary = is_primary;
+    }
+}

@@ -1,0 +1,82 @@
+//! Messages that subscribers have missed.
+//!
+//! On one Redis, a subscriber misses a message only if its connection ends, so programs reload their state only then. A gap
+//! therefore closes the connections of all who were subscribed at its time. Nodes exchange its age, since their clocks differ.
+//! Delay on the way makes a gap seem later, which closes more connections, never fewer.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::inbox::{Inbox, Subscription};
+use crate::codec::{DecodeError, Reader, push_varint};
+use crate::types::glob::literal_prefix;
+
+/// The channels of all keyspace notifications begin with one of these.
+const EVENT_PREFIXES: [&[u8]; 4] = [b"__keyspace@", b"__keyevent@", b"__subkeyspace", b"__subkeyevent@"];
+
+/// What subscribers may have missed. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Missed {
+    /// The keyspace notifications of [local](Inbox::is_local) subscribers.
+    LocalEvents = 0,
+    /// Keyspace notifications.
+    Events = 1,
+    /// Messages of any channel.
+    Messages = 2,
+}
+
+/// A loss of messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    pub(super) missed: Missed,
+    /// When the newest lost message was published.
+    pub(super) until: Instant,
+}
+
+impl Gap {
+    /// A gap that concerns the present subscribers.
+    pub fn until_now(missed: Missed) -> Self {
+        Self { missed, until: Instant::now() }
+    }
+
+    /// The smallest gap that includes both.
+    pub(super) fn merge(self, other: Option<Self>) -> Self {
+        other.map_or(self, |other| Self { missed: self.missed.max(other.missed), until: self.until.max(other.until) })
+    }
+
+    /// Whether a client may have missed a message of one of its subscriptions.
+    pub(super) fn affects(self, inbox: &Inbox, kind: Subscription, name: &[u8]) -> bool {
+        inbox.was_subscribed_at(self.until)
+            && match self.missed {
+                Missed::LocalEvents => inbox.is_local.load(Relaxed) && may_match_events(kind, name),
+                Missed::Events => may_match_events(kind, name),
+                Missed::Messages => true,
+            }
+    }
+
+    /// Appends `Missed u8 | age in ms varint` to the head of a record.
+    pub(super) fn encode(self, mut record: Vec<u8>) -> Vec<u8> {
+        record.push(self.missed as u8);
+        push_varint(&mut record, self.until.elapsed().as_millis() as u64);
+        record
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let missed = [Missed::LocalEvents, Missed::Events, Missed::Messages].get(usize::from(reader.u8()?)).copied();
+        let until = Instant::now().checked_sub(Duration::from_millis(reader.varint()?));
+        missed.zip(until).map(|(missed, until)| Self { missed, until }).ok_or_else(|| reader.error("an invalid gap"))
+    }
+}
+
+fn may_match_events(kind: Subscription, name: &[u8]) -> bool {
+    match kind {
+        Subscription::Channel => EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix)),
+        Subscription::Pattern => {
+            let literal = literal_prefix(name);
+            EVENT_PREFIXES.iter().any(|prefix| literal.starts_with(prefix) || prefix.starts_with(&literal))
+        }
+        Subscription::ShardChannel => false,
+    }
+}
