@@ -52,6 +52,8 @@ pub const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 pub const CROSS_SHARD_MAX_MS_DEFAULT: u64 = 3_600_000;
 /// The longest that locks are kept for a driver which neither advances nor renews them.
 pub const DRIVER_SILENCE_MAX: Duration = Duration::from_secs(2);
+/// A shard remembers a commit for this long, in which the transaction's driver may still ask for the outcome.
+pub const FORGET_COMMIT_AFTER: Duration = Duration::from_secs(30);
 /// Bytes of a transaction's steps for one shard. They share a log entry with other commands.
 pub const LOCK_STEPS_MAX_BYTES: usize = LOG_PAYLOAD_MAX_BYTES / 2;
 /// Bytes of commands that may wait for the next log entry of a shard; connections wait above it.

@@ -59,6 +59,7 @@ fn is_repeatable(call: &Call) -> bool {
         | Call::Validate { .. }
         | Call::Forget { .. }
         | Call::Awaited(_)
+        | Call::CountVotes
         | Call::Renew { .. } => true,
     }
 }

@@ -4,6 +4,7 @@
 //!   keys of the shard that gave it last: the target's copy may lack parts.
 //! - A prepared transaction commits if a shard has committed it, or if all its shards have prepared it. From then on its outcome
 //!   is fixed, and its client may have been answered. Any other has written nothing anywhere, and is dropped.
+//!   A plain pipeline can still be withdrawn or finished in part. It is then unanswered at that instant, so either outcome is valid.
 //!
 //! Both rules need a real instant. A shard forgets a commit only after all others have applied it, so a transaction that is
 //! prepared here and absent there has not committed there.
@@ -59,7 +60,7 @@ impl Standing {
         let voted = locks.transactions().filter(|transaction| transaction.phase != Phase::Locked);
         let votes = voted.map(|it| {
             let shards = it.shards.iter().map(|(shard, _)| *shard).collect();
-            (it.id, Vote { is_committed: it.phase == Phase::Committed, time: it.time, shards })
+            (it.id, Vote { is_committed: it.phase.is_committed(), time: it.time, shards })
         });
         Self {
             in_cluster,

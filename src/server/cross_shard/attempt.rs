@@ -3,6 +3,7 @@
 mod committing;
 mod holding;
 mod locking;
+mod withdrawing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,7 +18,7 @@ use super::routes::{Routes, until};
 use crate::clock;
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX};
 use crate::runtime;
-use crate::shard::locks::{Answer, Call, Step, Steps, TransactionId};
+use crate::shard::locks::{Answer, Basis, Call, Step, Steps, TransactionId};
 use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 
 /// How long the next attempt waits for the locks of this one to be dropped.
@@ -40,6 +41,11 @@ pub(super) struct Attempt {
     pub(super) deadline: Instant,
     /// Bounds each wait in a shard's line.
     pub(super) wait_max: Duration,
+    /// Only for plain pipelines: how long it keeps its locks for a shard that does not answer.
+    pub(super) lag_max: Option<Duration>,
+    begun: Instant,
+    /// The shards that may have prepared it as a pipeline.
+    marked: Vec<(ShardId, Basis)>,
     held: BTreeMap<ShardId, Held>,
     /// The shards that may have a record which the driver may still abort.
     abortable: BTreeSet<ShardId>,
@@ -56,6 +62,9 @@ impl Attempt {
             id,
             deadline,
             wait_max: Duration::MAX,
+            lag_max: None,
+            begun: clock::instant(),
+            marked: Vec::new(),
             held: BTreeMap::new(),
             abortable: BTreeSet::new(),
             deferred: None,

@@ -51,7 +51,7 @@ pub(super) struct Apart {
     pub(super) bytes: u64,
 }
 
-/// The end of an attempt. After all but [`Unknown`](Self::Unknown), nothing is or will be written.
+/// The end of an attempt. After all but the last two, nothing is or will be written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// Another transaction was in the way.
@@ -72,6 +72,8 @@ pub(super) enum Failure {
     Apart(usize, Apart),
     /// Blocked clients come first. The probes wait for them.
     Claimed(Vec<Probe>),
+    /// Plain pipelines have to wait for a shard. A member may have been executed unless its [stall](super::stalls) ends well.
+    Stalled,
     /// It may be committed, now or later.
     Unknown,
 }
@@ -92,7 +94,10 @@ impl Failure {
 
     /// Whether another attempt may succeed.
     pub(super) fn is_transient(&self) -> bool {
-        !matches!(self, Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) | Self::Claimed(_) | Self::Unknown)
+        !matches!(
+            self,
+            Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) | Self::Claimed(_) | Self::Stalled | Self::Unknown
+        )
     }
 
     /// Of the failures of two shards, the one that tells more about the next attempt.
@@ -103,7 +108,7 @@ impl Failure {
             Self::Moved(_) => 2,
             Self::NoLeader(_) => 3,
             Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) => 4,
-            Self::Unknown => 5,
+            Self::Stalled | Self::Unknown => 5,
         };
         other.filter(|other| rank(other) >= rank(&self)).unwrap_or(self)
     }
@@ -116,7 +121,7 @@ impl Failure {
             Self::Moved(_) | Self::Apart(..) => STILL_MIGRATING,
             Self::NoLeader(_) => NO_LEADER,
             Self::Refused(text) | Self::Stopped(_, text) => text,
-            Self::Unknown => UNDECIDED,
+            Self::Stalled | Self::Unknown => UNDECIDED,
         }
     }
 }

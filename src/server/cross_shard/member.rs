@@ -10,6 +10,7 @@ use super::division::is_divisible;
 use super::failure::{REPLY_LOST, UNDECIDED, names_limit};
 use super::groups::Size;
 use super::overtaking::DEFERRALS_MAX;
+use super::stalls::Stall;
 use super::{Job, Watched};
 use crate::clock;
 use crate::command::{Flags, Waiting, keys_of};
@@ -60,6 +61,12 @@ pub(super) struct Member {
     pub(super) bytes: usize,
     /// Whether it needs no trial.
     pub(super) is_divisible: bool,
+    /// Whether its job is a plain pipeline: each request keeps to one slot, so together they need order but no atomicity.
+    pub(super) is_plain: bool,
+    /// What it must await before its next attempt.
+    pub(super) stall: Option<Stall>,
+    /// How often its pipeline has stalled.
+    pub(super) stalls: u8,
     pub(super) client: Client,
     /// See [`Job::is_redirected`].
     pub(super) is_redirected: bool,
@@ -128,6 +135,9 @@ impl Member {
                 slots,
                 bytes,
                 is_divisible: are_divisible,
+                is_plain: false,
+                stall: None,
+                stalls: 0,
                 client,
                 is_redirected,
                 caller: caller.clone(),
@@ -144,7 +154,18 @@ impl Member {
             };
             (member, answered)
         };
-        requests.into_iter().map(member_of).unzip()
+        let (mut members, answers): (Vec<Self>, _) = requests.into_iter().map(member_of).unzip();
+        if Level::FAILOVER.is_in_force() && members.iter().all(Self::keeps_to_one_slot) {
+            members.iter_mut().for_each(|member| member.is_plain = true);
+        }
+        (members, answers)
+    }
+
+    fn keeps_to_one_slot(&self) -> bool {
+        self.is_divisible
+            && self.slots.len() == 1
+            && self.watches.is_empty()
+            && !self.request.steps.iter().any(|step| step.spec.is_message())
     }
 
     /// Whether it can do without locks.
@@ -229,6 +250,11 @@ pub(super) fn slots_of(members: &[Member]) -> Vec<Slot> {
 
 pub(super) fn size_of_all(members: &[Member]) -> Size {
     members.iter().fold(Size::default(), |size, member| size.plus(member.size()))
+}
+
+/// How often some members have stalled; `None` unless all are of plain pipelines.
+pub(super) fn stalls_of(members: &[Member]) -> Option<u8> {
+    members.iter().try_fold(0, |most, member| member.is_plain.then_some(member.stalls.max(most)))
 }
 
 /// The earliest deadline of some members.

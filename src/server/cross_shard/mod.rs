@@ -12,6 +12,7 @@
 //! | `member.rs`, `division.rs` | a request, what it needs, and its parts on each shard |
 //! | `groups.rs`, `running.rs` | one transaction in flight for each slot, and the task that runs a group |
 //! | `gathering.rs` | pipelines share a transaction |
+//! | `stalls.rs` | plain pipelines wait for a silent shard without locks |
 //! | `validated.rs`, `ways.rs` | the ways, and their retries |
 //! | `attempt.rs`, `attempt/` | the steps of one transaction id |
 //! | `trial.rs`, `access.rs`, `execute/` | commands and scripts that run before anything is written |
@@ -46,6 +47,7 @@ mod renewing;
 mod routes;
 mod running;
 mod settling;
+mod stalls;
 mod trial;
 mod validated;
 mod ways;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use tokio::sync::watch;
 
 use super::failure::Failure;
 use crate::clock;
@@ -24,6 +25,8 @@ const SHORT_SEARCH: Duration = Duration::from_millis(50);
 const LONG_SEARCH: Duration = Duration::from_millis(500);
 /// How much later than a request's deadline an answer may come.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
+/// How long a leader that has its majority may take to answer. It covers the default time limit of a script.
+const BUSY_MAX: Duration = Duration::from_secs(70);
 /// The highest values of `cross-shard-max-ms` and `cross-shard-max-bytes`.
 const ONLY_SHARD_LIMITS: (Duration, u64) =
     (Duration::from_millis(CROSS_SHARD_MAX_MS_DEFAULT), TRANSACTION_MAX_BYTES as u64);
@@ -37,6 +40,11 @@ pub(super) fn brief(deadline: Instant) -> Patience {
 /// For calls that wait for an election.
 pub(super) fn until(deadline: Instant) -> Patience {
     Patience { search_until: deadline, answer_by: deadline }
+}
+
+/// For calls that hold nobody up, and so can also wait for a leader that is busy.
+pub(super) fn outwaiting_scripts(search_until: Instant) -> Patience {
+    Patience { search_until, answer_by: clock::instant() + BUSY_MAX }
 }
 
 /// The owners of all slots, as one attempt assumes them.
@@ -106,6 +114,34 @@ impl Routes {
                     fail_point.reach();
                 }
                 (shard, response)
+            });
+        }
+        join_all(calling).await
+    }
+
+    /// The same, but a response counts as lost once it has taken `lag_max` more than twice as long as the first.
+    pub(super) async fn call_all_within(
+        &self,
+        lag_max: Duration,
+        calls: Vec<(ShardId, Call)>,
+        patience: Patience,
+        fail_point: Option<FailPoint>,
+    ) -> Vec<(ShardId, Response)> {
+        let (begun, has_response) = (clock::instant(), &watch::Sender::new(false));
+        let mut calling = Vec::with_capacity(calls.len());
+        for (shard, call) in calls {
+            let lagging = async move {
+                drop(has_response.subscribe().wait_for(|&has| has).await);
+                tokio::time::sleep(begun.elapsed() + lag_max).await;
+            };
+            calling.push(async move {
+                let response = tokio::select! {
+                    biased;
+                    mut responses = self.call_all(vec![(shard, call)], patience, fail_point) => responses.remove(0),
+                    () = lagging => (shard, Response::Unknown),
+                };
+                has_response.send_replace(true);
+                response
             });
         }
         join_all(calling).await

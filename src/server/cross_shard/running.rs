@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 
 use super::colocation::colocate;
 use super::failure::{Apart, ENDING, Failure, is_shared_limit};
 use super::groups::{Group, Size};
-use super::member::{Member, by_client, counts_by_client, deadline_of, size_of_all, slots_of, unrelated};
+use super::member::{Member, by_client, counts_by_client, deadline_of, size_of_all, slots_of, stalls_of, unrelated};
 use super::routes::Routes;
 use super::ways::drive;
 use crate::clock;
@@ -71,7 +72,10 @@ async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
         }
     };
     let mut able = Vec::new();
-    for member in members {
+    for mut member in members {
+        if member.is_plain {
+            member.deadline = clock::instant() + LOCK_WAIT_MAX;
+        }
         if member.slots.iter().any(|&slot| leaderless.contains(&routes.shard_of(slot))) {
             member.refuse(&server, NO_LEADER);
         } else {
@@ -80,6 +84,21 @@ async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
     }
     let slots = slots_of(&able);
     enter(&server, able, slots);
+}
+
+/// Likewise waits for the shards at which one client's pipeline has stalled. Only the commands of a lost shard fail.
+async fn enter_after_stall(server: Arc<Server>, mut members: Vec<Member>) {
+    members.iter_mut().for_each(|member| member.gathering = None);
+    let mut able = VecDeque::new();
+    for mut member in members {
+        match OptionFuture::from(member.stall.take()).await {
+            Some(Err(_)) if member.only_reads() => member.refuse(&server, NO_LEADER),
+            Some(Err(text)) => member.refuse(&server, text),
+            Some(Ok(())) | None => able.push_back(member),
+        }
+    }
+    renew_deadlines(&mut able);
+    submit(&server, able.into());
 }
 
 /// Likewise waits for a migration that the first of one client's members needs.
@@ -136,6 +155,8 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>) {
     let Ok(runtime) = Handle::try_current() else { return };
     let (server, Group { items, slots, .. }) = (Arc::clone(server), group);
     let mut members: VecDeque<Member> = items.into_iter().flatten().collect();
+    // Plain pipelines get a transaction of their own, whose locks cannot get stuck.
+    members.make_contiguous().sort_by_key(|member| !member.is_plain);
     if server.driver.renewals.are_recent() {
         renew_deadlines(&mut members);
     }
@@ -161,7 +182,7 @@ pub(super) fn separate_waiters(server: &Arc<Server>) {
 pub(super) fn take_batch(pending: &mut VecDeque<Member>, count_max: usize) -> Vec<Member> {
     let mut size = Size::default();
     for member in pending.iter().take(count_max) {
-        if !size.has_room_for(member.size()) {
+        if !size.has_room_for(member.size()) || member.is_plain != pending[0].is_plain {
             break;
         }
         size = size.plus(member.size());
@@ -238,6 +259,11 @@ async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>, is_sh
                 pending = others;
                 runtime::spawn(enter_after_pops(Arc::clone(server), yielding, probes));
             }
+            Err(Failure::Stalled) => {
+                for own in by_client(batch.drain(..).chain(pending.drain(..)).collect()) {
+                    runtime::spawn(enter_after_stall(Arc::clone(server), own));
+                }
+            }
             Err(Failure::Refused(text)) if text == PAUSED => {
                 is_late = false;
                 outwait_pause(server).await;
@@ -251,6 +277,11 @@ async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>, is_sh
             Err(Failure::Conflict) if counts_by_client(&batch).len() > 1 => {
                 counts_max = counts_by_client(&batch);
                 counts_max.reverse();
+                is_late = true;
+            }
+            // A pipeline is halved, in order, until only the commands on stuck slots fail.
+            Err(Failure::Conflict | Failure::Void) if batch.len() > 1 && stalls_of(&batch).is_some() => {
+                counts_max.extend([batch.len().div_ceil(2), batch.len() / 2]);
                 is_late = true;
             }
             Err(failure) => {

@@ -1,6 +1,7 @@
 //! Finishes the transactions that have stopped advancing on the shards that this process leads.
 //!
-//! Timers only choose when to ask. What happens follows from the votes of the transaction's shards.
+//! Timers only choose when to ask. What happens follows from the votes of the transaction's shards. The exception is a
+//! plain pipeline, whose part a shard executes alone if those votes stay out of reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::routes::Routes;
 use crate::clock;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::participants::Patience;
-use crate::limits::FORWARD_TIMEOUT;
+use crate::limits::{FORGET_COMMIT_AFTER, FORWARD_TIMEOUT};
 use crate::runtime;
 use crate::server::Server;
 use crate::shard::Shard;
@@ -24,8 +25,8 @@ use crate::types::ShardId;
 const LOOK: Duration = Duration::from_millis(200);
 /// A driver gets this long for a step, however small `cross-shard-max-ms` is.
 const OVERDUE_MIN: Duration = Duration::from_millis(500);
-/// A commit is remembered for this long, in which its driver may still ask for the outcome.
-const FORGET_AFTER: Duration = Duration::from_secs(30);
+/// How long a leader asks for a pipeline's votes before it gives up their order. No failover or short stall takes so long.
+const ALONE_AFTER: Duration = Duration::from_secs(8);
 /// How long another shard's leader is searched for before the votes of the rest are looked at.
 const SEARCH: Duration = Duration::from_millis(500);
 
@@ -45,13 +46,7 @@ pub(super) async fn ask_votes(
     for &(shard, basis) in shards {
         calls.push((shard, Call::from(Step::Settle { id, basis })));
     }
-    let mut votes = BTreeMap::new();
-    for (shard, response) in routes.call_all(calls, patience, None).await {
-        // A deleted shard may have committed, forgotten and retired.
-        let is_deleted = matches!(&response, Response::Moved(slots) if slots.is_empty());
-        votes.insert(shard, if is_deleted { Some(Answer::Forgotten) } else { first_answer(&response) });
-    }
-    votes
+    routes.call_all(calls, patience, None).await.into_iter().map(|(shard, response)| (shard, response.vote())).collect()
 }
 
 /// Runs until the process ends. Each transaction has a task of its own, so that a dead shard holds up only its own.
@@ -72,8 +67,8 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
             overdue.retain(|it| match it.phase {
                 // The leader cannot tell that this node has restarted. `Settle` is safe however far this replica lags.
                 Phase::Locked => shard.is_leader() || is_of_earlier_process(&server, it.id),
-                Phase::Prepared => shard.is_leader(),
-                Phase::Committed => shard.is_leader() && it.age >= FORGET_AFTER,
+                Phase::Prepared | Phase::Revocable | Phase::Promised => shard.is_leader(),
+                Phase::Committed | Phase::CommittedAlone => shard.is_leader() && it.age >= FORGET_COMMIT_AFTER,
             });
             lost.extend(overdue.iter().map(|it| it.id).filter(|&id| has_lost_driver(&server, id)));
             overdue.retain(|it| it.age >= overdue_after || (lost.contains(&it.id) && were_lost.contains(&it.id)));
@@ -112,18 +107,24 @@ fn has_lost_driver(server: &Server, id: TransactionId) -> bool {
 async fn settle_one(routes: Routes, shard: Arc<Shard>, transaction: OpenTransaction) {
     let OpenTransaction { id, phase, time, shards: mut others, .. } = transaction;
     others.retain(|&(other, _)| other != shard.id());
-    let now = clock::instant();
-    let patience = Patience { search_until: now + SEARCH, answer_by: now + FORWARD_TIMEOUT };
-    let votes = ask_votes(&routes, id, &others, patience).await;
-    let Some(step) = settle(id, phase, time, votes.into_values()) else { return };
-    let is_commit = matches!(step, Step::Commit { .. });
+    let begun = clock::instant();
+    let (step, patience) = loop {
+        let now = clock::instant();
+        let patience = Patience { search_until: now + SEARCH, answer_by: now + FORWARD_TIMEOUT };
+        let votes = ask_votes(&routes, id, &others, patience).await;
+        match settle(id, phase, time, votes.into_values()) {
+            Some(step) => break (step, patience),
+            None if !matches!(phase, Phase::Revocable | Phase::Promised) || !shard.is_leader() => return,
+            None if begun.elapsed() >= ALONE_AFTER => break (Step::CommitAlone { id, time }, patience),
+            None => tokio::time::sleep(LOOK).await,
+        }
+    };
+    let is_commit = matches!(step, Step::Commit { .. } | Step::CommitAlone { .. });
     if phase == Phase::Locked && !shard.is_leader() {
         return drop(routes.call_all(vec![(shard.id(), step.into())], patience, None).await);
     }
     let response = shard.participate(step.into()).await;
-    if phase != Phase::Committed
-        && matches!(first_answer(&response), Some(Answer::Done | Answer::No | Answer::Forgotten))
-    {
+    if !phase.is_committed() && matches!(first_answer(&response), Some(Answer::Done | Answer::No | Answer::Forgotten)) {
         routes.server.counters.cross_shard.settled.fetch_add(1, Relaxed);
         tracing::info!(shard = shard.id().0, committed = is_commit, "settled an overdue transaction across shards");
     }

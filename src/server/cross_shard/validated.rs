@@ -8,16 +8,30 @@ use super::access::{Access, Stop};
 use super::division::{Assembly, Division, ShardReplies};
 use super::failure::{Failure, is_shared_limit};
 use super::member::{Answered, Member, deadline_of, slots_of};
-use super::routes::{Rounds, Routes};
+use super::routes::{Rounds, Routes, outwaiting_scripts};
 use super::running::{put_back, renew_deadlines, take_batch};
 use super::trial;
 use crate::clock;
+use crate::limits::FORWARD_TIMEOUT;
 use crate::server::Server;
-use crate::shard::locks::{Action, Client, Event, Operation, Outcome, REPLIES_TOO_LONG, WatchedKeys};
+use crate::shard::locks::{Action, Call, Client, Event, Operation, Outcome, REPLIES_TOO_LONG, Response, WatchedKeys};
 use crate::types::ShardId;
 
 /// After so many failed validations the reads take locks.
 const CONFLICTS_MAX: u32 = 2;
+
+impl Server {
+    /// A value that changes whenever one of some shards prepares a transaction. `None` if one has no leader.
+    pub(in crate::server) async fn count_votes(
+        self: &Arc<Self>,
+        shards: &[ShardId],
+    ) -> Option<Vec<(ShardId, Response)>> {
+        let calls = Vec::from_iter(shards.iter().map(|&shard| (shard, Call::CountVotes)));
+        let counts =
+            Routes::new(self).call_all(calls, outwaiting_scripts(clock::instant() + FORWARD_TIMEOUT), None).await;
+        counts.iter().all(|(_, it)| matches!(it, Response::Votes { .. } | Response::Moved(_))).then_some(counts)
+    }
+}
 
 /// Answers members that only read. Returns those that need locks after all, and all behind them.
 pub(super) async fn read(server: &Arc<Server>, members: Vec<Member>) -> Vec<Member> {

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::access::{Access, Lessons};
 use super::attempt::{Attempt, Proposal};
 use super::division::{Assembly, Division};
 use super::failure::{Failure, REPLY_LOST, too_large};
-use super::member::{Answered, Member, client_of, deadline_of, error_reply, size_of_all, slots_of};
-use super::routes::Rounds;
+use super::member::{Answered, Member, client_of, deadline_of, error_reply, size_of_all, slots_of, stalls_of};
+use super::routes::{Rounds, Routes};
+use super::stalls::{self, STALLS_MAX, Stall};
 use super::trial::{self, Ran};
 use crate::clock;
 use crate::fail_point::FailPoint;
@@ -128,10 +129,13 @@ pub(super) async fn drive(
                 };
                 counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
                 deadline = attempt.deadline;
+                let lag_max = attempt.lag_max.filter(|_| !matches!(failure, Failure::NoLeader(_)));
+                let unconfirmed = attempt.abort_parts(lag_max.unwrap_or_default()).await;
+                let failure = transaction.stall(&attempt.routes, failure, unconfirmed, deadline);
                 attempt.abort().await;
                 failure
             }
-            Err(failure) => failure,
+            Err(failure) => transaction.stall(&Routes::new(server), failure, BTreeMap::new(), deadline),
         };
         if failure == Failure::Conflict {
             counters.conflicts.fetch_add(1, Relaxed);
@@ -152,6 +156,7 @@ impl Transaction<'_> {
     async fn attempt(&mut self, attempt: &mut Attempt) -> Result<Vec<Answered>, Failure> {
         let (server, wanted) = (self.server, attempt.routes.divide(self.slots.iter().copied()));
         let mut need = Need::of_batch(self.batch);
+        attempt.lag_max = stalls_of(self.batch).map(stalls::lag_max);
         let is_contended = self.has_conflicted || server.driver.is_contended(&self.slots);
         let locking = Locking::choose(need, wanted.len(), is_contended, self.failed_attempts);
         if locking != Locking::Direct {
@@ -162,6 +167,7 @@ impl Transaction<'_> {
                 attempt.lock(&wanted).await?;
             }
             self.grow();
+            attempt.lag_max = stalls_of(self.batch).map(stalls::lag_max);
             need = Need::of_batch(self.batch);
             if locking == Locking::All || need != Need::Nothing {
                 attempt.lock(&wanted).await?;
@@ -176,6 +182,29 @@ impl Transaction<'_> {
         let way = if locking == Locking::Direct { &counters.direct } else { &counters.locked };
         way.fetch_add(answers.len() as u64, Relaxed);
         Ok(answers)
+    }
+
+    /// Makes the members of plain pipelines wait for the shards that have not answered, if there are any.
+    fn stall(
+        &mut self,
+        routes: &Routes,
+        failure: Failure,
+        mut awaited: BTreeMap<ShardId, Stall>,
+        deadline: Instant,
+    ) -> Failure {
+        if let Failure::NoLeader(shard) = failure
+            && stalls_of(self.batch).is_some_and(|stalls| stalls < STALLS_MAX)
+        {
+            awaited.entry(shard).or_insert_with(|| stalls::probe(routes.clone(), shard, deadline));
+        }
+        if awaited.is_empty() || failure == Failure::Unknown {
+            return failure;
+        }
+        for member in self.batch.iter_mut() {
+            member.stall = awaited.get(&routes.shard_of(member.slots[0])).cloned();
+            member.stalls = member.stalls.saturating_add(1);
+        }
+        Failure::Stalled
     }
 
     /// Takes in the requests that have come for the same slots while the batch has waited for its locks.

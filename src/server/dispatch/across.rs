@@ -49,7 +49,7 @@ impl Dispatcher<'_> {
         by_key && self.crosses_shards(request.session)
     }
 
-    /// Whether a command about all keys runs as a transaction. A flush concerns all shards, whoever sends it.
+    /// Whether a command about all keys may run as a transaction. A flush concerns all shards, whoever sends it.
     #[cold]
     pub(super) fn locks_all_slots(&self, request: &Request<'_>, policy: ReadPolicy) -> bool {
         let spec = request.spec;

@@ -15,7 +15,7 @@ use super::driven::Single;
 use super::gather::execute_limited;
 use crate::cluster::forwarding;
 use crate::cluster::forwarding::reroute::Hints;
-use crate::cluster::node::errors::{REPLIES_OVER_LIMIT, STILL_MIGRATING};
+use crate::cluster::node::errors::{NO_LEADER, REPLIES_OVER_LIMIT, STILL_MIGRATING};
 use crate::cluster::node::merge::{Merge, Part, error_of_write, merge};
 use crate::cluster::node::router::{Args, Target};
 use crate::command::{Combine, CommandSpec, Shards, find};
@@ -26,10 +26,12 @@ use crate::server::Server;
 use crate::server::replies::LateReply;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Moved};
 use crate::types::rng::Rng;
-use crate::types::{Db, SlotSet};
+use crate::types::{Db, ReadPolicy, SlotSet};
 
 /// The answer to SWAPDB. A slot that migrates between its parts would be swapped twice, or not at all.
 const NO_SWAPDB: &str = "ERR SWAPDB is not allowed in a cluster with multiple shards";
+/// After so many reads that transactions or migrations have interfered with, KEYS locks all slots.
+const UNLOCKED_READS_MAX: usize = 3;
 
 impl Server {
     /// Whether slots may change their shard.
@@ -133,6 +135,47 @@ impl AllKeys {
         LateReply { bytes, is_error }
     }
 
+    /// Reads all slots, and sees each transaction across shards whole or not at all.
+    ///
+    /// Each part waits for the transactions that its shard has prepared. So only one that some shard prepares after the first count
+    /// can be seen in part, and that changes the second count.
+    pub(super) async fn validated(
+        &self,
+        (spec, combine): (&'static CommandSpec, Combine),
+        args: &[&[u8]],
+    ) -> LateReply {
+        let options = ExecuteOptions { policy: self.options.policy.stricter(ReadPolicy::Lease), ..self.options };
+        for _ in 0..UNLOCKED_READS_MAX {
+            let read = Self::new(&self.server, self.mailbox.sibling(), self.db, options);
+            let scopes = self.server.divide(&SlotSet::all(), None);
+            let shards = Vec::from_iter(scopes.iter().map(|(target, _)| target.id()));
+            let Some(before) = self.server.count_votes(&shards).await else {
+                return LateReply::error(NO_LEADER, options.protocol);
+            };
+            let parts = Vec::from_iter(
+                scopes.into_iter().map(|(target, scope)| read.part(target, scope, spec, Args::from_slice(args))),
+            );
+            let Ok(replies) = join_all(parts).await.into_iter().collect::<Result<Vec<_>, _>>() else { continue };
+            let parts: Vec<Part<'_>> = replies.iter().map(|reply| (0, reply.as_slice())).collect();
+            let mut bytes = Vec::new();
+            let is_error = merge(Merge::of(combine, args), &[], &parts, options.protocol, &mut bytes);
+            if is_error || self.server.count_votes(&shards).await == Some(before) {
+                self.server.counters.cross_shard.validated.fetch_add(u64::from(!is_error), Ordering::Relaxed);
+                return LateReply { bytes, is_error };
+            }
+        }
+        self.locked(spec, args, options).await
+    }
+
+    /// Executes a command as a transaction that locks all slots.
+    async fn locked(&self, spec: &'static CommandSpec, args: &[&[u8]], options: ExecuteOptions) -> LateReply {
+        let (mut batch, mailbox) = (CommandBatch::default(), self.mailbox.sibling());
+        batch.push(spec, self.db, args);
+        let single = Single { batch, watches: Vec::new(), mailbox, options, is_redirected: false, caller: None };
+        let replies = single.at_driver(&self.server).await;
+        LateReply { is_error: replies.outcome.error().is_some(), bytes: replies.bytes.into_vec() }
+    }
+
     /// Flushes, as a transaction if it `is_locked`, and then drops the search indexes.
     pub(super) async fn flush_with_indexes(
         &self,
@@ -141,18 +184,7 @@ impl AllKeys {
         is_locked: bool,
     ) -> LateReply {
         let reply = if is_locked {
-            let (mut batch, options) = (CommandBatch::default(), ExecuteOptions { count: true, ..self.options });
-            batch.push(spec, self.db, args);
-            let flush = Single {
-                batch,
-                watches: Vec::new(),
-                mailbox: self.mailbox.sibling(),
-                options,
-                is_redirected: false,
-                caller: None,
-            };
-            let replies = flush.at_driver(&self.server).await;
-            LateReply { is_error: replies.outcome.error().is_some(), bytes: replies.bytes.into_vec() }
+            self.locked(spec, args, ExecuteOptions { count: true, ..self.options }).await
         } else {
             self.combined((spec, Combine::Ok), args, SlotSet::all()).await
         };

@@ -13,6 +13,7 @@ use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Split};
 use crate::command::{
     CommandError, CommandSpec, Flags, Growth, Handler, ServerCommand, Waiting, keys_of, slot_of_only_key,
 };
+use crate::level::Level;
 use crate::server::connection::session::Session;
 use crate::server::connection::tracking::is_tracked_script;
 use crate::server::replies::LateReply;
@@ -55,7 +56,8 @@ impl Dispatcher<'_> {
                 return self.execute_in_scopes(request);
             }
             if self.locks_all_slots(request, policy) {
-                return self.to_driver(request);
+                let is_validated = !writes && Level::FAILOVER.is_in_force();
+                return if is_validated { self.execute_in_scopes(request) } else { self.to_driver(request) };
             }
             if self.needs_scopes(writes, redirects) {
                 return self.execute_in_scopes(request);

@@ -6,6 +6,7 @@ use super::request::Request;
 use crate::clock;
 use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, Shards};
+use crate::level::Level;
 use crate::runtime;
 use crate::server::connection::session::Session;
 use crate::server::replies::LateReply;
@@ -42,11 +43,14 @@ impl Dispatcher<'_> {
         let slots = self.slots_concerned(request.session, spec);
         let kept: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
         let drops_indexes = self.server.drops_indexes(request.as_write());
-        let is_locked = drops_indexes && self.locks_all_slots(request, options.policy);
+        let is_atomic = self.locks_all_slots(request, options.policy);
         let executing = Box::pin(async move {
             let args: Args<'_> = kept.iter().map(Vec::as_slice).collect();
             match spec.shards {
-                _ if drops_indexes => command.flush_with_indexes(spec, &args, is_locked).await,
+                _ if drops_indexes => command.flush_with_indexes(spec, &args, is_atomic).await,
+                Shards::All(combine) if is_atomic && !spec.is_write() && Level::FAILOVER.is_in_force() => {
+                    command.validated((spec, combine), &args).await
+                }
                 Shards::All(combine) => command.combined((spec, combine), &args, slots).await,
                 Shards::InTurn => command.scan(spec, &args, slots).await,
                 _ => command.random_key(spec, &args, slots).await,

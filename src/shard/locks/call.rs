@@ -70,6 +70,8 @@ pub enum Call {
     YieldingSteps(Steps),
     /// To the leader, since level 6: for which of some keys clients are blocked there. Responds with [`Response::Awaited`].
     Awaited(Vec<(Db, Vec<u8>)>),
+    /// To the leader, since level 7: how many transactions it has prepared. Responds with [`Response::Votes`].
+    CountVotes,
 }
 
 impl From<Step> for Call {
@@ -283,9 +285,26 @@ pub enum Response {
     Claimed(Vec<Probe>),
     /// The keys that have blocked clients.
     Awaited(Vec<(Db, Vec<u8>)>),
+    /// If two of these are equal, the shard has prepared nothing but plain pipelines in between.
+    Votes {
+        /// The leader's term. Each replica counts from its own start.
+        term: u64,
+        /// The number of votes.
+        count: u64,
+    },
 }
 
 impl Response {
+    /// The vote in a response to `Settle` or `Withdraw`.
+    pub fn vote(&self) -> Option<Answer> {
+        match self {
+            Self::Stepped { answers, .. } => answers.first().copied(),
+            // A deleted shard may have committed, forgotten and retired.
+            Self::Moved(slots) if slots.is_empty() => Some(Answer::Forgotten),
+            _ => None,
+        }
+    }
+
     pub(super) fn refused(text: &str) -> Self {
         Self::Refused(text.to_owned())
     }

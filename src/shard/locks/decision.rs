@@ -12,7 +12,8 @@ use crate::types::UnixMs;
 pub enum Decision {
     /// It sends `Commit` with this time to all shards.
     Commit(UnixMs),
-    /// It sends `Abort` to all shards. Nothing was written, so it may begin again with a new id.
+    /// It sends `Abort` to all shards. Nothing was written, so it may begin again with a new id. A pipeline
+    /// repeats only the parts that are [certainly aborted](is_aborted).
     Retry,
     /// It sends `Abort` to all shards and reports an unknown outcome: they may have committed and forgotten.
     Unknown,
@@ -29,7 +30,7 @@ pub fn decide(answers: impl IntoIterator<Item = Option<Answer>>) -> Decision {
     for answer in answers {
         match answer {
             Some(Answer::Committed { time }) => return Decision::Commit(time),
-            Some(Answer::Prepared { time }) => latest = latest.max(Some(time)),
+            Some(Answer::Prepared { time } | Answer::CommittedAlone { time }) => latest = latest.max(Some(time)),
             Some(Answer::No | Answer::Busy { .. } | Answer::NotOwned | Answer::Refused { .. }) => is_refused = true,
             Some(Answer::Forgotten) => is_forgotten = true,
             Some(Answer::Done | Answer::Locked { .. }) | None => is_complete = false,
@@ -44,9 +45,21 @@ pub fn decide(answers: impl IntoIterator<Item = Option<Answer>>) -> Decision {
     }
 }
 
+/// The steps that abort a pipeline's part and tell whether the shard has executed it. They share an entry.
+pub fn confirmed_abort(id: TransactionId, basis: Basis) -> [Step; 2] {
+    [Step::Settle { id, basis }, Step::Abort { id }]
+}
+
+/// Whether a pipeline's part is not executed and never will be, from the first answer to [`confirmed_abort`].
+pub fn is_aborted(answer: Option<Answer>) -> bool {
+    matches!(answer, Some(Answer::Prepared { .. } | Answer::No))
+}
+
 /// Whether the driver may send `Forget`, from the answers of all shards to `Commit`. If not, it leaves that to the leaders.
 pub fn may_forget(answers: impl IntoIterator<Item = Option<Answer>>) -> bool {
-    answers.into_iter().all(|answer| matches!(answer, Some(Answer::Done | Answer::Committed { .. })))
+    answers
+        .into_iter()
+        .all(|answer| matches!(answer, Some(Answer::Done | Answer::Committed { .. } | Answer::CommittedAlone { .. })))
 }
 
 /// The step that a leader proposes to its own shard for an overdue transaction, or `None` if it has to ask again.
@@ -59,21 +72,24 @@ pub fn settle(
     time: UnixMs,
     others: impl IntoIterator<Item = Option<Answer>>,
 ) -> Option<Step> {
-    let is_vote = |answer: &Answer| {
-        matches!(answer, Answer::Prepared { .. } | Answer::Committed { .. } | Answer::No | Answer::Forgotten)
+    let is_finished = |answer: &Answer| {
+        matches!(answer, Answer::Committed { .. } | Answer::CommittedAlone { .. } | Answer::No | Answer::Forgotten)
     };
+    let is_vote = |answer: &Answer| is_finished(answer) || matches!(answer, Answer::Prepared { .. });
     let mut votes = others.into_iter().map(|answer| answer.filter(is_vote));
     match phase {
         // Not `Abort`: a `Prepare` may be ahead of this step in the log.
         Phase::Locked => Some(Step::Settle { id, basis: Basis { epoch: 0, is_locked: true } }),
-        Phase::Prepared => match decide(votes.chain([Some(Answer::Prepared { time })])) {
-            Decision::Commit(time) => Some(Step::Commit { id, time }),
-            Decision::Retry | Decision::Unknown => Some(Step::Abort { id }),
-            Decision::AskAgain => None,
-        },
-        Phase::Committed => votes
-            .all(|vote| matches!(vote, Some(Answer::Committed { .. } | Answer::No | Answer::Forgotten)))
-            .then_some(Step::Forget { id, is_by_leader: true }),
+        Phase::Prepared | Phase::Revocable | Phase::Promised => {
+            match decide(votes.chain([Some(Answer::Prepared { time })])) {
+                Decision::Commit(time) => Some(Step::Commit { id, time }),
+                Decision::Retry | Decision::Unknown => Some(Step::Abort { id }),
+                Decision::AskAgain => None,
+            }
+        }
+        Phase::Committed | Phase::CommittedAlone => {
+            votes.all(|vote| vote.as_ref().is_some_and(is_finished)).then_some(Step::Forget { id, is_by_leader: true })
+        }
     }
 }
 

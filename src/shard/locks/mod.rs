@@ -47,7 +47,7 @@ pub use call::{
     Action, Call, Client, Event, Outcome, REPLIES_TOO_LONG, Response, SLOTS_LOCKED, Steps, Try, Value, WatchedKeys,
 };
 pub(crate) use command::Command;
-pub use decision::{Decision, decide, may_forget, settle};
+pub use decision::{Decision, confirmed_abort, decide, is_aborted, may_forget, settle};
 pub(super) use line::{Mode, Ticket};
 pub(super) use pending::PendingSteps;
 pub use state::{Applied, Locks, Phase, Transaction};
@@ -83,6 +83,8 @@ struct Known {
     renewed_at: Option<Instant>,
     /// Grows with each commit and each restored snapshot.
     commits: u64,
+    /// The transactions that this replica has prepared, without plain pipelines.
+    votes: u64,
 }
 
 /// A transaction that a replica has not finished.
@@ -211,6 +213,7 @@ impl Shard {
                 self.observe(watch, client, max_bytes, &actions).await
             }
             Call::Validate { watch, time } => self.validate(watch, time).await,
+            Call::CountVotes => observing::count_votes(self).await,
             Call::Forget { id } if self.forget_soon(id, false) => Response::Queued,
             Call::Renew { id } if self.is_leader() => {
                 self.locks.renew(id);
@@ -251,9 +254,16 @@ impl Shard {
         let Applied { answer, taken, freed, work } = known.locks.apply(step, now, store.owned());
         let (phase, time) = known.locks.get(id).map(|transaction| (transaction.phase, transaction.time)).unzip();
         known.commits += u64::from(work.is_some());
+        match phase.filter(|_| phase != before) {
+            Some(Phase::Prepared) => known.votes += 1,
+            Some(Phase::Revocable) => known.votes = known.votes.saturating_sub(1),
+            // A feed would wait for the other parts, which may never come.
+            Some(Phase::CommittedAlone) => self.events.feeds().end("a shard has finished its part of a pipeline alone"),
+            _ => {}
+        }
         if phase.is_none() {
             known.advanced_at.remove(&id);
-        } else if phase != before || matches!(answer, Answer::Locked { .. }) {
+        } else if (phase != before && phase != Some(Phase::Promised)) || matches!(answer, Answer::Locked { .. }) {
             known.advanced_at.insert(id, clock::instant());
         }
         self.show_locks(store, &taken, &freed, known.locks.oldest());
@@ -270,7 +280,7 @@ impl Shard {
         let taken: Vec<Slot> = locks.locked_slots().collect();
         self.show_locks(store, &taken, &freed, locks.oldest());
         let advanced_at = locks.transactions().map(|transaction| (transaction.id, now)).collect();
-        *known = Known { locks, advanced_at, renewed_at: None, commits: known.commits + 1 };
+        *known = Known { locks, advanced_at, renewed_at: None, commits: known.commits + 1, votes: known.votes + 1 };
     }
 
     /// Tells the store and the line which slots have changed.

@@ -41,6 +41,16 @@ fn keys_read(actions: &[Action], databases: u16) -> Option<Vec<(Db, &[u8])>> {
     Some(keys)
 }
 
+pub(super) async fn count_votes(shard: &Shard) -> Response {
+    let term = shard.leadership().borrow().term;
+    if !shard.read_barrier().await {
+        return shard.not_leading();
+    }
+    // Within its entry, a pipeline counts until it is marked.
+    let _store = shard.wait_for_read().await;
+    Response::Votes { term, count: shard.locks.known.read().votes }
+}
+
 impl Shard {
     pub(super) async fn check_watches(&self, watches: &[WatchId], time: UnixMs) -> Response {
         let term = self.leadership().borrow().term;

@@ -65,7 +65,7 @@ struct StepAdmission<'a> {
 fn not_before(steps: &[Step]) -> UnixMs {
     let commits = steps.iter().any(|step| matches!(step, Step::Commit { .. }));
     let times = steps.iter().filter_map(|step| match *step {
-        Step::Commit { time, .. } | Step::Release { time, .. } => Some(time),
+        Step::Commit { time, .. } | Step::CommitAlone { time, .. } | Step::Release { time, .. } => Some(time),
         Step::Prepare { not_before, .. } if commits => Some(not_before),
         _ => None,
     });
@@ -77,9 +77,9 @@ fn fail_point(step: &Step) -> Option<FailPoint> {
     match step {
         Step::Lock { .. } => Some(FailPoint::TransactionLocked),
         Step::Prepare { .. } => Some(FailPoint::TransactionPrepared),
-        Step::Commit { .. } => Some(FailPoint::TransactionCommitted),
-        Step::Settle { .. } => Some(FailPoint::TransactionSettling),
-        Step::Release { .. } | Step::Abort { .. } | Step::Forget { .. } => None,
+        Step::Commit { .. } | Step::CommitAlone { .. } => Some(FailPoint::TransactionCommitted),
+        Step::Settle { .. } | Step::Withdraw { .. } => Some(FailPoint::TransactionSettling),
+        Step::Release { .. } | Step::Abort { .. } | Step::Forget { .. } | Step::MarkPipeline { .. } => None,
     }
 }
 
@@ -105,7 +105,7 @@ fn supplies_of(shard: &Shard, steps: &[Step]) -> Supplies {
     }
     match steps {
         [Step::Prepare { work, .. }, Step::Commit { .. }] => Supplies::of_work(shard, work),
-        [Step::Commit { id, .. }] => shard
+        [Step::Commit { id, .. } | Step::CommitAlone { id, .. }] => shard
             .locks
             .with_locks(|locks| locks.get(*id).map(|it| Supplies::of_work(shard, &it.work)))
             .unwrap_or_default(),
@@ -170,7 +170,10 @@ impl Steps {
         }
         let must_sync = steps.iter().any(|step| match step {
             Step::Prepare { .. } => !shard.counters.planted.has(Bug::UnsyncedPrepare),
-            other => matches!(other, Step::Commit { .. } | Step::Settle { .. }),
+            other => matches!(
+                other,
+                Step::Commit { .. } | Step::CommitAlone { .. } | Step::Settle { .. } | Step::Withdraw { .. }
+            ),
         });
         let points: Vec<Option<FailPoint>> = steps.iter().map(fail_point).collect();
         let (pending, response) = PendingSteps::new(client, events, supplies_of(shard, &steps), ticket);

@@ -10,6 +10,15 @@
 //! transaction. Two numbers stand in for all of them: the epoch bars a late `Prepare`, and the epoch in which a leader last forgot a
 //! commit tells a driver whether absence proves that nothing was written.
 //!
+//! A plain pipeline needs order but no atomicity, so it has two ways out when another shard does not answer:
+//!
+//! ```text
+//!          MarkPipeline             Settle
+//! prepared ────────────► revocable ────────► promised
+//!                         │     └───────────────┴──── CommitAlone ───► committed alone
+//!                         └── Withdraw ───► absent
+//! ```
+//!
 //! The state depends only on the log. Nothing here depends on the engines, whose files may be ahead in a replay.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +37,24 @@ pub enum Phase {
     Prepared,
     /// It is executed and holds nothing. Other shards may still ask about it.
     Committed,
+    /// Since level 7: a prepared pipeline whose vote only its driver knows.
+    Revocable,
+    /// Since level 7: a prepared pipeline whose vote another shard may have acted on.
+    Promised,
+    /// Since level 7: a pipeline that is executed here, and perhaps nowhere else.
+    CommittedAlone,
+}
+
+impl Phase {
+    /// Whether the transaction has voted, and still holds its slots and its work.
+    pub fn is_prepared(self) -> bool {
+        matches!(self, Self::Prepared | Self::Revocable | Self::Promised)
+    }
+
+    /// Whether this shard has executed the transaction.
+    pub fn is_committed(self) -> bool {
+        matches!(self, Self::Committed | Self::CommittedAlone)
+    }
 }
 
 /// What a shard knows of a transaction.
@@ -163,30 +190,54 @@ impl Locks {
                 (transaction.shards, transaction.work) = (shards, work);
                 Applied { taken, ..Answer::Prepared { time }.into() }
             }
-            (Step::Prepare { .. } | Step::Settle { .. }, Some((Phase::Prepared, time))) => {
-                Answer::Prepared { time }.into()
+            (Step::MarkPipeline { id }, Some((Phase::Prepared, _))) => self.enter(id, Phase::Revocable, Answer::Done),
+            (Step::Withdraw { id, .. }, Some((Phase::Revocable, _))) => self.remove(id, Answer::No),
+            (Step::Settle { id, .. }, Some((Phase::Revocable, time))) => {
+                self.enter(id, Phase::Promised, Answer::Prepared { time })
             }
             (
-                Step::Prepare { .. } | Step::Commit { .. } | Step::Abort { .. } | Step::Settle { .. },
-                Some((Phase::Committed, time)),
-            ) => Answer::Committed { time }.into(),
-            (Step::Commit { id, time }, Some((Phase::Prepared, _))) => self.commit(id, time).unwrap_or(refused.into()),
+                Step::Prepare { .. } | Step::Settle { .. } | Step::Withdraw { .. },
+                Some((Phase::Prepared | Phase::Revocable | Phase::Promised, time)),
+            ) => Answer::Prepared { time }.into(),
+            (
+                Step::Prepare { .. }
+                | Step::Commit { .. }
+                | Step::Abort { .. }
+                | Step::Settle { .. }
+                | Step::Withdraw { .. },
+                Some((phase @ (Phase::Committed | Phase::CommittedAlone), time)),
+            ) => if phase == Phase::Committed { Answer::Committed { time } } else { Answer::CommittedAlone { time } }
+                .into(),
+            (Step::Commit { id, time }, Some((phase, _))) if phase.is_prepared() => {
+                self.commit(id, time, Phase::Committed).unwrap_or(refused.into())
+            }
+            (Step::CommitAlone { id, time }, Some((Phase::Revocable | Phase::Promised, _))) => {
+                self.commit(id, time, Phase::CommittedAlone).unwrap_or(refused.into())
+            }
             (Step::Abort { id }, _) => self.remove(id, Answer::Done),
-            (Step::Settle { id, basis }, None | Some((Phase::Locked, _))) => {
+            (Step::Settle { id, basis } | Step::Withdraw { id, basis }, None | Some((Phase::Locked, _))) => {
                 if !basis.is_locked {
                     self.epoch = self.epoch.max(basis.epoch.saturating_add(1));
                 }
                 let may_have_committed = known.is_none() && self.forgot_in >= Some(basis.epoch);
                 self.remove(id, if may_have_committed { Answer::Forgotten } else { Answer::No })
             }
-            (Step::Forget { id, is_by_leader }, Some((Phase::Committed, _))) => {
+            (Step::Forget { id, is_by_leader }, Some((Phase::Committed | Phase::CommittedAlone, _))) => {
                 if is_by_leader {
                     self.forgot_in = Some(self.epoch);
                     self.epoch = self.epoch.saturating_add(1);
                 }
                 self.remove(id, Answer::Done)
             }
-            (Step::Lock { .. } | Step::Release { .. } | Step::Commit { .. } | Step::Forget { .. }, _) => refused.into(),
+            (
+                Step::Lock { .. }
+                | Step::Release { .. }
+                | Step::Commit { .. }
+                | Step::Forget { .. }
+                | Step::MarkPipeline { .. }
+                | Step::CommitAlone { .. },
+                _,
+            ) => refused.into(),
         }
     }
 
@@ -221,12 +272,17 @@ impl Locks {
         (slots, transaction)
     }
 
-    fn commit(&mut self, id: TransactionId, time: UnixMs) -> Option<Applied> {
+    fn enter(&mut self, id: TransactionId, phase: Phase, answer: Answer) -> Applied {
+        self.transactions.entry(id).and_modify(|transaction| transaction.phase = phase);
+        answer.into()
+    }
+
+    fn commit(&mut self, id: TransactionId, time: UnixMs, phase: Phase) -> Option<Applied> {
         let mut transaction = self.transactions.remove(&id)?;
         let (freed, work) = self.unlock(&mut transaction);
         // A `Commit` in the same entry as its `Prepare` cannot know the time of the vote.
         let time = time.max(transaction.time);
-        self.transactions.insert(id, Transaction { phase: Phase::Committed, time, ..transaction });
+        self.transactions.insert(id, Transaction { phase, time, ..transaction });
         Some(Applied { freed, work: Some(work), ..Answer::Done.into() })
     }
 
@@ -268,7 +324,7 @@ impl<Context> Decode<Context> for Locks {
             if !transaction.slots.iter().all(|slot| slot.0 < SLOT_COUNT && locks.holders.insert(*slot, id).is_none()) {
                 return Err(DecodeValueError::Other("a slot that is locked twice, or a slot beyond the last"));
             }
-            if transaction.phase != Phase::Committed {
+            if !transaction.phase.is_committed() {
                 locks.by_age.insert((transaction.since, id));
             }
             locks.prepared_bytes += transaction.work.bytes();

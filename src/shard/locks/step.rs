@@ -171,6 +171,26 @@ pub enum Step {
         /// Whether a leader proposes it by itself, so that the driver may still ask for the outcome.
         is_by_leader: bool,
     },
+    /// Since level 7: follows the `Prepare` of plain pipelines in its entry, and allows the next two steps. Answers `Done` or
+    /// `Refused`.
+    MarkPipeline {
+        /// The transaction.
+        id: TransactionId,
+    },
+    /// Since level 7: like `Settle`, but takes back a pipeline's vote that only its driver knows, and then answers `No`.
+    Withdraw {
+        /// The transaction.
+        id: TransactionId,
+        /// The basis of its `Prepare` on this shard.
+        basis: Basis,
+    },
+    /// Since level 7: like `Commit`, for a pipeline whose other votes cannot be learned.
+    CommitAlone {
+        /// The transaction.
+        id: TransactionId,
+        /// The time of this shard's vote.
+        time: UnixMs,
+    },
 }
 
 impl Step {
@@ -183,7 +203,10 @@ impl Step {
             | Self::Commit { id, .. }
             | Self::Abort { id }
             | Self::Settle { id, .. }
-            | Self::Forget { id, .. } => id,
+            | Self::Forget { id, .. }
+            | Self::MarkPipeline { id }
+            | Self::Withdraw { id, .. }
+            | Self::CommitAlone { id, .. } => id,
         }
     }
 }
@@ -226,4 +249,9 @@ pub enum Answer {
     No,
     /// Like `No`, but the shard may have committed the transaction and forgotten it without the driver's knowledge.
     Forgotten,
+    /// Since level 7: the shard has executed its part of a pipeline. Unlike `Committed`, it says nothing about the other votes.
+    CommittedAlone {
+        /// The time of the shard's vote.
+        time: UnixMs,
+    },
 }

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use super::Work;
 use super::line::{Mode, Ticket};
-use super::{Phase, Work};
 use crate::clock;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::raft::Role;
@@ -37,8 +37,7 @@ impl Shard {
             .locks
             .with_locks(|locks| locks.transactions().filter(|it| matters(&it.work)).map(|it| it.id).collect());
         loop {
-            self.locks
-                .with_locks(|locks| ids.retain(|id| locks.get(*id).is_some_and(|it| it.phase == Phase::Prepared)));
+            self.locks.with_locks(|locks| ids.retain(|id| locks.get(*id).is_some_and(|it| it.phase.is_prepared())));
             if ids.is_empty() || (clock::instant() >= until && !self.locks.is_occupied()) {
                 return ids.is_empty();
             }

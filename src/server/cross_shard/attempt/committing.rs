@@ -202,6 +202,7 @@ impl Attempt {
             (self.id, self.time().unwrap_or_default(), shards.len() == 1 && proposal.messages.is_empty());
         let may_wait = shards.split_last().is_some_and(|(_, lower)| lower.iter().all(|(_, basis)| basis.is_locked));
         let wait_ms = if may_wait { self.wait_ms(PREPARE_WAIT_MAX) } else { 0 };
+        let lag_max = self.lag_max.filter(|_| !is_alone).map(|lag_max| lag_max + proposal.extra_time());
         let mut calls = Vec::with_capacity(shards.len());
         for &(shard, basis) in shards {
             let operations = proposal.operations.remove(&shard).unwrap_or_default();
@@ -212,20 +213,31 @@ impl Attempt {
             if is_alone {
                 call.steps.push(Step::Commit { id, time });
                 call.events = proposal.events.remove(&shard).unwrap_or_default();
+            } else if lag_max.is_some() {
+                call.steps.push(Step::MarkPipeline { id });
+                self.marked.push((shard, basis));
             }
             calls.push((shard, if proposal.yields { Call::YieldingSteps(call) } else { Call::Steps(call) }));
         }
         let patience = brief(self.deadline);
         let patience = Patience { answer_by: patience.answer_by.max(self.finish_by()), ..patience };
-        let responses = self.routes.call_all(calls, patience, Some(FailPoint::DriverFirstPrepared)).await;
+        let fail_point = Some(FailPoint::DriverFirstPrepared);
+        let responses = match lag_max {
+            Some(lag_max) => self.routes.call_all_within(lag_max, calls, patience, fail_point).await,
+            None => self.routes.call_all(calls, patience, fail_point).await,
+        };
         let mut votes = Votes::default();
         for (shard, response) in responses {
             let vote = match response {
                 Response::Stepped { answers, replies, .. } => {
-                    if answers.get(1) == Some(&Answer::Done) {
+                    if is_alone && answers.get(1) == Some(&Answer::Done) {
                         votes.committed = Some(replies);
                     }
                     answers.first().copied()
+                }
+                Response::Unknown if lag_max.is_some() => {
+                    votes.failure = Some(Failure::NoLeader(shard).or_worse(votes.failure.take()));
+                    None
                 }
                 Response::Unknown => None,
                 Response::Occupied => {
@@ -252,6 +264,9 @@ impl Attempt {
                     self.abortable.insert(shard);
                 }
             }
+            if !matches!(vote, None | Some(Answer::Prepared { .. })) {
+                self.marked.retain(|&(other, _)| other != shard);
+            }
             votes.answers.insert(shard, vote);
         }
         votes
@@ -275,10 +290,17 @@ impl Attempt {
             }
             if std::mem::replace(&mut has_asked, true) {
                 tokio::time::sleep(FORWARD_RETRY).await;
+            } else if !self.marked.is_empty() {
+                // A vote no longer counts once its withdrawal may be in flight.
+                votes.answers.values_mut().for_each(|vote| *vote = None);
             }
             let mut silent = shards.to_vec();
             silent.retain(|(shard, _)| votes.answers[shard].is_none());
-            let answers = ask_votes(&self.routes, self.id, &silent, until(deadline)).await;
+            let answers = if self.marked.is_empty() {
+                ask_votes(&self.routes, self.id, &silent, until(deadline)).await
+            } else {
+                self.withdraw(&silent, deadline).await
+            };
             votes.answers.extend(answers);
         }
     }

@@ -1,8 +1,10 @@
 //! Takes locks in an order that cannot deadlock, and checks watches under them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::Attempt;
+use crate::clock;
 use crate::server::cross_shard::failure::Failure;
 use crate::server::cross_shard::member::Member;
 use crate::server::cross_shard::routes::brief;
@@ -80,7 +82,12 @@ impl Attempt {
             let steps = vec![Step::Lock { id, slots: wanted[&shard].clone() }];
             calls.push((shard, Call::Steps(Steps { steps, wait_ms, ..Steps::default() })));
         }
-        let responses = self.routes.call_all(calls, brief(self.deadline), None).await;
+        let mut patience = brief(self.deadline);
+        if let Some(lag_max) = self.lag_max {
+            patience.answer_by =
+                patience.answer_by.min(clock::instant() + Duration::from_millis(wait_ms) + 2 * lag_max);
+        }
+        let responses = self.routes.call_all(calls, patience, None).await;
         let (mut busy, mut failure) = (None, None);
         for (shard, response) in responses {
             if response == Response::Occupied {

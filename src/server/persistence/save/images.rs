@@ -94,9 +94,11 @@ impl Server {
             // Whatever one replica has committed, the others have at least prepared after this.
             self.complete_replicas(&own).await?;
             let open = Vec::from_iter(shards.iter().flat_map(|shard| shard.locks.open_transactions(Duration::ZERO)));
-            let ids = |phase| BTreeSet::from_iter(open.iter().filter(|it| it.phase == phase).map(|it| it.id));
+            let ids = |is_in: fn(Phase) -> bool| {
+                BTreeSet::from_iter(open.iter().filter(|it| is_in(it.phase)).map(|it| it.id))
+            };
             let images = self.images(shards.clone(), None).await?;
-            if commits() == before && ids(Phase::Prepared).is_disjoint(&ids(Phase::Committed)) {
+            if commits() == before && ids(Phase::is_prepared).is_disjoint(&ids(Phase::is_committed)) {
                 return Ok(images);
             }
             tokio::time::sleep(FORWARD_RETRY).await;

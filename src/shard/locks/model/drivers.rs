@@ -1,6 +1,6 @@
 //! The drivers of the model.
 
-use super::super::decision::{Decision, decide, may_forget};
+use super::super::decision::{Decision, decide, is_aborted, may_forget};
 use super::super::step::{Answer, Basis};
 use super::search::Search;
 use super::world::{COUNT, Client, Mistake, Plan, Request, Set, Stage, Violation, Way, World, members};
@@ -31,6 +31,8 @@ impl Client {
     fn abandon(&mut self, shard: usize) {
         self.attempts[self.number].late[shard] |= match self.awaited[shard].take() {
             Some(Request::Queue) => Request::Lock.bit(),
+            // Its `Settle` may arrive at any time anyway.
+            Some(Request::ConfirmedAbort) => Request::Abort.bit(),
             Some(request) if Request::LATE.contains(&request) => request.bit(),
             _ => 0,
         };
@@ -58,11 +60,13 @@ impl Client {
 impl Search {
     /// Routes by the owners and epochs of this moment. They may have changed when a request arrives.
     pub(super) fn begin(&self, world: &World, client: &mut Client, plan: Plan) {
-        let (attempt, is_direct) =
-            (&mut client.attempts[client.number], plan.way == Way::Direct && !client.met_conflict);
+        let (attempt, is_direct) = (
+            &mut client.attempts[client.number],
+            matches!(plan.way, Way::Direct | Way::Pipeline) && !client.met_conflict,
+        );
         for shard in 0..COUNT {
             let facts = self.facts(world, shard);
-            attempt.slots[shard] = facts.owned & plan.slots;
+            attempt.slots[shard] = facts.owned & plan.slots & !client.unknown;
             if attempt.slots[shard] != 0 {
                 attempt.shards |= 1 << shard;
                 attempt.bases[shard] = is_direct.then_some(Basis { epoch: facts.epoch, is_locked: false });
@@ -76,8 +80,25 @@ impl Search {
     }
 
     pub(super) fn time_out(&self, client: &mut Client, plan: Plan, shard: usize) {
-        if client.stage != Stage::Preparing {
-            return client.retry(plan);
+        match client.stage {
+            Stage::Preparing if plan.way == Way::Pipeline => {
+                let votes = client.answers;
+                client.ask_all(Stage::Withdrawing, Request::Withdraw);
+                if self.has(Mistake::CountsWithdrawnVote) {
+                    client.answers = votes;
+                }
+                return;
+            }
+            Stage::Withdrawing => {
+                client.abandon(shard);
+                return client.send(1 << shard, Request::Withdraw);
+            }
+            Stage::Aborting => {
+                client.abandon(shard);
+                return self.go_on_aborting(client, plan, shard);
+            }
+            Stage::Preparing => {}
+            _ => return client.retry(plan),
         }
         client.abandon(shard);
         client.send(1 << shard, if self.has(Mistake::PrepareIsRepeated) { Request::Prepare } else { Request::Settle });
@@ -91,6 +112,10 @@ impl Search {
         (shard, answer): (usize, Answer),
     ) -> Result<(), Violation> {
         let request = client.awaited[shard].take();
+        let answer = match answer {
+            Answer::CommittedAlone { time } if self.has(Mistake::LoneCommitDecides) => Answer::Committed { time },
+            other => other,
+        };
         // The answers to `Lock` are kept until they become the bases.
         if request != Some(Request::Try) || answer != Answer::Done {
             client.answers[shard] = Some(answer);
@@ -99,9 +124,10 @@ impl Search {
         let has_failed = client.answers().any(|answer| matches!(answer, Some(Answer::No | Answer::Refused { .. })));
         let is_moved = client.answers.contains(&Some(Answer::NotOwned));
         match client.stage {
+            Stage::Aborting => self.go_on_aborting(client, plan, shard),
             // An `Abort` that overtakes a `Lock` or `Prepare` is safe, but leaves locks that only a timer frees.
             _ if !is_complete && !plan.has_faults => {}
-            Stage::Preparing => return self.decide(client, plan),
+            Stage::Preparing | Stage::Withdrawing => return self.decide(client, plan),
             Stage::Reading | Stage::Confirming { .. } if has_failed => client.retry(plan),
             Stage::Locking if is_moved => client.retry(plan),
             _ if !is_complete => {}
@@ -112,7 +138,7 @@ impl Search {
                 match plan.way {
                     Way::ValidatedRead => client.ask_all(confirming, Request::Validate),
                     Way::LockedRead => client.ask_all(confirming, Request::Release),
-                    Way::Direct | Way::Locked => {
+                    Way::Direct | Way::Locked | Way::Pipeline => {
                         for shard in members(attempt.shards) {
                             let Some(Answer::Locked { time, epoch }) = client.answers[shard] else { unreachable!() };
                             attempt.bases[shard] = Some(Basis { epoch, is_locked: true });
@@ -133,6 +159,18 @@ impl Search {
             Stage::Idle | Stage::Succeeded | Stage::Failed | Stage::Unknown => unreachable!("nothing is awaited"),
         }
         Ok(())
+    }
+
+    /// A shard has answered the abort of its part, or has timed out.
+    fn go_on_aborting(&self, client: &mut Client, plan: Plan, shard: usize) {
+        if !is_aborted(client.answers[shard].take()) && !self.has(Mistake::RepeatsUnconfirmedPart) {
+            client.unknown |= client.attempts[client.number].slots[shard];
+        }
+        if client.unknown == plan.slots {
+            client.enter(Stage::Unknown);
+        } else if client.awaited == [None; COUNT] {
+            client.retry(plan);
+        }
     }
 
     /// A driver waits at a shard only while all its locks are on lower ones.
@@ -167,7 +205,13 @@ impl Search {
             }
             Decision::Retry | Decision::Unknown => {
                 client.met_conflict |= client.shards_with(|answer| matches!(answer, Some(Answer::Busy { .. }))) != 0;
-                client.retry(plan);
+                let in_doubt = client.shards_with(|answer| decide([answer]) != Decision::Retry);
+                if plan.way == Way::Pipeline && in_doubt != 0 {
+                    client.enter(Stage::Aborting);
+                    client.send(in_doubt, Request::ConfirmedAbort);
+                } else {
+                    client.retry(plan);
+                }
             }
             Decision::AskAgain => {}
         }

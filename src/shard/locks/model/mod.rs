@@ -9,6 +9,8 @@
 //! - Timers fire at any moment. A `Settle` may arrive at any time after the first `Prepare` was sent, any number of times.
 //! - A driver or leader that dies is one that never acts again, and whose proposals are late or lost. So the way to a state
 //!   without locks may use only what a new leader does by itself.
+//! - A pipeline stays atomic, and so in order, unless the scenario has an outage. Even then no part is executed twice, or lost
+//!   after its reply.
 //! - Faults strike only the clients that a scenario marks, which keeps it small.
 //!
 //! The search is breadth first, so a violation is shown with a shortest way to it.
@@ -31,7 +33,7 @@ const fn faulty(way: Way, attempts: usize) -> Plan {
 }
 
 const fn only(clients: &'static [Plan]) -> Scenario {
-    Scenario { clients, writes: 0, migrates: false }
+    Scenario { clients, writes: 0, migrates: false, has_outage: false }
 }
 
 const DIRECT_RETRY: Scenario = only(&[faulty(Way::Direct, 2)]);
@@ -44,6 +46,8 @@ const VALIDATED_READ: Scenario = only(&[faulty(Way::Direct, 1), healthy(Way::Val
 const LOCKED_READ: Scenario = only(&[faulty(Way::LockedRead, 1), healthy(Way::Direct)]);
 const LOCKED_MIGRATION: Scenario = Scenario { writes: 1, migrates: true, ..only(&[faulty(Way::Locked, 1)]) };
 const DIRECT_MIGRATION: Scenario = Scenario { writes: 1, migrates: true, ..only(&[faulty(Way::Direct, 1)]) };
+const PIPELINE: Scenario = Scenario { writes: 1, ..only(&[faulty(Way::Pipeline, 1)]) };
+const OUTAGE: Scenario = Scenario { has_outage: true, ..PIPELINE };
 
 fn assert_holds(scenario: Scenario) {
     let explored = explore(scenario, None).unwrap_or_else(|(violation, way)| panic!("{violation:?} after {way:?}"));
@@ -55,6 +59,23 @@ fn assert_holds(scenario: Scenario) {
 fn a_driver_retries_with_a_new_id() {
     assert_holds(DIRECT_RETRY);
     assert_holds(LOCKED_RETRY);
+}
+
+#[test]
+fn a_pipeline_is_withdrawn_or_finished_alone() {
+    assert_holds(PIPELINE);
+    assert_holds(OUTAGE);
+}
+
+#[test]
+#[ignore = "a long search; run it optimised"]
+fn larger_pipelines_hold() {
+    const RETRY: &[Plan] = &[faulty(Way::Pipeline, 2)];
+    const WIDE: &[Plan] = &[Plan { slots: 0b111, ..faulty(Way::Pipeline, 1) }];
+    for has_outage in [false, true] {
+        assert_holds(Scenario { has_outage, ..only(RETRY) });
+        assert_holds(Scenario { has_outage, ..only(WIDE) });
+    }
 }
 
 #[test]
@@ -88,7 +109,7 @@ fn larger_scenarios_hold() {
     const EVERYONE: &[Plan] =
         &[faulty(Way::Locked, 1), Plan { slots: 0b101, ..healthy(Way::Direct) }, healthy(Way::ValidatedRead)];
     assert_holds(only(BOTH_FAULTY));
-    assert_holds(Scenario { clients: EVERYONE, writes: 1, migrates: true });
+    assert_holds(Scenario { writes: 1, migrates: true, ..only(EVERYONE) });
 }
 
 #[test]
@@ -109,6 +130,10 @@ fn planted_mistakes_are_found() {
         (Mistake::WriteIgnoresLocks, DIRECT_MIGRATION, Violation::LockedSlotChanged),
         (Mistake::ReadIgnoresLocks, VALIDATED_READ, Violation::NotSerial),
         (Mistake::LeaderWaitsForTheDriver, THREE_SHARDS, Violation::StuckLocks),
+        (Mistake::WithdrawsPromisedVote, PIPELINE, Violation::PartialCommit),
+        (Mistake::CountsWithdrawnVote, PIPELINE, Violation::PartialCommit),
+        (Mistake::RepeatsUnconfirmedPart, OUTAGE, Violation::WrongReply),
+        (Mistake::LoneCommitDecides, OUTAGE, Violation::PartialCommit),
     ] {
         let Err((violation, way)) = explore(scenario, Some(mistake)) else { panic!("{mistake:?} is not found") };
         println!("{mistake:?}: {violation:?} after {way:?}");

@@ -73,7 +73,17 @@ impl Search {
                 offer(Action::Answer);
             }
             // The others are repeated, or change nothing.
-            if has_faults && matches!(request, Request::Lock | Request::Queue | Request::Release | Request::Prepare) {
+            if has_faults
+                && matches!(
+                    request,
+                    Request::Lock
+                        | Request::Queue
+                        | Request::Release
+                        | Request::Prepare
+                        | Request::Withdraw
+                        | Request::ConfirmedAbort
+                )
+            {
                 offer(Action::TimeOut);
             }
         }
@@ -86,6 +96,9 @@ impl Search {
         }
         if attempt.bases[shard].is_some() {
             offer(Action::Late(Request::Settle));
+        }
+        if self.scenario.has_outage && phase.is_some_and(Phase::is_prepared) {
+            offer(Action::CommitAlone);
         }
         let others = attempt.shards & !(1 << shard);
         match phase {
@@ -150,6 +163,7 @@ impl Search {
                 let answer = self.execute(at, awaited.unwrap())?;
                 self.hear(world, client, plan, (shard, answer))?;
             }
+            Action::CommitAlone => self.commit_alone(at)?,
             Action::TimeOut => self.time_out(client, plan, shard),
             Action::Late(request) => {
                 at.attempt.late[shard] &= !request.bit();
@@ -170,7 +184,7 @@ impl Search {
                 || id.number == client.number && client.awaited[shard] == Some(Request::Prepare);
             match self.facts(world, shard).phases[id.client][id.number] {
                 None if !may_return => (attempt.late[shard], attempt.heard[shard]) = (0, None),
-                Some(Phase::Committed) => attempt.late[shard] &= !Request::Commit.bit(),
+                Some(Phase::Committed | Phase::CommittedAlone) => attempt.late[shard] &= !Request::Commit.bit(),
                 _ => may_prepare = true,
             }
             if attempt.executed & 1 << shard != 0 && !may_return {
@@ -187,7 +201,9 @@ impl Search {
         for shard in (0..COUNT).filter(|shard| before.shards[*shard] != after.shards[*shard]) {
             let (old, new) = (self.facts(before, shard), self.facts(after, shard));
             for slot in members(old.locked).filter(|slot| old.data[*slot] != new.data[*slot]) {
-                if old.holders[slot].is_some_and(|id| new.phases[id.client][id.number] != Some(Phase::Committed)) {
+                if old.holders[slot]
+                    .is_some_and(|id| !new.phases[id.client][id.number].is_some_and(Phase::is_committed))
+                {
                     return Err(Violation::LockedSlotChanged);
                 }
             }
@@ -198,26 +214,33 @@ impl Search {
     fn check(&self, world: &World) -> Result<(), Violation> {
         let require = |holds: bool, violation| if holds { Ok(()) } else { Err(violation) };
         let facts = [0, 1, 2].map(|shard| self.facts(world, shard));
+        let is_atomic = !self.scenario.has_outage;
         // By client, the clients for whose locks it waits.
         let mut waits_for = [0u8; COUNT];
         let answered_from = if self.has(Mistake::AnswersBeforeTheVotes) { Stage::Preparing } else { Stage::Committing };
         for (index, plan) in self.scenario.clients.iter().enumerate() {
             let client = self.client(world, index);
-            require(client.attempts.iter().filter(|it| it.executed != 0).count() <= 1, Violation::DoubledWrite)?;
+            let [first, second] = client.attempts.map(|it| it.slots_on(it.executed));
+            require(first & second == 0, Violation::DoubledWrite)?;
             let is_answered = |number| number == client.number && client.stage == answered_from;
-            for (number, attempt) in
-                client.attempts.iter().enumerate().filter(|&(at, it)| it.executed != 0 || is_answered(at))
+            for (number, attempt) in client
+                .attempts
+                .iter()
+                .enumerate()
+                .filter(|&(at, it)| (it.executed != 0 && is_atomic) || is_answered(at))
             {
                 for shard in members(attempt.shards & !attempt.executed) {
                     let holds = |slot: usize| facts[shard].holders[slot] == Some(Id { client: index, number });
-                    let is_prepared = facts[shard].phases[index][number] == Some(Phase::Prepared);
+                    let is_prepared = facts[shard].phases[index][number].is_some_and(Phase::is_prepared);
                     require(is_prepared && members(attempt.slots[shard]).all(holds), Violation::PartialCommit)?;
                 }
             }
             let attempt = &client.attempts[client.number];
             let is_true = match client.stage {
-                Stage::Succeeded if matches!(plan.way, Way::Direct | Way::Locked) => attempt.executed == attempt.shards,
-                Stage::Failed => attempt.executed == 0,
+                Stage::Succeeded if matches!(plan.way, Way::Direct | Way::Locked | Way::Pipeline) => {
+                    attempt.executed == attempt.shards
+                }
+                Stage::Failed => attempt.slots_on(attempt.executed) & !client.unknown == 0,
                 _ => true,
             };
             require(is_true, Violation::WrongReply)?;
@@ -238,7 +261,7 @@ impl Search {
                 let holder = facts.holders[slot];
                 let pending = holder.filter(|id| {
                     let executed = self.client(world, id.client).attempts[id.number].executed;
-                    executed != 0 && executed & 1 << shard == 0
+                    is_atomic && executed != 0 && executed & 1 << shard == 0
                 });
                 let data = pending.map_or(facts.data[slot], |id| facts.data[slot].with(id.client));
                 require(data == world.serial[slot], Violation::WrongData)?;

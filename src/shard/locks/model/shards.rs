@@ -2,13 +2,13 @@
 
 use hashbrown::HashMap;
 
-use super::super::decision::settle;
+use super::super::decision::{confirmed_abort, settle};
 use super::super::state::{Locks, Phase, Transaction};
 use super::super::step::{Answer, Basis, Operation, Step, TransactionId, Work};
 use super::search::Search;
 use super::world::{
-    ATTEMPTS, Attempt, COUNT, Data, Id, Migration, Mistake, Numbered, PLAIN_WRITER, Request, Set, Violation, World,
-    members,
+    ATTEMPTS, Attempt, COUNT, Data, Id, Migration, Mistake, Numbered, PLAIN_WRITER, Request, Set, Violation, Way,
+    World, members,
 };
 use crate::shard::slots::{self, Holdings, MigrationId};
 use crate::types::{Db, ShardId, Slot, SlotSet, UnixMs};
@@ -152,6 +152,10 @@ impl Attempt {
         if *self.time.get_or_insert(time) == time { Ok(()) } else { Err(Violation::TwoTimes) }
     }
 
+    pub(super) fn slots_on(&self, shards: Set) -> Set {
+        members(shards).map(|shard| self.slots[shard]).sum()
+    }
+
     pub(super) fn has_read(&self, serial: &[Data; COUNT]) -> bool {
         self.reads.iter().zip(serial).all(|(read, data)| read.is_none_or(|read| read == *data))
     }
@@ -175,6 +179,8 @@ impl Attempt {
             Request::Commit => Step::Commit { id, time },
             Request::Abort => Step::Abort { id },
             Request::Settle => Step::Settle { id, basis: basis(shard) },
+            Request::Withdraw => Step::Withdraw { id, basis: basis(shard) },
+            Request::ConfirmedAbort => unreachable!("it has two steps"),
             Request::Forget => Step::Forget { id, is_by_leader: false },
             Request::ForgetByLeader => Step::Forget { id, is_by_leader: true },
             Request::Try | Request::Observe | Request::Validate => unreachable!("{request:?} is not logged"),
@@ -204,9 +210,16 @@ impl Search {
             }
             return Ok(if holds { Answer::Done } else { Answer::No });
         }
+        let id = transaction_id(at.id);
+        if request == Request::ConfirmedAbort {
+            let [ask, abort] = confirmed_abort(id, at.attempt.bases[at.shard].unwrap());
+            let answer = self.log(at, ask)?;
+            return self.log(at, abort).map(|_| answer);
+        }
         let mut step = at.attempt.step(at.shard, at.id, request);
         match (&mut step, self.mistake) {
             (Step::Prepare { basis, .. }, Some(Mistake::EpochIsReadForEachPrepare)) => basis.epoch = facts.epoch,
+            (Step::Withdraw { .. }, Some(Mistake::WithdrawsPromisedVote)) => _ = self.execute(at, Request::Abort)?,
             (Step::Prepare { .. }, Some(Mistake::PrepareIgnoresLostLock))
             | (Step::Release { .. }, Some(Mistake::ReleaseIgnoresLostLock)) => _ = self.execute(at, Request::Lock)?,
             _ => {}
@@ -219,13 +232,22 @@ impl Search {
         {
             return Ok(Answer::Committed { time: self.shards.transaction(at.world, at.shard, at.id).time });
         }
+        if request == Request::Prepare && self.scenario.clients[at.id.client].way == Way::Pipeline {
+            self.log(at, Step::MarkPipeline { id })?;
+        }
         Ok(answer)
+    }
+
+    pub(super) fn commit_alone(&mut self, at: &mut Place<'_>) -> Result<(), Violation> {
+        let &Transaction { id, time, .. } = self.shards.transaction(at.world, at.shard, at.id);
+        self.log(at, Step::CommitAlone { id, time }).map(drop)
     }
 
     /// Applies a step, and checks it against the history of its attempt.
     fn log(&mut self, at: &mut Place<'_>, step: Step) -> Result<Answer, Violation> {
         let (before, bit) = (at.world.shards[at.shard], 1 << at.shard);
-        let is_commit = matches!(step, Step::Commit { .. });
+        let is_alone = matches!(step, Step::CommitAlone { .. });
+        let is_commit = is_alone || matches!(step, Step::Commit { .. });
         let does_nothing = match step {
             Step::Settle { basis: Basis { is_locked, .. }, .. } => {
                 self.has(if is_locked { Mistake::NoKeepsTheLocks } else { Mistake::NoKeepsTheEpoch })
@@ -243,14 +265,19 @@ impl Search {
                 if at.attempt.executed & bit != 0 {
                     return Err(Violation::DoubledWrite);
                 }
-                at.attempt.commit_at(self.shards.transaction(at.world, at.shard, at.id).time)?;
-                if at.attempt.executed == 0 {
-                    if !at.attempt.has_read(&at.world.serial) {
-                        return Err(Violation::NotSerial);
-                    }
-                    for slot in members(self.scenario.clients[at.id.client].slots) {
-                        at.world.serial[slot] = at.world.serial[slot].with(at.id.client);
-                    }
+                if !is_alone {
+                    at.attempt.commit_at(self.shards.transaction(at.world, at.shard, at.id).time)?;
+                }
+                if at.attempt.executed == 0 && !at.attempt.has_read(&at.world.serial) {
+                    return Err(Violation::NotSerial);
+                }
+                let taking_effect = match at.attempt.executed {
+                    _ if self.scenario.has_outage => bit,
+                    0 => at.attempt.shards,
+                    _ => 0,
+                };
+                for slot in members(at.attempt.slots_on(taking_effect)) {
+                    at.world.serial[slot] = at.world.serial[slot].with(at.id.client);
                 }
                 at.attempt.executed |= bit;
             }

@@ -38,6 +38,8 @@ pub(super) enum Way {
     Direct,
     /// Locks, reads and writes.
     Locked,
+    /// Like `Direct`, but it withdraws its votes after a timeout, and repeats only confirmed aborts.
+    Pipeline,
     LockedRead,
     ValidatedRead,
 }
@@ -59,6 +61,8 @@ pub(super) struct Scenario {
     pub(super) writes: u8,
     /// Whether the first slot may migrate to the second shard.
     pub(super) migrates: bool,
+    /// Whether shards commit pipelines alone. Each slot then has a serial order of its own.
+    pub(super) has_outage: bool,
 }
 
 /// A mistake that the search has to find.
@@ -79,6 +83,10 @@ pub(super) enum Mistake {
     ReadIgnoresLocks,
     LeaderWaitsForTheDriver,
     AnswersBeforeTheVotes,
+    WithdrawsPromisedVote,
+    CountsWithdrawnVote,
+    RepeatsUnconfirmedPart,
+    LoneCommitDecides,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +121,8 @@ pub(super) enum Request {
     Settle,
     Forget,
     ForgetByLeader,
+    Withdraw,
+    ConfirmedAbort,
     /// The read of a trial, which does not look at locks.
     Try,
     Observe,
@@ -121,8 +131,16 @@ pub(super) enum Request {
 
 impl Request {
     /// Those that are kept in [`Attempt::late`].
-    pub(super) const LATE: [Self; 7] =
-        [Self::Lock, Self::Release, Self::Prepare, Self::Commit, Self::Abort, Self::Forget, Self::ForgetByLeader];
+    pub(super) const LATE: [Self; 8] = [
+        Self::Lock,
+        Self::Release,
+        Self::Prepare,
+        Self::Commit,
+        Self::Abort,
+        Self::Forget,
+        Self::ForgetByLeader,
+        Self::Withdraw,
+    ];
 
     pub(super) fn bit(self) -> u16 {
         1 << self as u16
@@ -167,6 +185,8 @@ pub(super) enum Stage {
         is_serial: bool,
     },
     Preparing,
+    Withdrawing,
+    Aborting,
     Committing,
     Succeeded,
     Failed,
@@ -180,6 +200,8 @@ pub(super) struct Client {
     /// Its current attempt.
     pub(super) number: usize,
     pub(super) met_conflict: bool,
+    /// The slots of a pipeline whose outcome it has reported as unknown.
+    pub(super) unknown: Set,
     /// By shard.
     pub(super) awaited: [Option<Request>; COUNT],
     /// By shard, in this stage.
@@ -214,6 +236,7 @@ pub(super) enum Action {
     TimeOut,
     /// A request arrives whose answer nobody awaits.
     Late(Request),
+    CommitAlone,
     /// The leader acts on an overdue transaction, after the answer of another shard if it has one.
     Settle {
         asks: Option<usize>,

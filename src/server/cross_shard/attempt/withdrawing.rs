@@ -1,0 +1,49 @@
+//! Frees the slots of plain pipelines when one of their shards does not vote.
+//!
+//! One withdrawn vote rules the commit out. A shard that is cut off may still execute its part alone, so that part is repeated
+//! only after the shard has confirmed its abort.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+
+use super::Attempt;
+use crate::server::cross_shard::routes::until;
+use crate::server::cross_shard::stalls::{self, Stall};
+use crate::shard::locks::{Answer, Basis, Call, Step};
+use crate::types::ShardId;
+
+/// The first answer to `Withdraw` usually decides.
+const WITHDRAW_LAG_MAX: Duration = Duration::from_millis(20);
+
+impl Attempt {
+    /// Takes back the votes of some shards where that is possible, and answers their final votes.
+    pub(super) async fn withdraw(
+        &mut self,
+        shards: &[(ShardId, Basis)],
+        deadline: Instant,
+    ) -> BTreeMap<ShardId, Option<Answer>> {
+        let calls = Vec::from_iter(
+            shards.iter().map(|&(shard, basis)| (shard, Call::from(Step::Withdraw { id: self.id, basis }))),
+        );
+        let responses = self.routes.call_all_within(WITHDRAW_LAG_MAX, calls, until(deadline), None).await;
+        let votes = BTreeMap::from_iter(responses.iter().map(|(shard, it)| (*shard, stalls::vote_of(it, self.begun))));
+        self.abortable.retain(|shard| votes.get(shard) != Some(&Some(Answer::No)));
+        votes
+    }
+
+    /// Aborts the parts that shards could execute alone. Returns those that are not confirmed within `wait_max`.
+    pub(in crate::server::cross_shard) async fn abort_parts(&mut self, wait_max: Duration) -> BTreeMap<ShardId, Stall> {
+        let mut aborts = BTreeMap::new();
+        for (shard, basis) in std::mem::take(&mut self.marked) {
+            if self.abortable.remove(&shard) {
+                aborts.insert(shard, stalls::abort(self.routes.clone(), self.id, (shard, basis), self.begun));
+            }
+        }
+        let confirming = join_all(Vec::from_iter(aborts.values().cloned()));
+        drop(tokio::time::timeout(wait_max, confirming).await);
+        aborts.retain(|_, abort| abort.peek() != Some(&Ok(())));
+        aborts
+    }
+}

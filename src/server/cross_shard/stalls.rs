@@ -1,0 +1,64 @@
+//! What a plain pipeline waits for, without locks, after one of its shards has not answered.
+
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+
+use super::failure::UNDECIDED;
+use super::routes::{Routes, outwaiting_scripts};
+use crate::cluster::node::errors::NO_LEADER;
+use crate::limits::FORGET_COMMIT_AFTER;
+use crate::shard::locks::{Answer, Basis, Call, Response, Steps, TransactionId, confirmed_abort, is_aborted};
+use crate::types::{ShardId, UnixMs};
+use crate::{clock, runtime};
+
+/// How long a pipeline's first attempt keeps its locks for a shard that lags behind the others.
+const LAG_MAX: Duration = Duration::from_millis(250);
+/// A pipeline that has stalled so often gets no more time.
+pub(super) const STALLS_MAX: u8 = 8;
+/// How long a leader that can confirm an abort is searched for. It covers a stall of four seconds and an election.
+const SEARCH_MAX: Duration = Duration::from_secs(6);
+
+/// Ends when a shard's commands may be retried, or with their error.
+pub(super) type Stall = Shared<BoxFuture<'static, Result<(), &'static str>>>;
+
+/// The lag that an attempt accepts. It doubles with each stall, so a shard that is always slow still gets its commands.
+pub(super) fn lag_max(stalls: u8) -> Duration {
+    LAG_MAX * (1 << stalls.min(STALLS_MAX))
+}
+
+/// Waits until a shard has a leader that is free to work.
+pub(super) fn probe(routes: Routes, shard: ShardId, deadline: Instant) -> Stall {
+    let call = Call::Holds { watches: Vec::new(), time: UnixMs::default() };
+    ask(routes, (shard, call), deadline, |response| match response {
+        Response::NotLeader(_) | Response::Unknown => Err(NO_LEADER),
+        _ => Ok(()),
+    })
+}
+
+/// Aborts a part whose `Prepare` was sent after `begun`, and waits until the shard confirms that it has not executed it.
+pub(super) fn abort(routes: Routes, id: TransactionId, (shard, basis): (ShardId, Basis), begun: Instant) -> Stall {
+    let call = Call::Steps(Steps { steps: confirmed_abort(id, basis).into(), ..Steps::default() });
+    ask(routes, (shard, call), clock::instant() + SEARCH_MAX, move |response| {
+        if is_aborted(vote_of(&response, begun)) { Ok(()) } else { Err(UNDECIDED) }
+    })
+}
+
+/// The vote in a response to `Settle` or `Withdraw`. No shard can have forgotten an attempt that has `begun` only recently.
+pub(super) fn vote_of(response: &Response, begun: Instant) -> Option<Answer> {
+    let is_recent = begun.elapsed() < FORGET_COMMIT_AFTER;
+    response.vote().map(|vote| if vote == Answer::Forgotten && is_recent { Answer::No } else { vote })
+}
+
+/// The call goes on whether or not anybody awaits it.
+fn ask(
+    routes: Routes,
+    call: (ShardId, Call),
+    search_until: Instant,
+    judge: impl FnOnce(Response) -> Result<(), &'static str> + Send + 'static,
+) -> Stall {
+    let patience = outwaiting_scripts(search_until);
+    let asking = runtime::spawn(async move { judge(routes.call_all(vec![call], patience, None).await.remove(0).1) });
+    asking.map(|judged| judged.unwrap_or(Err(UNDECIDED))).boxed().shared()
+}
