@@ -17,6 +17,8 @@ use crate::{clock, runtime};
 const LAG_MAX: Duration = Duration::from_millis(250);
 /// A pipeline that has stalled so often gets no more time.
 pub(super) const STALLS_MAX: u8 = 8;
+/// How long a leader is searched for, however late the pipeline is. It may only have been slow.
+const SEARCH_MIN: Duration = Duration::from_secs(2);
 /// How long a leader that can confirm an abort is searched for. It covers a stall of four seconds and an election.
 const SEARCH_MAX: Duration = Duration::from_secs(6);
 
@@ -31,7 +33,7 @@ pub(super) fn lag_max(stalls: u8) -> Duration {
 /// Waits until a shard has a leader that is free to work.
 pub(super) fn probe(routes: Routes, shard: ShardId, deadline: Instant) -> Stall {
     let call = Call::Holds { watches: Vec::new(), time: UnixMs::default() };
-    ask(routes, (shard, call), deadline, |response| match response {
+    ask(routes, (shard, call), deadline.max(clock::instant() + SEARCH_MIN), |response| match response {
         Response::NotLeader(_) | Response::Unknown => Err(NO_LEADER),
         _ => Ok(()),
     })

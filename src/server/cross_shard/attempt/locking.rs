@@ -83,11 +83,16 @@ impl Attempt {
             calls.push((shard, Call::Steps(Steps { steps, wait_ms, ..Steps::default() })));
         }
         let mut patience = brief(self.deadline);
-        if let Some(lag_max) = self.lag_max {
-            patience.answer_by =
-                patience.answer_by.min(clock::instant() + Duration::from_millis(wait_ms) + 2 * lag_max);
-        }
-        let responses = self.routes.call_all(calls, patience, None).await;
+        let responses = match self.lag_max {
+            Some(lag_max) if wait_ms == 0 && calls.len() > 1 => {
+                self.routes.call_all_within(lag_max, calls, patience, None).await
+            }
+            Some(lag_max) => {
+                patience.answer_by = clock::instant() + Duration::from_millis(wait_ms) + 2 * lag_max;
+                self.routes.call_all(calls, patience, None).await
+            }
+            None => self.routes.call_all(calls, patience, None).await,
+        };
         let (mut busy, mut failure) = (None, None);
         for (shard, response) in responses {
             if response == Response::Occupied {
