@@ -17,8 +17,7 @@
 //! | 2 | conditions on the value of a string: `SET key value IFEQ value`, `DELIFEQ`; bounds on what RESTORE and `SORT … STORE` make; stored distances that no machine computes otherwise; the limit of a sweep is for engines on disk; a set that is stored in the place of another keeps its order |
 //! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
 //! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
-//! | 5, 6 | see below |
-//! | 7 | vote requests name the leader that transfers its leadership |
+//! | 5 to 7 | see below |
 //!
 //! Level 5 brought:
 //!
@@ -55,6 +54,13 @@
 //! - `hash-tag-prefixes` in handshakes and images. Reports suggest prefixes, count error replies, and name the bugs of `DEBUG PLANT`.
 //! - A write removes a hash without live fields. Short SCAN cursors. LTRIM and HGETEX without effect count for WATCH as in Redis.
 //! - Invocations and feeds name a script's tracker. A script's TIME has microseconds.
+//!
+//! Level 7 brought:
+//!
+//! - Vote requests name the leader that transfers its leadership.
+//! - Writes have IDs in requests, entries and prepared work. The service `RESOLVE`. Signs of life carry applied indexes.
+//! - Plain pipelines can withdraw their votes, or be committed by one shard alone. KEYS validates its read instead of locking.
+//! - Nodes tell each other of gaps in published messages.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 

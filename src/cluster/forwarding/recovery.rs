@@ -60,6 +60,9 @@ pub async fn recover(
             })
         }
     };
+    if let Fate::Executed { has_published: false, .. } = fate {
+        node.report_event_gap();
+    }
     if fate == Fate::Unknown { &counters.outcomes.unknown } else { &counters.outcomes.recovered }.fetch_add(1, Relaxed);
     fate
 }

@@ -407,6 +407,7 @@ async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Re
     let closed_early = if server.log.is_stalled().is_some() { Some(close_log(server).await) } else { None };
     let metadata = async {
         if let Some(node) = server.cluster.as_ref() {
+            node.drain_messages().await;
             node.shutdown().await;
         } else if let Some(metadata) = alone {
             metadata.shutdown().await;
