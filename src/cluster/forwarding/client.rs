@@ -154,7 +154,7 @@ pub async fn execute_at(
     }
 }
 
-/// A batch on its way to one shard.
+/// The attempts to have one shard execute a batch.
 struct Delivery<'a> {
     node: &'a ClusterNode,
     target: &'a Target,

@@ -31,7 +31,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     let handler = node.frame_handler(|node, incoming| async move {
         let attempt = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
         let resolution = match node.shard(ShardId(incoming.group)) {
-            Some(shard) => shard.resolve(attempt).await,
+            Some(shard) => Attempt::resolve(attempt, &shard).await,
             None => Resolution::NotLeader(None),
         };
         codec::encode(&resolution).map(Into::into).map_err(|error| error.to_string())
@@ -78,7 +78,7 @@ pub async fn kept_replies(node: &ClusterNode, target: &Target, attempt: Attempt,
 async fn resolve(node: &ClusterNode, target: &Target, attempt: Attempt, mut until: Instant) -> Option<Fate> {
     let ask = |replica| async move {
         let resolution = match replica {
-            Replica::Here(shard) => shard.resolve(attempt).await,
+            Replica::Here(shard) => attempt.resolve(&shard).await,
             Replica::At(leader) => {
                 let payload = codec::encode(&attempt).expect("numbers can be encoded");
                 let answer = call(&node.bus, target, (leader, services::RESOLVE), payload, true).await;

@@ -171,7 +171,7 @@ async fn wait_here(
     if let Some(refusal) = server::refusal(&shard, &batch).filter(|_| place == 0) {
         return Ok(refused(refusal));
     }
-    let _admitted = match batch.attempt.map(|attempt| shard.admit(attempt, Some(Arc::clone(&call_off)))).transpose() {
+    let _admitted = match batch.attempt.map(|attempt| attempt.admit(&shard, Some(Arc::clone(&call_off)))).transpose() {
         Ok(admitted) => admitted,
         Err(position) if shard.is_leader() => return Ok(wire::outdated(position).into()),
         Err(_) => return Ok(not_leader(shard.leader(), &[])),

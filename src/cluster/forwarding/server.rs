@@ -35,7 +35,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
                 shard.scripts.keep_sources(&batch);
             }
             let writes = !batch.is_read_only();
-            let admitted = match batch.attempt.map(|attempt| shard.admit(attempt, None)).transpose() {
+            let admitted = match batch.attempt.map(|attempt| attempt.admit(&shard, None)).transpose() {
                 Ok(admitted) => admitted,
                 Err(position) if shard.is_leader() => return Ok(wire::answer_outdated(position)),
                 Err(_) => return Ok(answer(Executed::NotLeader(shard.leader()))),

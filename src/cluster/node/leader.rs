@@ -143,7 +143,7 @@ impl<'a> LeaderSearch<'a> {
     /// Begins an attempt of a write at a replica.
     pub fn attempt(&self, lane: &mut Lane, replica: &Replica) -> Attempt {
         let leader = match replica {
-            Replica::Here(shard) => return lane.attempt(shard.position(), false),
+            Replica::Here(shard) => return lane.attempt(Position::of(shard), false),
             Replica::At(leader) => *leader,
         };
         let mut known = self.target.heard().lanes.position();

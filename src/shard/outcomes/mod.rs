@@ -1,126 +1,265 @@
 //! Tells a node that has lost the reply to a write what became of it.
 //!
-//! Each attempt has an ID, which goes into the log. Every replica keeps the replies of recent attempts in its `table`.
+//! Each attempt has an ID, which goes into the log. Every replica keeps the last outcome of each lane. A node reuses a lane only when it
+//! needs its outcome no more, so the table grows with the number of concurrent requests, not with their rate.
 //!
 //! # Invariants
 //! - An attempt is logged only in the term that it names, and never after the leader of that term has been asked about it.
 //! - So [`Fate::NotExecuted`] is final. No clock takes part in that.
 //! - The table never decides what an entry does, so it is in no snapshot.
 
-mod table;
+mod attempt;
+mod fencing;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
-use super::log_entry::RequestId;
-use super::{CallOff, Shard};
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
 use crate::clock;
-use crate::codec::{Decode, Encode};
-use crate::limits::FORWARD_RETRY;
-use crate::stats::planted::Bug;
-use crate::types::{LogIndex, NodeId};
-pub(super) use table::Outcomes;
+use crate::limits::{KEPT_REPLIES_MAX_BYTES, OUTCOME_RETENTION, OUTCOME_TABLES_MAX_BYTES};
+use crate::resp::ReplyBuffer;
+use crate::shard::CallOff;
+use crate::shard::log_entry::RequestId;
+use crate::stats::Counters;
+use crate::types::LogIndex;
+pub use attempt::{Attempt, Fate, Position, Resolution};
+pub use fencing::Admitted;
 
-/// How long a question waits for an attempt that is still being executed.
-const RUNNING_WAIT: Duration = Duration::from_millis(200);
+/// Replies up to this size are kept even when the tables are full.
+const SHORT_REPLIES_BYTES: usize = 256;
+/// An idle lane is dropped after so many sweeps, which divide [`OUTCOME_RETENTION`].
+const SWEEPS: u8 = 6;
 
-/// A point in a shard's history.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Position {
-    /// The leader's term.
-    pub term: u64,
-    /// A committed entry.
-    pub index: LogIndex,
+#[derive(Default)]
+struct Lane {
+    /// The last attempt that was executed.
+    executed: u64,
+    /// The replies to it, and where each ends; `None` if they were too long.
+    replies: Option<(Vec<u8>, Vec<u32>)>,
+    has_published: bool,
+    /// Attempts up to this one may not begin.
+    fenced: u64,
+    /// The forwarded attempt that this replica is executing.
+    running: Option<(u64, Option<Arc<CallOff>>)>,
+    /// The entry of the last outcome or fence.
+    index: LogIndex,
+    idle_sweeps: u8,
 }
 
-/// One attempt to have a write executed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Attempt {
-    /// Its ID.
-    pub id: RequestId,
-    /// It can be logged only in this term, and behind this entry.
-    pub sent_at: Position,
-    /// Its client is on another node than the leader.
-    pub is_forwarded: bool,
+impl Lane {
+    fn reply_bytes(&self) -> usize {
+        self.replies.as_ref().map_or(0, |(bytes, ends)| bytes.capacity() + ends.capacity() * size_of::<u32>())
+    }
 }
 
-/// What became of an attempt that can no longer be logged.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Fate {
-    /// It was executed.
-    Executed {
-        /// The replies up to the last request that writes. There are fewer if some were handed back.
-        replies: Vec<Vec<u8>>,
-        /// The answering replica is the one that published its messages.
+struct Table {
+    lanes: HashMap<u64, Lane>,
+    /// Nothing is missing about later entries than this.
+    complete_after: LogIndex,
+    swept_at: Instant,
+}
+
+/// The outcome table of a replica.
+pub(super) struct Outcomes {
+    table: Mutex<Table>,
+    counters: Arc<Counters>,
+}
+
+impl Outcomes {
+    pub(super) fn new(counters: Arc<Counters>) -> Self {
+        let table = Table { lanes: HashMap::new(), complete_after: LogIndex(0), swept_at: clock::instant() };
+        Self { table: Mutex::new(table), counters }
+    }
+
+    fn lane<'t>(&self, table: &'t mut Table, id: RequestId) -> &'t mut Lane {
+        let lane = table.lanes.entry(id.lane).or_insert_with(|| {
+            self.counters.outcomes.table_bytes.fetch_add(size_of::<Lane>(), Relaxed);
+            Lane::default()
+        });
+        lane.idle_sweeps = 0;
+        lane
+    }
+
+    fn uncount(&self, lane: &Lane) {
+        self.counters.outcomes.table_bytes.fetch_sub(size_of::<Lane>() + lane.reply_bytes(), Relaxed);
+    }
+
+    /// Notes that an entry has executed an attempt, with the replies up to the last of their ends, if they are known.
+    pub(super) fn record(
+        &self,
+        (id, index): (RequestId, LogIndex),
+        replies: Option<(&ReplyBuffer, &[usize])>,
         has_published: bool,
-    },
-    /// It was not executed, and never will be.
-    NotExecuted,
-    /// The table does not reach back far enough, or the replies were too long.
-    Unknown,
+    ) {
+        let (mut table, total) = (self.table.lock(), &self.counters.outcomes.table_bytes);
+        let lane = self.lane(&mut table, id);
+        if id.sequence < lane.executed {
+            return;
+        }
+        (lane.executed, lane.index, lane.has_published) = (id.sequence, index, has_published);
+        let before = lane.reply_bytes();
+        lane.replies = replies.filter(|(buffer, _)| !buffer.is_cut()).and_then(|(buffer, ends)| {
+            let length = ends.last().copied().unwrap_or(0);
+            let needed = length + ends.len() * size_of::<u32>();
+            let fits = || {
+                length <= KEPT_REPLIES_MAX_BYTES && total.load(Relaxed) - before + needed <= OUTCOME_TABLES_MAX_BYTES
+            };
+            if needed > SHORT_REPLIES_BYTES && !fits() {
+                return None;
+            }
+            let reused = lane.replies.take().filter(|_| before <= needed.max(SHORT_REPLIES_BYTES));
+            let (mut bytes, mut kept_ends) = reused.unwrap_or_default();
+            bytes.clear();
+            bytes.reserve_exact(length);
+            buffer.chunks().for_each(|chunk| bytes.extend_from_slice(&chunk[..chunk.len().min(length - bytes.len())]));
+            kept_ends.clear();
+            kept_ends.reserve_exact(ends.len());
+            kept_ends.extend(ends.iter().map(|&end| end as u32));
+            Some((bytes, kept_ends))
+        });
+        if lane.reply_bytes() != before {
+            total.fetch_add(lane.reply_bytes().wrapping_sub(before), Relaxed);
+        }
+    }
+
+    /// Notes that outcomes up to an entry may be missing.
+    pub(super) fn note_gap(&self, index: LogIndex) {
+        let mut table = self.table.lock();
+        table.complete_after = table.complete_after.max(index);
+    }
+
+    /// Returns false if the attempt is fenced, or so old that its fence may have been dropped.
+    fn begin(&self, id: RequestId, sent_after: LogIndex, call_off: Option<Arc<CallOff>>) -> bool {
+        let mut table = self.table.lock();
+        let is_recent = sent_after >= table.complete_after;
+        let lane = self.lane(&mut table, id);
+        let may_begin = is_recent && id.sequence > lane.fenced;
+        if may_begin {
+            (lane.fenced, lane.running) = (id.sequence, Some((id.sequence, call_off)));
+        }
+        may_begin
+    }
+
+    fn end(&self, id: RequestId) {
+        self.lane(&mut self.table.lock(), id).running.take_if(|(sequence, _)| *sequence == id.sequence);
+    }
+
+    /// Keeps an attempt from beginning, and ends its wait. Returns false while it is still running.
+    fn fence(&self, id: RequestId, applied: LogIndex) -> bool {
+        let mut table = self.table.lock();
+        let lane = self.lane(&mut table, id);
+        (lane.fenced, lane.index) = (lane.fenced.max(id.sequence), lane.index.max(applied));
+        let running = lane.running.as_ref().filter(|(sequence, _)| *sequence == id.sequence);
+        if let Some((_, Some(call_off))) = running {
+            call_off.call_off();
+        }
+        running.is_none()
+    }
+
+    fn fate(&self, id: RequestId, sent_after: LogIndex) -> Fate {
+        let table = self.table.lock();
+        match table.lanes.get(&id.lane).filter(|lane| lane.executed >= id.sequence) {
+            None if sent_after >= table.complete_after => Fate::NotExecuted,
+            // A blocked client that found nothing may have been served in a later entry.
+            Some(lane @ Lane { replies: Some((bytes, ends)), .. })
+                if lane.executed == id.sequence && lane.index >= table.complete_after =>
+            {
+                let starts = [&0].into_iter().chain(ends);
+                let replies = starts.zip(ends).map(|(&start, &end)| bytes[start as usize..end as usize].to_vec());
+                Fate::Executed { replies: replies.collect(), has_published: lane.has_published }
+            }
+            _ => Fate::Unknown,
+        }
+    }
+
+    /// Drops the lanes that have been idle for [`OUTCOME_RETENTION`].
+    pub(super) fn sweep(&self, now: Instant) {
+        let Table { lanes, complete_after, swept_at } = &mut *self.table.lock();
+        if now < *swept_at + OUTCOME_RETENTION / u32::from(SWEEPS) {
+            return;
+        }
+        *swept_at = now;
+        lanes.values_mut().for_each(|lane| lane.idle_sweeps += u8::from(lane.running.is_none()));
+        for (_, lane) in lanes.extract_if(|_, lane| lane.idle_sweeps > SWEEPS) {
+            *complete_after = lane.index.max(*complete_after);
+            self.uncount(&lane);
+        }
+        lanes.shrink_to(2 * lanes.len());
+    }
 }
 
-/// The answer to a question about an attempt.
-#[derive(Debug, Encode, Decode)]
-pub enum Resolution {
-    /// The attempt is over.
-    Fenced(Fate),
-    /// The leader is still executing it.
-    Running,
-    /// This replica does not lead. Who does, if known.
-    NotLeader(Option<NodeId>),
-}
-
-/// While it lives, a forwarded attempt may still be logged.
-pub struct Admitted(Arc<Shard>, RequestId);
-
-impl Drop for Admitted {
+impl Drop for Outcomes {
     fn drop(&mut self) {
-        self.0.outcomes.end(self.1);
+        self.table.lock().lanes.values().for_each(|lane| self.uncount(lane));
     }
 }
 
-impl Shard {
-    /// This replica's term and last applied entry.
-    pub fn position(&self) -> Position {
-        Position { term: self.leadership().borrow().term, index: self.applied_index() }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(lane: u64, sequence: u64) -> RequestId {
+        RequestId { lane, sequence }
     }
 
-    /// Lets a forwarded attempt begin. A question about it ends its wait with `call_off`.
-    ///
-    /// # Errors
-    /// The position for another attempt, if this one is outdated or fenced.
-    pub fn admit(self: &Arc<Self>, attempt: Attempt, call_off: Option<Arc<CallOff>>) -> Result<Admitted, Position> {
-        let now = self.position();
-        let begin = || self.outcomes.begin(attempt.id, attempt.sent_at.index, call_off);
-        if attempt.sent_at.term == now.term && (self.counters.planted.has(Bug::NoFence) || begin()) {
-            Ok(Admitted(Arc::clone(self), attempt.id))
-        } else {
-            Err(now)
-        }
+    fn record(outcomes: &Outcomes, id: RequestId, index: u64, reply: &[u8]) {
+        let mut buffer = ReplyBuffer::default();
+        buffer.push([reply, b"+a read behind the last write\r\n"].concat());
+        outcomes.record((id, LogIndex(index)), Some((&buffer, &[reply.len()])), false);
     }
 
-    /// On the leader, makes sure that an attempt cannot be logged any more, and says whether it was.
-    pub async fn resolve(&self, Attempt { id, sent_at, .. }: Attempt) -> Resolution {
-        let not_leader = || Resolution::NotLeader(self.leader().filter(|_| !self.is_leader()));
-        if !self.is_leader() || !self.read_barrier().await {
-            return not_leader();
-        }
-        // An applied entry of a later term is behind all that the attempt's term will ever commit.
-        if self.group().applied_term() <= sent_at.term {
-            let until = clock::instant() + RUNNING_WAIT;
-            while !self.outcomes.fence(id, self.applied_index()) {
-                if clock::instant() >= until {
-                    return Resolution::Running;
-                }
-                tokio::time::sleep(FORWARD_RETRY).await;
-            }
-            // Its entry may be in flight although nobody waits for it.
-            if !self.queue.submit_and_wait_bounded().await {
-                return not_leader();
-            }
-            self.outcomes.fence(id, self.applied_index());
-        }
-        Resolution::Fenced(self.outcomes.fate(id, sent_at.index))
+    fn executed(reply: &[u8]) -> Fate {
+        Fate::Executed { replies: vec![reply.to_vec()], has_published: false }
+    }
+
+    fn let_retention_pass(outcomes: &Outcomes) {
+        (1..=u32::from(SWEEPS) + 1).for_each(|n| outcomes.sweep(clock::instant() + OUTCOME_RETENTION * n));
+    }
+
+    #[test]
+    fn absence_proves_nothing_about_entries_that_the_table_lacks() {
+        let outcomes = Outcomes::new(Arc::default());
+        outcomes.note_gap(LogIndex(5));
+        assert_eq!(outcomes.fate(id(1, 1), LogIndex(4)), Fate::Unknown);
+        assert_eq!(outcomes.fate(id(1, 1), LogIndex(5)), Fate::NotExecuted);
+        record(&outcomes, id(1, 2), 7, b":2\r\n");
+        record(&outcomes, id(1, 1), 8, b":1\r\n");
+        assert_eq!(outcomes.fate(id(1, 1), LogIndex(5)), Fate::Unknown);
+        assert_eq!(outcomes.fate(id(1, 2), LogIndex(5)), executed(b":2\r\n"));
+        assert_eq!(outcomes.fate(id(1, 3), LogIndex(5)), Fate::NotExecuted);
+        let_retention_pass(&outcomes);
+        assert_eq!(outcomes.fate(id(1, 2), LogIndex(5)), Fate::Unknown);
+    }
+
+    #[test]
+    fn a_fence_ends_a_wait_and_outlasts_its_lane() {
+        let (outcomes, call_off) = (Outcomes::new(Arc::default()), Arc::<CallOff>::default());
+        assert!(outcomes.begin(id(1, 1), LogIndex(3), Some(Arc::clone(&call_off))));
+        assert!(!outcomes.fence(id(1, 1), LogIndex(3)) && call_off.is_off());
+        outcomes.end(id(1, 1));
+        assert!(outcomes.fence(id(1, 1), LogIndex(3)) && outcomes.fence(id(1, 2), LogIndex(4)));
+        assert!(!outcomes.begin(id(1, 2), LogIndex(3), None));
+        let_retention_pass(&outcomes);
+        assert!(!outcomes.begin(id(1, 2), LogIndex(3), None));
+        assert!(outcomes.begin(id(1, 3), LogIndex(4), None));
+    }
+
+    #[test]
+    fn memory_is_bounded_and_short_replies_are_always_kept() {
+        const CLIENTS: usize = 10_000;
+        let outcomes = Outcomes::new(Arc::default());
+        let bytes = || outcomes.counters.outcomes.table_bytes.load(Relaxed);
+        record(&outcomes, id(0, 1), 1, &vec![0; KEPT_REPLIES_MAX_BYTES + 1]);
+        assert_eq!(outcomes.fate(id(0, 1), LogIndex(0)), Fate::Unknown);
+        (1..=CLIENTS as u64).for_each(|lane| record(&outcomes, id(lane, 1), 2, &[0; 10_000]));
+        assert!(bytes().abs_diff(OUTCOME_TABLES_MAX_BYTES) < CLIENTS * size_of::<Lane>());
+        assert_eq!(outcomes.fate(id(CLIENTS as u64, 1), LogIndex(0)), Fate::Unknown);
+        record(&outcomes, id(0, 2), 3, b"+OK\r\n");
+        assert_eq!(outcomes.fate(id(0, 2), LogIndex(0)), executed(b"+OK\r\n"));
+        let_retention_pass(&outcomes);
+        assert_eq!(bytes(), 0);
     }
 }

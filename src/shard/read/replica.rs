@@ -63,7 +63,7 @@ pub enum Executed {
     Refused(&'static str),
     /// Nothing was executed and nothing will be: the shard does not own all slots of the batch, or [turns it away](Shard::turns_away).
     Moved(Moved),
-    /// It may or may not be in the log, behind this entry. Only for a batch with an ID, by which it can be [resolved](Shard::resolve).
+    /// It may or may not be in the log, behind this entry. Only for a batch with an ID, by which it can be resolved.
     Lost(LogIndex),
 }
 

@@ -111,6 +111,15 @@ fn is_there(error: &MembershipError) -> bool {
     !matches!(error, MembershipError::Unwilling { is_there: false, .. })
 }
 
+/// A leader's log has every committed entry, so rows beyond its end are of lost ones. Their terms need not show that: a log that
+/// was rolled back has lost its votes too.
+pub(in crate::shard) fn check_rows_as_leader(shard: &Shard) {
+    let ahead_until = shard.replica().ahead_until();
+    if ahead_until > shard.log.view(shard.id).last_index().unwrap_or_default().max(shard.applied_index()).0 {
+        shard.note_rows_of_lost_entries(ahead_until);
+    }
+}
+
 impl Shard {
     /// Whether this replica's state is of another history than the shard's, and another node leads: a copy of the leader's
     /// state is what helps.
@@ -141,15 +150,6 @@ impl Shard {
     pub(in crate::shard) fn note_rows_of_lost_entries(&self, ahead_until: u64) {
         self.recovery.note_departure(LogIndex(ahead_until), "an engine's files hold writes that the log has lost");
         self.set_rows_are_foreign(true);
-    }
-
-    /// A leader's log has every committed entry, so rows beyond its end are of lost ones. Their terms need not show that: a log that
-    /// was rolled back has lost its votes too.
-    pub(in crate::shard) fn check_rows_as_leader(&self) {
-        let ahead_until = self.replica().ahead_until();
-        if ahead_until > self.log.view(self.id).last_index().unwrap_or_default().max(self.applied_index()).0 {
-            self.note_rows_of_lost_entries(ahead_until);
-        }
     }
 
     /// An entry says whose rows are the shard's.

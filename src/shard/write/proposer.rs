@@ -12,6 +12,7 @@ use crate::shard::Shard;
 use crate::shard::log_entry::{LABELS, fence_of, insert_settings, set_fence};
 use crate::shard::outcomes::Position;
 use crate::shard::queue::Proposal;
+use crate::shard::recovery::history::check_rows_as_leader;
 use crate::shard::time::TICK;
 use crate::types::{LogIndex, UnixMs};
 
@@ -81,7 +82,7 @@ impl Proposer {
                 // Should this replica begin to lead just now, the entry does not count.
                 let term = if role == Role::Leader { term } else { 0 };
                 if shard.is_replicated() && term > std::mem::replace(&mut checked_term, term) {
-                    shard.check_rows_as_leader();
+                    check_rows_as_leader(&shard);
                 }
                 let full_keyspaces = shard.counters.budget.full_keyspaces();
                 shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
