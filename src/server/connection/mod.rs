@@ -16,6 +16,7 @@ pub mod peer;
 pub mod pushes;
 pub mod read_ahead;
 pub mod redis_replica;
+mod send_queue;
 pub mod serve;
 pub mod session;
 pub mod socket;

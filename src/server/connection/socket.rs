@@ -6,11 +6,13 @@ use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::buffers::recycle;
 use super::clients::Client;
+use super::send_queue::is_delivering;
 use super::stream::Stream;
 use crate::clock;
 use crate::limits::{FAREWELL_TIMEOUT, LINGER_MAX, OUTPUT_CHUNKS_PER_WRITE, UNAUTHENTICATED_OUTPUT_MAX_BYTES};
@@ -193,7 +195,7 @@ impl Socket {
 
     /// Sends the last replies, as long as the client takes some. `expects_input` says that the client has sent more than
     /// what was answered.
-    pub(super) async fn finish(&mut self, expects_input: bool) {
+    pub(super) async fn finish(&mut self, mut expects_input: bool) {
         let mut unsent = usize::MAX;
         let mut deadline = Instant::now();
         while self.flush().is_ok() && self.output.unsent() > 0 && !self.client.is_killed() {
@@ -215,6 +217,9 @@ impl Socket {
                 return;
             }
         }
+        if self.server.drain.has_begun() && self.output.unsent() == 0 {
+            expects_input |= Box::pin(self.outwait_delivery()).await;
+        }
         if self.output.unsent() == 0 && !self.client.is_killed() && (expects_input || self.has_input()) {
             self.stream.close(Shutdown::Write);
             let lingering = std::future::poll_fn(|cx| {
@@ -223,6 +228,24 @@ impl Socket {
                 if is_over { Poll::Ready(()) } else { self.poll_drop_input(cx) }
             });
             let _ = timeout(LINGER_MAX, lingering).await;
+        }
+    }
+
+    /// Waits until the replies have left the kernel. A client that does not expect the end may send more, and a closed socket
+    /// answers that with a reset, which drops them. Returns whether the client did send more.
+    async fn outwait_delivery(&mut self) -> bool {
+        const POLL: Duration = Duration::from_millis(20);
+        self.stream.close(Shutdown::Write);
+        let mut has_sent = false;
+        loop {
+            tokio::time::sleep(POLL).await;
+            if self.has_input() {
+                has_sent = true;
+                let _ = timeout(POLL, std::future::poll_fn(|cx| self.poll_drop_input(cx))).await;
+            }
+            if self.stream.is_unix() || !is_delivering(self.stream.tcp()) {
+                return has_sent;
+            }
         }
     }
 

@@ -1,0 +1,17 @@
+//! What the kernel still has to deliver of a TCP connection.
+
+#![expect(unsafe_code, reason = "neither rustix nor socket2 has SIOCOUTQ")]
+
+use std::os::fd::AsRawFd;
+
+use tokio::net::TcpStream;
+
+/// Whether the peer is still there, and has not acknowledged all data of a socket whose sending side is shut down.
+pub(super) fn is_delivering(socket: &TcpStream) -> bool {
+    /// The FIN counts as a byte.
+    const FIN_BYTES: libc::c_int = 1;
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the descriptor is open, and the request (the same as SIOCOUTQ) writes one `int` to the pointer.
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    result == 0 && bytes > FIN_BYTES && socket.peer_addr().is_ok()
+}
