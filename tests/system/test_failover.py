@@ -2,7 +2,7 @@
 
 import contextlib
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 from clusters import identity, keys_by_leader, leaders, start_behind_proxies
@@ -106,6 +106,22 @@ def test_replies_past_the_bound_are_unknown_and_not_kept(three):
     assert str(client.read()).startswith("ERR outcome unknown")
     assert number(node, "stats", "unknown_outcomes") == 1
     assert all(0 < number(each, "stats", "outcome_table_bytes") < 100_000 for each in network.nodes)
+
+
+def test_a_slow_read_is_retried_only_once(three):
+    network, leader, node, _ = three
+    node.call("HSET", "hash", "a" * 600_000, 1)
+    lose_replies(network, leader, node)
+    network.resume()
+    assert node.call("HSCAN", "hash", 0, "MATCH", "b*") == [b"0", []]
+    network.heal()
+    # This one takes minutes, so it might be what brings the leaders down.
+    client = send(node, ("HSCAN", "hash", 0, "MATCH", "*" + "a" * 300_000 + "b"))
+    with ThreadPoolExecutor(1) as pool:
+        reply = pool.submit(client.read)
+        while not wait([reply], 2).done:
+            network.reset({(network.nodes.index(node), network.nodes.index(leader))})
+    assert "it is not sent to another" in str(reply.result())
 
 
 def test_a_delayed_write_is_fenced(three):
@@ -215,3 +231,17 @@ def test_a_planned_stop_sends_no_error_and_loses_no_reply(server, cluster, role)
     node.start()
     assert int(wait_until("it serves", lambda: node.call("GET", "count"))) == sum(len(it.result()) for it in counting)
     assert jobs - node.call("LLEN", "jobs") == sum(len(task.result()) for task in popping)
+
+
+def test_a_planned_stop_delivers_replies_to_a_client_that_goes_on_sending(server):
+    node, value = server(), b"x" * 1_000_000
+    node.call("SET", "job", value)
+    idle, client = send(node), send(node, ("GETDEL", "job"))
+    wait_until("it is executed", lambda: not node.call("EXISTS", "job"))
+    node.process.terminate()
+    with pytest.raises(Disconnected):
+        idle.read()
+    time.sleep(0.2)
+    client.send(Client.encode(("PING",)))
+    time.sleep(0.1)
+    assert client.read() == value
