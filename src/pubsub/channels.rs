@@ -9,6 +9,7 @@
 //! all counts follow 4 u8
 //! gap               5 u8 | `Missed` u8 | age in ms varint
 //! gap to pass on    6 u8 | node u64 | the same
+//! unsent messages   7 u8 | length varint, `Channels`
 //! ```
 
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::gaps::Gap;
+use super::gaps::{Channels, Gap};
 use super::inbox::{Inbox, Subscription};
 use super::peer_queue::PeerQueue;
 use super::remote_counts::RemoteCounts;
@@ -42,6 +43,7 @@ const COUNT: u8 = 3;
 const RESET: u8 = 4;
 const GAP: u8 = 5;
 const GAP_OF_NODE: u8 = 6;
+const UNSENT: u8 = 7;
 
 /// The subscriptions of all clients of the process.
 #[derive(Default)]
@@ -180,6 +182,7 @@ impl PubSub {
                 }
                 RESET => state.remote.hear(sender).reset(),
                 GAP => state.close_subscribers(Gap::decode(&mut reader)?, "messages from another node were lost"),
+                UNSENT => state.close_subscribers_of(&Channels(reader.sized()?.to_vec())),
                 GAP_OF_NODE => {
                     let (node, gap) = (NodeId(reader.u64()?), Gap::decode(&mut reader)?);
                     state.peers.get(&node).inspect(|peer| peer.queue.note_gap(gap));
@@ -198,6 +201,17 @@ impl PubSub {
     /// The record that makes another node do so.
     pub fn gap_record(gap: Gap) -> Vec<u8> {
         gap.encode(vec![GAP])
+    }
+
+    /// On all nodes, closes the subscribers of channels whose messages may never have been sent.
+    pub fn report_unsent(&self, channels: &Channels) {
+        let mut state = self.state.lock();
+        PeerQueue::publish_to_all(state.peers.values().map(|peer| &peer.queue), || {
+            let mut record = vec![UNSENT];
+            push_sized(&mut record, &channels.0);
+            record
+        });
+        state.close_subscribers_of(channels);
     }
 
     /// Asks the other nodes to tell a node of what this one has not delivered to it. They may still reach it.
@@ -330,6 +344,21 @@ impl State {
         }
         if clients > 0 {
             tracing::warn!(clients, "closing subscribers that may have missed messages: {why}");
+        }
+    }
+
+    fn close_subscribers_of(&mut self, channels: &Channels) {
+        let close = |inbox: &Inbox, _| {
+            inbox.note_gap();
+            false
+        };
+        let clients: usize =
+            channels.iter().map(|(is_sharded, name)| self.deliver_to(is_sharded, name, &[], close)).sum();
+        if clients > 0 {
+            tracing::warn!(
+                clients,
+                "closing subscribers that may have missed messages: a leader failed while publishing"
+            );
         }
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::inbox::{Inbox, Subscription};
-use crate::codec::{DecodeError, Reader, push_varint};
+use crate::codec::{Decode, DecodeError, Encode, Reader, push_sized, push_varint};
 use crate::types::glob::literal_prefix;
 
 /// The channels of all keyspace notifications begin with one of these.
@@ -67,6 +67,23 @@ impl Gap {
         let missed = [Missed::LocalEvents, Missed::Events, Missed::Messages].get(usize::from(reader.u8()?)).copied();
         let until = Instant::now().checked_sub(Duration::from_millis(reader.varint()?));
         missed.zip(until).map(|(missed, until)| Self { missed, until }).ok_or_else(|| reader.error("an invalid gap"))
+    }
+}
+
+/// The channels of some messages: for each `is_sharded u8 | length varint, name`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Channels(pub Vec<u8>);
+
+impl Channels {
+    /// Adds a channel.
+    pub fn push(&mut self, is_sharded: bool, name: &[u8]) {
+        self.0.push(is_sharded.into());
+        push_sized(&mut self.0, name);
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (bool, &[u8])> {
+        let mut reader = Reader::new(&self.0, "channels");
+        std::iter::from_fn(move || Some((reader.flag().ok()?, reader.sized().ok()?)))
     }
 }
 

@@ -21,7 +21,7 @@ mod tracker;
 mod tracking;
 
 pub use channels::{Peer, PubSub, Selection, SubscriberCounts};
-pub use gaps::{Gap, Missed};
+pub use gaps::{Channels, Gap, Missed};
 pub use inbox::{Inbox, Overflow, Subscription};
 pub use peer_queue::PeerQueue;
 pub use remote_counts::RemoteCounts;

@@ -94,6 +94,27 @@ def test_lost_replies_are_recovered(three, fault):
     assert number(node, "stats", "unknown_outcomes") == 0
 
 
+def test_only_those_are_disconnected_whom_a_lost_leader_may_have_owed_a_message(three):
+    network, leader, node, other = three
+    script = "redis.call('PUBLISH', ARGV[1], 1) return redis.call('INCR', KEYS[1])"
+    node.call("EVAL", script, 1, "ready", "nobody")
+    owed = [send(node, ("SUBSCRIBE", "of:script")), send(other, ("PSUBSCRIBE", "*:block"))]
+    spared = send(node, ("SUBSCRIBE", "unrelated"))
+    assert [client.read()[2] for client in (*owed, spared)] == [1] * 3
+    lose_replies(network, leader, node)
+    caller = send(node, ("EVAL", script, 1, "a", "of:script"))
+    block = send(node, ("MULTI",), ("INCR", "b"), ("PUBLISH", "of:block", 1), ("EXEC",))
+    wait_until("the leader has executed both", lambda: leader.call("EXISTS", "a", "b") == 2)
+    leader.kill()
+    network.reset()
+    network.heal()
+    assert (caller.read(), read(block, 4)[-1][0]) == (1, 1)
+    for client in owed:
+        with pytest.raises(Disconnected):
+            read(client, 2)
+    assert spared.call("PING") == [b"pong", b""]
+
+
 def test_replies_past_the_bound_are_unknown_and_not_kept(three):
     network, leader, node, _ = three
     leader.call("SETRANGE", "large", KEPT_REPLIES_MAX_BYTES, "x")

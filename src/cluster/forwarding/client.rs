@@ -238,12 +238,7 @@ impl Delivery<'_> {
     async fn recover(&self, after: LogIndex) -> Option<Replies> {
         let Self { node, target, mailbox, options, .. } = *self;
         let kept = match recover(node, target, (self.batch.attempt, after), FORWARD_TIMEOUT).await {
-            Fate::Executed { replies, has_published } => {
-                if !has_published && self.batch.may_publish() {
-                    node.report_message_gap();
-                }
-                replies
-            }
+            Fate::Executed { replies, .. } => replies,
             Fate::NotExecuted => return None,
             Fate::Unknown => return Some(self.error(UNKNOWN)),
         };

@@ -60,8 +60,8 @@ pub async fn recover(
             })
         }
     };
-    if let Fate::Executed { has_published: false, .. } = fate {
-        node.report_event_gap();
+    if let Fate::Executed { unsent: Some(channels), .. } = &fate {
+        node.report_unsent(channels);
     }
     if fate == Fate::Unknown { &counters.outcomes.unknown } else { &counters.outcomes.recovered }.fetch_add(1, Relaxed);
     fate

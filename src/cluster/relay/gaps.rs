@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::clients::live_peers;
 use crate::cluster::node::ClusterNode;
 use crate::command::events::EventFilter;
-use crate::pubsub::{Gap, Missed};
+use crate::pubsub::{Channels, Gap, Missed};
 use crate::settings::Setting;
 
 const ROUND: Duration = Duration::from_millis(500);
@@ -14,21 +14,16 @@ const ROUND: Duration = Duration::from_millis(500);
 const CUT_OFF_ROUNDS: u32 = 20;
 
 impl ClusterNode {
-    /// Makes all nodes disconnect their subscribers, because a message may never have been sent.
-    pub fn report_message_gap(&self) {
-        self.report_gap(Gap::until_now(Missed::Messages));
-    }
-
-    /// The same for the subscribers of keyspace notifications, if those are on.
-    pub fn report_event_gap(&self) {
-        if self.has_notifications() {
-            self.report_gap(Gap::until_now(Missed::Events));
+    /// Makes all nodes disconnect the subscribers that a failed leader may have owed a message or a keyspace notification.
+    pub fn report_unsent(&self, channels: &Channels) {
+        let (pubsub, gap) = (&self.factory.pubsub, Gap::until_now(Missed::Events));
+        if !channels.0.is_empty() {
+            pubsub.report_unsent(channels);
         }
-    }
-
-    fn report_gap(&self, gap: Gap) {
-        self.factory.pubsub.close_subscribers(gap, "a leader failed while it was publishing");
-        self.factory.pubsub.peers().values().for_each(|peer| peer.queue.note_gap(gap));
+        if self.has_notifications() {
+            pubsub.close_subscribers(gap, "a leader failed while publishing");
+            pubsub.peers().values().for_each(|peer| peer.queue.note_gap(gap));
+        }
     }
 
     fn has_notifications(&self) -> bool {

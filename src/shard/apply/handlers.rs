@@ -87,6 +87,8 @@ impl Execution<'_, '_> {
             if let Handler::Server(_) = spec.handler {
                 if is_own {
                     self.publish(spec, args);
+                } else {
+                    self.labelled.note_message(spec, args);
                 }
                 // Each replica has other subscribers.
                 reply.integer(0);

@@ -8,6 +8,7 @@ use crate::codec::Reader;
 use crate::command::events::EventFilter;
 use crate::command::{CommandSpec, Flags, Handler, find};
 use crate::limits::{KEPT_REPLIES_MAX_BYTES, OUTCOME_RETENTION};
+use crate::pubsub::Channels;
 use crate::resp::{Protocol, Reply, ReplyBuffer};
 use crate::shard::log_entry::{Label, Record, Records, RequestId, Subject};
 use crate::shard::queue::submitted::Submitted;
@@ -22,6 +23,19 @@ pub(super) struct Labelled<'p> {
     pub(super) waiters: BTreeMap<usize, Label<'p>>,
     /// Where the replies of the current batch end.
     ends: Vec<usize>,
+    /// Those on which the leader publishes for it.
+    channels: Channels,
+}
+
+impl Labelled<'_> {
+    /// Notes a script's or a transaction's command, if it is PUBLISH or SPUBLISH.
+    pub(super) fn note_message(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
+        if let ("PUBLISH" | "SPUBLISH", [_, channel, _]) = (spec.name, args)
+            && self.channels.0.len() <= KEPT_REPLIES_MAX_BYTES
+        {
+            self.channels.push(spec.name == "SPUBLISH", channel);
+        }
+    }
 }
 
 /// A batch whose replies are being made.
@@ -60,7 +74,7 @@ impl<'p> Execution<'_, 'p> {
     /// On the leader, keeps the replies that another node may not receive.
     pub(super) fn record_forwarded(&self, batch: &Submitted, replies: &ReplyBuffer, ends: &[usize]) {
         if let Some(attempt) = batch.attempt.filter(|attempt| attempt.is_forwarded) {
-            self.shard.outcomes.record((attempt.id, self.index), Some((replies, ends)), true);
+            self.shard.outcomes.record((attempt.id, self.index), Some((replies, ends)), None);
         }
     }
 
@@ -73,7 +87,7 @@ impl<'p> Execution<'_, 'p> {
             buffer.open().extend_from_slice(reply.as_ref());
             ends.push(buffer.len());
         }
-        self.shard.outcomes.record((id, self.index), replies.map(|_| (&buffer, &ends[..])), false);
+        self.shard.outcomes.record((id, self.index), replies.map(|_| (&buffer, &ends[..])), Some(&Channels::default()));
     }
 
     /// Reads the labels of an entry whose clients do not wait here.
@@ -103,6 +117,7 @@ impl<'p> Execution<'_, 'p> {
     #[inline]
     pub(super) fn begin_recording(&mut self) -> Option<Recording<'p>> {
         self.labelled.ends.clear();
+        self.labelled.channels.0.clear();
         std::iter::from_fn(|| self.labelled.batches.pop_front_if(|batch| batch.before <= self.ordinal))
             .find(|batch| batch.before == self.ordinal)
     }
@@ -135,7 +150,7 @@ impl<'p> Execution<'_, 'p> {
         let is_over = is_undone || batch.shape.remaining() == 0;
         if is_over {
             let replies = batch.is_whole.then_some((&*replies, &self.labelled.ends[..]));
-            self.shard.outcomes.record((batch.id, self.index), replies, false);
+            self.shard.outcomes.record((batch.id, self.index), replies, Some(&self.labelled.channels));
         }
         Ok(is_over)
     }
@@ -176,6 +191,7 @@ impl<'p> Execution<'_, 'p> {
         reply: &mut Reply<'_>,
     ) -> StorageResult<()> {
         if spec.is_message() {
+            self.labelled.note_message(spec, args);
             reply.integer(0);
             return Ok(());
         }

@@ -14,7 +14,7 @@ use crate::command::streams::has_news;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, ReadContext, Waiting, find};
 use crate::level::Level;
 use crate::limits::KEPT_REPLIES_MAX_BYTES;
-use crate::pubsub::TrackerId;
+use crate::pubsub::{Channels, TrackerId};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::shard::events::key_events::{ChangedKeys, KeySubscriber};
 use crate::shard::log_entry::{Record, decode_waiters};
@@ -223,7 +223,11 @@ impl<'p> Execution<'_, 'p> {
         };
         let is_served = !matches!(outcome, CommandOutcome::Nothing);
         if let Some(label) = label.filter(|_| is_served) {
-            self.shard.outcomes.record((label.id, self.index), Some((&replies, &[replies.len()])), false);
+            self.shard.outcomes.record(
+                (label.id, self.index),
+                Some((&replies, &[replies.len()])),
+                Some(&Channels::default()),
+            );
         }
         if let Some(client) = client {
             self.send_effects();

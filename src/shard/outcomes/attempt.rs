@@ -1,6 +1,7 @@
 //! What nodes tell each other about an attempt. These types cross the bus, so new variants go at the end.
 
 use crate::codec::{Decode, Encode};
+use crate::pubsub::Channels;
 use crate::shard::log_entry::RequestId;
 use crate::types::{LogIndex, NodeId};
 
@@ -31,8 +32,8 @@ pub enum Fate {
     Executed {
         /// The replies up to the last request that writes. There are fewer if some were handed back.
         replies: Vec<Vec<u8>>,
-        /// The answering replica is the one that published its messages.
-        has_published: bool,
+        /// The channels of its messages, unless the answering replica is the one that published them.
+        unsent: Option<Channels>,
     },
     /// It was not executed, and never will be.
     NotExecuted,

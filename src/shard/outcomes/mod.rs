@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 
 use crate::clock;
 use crate::limits::{KEPT_REPLIES_MAX_BYTES, OUTCOME_RETENTION, OUTCOME_TABLES_MAX_BYTES};
+use crate::pubsub::Channels;
 use crate::resp::ReplyBuffer;
 use crate::shard::CallOff;
 use crate::shard::log_entry::RequestId;
@@ -37,7 +38,7 @@ const SWEEPS: u8 = 6;
 struct Lane {
     /// The last attempt that was executed.
     executed: u64,
-    /// The replies to it, and where each ends; `None` if they were too long.
+    /// The replies to it with its channels behind them, and where each reply ends; `None` if they were too long.
     replies: Option<(Vec<u8>, Vec<u32>)>,
     has_published: bool,
     /// Attempts up to this one may not begin.
@@ -92,20 +93,22 @@ impl Outcomes {
         &self,
         (id, index): (RequestId, LogIndex),
         replies: Option<(&ReplyBuffer, &[usize])>,
-        has_published: bool,
+        unsent: Option<&Channels>,
     ) {
         let (mut table, total) = (self.table.lock(), &self.counters.outcomes.table_bytes);
         let lane = self.lane(&mut table, id);
         if id.sequence < lane.executed {
             return;
         }
-        (lane.executed, lane.index, lane.has_published) = (id.sequence, index, has_published);
+        (lane.executed, lane.index, lane.has_published) = (id.sequence, index, unsent.is_none());
+        let channels = unsent.map_or(&[][..], |channels| &channels.0);
         let before = lane.reply_bytes();
         lane.replies = replies.filter(|(buffer, _)| !buffer.is_cut()).and_then(|(buffer, ends)| {
             let length = ends.last().copied().unwrap_or(0);
-            let needed = length + ends.len() * size_of::<u32>();
+            let needed = length + channels.len() + ends.len() * size_of::<u32>();
             let fits = || {
-                length <= KEPT_REPLIES_MAX_BYTES && total.load(Relaxed) - before + needed <= OUTCOME_TABLES_MAX_BYTES
+                length + channels.len() <= KEPT_REPLIES_MAX_BYTES
+                    && total.load(Relaxed) - before + needed <= OUTCOME_TABLES_MAX_BYTES
             };
             if needed > SHORT_REPLIES_BYTES && !fits() {
                 return None;
@@ -113,8 +116,9 @@ impl Outcomes {
             let reused = lane.replies.take().filter(|_| before <= needed.max(SHORT_REPLIES_BYTES));
             let (mut bytes, mut kept_ends) = reused.unwrap_or_default();
             bytes.clear();
-            bytes.reserve_exact(length);
+            bytes.reserve_exact(length + channels.len());
             buffer.chunks().for_each(|chunk| bytes.extend_from_slice(&chunk[..chunk.len().min(length - bytes.len())]));
+            bytes.extend_from_slice(channels);
             kept_ends.clear();
             kept_ends.reserve_exact(ends.len());
             kept_ends.extend(ends.iter().map(|&end| end as u32));
@@ -169,7 +173,8 @@ impl Outcomes {
             {
                 let starts = [&0].into_iter().chain(ends);
                 let replies = starts.zip(ends).map(|(&start, &end)| bytes[start as usize..end as usize].to_vec());
-                Fate::Executed { replies: replies.collect(), has_published: lane.has_published }
+                let channels = || Channels(bytes[ends.last().map_or(0, |&end| end as usize)..].to_vec());
+                Fate::Executed { replies: replies.collect(), unsent: (!lane.has_published).then(channels) }
             }
             _ => Fate::Unknown,
         }
@@ -208,11 +213,11 @@ mod tests {
     fn record(outcomes: &Outcomes, id: RequestId, index: u64, reply: &[u8]) {
         let mut buffer = ReplyBuffer::default();
         buffer.push([reply, b"+a read behind the last write\r\n"].concat());
-        outcomes.record((id, LogIndex(index)), Some((&buffer, &[reply.len()])), false);
+        outcomes.record((id, LogIndex(index)), Some((&buffer, &[reply.len()])), None);
     }
 
     fn executed(reply: &[u8]) -> Fate {
-        Fate::Executed { replies: vec![reply.to_vec()], has_published: false }
+        Fate::Executed { replies: vec![reply.to_vec()], unsent: None }
     }
 
     fn let_retention_pass(outcomes: &Outcomes) {
