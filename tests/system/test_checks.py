@@ -119,6 +119,8 @@ def test_an_advisory_fails_the_dependency_check(tmp_path, crate, is_found):
     git = ["git", "-C", database, "-c", "user.name=test", "-c", "user.email=test@example.invalid"]
     for arguments in (["init"], ["add", "."], ["commit", "-m", "plant"]):
         subprocess.run([*git, *arguments], check=True, capture_output=True)
+    # The check runs offline, and needs the crates of all platforms.
+    run_program("cargo", "fetch", "--locked", "--quiet")
     cargo_home = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo"))
     for name in ("registry", "bin", "config.toml"):
         if (cargo_home / name).exists():

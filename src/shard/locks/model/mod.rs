@@ -68,17 +68,6 @@ fn a_pipeline_is_withdrawn_or_finished_alone() {
 }
 
 #[test]
-#[ignore = "a long search; run it optimised"]
-fn larger_pipelines_hold() {
-    const RETRY: &[Plan] = &[faulty(Way::Pipeline, 2)];
-    const WIDE: &[Plan] = &[Plan { slots: 0b111, ..faulty(Way::Pipeline, 1) }];
-    for has_outage in [false, true] {
-        assert_holds(Scenario { has_outage, ..only(RETRY) });
-        assert_holds(Scenario { has_outage, ..only(WIDE) });
-    }
-}
-
-#[test]
 fn three_leaders_settle() {
     assert_holds(THREE_SHARDS);
 }
@@ -108,8 +97,14 @@ fn larger_scenarios_hold() {
     const BOTH_FAULTY: &[Plan] = &[faulty(Way::Locked, 1), faulty(Way::Direct, 1)];
     const EVERYONE: &[Plan] =
         &[faulty(Way::Locked, 1), Plan { slots: 0b101, ..healthy(Way::Direct) }, healthy(Way::ValidatedRead)];
+    const RETRY: &[Plan] = &[faulty(Way::Pipeline, 2)];
+    const WIDE: &[Plan] = &[Plan { slots: 0b111, ..faulty(Way::Pipeline, 1) }];
     assert_holds(only(BOTH_FAULTY));
     assert_holds(Scenario { writes: 1, migrates: true, ..only(EVERYONE) });
+    for has_outage in [false, true] {
+        assert_holds(Scenario { has_outage, ..only(RETRY) });
+        assert_holds(Scenario { has_outage, ..only(WIDE) });
+    }
 }
 
 #[test]
