@@ -229,6 +229,10 @@ fn execute(
         }
         shard.reads.note_disk_reads(&store);
         shard.time.note_applied(header.now);
+        if shard.queue.is_own(&header) {
+            // Raft reports the entry only after its clients may have sent their next reads.
+            shard.time.entries().forget(header.sequence);
+        }
         shard.note_applied(index);
         for call in executed_calls {
             call.answer(index);
