@@ -64,11 +64,11 @@ def run(*command: object) -> None:
 
 
 def under_callgrind(stack: contextlib.ExitStack, program: str, is_cluster: bool) -> list[Server]:
-    """Starts a standalone server, or two nodes of which only the second has the shard, and stores all keys."""
+    """Starts a standalone server, or three replicas of which the last leads, and stores all keys."""
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-bench-")))
-    cluster = (
-        Cluster(directory, nodes=2, shards=1, replicas=1, settings={"appendfsync": "everysec"}) if is_cluster else None
-    )
+    # The balancer would move the leader to the client.
+    settings = {"appendfsync": "everysec", "cluster-balance": "off"}
+    cluster = Cluster(directory, nodes=3, shards=1, settings=settings) if is_cluster else None
     servers = cluster.nodes if cluster else [Server("kvorum", directory / "data")]
     for server in servers:
         output = f"--callgrind-out-file={server.directory}.callgrind"
@@ -80,21 +80,9 @@ def under_callgrind(stack: contextlib.ExitStack, program: str, is_cluster: bool)
         stack.callback(server.stop)
         server.start(START_WITHIN_S)
     if cluster:
-        run(
-            servers[0].program,
-            "cluster",
-            "create",
-            "--nodes",
-            ",".join(cluster.addresses()),
-            "--shards",
-            1,
-            "--replicas",
-            1,
-        )
-        leader = wait_until("the shard has a leader", lambda: [port for *_, port in leader_ports(servers[0]) if port])[
-            0
-        ]
-        servers.sort(key=lambda server: server.port == leader)
+        run(servers[0].program, "cluster", "create", "--nodes", ",".join(cluster.addresses()), "--shards", 1)
+        ports = wait_until("the shard has a leader", lambda: [port for *_, port in leader_ports(servers[0]) if port])
+        servers.sort(key=lambda server: server.port == ports[0])
     pairs = [part for key in range(KEYS) for part in (f"key:{key:012}", VALUE)]
     wait_until("the server stores the keys", lambda: servers[0].call("MSET", *pairs))
     if not cluster:

@@ -2,7 +2,7 @@
 """Prints the instructions per request that callgrind counts, for this build or beside an earlier one.
 
 One client sends the requests, so writes share no log entry. The kernel's instructions are not counted. A forwarded SET
-counts two nodes: the one that forwards it, and the leader of a shard that has one replica. The spread is the largest
+counts all three replicas of its shard, of which a follower forwards it. The spread is the largest
 difference between the rounds of one build; a smaller change means nothing.
 """
 
