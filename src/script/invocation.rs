@@ -65,6 +65,12 @@ impl Kind {
     pub fn read_only(self) -> Self {
         Self(self.0 % Self::FORMS + Self::FORMS)
     }
+
+    /// The form without `_RO`.
+    #[must_use]
+    pub fn writing(self) -> Self {
+        Self(self.0 % Self::FORMS)
+    }
 }
 
 /// A call of a script.

@@ -56,7 +56,7 @@ impl Prepared {
 #[derive(Clone, Copy)]
 enum Company {
     Alone,
-    Block,
+    Block { is_logged: bool },
 }
 
 /// What a script that runs long means for a command.
@@ -235,7 +235,7 @@ impl Server {
         let is_read_only = !spec.is_write() || has(ScriptFlags::NO_WRITES) || only_reads;
         let is_logged = match company {
             Company::Alone => !is_read_only,
-            Company::Block => spec.is_write(),
+            Company::Block { is_logged } => is_logged,
         };
         // With one shard it has all slots, but in the log it can write to only one engine, and cannot drop search indexes.
         let may_leave = !router.is_undivided()
@@ -249,7 +249,7 @@ impl Server {
             let is_free = !has(ScriptFlags::DECLARED) || has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS) || keys.is_empty();
             (is_free || program.source.usage().names_all_keys)
                 && !program.keeps_to_declared_keys
-                && !(matches!(company, Company::Block) && self.has_several_engines())
+                && !(matches!(company, Company::Block { .. }) && self.has_several_engines())
                 && self.crosses_own_shards(session)
         };
         let is_undoable =
@@ -325,7 +325,7 @@ impl Server {
         };
         let mut staged = Staged::of(self, &transaction.commands);
         for queued in &mut transaction.commands[..=last] {
-            let (sent, spec) = (queued.borrowed(), queued.spec);
+            let (sent, spec) = (queued.borrowed(), queued.sent_as.unwrap_or(queued.spec));
             if !spec.flags.has(Flags::SCRIPT) {
                 staged.iter_mut().for_each(|staged| staged.note(spec, &sent));
                 continue;
@@ -337,8 +337,9 @@ impl Server {
             };
             let uncached = program.as_ref().ok().filter(|_| staged.is_some() && kind.has_text());
             let script = uncached.map(|program| Arc::clone(&program.source));
+            let company = Company::Block { is_logged: queued.spec.is_write() };
             let mut invoked = match program
-                .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), Company::Block))
+                .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), company))
             {
                 Ok(prepared) => {
                     // The transaction is planned already.
@@ -350,7 +351,7 @@ impl Server {
                 Err(error) => {
                     let text = error.to_string();
                     let refusal = Invocation { kind, refusal: text.as_bytes(), ..Invocation::default() }.encode();
-                    Queued::new(queued.spec, &[&sent[..], &[&refusal]].concat())
+                    Queued::new(queued.spec, &[&[queued.spec.name.as_bytes()], &sent[1..], &[&refusal]].concat())
                 }
             };
             drop(sent);
@@ -370,7 +371,8 @@ impl Server {
         }
         let script = self.counters.scripts.long().into_iter().find(|script| match spec.handler {
             _ if self.cluster.is_none() => true,
-            Handler::Server(command) => !script.is_logged && command == ServerCommand::Ping,
+            // One across shards holds up only its slots, and may just wait for another node.
+            Handler::Server(command) => script.shard.is_some() && !script.is_logged && command == ServerCommand::Ping,
             _ => {
                 let is_there = |at: usize| {
                     router.target(at).local().is_some_and(|shard| Some(shard.id()) == script.shard && shard.is_leader())

@@ -228,6 +228,9 @@ impl Dispatcher<'_> {
         let crosses_shards = self.crosses_shards(request.session);
         if let Some(transaction) = &mut request.session.transaction {
             transaction.include_memory_usage(crosses_shards || self.router.is_undivided());
+            if self.server.cluster.is_some() && Level::FAILOVER.is_in_force() {
+                transaction.log_read_only_scripts();
+            }
             if request.session.client.watched_keys.load(Relaxed) == 0 {
                 transaction.exclude_lone_search();
             }

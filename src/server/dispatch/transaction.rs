@@ -9,9 +9,9 @@ use smallvec::SmallVec;
 
 use crate::cluster::node::ask;
 use crate::cluster::node::router::Args;
-use crate::command::{CommandSpec, Group, Handler, ServerCommand, database, find, keys_of};
+use crate::command::{CommandSpec, Flags, Group, Handler, ServerCommand, database, find, keys_of};
 use crate::level::Level;
-use crate::script::Source;
+use crate::script::{Kind, Source};
 use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::server::cross_shard::Watched;
@@ -27,11 +27,14 @@ pub(in crate::server) struct Queued {
     lengths: SmallVec<[usize; 4]>,
     /// The text of an EVAL, if it is to enter the cache only in its turn.
     pub(in crate::server) script: Option<Arc<Source>>,
+    /// The command with `_RO` that the client has sent, if `spec` stands for it in the log.
+    pub(super) sent_as: Option<&'static CommandSpec>,
 }
 
 impl Queued {
     pub(super) fn new(spec: &'static CommandSpec, args: &[&[u8]]) -> Self {
-        Self { spec, bytes: args.concat(), lengths: args.iter().map(|arg| arg.len()).collect(), script: None }
+        let lengths = args.iter().map(|arg| arg.len()).collect();
+        Self { spec, bytes: args.concat(), lengths, script: None, sent_as: None }
     }
 
     /// Bytes that it takes to keep a command and to borrow its arguments.
@@ -96,6 +99,18 @@ impl Transaction {
             && only.spec.is_driven_search()
         {
             only.spec = find(only.spec.name.as_bytes()).expect("it is in the table");
+        }
+    }
+
+    /// Has read-only scripts logged with the block's writes. Otherwise followers could not make the block's reply.
+    pub(super) fn log_read_only_scripts(&mut self) {
+        let is_unlogged = |queued: &Queued| queued.spec.flags.has(Flags::SCRIPT) && !queued.spec.is_write();
+        if self.commands.iter().any(is_unlogged)
+            && self.commands.iter().any(|queued| matches!(queued.spec.handler, Handler::Write(_)))
+        {
+            for queued in self.commands.iter_mut().filter(|queued| is_unlogged(queued)) {
+                (queued.sent_as, queued.spec) = (Some(queued.spec), Kind::of(queued.spec).writing().spec());
+            }
         }
     }
 
