@@ -55,6 +55,11 @@ REQUESTS = [
     ),
     ([("RPUSH", "e", "x"), ("INCR", "e")], 2, [1, "WRONGTYPE"]),
     ([("EVAL", "return redis.call('INCR', KEYS[1])", 1, "f")], 2, [1]),
+    (
+        [("MULTI",), ("INCR", "g"), ("EVAL_RO", "return redis.call('GET', KEYS[1])", 1, "g"), ("EXEC",)],
+        2,
+        ["OK", "QUEUED", "QUEUED", [1, b"1"]],
+    ),
     ([("LMOVE", "source", "d:target", "LEFT", "LEFT")], 2, [b"first"]),
     ([("BLMOVE", "full", "taken", "LEFT", "LEFT", 0)], 2, [b"first"]),
 ]
@@ -94,21 +99,34 @@ def test_lost_replies_are_recovered(three, fault):
     assert number(node, "stats", "unknown_outcomes") == 0
 
 
+def test_a_read_only_script_in_a_logged_block_cannot_write(cluster):
+    scripts = [("EVAL_RO", "return redis.call('DEL', KEYS[1])", 1, "k"), ("EVALSHA_RO", "0" * 40, 0)]
+    made = cluster(settings={"enable-debug-command": "yes"})
+    with leader_first(made.nodes)[0].client() as client:
+        count, refused, unknown = client.pipeline([("MULTI",), ("INCR", "k"), *scripts, ("EXEC",)])[-1]
+        assert (count, client.call("GET", "k")) == (1, b"1")
+        assert "not allowed from read-only scripts" in str(refused) and str(unknown).startswith("NOSCRIPT")
+        assert "cmdstat_eval_ro" in info(client) and "cmdstat_eval" not in info(client)
+    made.check_replicas()
+
+
 def test_only_those_are_disconnected_whom_a_lost_leader_may_have_owed_a_message(three):
     network, leader, node, other = three
     script = "redis.call('PUBLISH', ARGV[1], 1) return redis.call('INCR', KEYS[1])"
     node.call("EVAL", script, 1, "ready", "nobody")
     owed = [send(node, ("SUBSCRIBE", "of:script")), send(other, ("PSUBSCRIBE", "*:block"))]
+    owed.append(send(other, ("SUBSCRIBE", "of:engines")))
     spared = send(node, ("SUBSCRIBE", "unrelated"))
-    assert [client.read()[2] for client in (*owed, spared)] == [1] * 3
+    assert [client.read()[2] for client in (*owed, spared)] == [1] * 4
     lose_replies(network, leader, node)
     caller = send(node, ("EVAL", script, 1, "a", "of:script"))
     block = send(node, ("MULTI",), ("INCR", "b"), ("PUBLISH", "of:block", 1), ("EXEC",))
-    wait_until("the leader has executed both", lambda: leader.call("EXISTS", "a", "b") == 2)
+    across = send(node, ("EVAL", "redis.call('INCR', KEYS[2]) " + script, 2, "c", "d:c", "of:engines"))
+    wait_until("the leader has executed all", lambda: leader.call("EXISTS", "a", "b", "c") == 3)
     leader.kill()
     network.reset()
     network.heal()
-    assert (caller.read(), read(block, 4)[-1][0]) == (1, 1)
+    assert (caller.read(), read(block, 4)[-1][0], across.read()) == (1, 1, 1)
     for client in owed:
         with pytest.raises(Disconnected):
             read(client, 2)

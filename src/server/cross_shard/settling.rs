@@ -15,6 +15,7 @@ use crate::clock;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::participants::Patience;
 use crate::limits::{FORGET_COMMIT_AFTER, FORWARD_TIMEOUT};
+use crate::pubsub::Channels;
 use crate::runtime;
 use crate::server::Server;
 use crate::shard::Shard;
@@ -127,5 +128,9 @@ async fn settle_one(routes: Routes, shard: Arc<Shard>, transaction: OpenTransact
     if !phase.is_committed() && matches!(first_answer(&response), Some(Answer::Done | Answer::No | Answer::Forgotten)) {
         routes.server.counters.cross_shard.settled.fetch_add(1, Relaxed);
         tracing::info!(shard = shard.id().0, committed = is_commit, "settled an overdue transaction across shards");
+        // Only the driver has the keyspace notifications of a trial. A plain pipeline has no trial.
+        if let Some(node) = routes.server.cluster.as_ref().filter(|_| is_commit && phase == Phase::Prepared) {
+            node.report_unsent(&Channels::default());
+        }
     }
 }

@@ -15,6 +15,7 @@ use crate::command::events::EventFilter;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::limits::{BULK_MAX_BYTES_MAX, KEPT_REPLIES_MAX_BYTES, LOOK_AHEAD_COMMANDS_MAX, SHORT_WRITE_MAX_BYTES};
+use crate::pubsub::Channels;
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, Reply, ReplyBuffer};
 use crate::shard::ChangedKeys;
@@ -115,7 +116,11 @@ impl Execution<'_, '_> {
         self.set_context(header, shared);
         result?;
         if let Some(((id, _), replies)) = kept.zip(replies) {
-            self.record_each(id, replies.iter().all(|reply| reply != REPLY_OVER_LIMIT).then_some(&replies[..]));
+            self.record_each(
+                id,
+                replies.iter().all(|reply| reply != REPLY_OVER_LIMIT).then_some(&replies[..]),
+                &Channels::default(),
+            );
         }
         if let Some(effects) = &mut self.effects {
             let shards = self

@@ -79,7 +79,7 @@ impl<'p> Execution<'_, 'p> {
     }
 
     /// Keeps replies that are not in one buffer.
-    pub(super) fn record_each(&self, id: RequestId, replies: Option<&[impl AsRef<[u8]>]>) {
+    pub(super) fn record_each(&self, id: RequestId, replies: Option<&[impl AsRef<[u8]>]>, channels: &Channels) {
         let (mut buffer, mut ends) = (ReplyBuffer::default(), Vec::new());
         let replies =
             replies.filter(|all| all.iter().map(|reply| reply.as_ref().len()).sum::<usize>() <= KEPT_REPLIES_MAX_BYTES);
@@ -87,7 +87,7 @@ impl<'p> Execution<'_, 'p> {
             buffer.open().extend_from_slice(reply.as_ref());
             ends.push(buffer.len());
         }
-        self.shard.outcomes.record((id, self.index), replies.map(|_| (&buffer, &ends[..])), Some(&Channels::default()));
+        self.shard.outcomes.record((id, self.index), replies.map(|_| (&buffer, &ends[..])), Some(channels));
     }
 
     /// Reads the labels of an entry whose clients do not wait here.
@@ -109,7 +109,9 @@ impl<'p> Execution<'_, 'p> {
                 });
             }
             Subject::Waiter(position) => _ = self.labelled.waiters.insert(position, label),
-            Subject::Effects { reply } => self.record_each(id, (!reply.is_empty()).then_some(&[reply][..])),
+            Subject::Effects { reply, channels } => {
+                self.record_each(id, (!reply.is_empty()).then_some(&[reply][..]), &Channels(channels.to_vec()));
+            }
         })
     }
 

@@ -5,10 +5,11 @@
 //! label   = lane u64 | sequence varint | is_resp3 u8 | subject
 //! subject = 0 | before varint | shape | reads                      a batch, behind so many command records
 //!         | 1 | position varint                                    one of the entry's blocked clients
-//!         | 2 | reply                                              a request whose effects are logged; empty if too long
+//!         | 2 | reply | channels                                   a request whose effects are logged
 //! shape   = length varint | varint*                                0: a write, 1: a read, 2 + n: a transaction of n commands
 //! reads   = length varint | command record*                        empty if too long
-//! reply   = length varint | bytes
+//! reply   = length varint | bytes                                  empty if too long
+//! channels = length varint | bytes                                 those on which it publishes; see `pubsub::Channels`
 //! ```
 //!
 //! A shape ends with the batch's last request that writes. Labels never change what an entry does to the store.
@@ -40,7 +41,7 @@ pub(in crate::shard) struct Label<'a> {
 pub(in crate::shard) enum Subject<'a> {
     Batch { before: u64, shape: &'a [u8], reads: &'a [u8] },
     Waiter(usize),
-    Effects { reply: &'a [u8] },
+    Effects { reply: &'a [u8], channels: &'a [u8] },
 }
 
 impl<'a> Label<'a> {
@@ -63,9 +64,10 @@ impl<'a> Label<'a> {
                 out.push(1);
                 push_varint(out, position as u64);
             }
-            Subject::Effects { reply } => {
+            Subject::Effects { reply, channels } => {
                 out.push(2);
                 push_sized(out, reply);
+                push_sized(out, channels);
             }
         }
     }
@@ -79,7 +81,7 @@ impl<'a> Label<'a> {
             let subject = match reader.u8()? {
                 0 => Subject::Batch { before: reader.varint()?, shape: reader.sized()?, reads: reader.sized()? },
                 1 => Subject::Waiter(reader.varint()? as usize),
-                2 => Subject::Effects { reply: reader.sized()? },
+                2 => Subject::Effects { reply: reader.sized()?, channels: reader.sized()? },
                 _ => return Err(reader.error("unknown kind of label").into()),
             };
             visit(Self { id, protocol, subject });

@@ -5,6 +5,7 @@ use super::proposal::Proposal;
 use super::submitted::Submitted;
 use crate::codec::push_varint;
 use crate::limits::KEPT_REPLIES_MAX_BYTES;
+use crate::pubsub::Channels;
 use crate::shard::log_entry::{Label, Records, Subject};
 use crate::shard::outcomes::Position;
 
@@ -51,11 +52,14 @@ impl Proposal {
         for (position, offer) in self.offers.iter_mut().enumerate() {
             add(&mut offer.submitted, Subject::Waiter(position))?;
         }
+        let mut channels = Channels::default();
+        self.messages.iter().for_each(|step| channels.push(step.spec.name == "SPUBLISH", &step.args[1]));
         for (batch, replies) in &mut self.answers {
             let is_kept = replies.bytes.len() <= KEPT_REPLIES_MAX_BYTES && !replies.bytes.is_cut();
             // One without a reply was handed back, and has no effects.
             if !replies.ends.is_empty() {
-                add(batch, Subject::Effects { reply: &if is_kept { replies.bytes.to_vec() } else { Vec::new() } })?;
+                let reply = if is_kept { replies.bytes.to_vec() } else { Vec::new() };
+                add(batch, Subject::Effects { reply: &reply, channels: &channels.0 })?;
             }
         }
         Some(labels)
