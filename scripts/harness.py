@@ -372,6 +372,9 @@ class Server:
         else:
             line = [*self.prefix, self.program or kvorum_binary(), "server"]
             defaults = {"default-engine": self.engine} if self.engine else {}
+            if "PYTEST_CURRENT_TEST" in os.environ and "cluster-enabled" in self.settings and not self.program:
+                # Other tests load the machine, and a node that is skipped as slow would fail a check of order.
+                defaults["cluster-slow-node-ms"] = 1000
         for name, value in {"port": self.port, "dir": self.directory, **defaults, **self.settings}.items():
             line += [f"--{name}", str(value)]
         return line

@@ -15,7 +15,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -221,14 +220,6 @@ impl PubSub {
         if let Some(gap) = gap.filter(|_| Level::FAILOVER.is_in_force()) {
             let others = state.queues_except(node);
             PeerQueue::push_to_all(others, || gap.encode([&[GAP_OF_NODE][..], &node.0.to_le_bytes()].concat()));
-        }
-    }
-
-    /// Notes how long a node took to acknowledge a chunk of records.
-    pub fn note_round_trip(&self, node: NodeId, took: Duration) {
-        let state = self.state.lock();
-        if let Some(peer) = state.peers.get(&node) {
-            peer.queue.note_round_trip(took, state.queues_except(node));
         }
     }
 

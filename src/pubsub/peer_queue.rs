@@ -1,7 +1,6 @@
 //! Records queued for another node.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -10,15 +9,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::gaps::{Gap, Missed};
 use crate::limits::{PEER_CHUNK_BYTES, PEER_QUEUE_MAX_BYTES};
-
-/// A round trip is slow if it takes this many times as long as that of the quickest other node, plus the margin. If all nodes
-/// are slow, the cause is this node or the whole network, and commits take as long.
-const SLOW_FACTOR: u32 = 4;
-const SLOW_MARGIN: Duration = Duration::from_millis(20);
-/// A node is slow once its consecutive slow round trips add up to this. A busy machine has some quick ones in between.
-const SLOW_AFTER: Duration = Duration::from_secs(3);
-/// The most that one round trip adds, so that a single pause makes no node slow.
-const COUNTED_TRIP_MAX: Duration = Duration::from_millis(250);
 
 /// A bounded queue that never makes its writers wait. One task reads it, in chunks of whole records.
 #[derive(Default)]
@@ -41,9 +31,6 @@ struct State {
     finished_bytes: u64,
     /// A flush has timed out since the reader last advanced.
     is_stalled: bool,
-    last_trip: Option<Duration>,
-    /// The sum of the round trips since the last quick one.
-    slow_for: Duration,
     /// Where the newest message ends, in `pushed_bytes`, and when it was published. Losing other records is no gap.
     last_message: Option<(u64, Instant)>,
     /// The gap that the node has not been told of.
@@ -132,20 +119,6 @@ impl PeerQueue {
     pub async fn drain(&self, deadline: Instant) {
         self.state.lock().is_stalled = false;
         self.flush(deadline).await;
-    }
-
-    /// Notes how long the node took to acknowledge a chunk, and compares that with the other nodes.
-    pub(super) fn note_round_trip<'q>(&self, took: Duration, others: impl Iterator<Item = &'q Self>) {
-        let quickest = others.filter_map(|other| other.state.lock().last_trip).min().unwrap_or_default();
-        let is_slow = took > SLOW_FACTOR * quickest + SLOW_MARGIN;
-        let mut state = self.state.lock();
-        state.slow_for = if is_slow { state.slow_for + took.min(COUNTED_TRIP_MAX) } else { Duration::ZERO };
-        state.last_trip = Some(took);
-    }
-
-    /// Is true if the node is persistently slow.
-    pub fn is_slow(&self) -> bool {
-        self.state.lock().slow_for >= SLOW_AFTER
     }
 
     fn is_flushed(&self, wanted_bytes: u64) -> bool {

@@ -163,8 +163,6 @@ pub struct Server {
     pub(super) driver: Driver,
     /// Clients that wait for keys in several slots.
     pub(super) wait_queues: super::dispatch::blocking::queues::WaitQueues,
-    /// Whether they keep their places among the clients of other nodes.
-    pub(super) leader_latencies: super::dispatch::blocking::latency::Latencies,
 }
 
 impl Server {
@@ -218,7 +216,6 @@ impl Server {
             shutdown: Shutdown::default(),
             driver: Driver::default(),
             wait_queues: Default::default(),
-            leader_latencies: Default::default(),
         };
         if let Some(node) = cluster {
             server.cluster.set(node);

@@ -188,6 +188,9 @@ with_ignored_settings! {
         /// after its return it leads no shard for six times this period. Elections do not wait for this timeout.
         NodeTimeout: "node-timeout" | "cluster-node-timeout", Kind::Int { min: 100, max: INT_MAX }, "10000",
             CLUSTER_WIDE;
+        /// Round-trip time above which this node does not wait for another to keep messages and blocked clients in
+        /// order, in milliseconds. Raise it if the nodes are far apart and that order matters more than latency.
+        ClusterSlowNodeMs: "cluster-slow-node-ms", Kind::Int { min: 1, max: 5000 }, "20", RUNTIME;
         /// How long a node may be suspect, or a replica broken, before replicas are rebuilt on other nodes, in
         /// milliseconds.
         ReplicaReplacementDelay: "replica-replacement-delay", SMALL_COUNT, "300000", CLUSTER_WIDE;

@@ -1,13 +1,12 @@
 """Nothing is missed silently: subscribers get every message or are disconnected, and replicas show their primary's keys."""
 
+import select
 import signal
 import subprocess
-import threading
 import time
-from types import SimpleNamespace
 
 import pytest
-from clusters import Network, identity, keys_by_leader, make, start_behind_proxies
+from clusters import identity, keys_by_leader, start_behind_proxies
 from harness import Client, Disconnected, info, leader_ports, wait_until
 
 KINDS = ("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE")
@@ -103,44 +102,35 @@ def test_subscribers_outlast_a_stall_a_crash_and_a_restart(cluster, subscribe):
         made.wait_healthy()
 
 
-class SlowMessages(Network):
-    """Delays the message `LATE` on its way to the first node, by less than a publisher would wait."""
-
-    def __init__(self, nodes):
-        self.has_passed = threading.Event()
-        super().__init__(nodes)
-
-    def _copy(self, source, sink, who, index, forward, pair):
-        def recv(size):
-            data = source.recv(size)
-            if index == 0 and b"news\x04LATE" in data:
-                time.sleep(0.4)
-                self.has_passed.set()
-            return data
-
-        super()._copy(SimpleNamespace(recv=recv), sink, who, index, forward, pair)
-
-
-def test_a_script_does_not_wait_for_a_slow_node(cluster, request, subscribe):
-    made = cluster(shards=3, settings=STILL, start=False)
-    network = SlowMessages(made.nodes)
-    request.addfinalizer(network.close)
-    make(made, network)
-    made.wait_leaders_at_home()
-    slow, node, _ = made.nodes
+@pytest.mark.parametrize(("limit_ms", "is_skipped"), [(20, True), (5000, False)])
+def test_a_script_waits_for_its_message_unless_the_node_is_slow(cluster, request, subscribe, limit_ms, is_skipped):
+    made = cluster(nodes=2, shards=2, replicas=1, settings=STILL | {"cluster-slow-node-ms": limit_ms}, start=False)
+    network = start_behind_proxies(made, request)
+    slow, node = made.nodes
     key = wait_until("the node leads a shard", lambda: keys_by_leader(node).get(identity(node)))
+    subscriber = subscribe(slow.port)
+    network.delay_s = 0.1
 
     def reply_overtakes_message():
-        network.has_passed.clear()
-        node.call("EVAL", "redis.call('DEL', KEYS[1]) redis.call('PUBLISH', 'news', 'LATE')", 1, key)
-        is_first = not network.has_passed.is_set()
-        return network.has_passed.wait(5) and is_first
+        node.call("EVAL", "redis.call('DEL', KEYS[1]) redis.call('PUBLISH', 'news', 'late')", 1, key)
+        is_first = not select.select([subscriber.socket], [], [], 0)[0]
+        assert subscriber.read()[-1] == b"late"
+        return is_first
 
-    # Too few to make the node count as slow: it is skipped because it has no subscriber.
-    assert any(reply_overtakes_message() for _ in range(11))
-    subscriber = subscribe(slow.port)
-    wait_until("the slow node is skipped", reply_overtakes_message, 180)
-    assert subscriber.read()[-1] == b"LATE"
+    assert is_skipped in [reply_overtakes_message() for _ in range(5)]
+
+
+def test_a_transaction_that_its_shards_finish_closes_subscribers_of_notifications(cluster, subscribe):
+    made = cluster(shards=3, settings=STILL | {"notify-keyspace-events": "E$", "enable-debug-command": "yes"})
+    made.wait_leaders_at_home()
+    driver, other, _ = made.nodes
+    keys = [key for leader, key in keys_by_leader(driver).items() if leader != identity(driver)]
+    subscriber = subscribe(other.port, channel="__keyevent@0__:set")
+    driver.call("DEBUG", "FAIL", "driver-all-prepared", "KILL")
+    with pytest.raises(Disconnected):
+        driver.call("EVAL", "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1)", 2, *keys)
+    assert read_until_closed(subscriber) == []
+    assert wait_until("the keys are free", lambda: other.call("MGET", *keys)) == [b"1", b"1"]
 
 
 @pytest.mark.parametrize("shards", [1, 2])

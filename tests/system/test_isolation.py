@@ -3,6 +3,7 @@
 import binascii
 import itertools
 import select
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -92,6 +93,16 @@ def test_a_stuck_transaction_fails_only_the_commands_on_its_slots(shards):
     assert replies == [1] * 7
 
 
+def test_a_script_across_shards_holds_up_no_ping(shards):
+    (node, (first, *_)), (_, (second, *_)) = shards[:2]
+    node.call("CONFIG", "SET", "busy-reply-threshold", 20)
+    with node.client() as slow:
+        send(slow, [("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 2, first, second)])
+        time.sleep(0.5)
+        assert node.call("PING") == "PONG"
+        assert wait_until("it is killed", lambda: node.call("SCRIPT", "KILL")) == "OK"
+
+
 def test_keys_takes_no_locks(shards):
     node, keys = shards[0][0], [key for _, keys in shards for key in keys]
     node.call("MSET", *(word for key in keys for word in (key, 1)))
@@ -104,10 +115,9 @@ def test_nobody_waits_for_the_blocked_client_of_a_slow_node(cluster, request):
     made = cluster(nodes=2, shards=2, replicas=1, settings=SETTINGS, start=False)
     network = start_behind_proxies(made, request)
     (near, (queue, *_)), (far, (empty, *_)) = shards_of(made)
-    network.delay_s = 0.025
     with ExitStack() as stack:
         producer = stack.enter_context(near.client())
-        waiters = [stack.enter_context(far.client()) for _ in range(50)]
+        waiters = [stack.enter_context(far.client()) for _ in range(10)]
         for waiter in waiters:
             send(waiter, [("BLPOP", queue, empty, 0)])
         wait_until("all are blocked", lambda: made.total("clients", "blocked_clients") == len(waiters))
@@ -115,8 +125,14 @@ def test_nobody_waits_for_the_blocked_client_of_a_slow_node(cluster, request):
         def served():
             return len(select.select([waiter.socket for waiter in waiters], [], [], 0)[0])
 
-        # They get what nobody else wants. After a few jobs their node certainly polls the queue.
-        for count in (1, 2, 3):
-            producer.call("RPUSH", queue, "job")
-            wait_until("a waiter is served", lambda count=count: served() == count)
-        assert any(producer.pipeline([("RPUSH", queue, "job"), ("LPOP", queue)])[1] for _ in range(40))
+        def overtakes():
+            return producer.pipeline([("RPUSH", queue, "job"), ("LPOP", queue)])[1] is not None
+
+        wait_until("a waiter keeps its place", lambda: not overtakes() and served())
+        producer.call("CONFIG", "SET", "cluster-slow-node-ms", 20)
+        network.delay_s = 0.1
+        assert [overtakes() for _ in range(3)] == [True] * 3
+        # They still get what nobody else wants.
+        before = served()
+        producer.call("RPUSH", queue, "job")
+        wait_until("a waiter is served", lambda: served() > before)

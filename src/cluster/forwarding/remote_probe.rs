@@ -7,11 +7,12 @@ use tokio::sync::Semaphore;
 
 use crate::bus::{Body, BusError, Class};
 use crate::cluster::node::router::Target;
+use crate::cluster::node::slow_peers::CHECK_INTERVAL;
 use crate::cluster::node::{ClusterNode, errors, services};
-use crate::codec;
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX, REMOTE_WAITS_MAX};
-use crate::shard::{Probe, Probed, Turn};
+use crate::shard::{Probe, Probed, Shard, Turn};
 use crate::types::{NodeId, ShardId};
+use crate::{codec, runtime};
 
 /// Probes of other nodes that may wait here; more are answered at once.
 const WAITING_MAX: usize = REMOTE_WAITS_MAX;
@@ -32,7 +33,7 @@ fn serve_one(node: &Arc<ClusterNode>, service: u8, room: Arc<Semaphore>) {
         node.frame_handler(move |node, incoming| {
             let room = Arc::clone(&room);
             async move {
-                let shard = node.shard(ShardId(incoming.group));
+                let (shard, leader) = (node.shard(ShardId(incoming.group)), Arc::clone(&node));
                 let answering = async move {
                     let decoded = match service {
                         services::KEY_TURN => codec::decode_large(&incoming.payload),
@@ -44,7 +45,10 @@ fn serve_one(node: &Arc<ClusterNode>, service: u8, room: Arc<Semaphore>) {
                         probe.wait_ms = 0;
                     }
                     let probed = match shard {
-                        Some(shard) => probe.answer(&shard, turn).await,
+                        Some(shard) => {
+                            let _claimant = turn.map(|turn| Claimant { leader, shard: &shard, probe: &probe, turn });
+                            probe.answer(&shard, turn).await
+                        }
                         None => Probed::NotLeader(None),
                     };
                     codec::encode(&probed).map(Body::from).map_err(|error| error.to_string())
@@ -53,6 +57,34 @@ fn serve_one(node: &Arc<ClusterNode>, service: u8, room: Arc<Semaphore>) {
             }
         }),
     );
+}
+
+/// Revokes a probe's claim if its node is slow to come back for it, whether the probe is answered or its connection ends.
+struct Claimant<'a> {
+    leader: Arc<ClusterNode>,
+    shard: &'a Arc<Shard>,
+    probe: &'a Probe,
+    turn: Turn,
+}
+
+impl Drop for Claimant<'_> {
+    fn drop(&mut self) {
+        let Some(claim) = self.probe.idle_claim(self.shard, self.turn) else { return };
+        let (leader, peer) = (Arc::clone(&self.leader), NodeId(self.turn.node));
+        let _entered = self.leader.workers.enter();
+        runtime::spawn(async move {
+            let renewed = async {
+                while claim.stands() {
+                    tokio::time::sleep(CHECK_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = renewed => {}
+                () = leader.until_slow(peer) => claim.revoke(),
+            }
+        });
+    }
 }
 
 /// Asks the node that is thought to lead a shard. A lost answer counts as [`Probed::NotLeader`].

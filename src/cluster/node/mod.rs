@@ -25,6 +25,7 @@ pub mod roles;
 pub mod router;
 pub(super) mod services;
 pub mod shard_factory;
+pub(super) mod slow_peers;
 pub mod subscriber;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -41,6 +42,7 @@ use self::open::OpenReplicas;
 use self::peers::Peers;
 use self::router::{Heard, Target};
 use self::shard_factory::ShardFactory;
+use self::slow_peers::SlowPeers;
 use crate::bus::{Answer, Bus};
 use crate::cluster::backup::state::Backups;
 use crate::cluster::capacity::state::CapacityState;
@@ -92,6 +94,7 @@ pub struct ClusterNode {
     /// The replicas that it should have open and has not.
     pub(super) closed: Closed,
     pub(super) peers: Peers,
+    slow_peers: SlowPeers,
     /// The host names and member ports of all nodes.
     pub listings: Listings,
     pub(super) reachability: Mutex<Reachability>,
@@ -153,6 +156,7 @@ impl ClusterNode {
             shards: OpenReplicas::default(),
             closed: Closed::default(),
             peers: Peers::default(),
+            slow_peers: SlowPeers::default(),
             listings: Listings::default(),
             reachability: Mutex::default(),
             forwarding: ForwardingState::default(),

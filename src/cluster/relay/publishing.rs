@@ -31,7 +31,7 @@ use crate::types::NodeId;
 const RETRY: Duration = Duration::from_millis(50);
 /// How often a node that has subscribers shows that it is alive.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// Each warning about one peer is logged at most once in this time.
+/// The warning about one peer is logged at most once in this time.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 /// How long a client waits for a stalled peer to keep the order of its messages.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -71,14 +71,18 @@ impl ClusterNode {
     /// Waits until the messages that this node has published have reached the subscribers of other nodes. The wait only
     /// refines the order of messages, so slow nodes are skipped.
     pub async fn flush_messages(&self) {
-        self.flush_queues(|id, peer| !peer.queue.is_slow() && self.factory.pubsub.may_have_subscribers(id)).await;
+        let (pubsub, deadline) = (&self.factory.pubsub, tokio::time::Instant::now() + FLUSH_TIMEOUT);
+        let mut peers = pubsub.peers();
+        peers.retain(|&id, _| pubsub.may_have_subscribers(id) && self.is_connected(id));
+        join_all(Vec::from_iter(peers.iter().map(|(&id, peer)| self.unless_slow(id, peer.queue.flush(deadline)))))
+            .await;
     }
 
-    /// Waits until some of the connected nodes have all records that are queued for them.
-    pub(super) async fn flush_queues(&self, is_awaited: impl Fn(NodeId, &Peer) -> bool) {
+    /// Waits until the connected nodes have all records that are queued for them.
+    pub(super) async fn flush_queues(&self) {
         let deadline = tokio::time::Instant::now() + FLUSH_TIMEOUT;
         for (id, peer) in self.factory.pubsub.peers() {
-            if is_awaited(id, &peer) && self.is_connected(id) {
+            if self.is_connected(id) {
                 peer.queue.flush(deadline).await;
             }
         }
@@ -91,15 +95,24 @@ impl ClusterNode {
         let connected = peers.iter().filter(|(id, _)| self.is_connected(**id));
         join_all(Vec::from_iter(connected.map(|(_, peer)| peer.queue.drain(deadline)))).await;
         peers.keys().for_each(|&id| self.factory.pubsub.delegate_gap(id));
-        self.flush_queues(|_, _| true).await;
+        self.flush_queues().await;
     }
 
     /// Has the other nodes call [`flush_messages`](Self::flush_messages), except the slow ones.
     pub async fn flush_messages_of_peers(&self) {
         let mut peers = self.factory.pubsub.peers();
-        peers.retain(|&id, peer| Level::REDIS_8.is_in_force() && self.is_connected(id) && !peer.queue.is_slow());
-        let asking: Vec<_> = peers.keys().map(|&id| self.call::<(), ()>(id, services::FLUSH_MESSAGES, &())).collect();
+        peers.retain(|&id, _| Level::REDIS_8.is_in_force() && self.is_connected(id));
+        let ask = |&id| self.unless_slow(id, self.call::<(), ()>(id, services::FLUSH_MESSAGES, &()));
+        let asking = Vec::from_iter(peers.keys().map(ask));
         let _ = tokio::time::timeout(2 * FLUSH_TIMEOUT, join_all(asking)).await;
+    }
+
+    async fn unless_slow(&self, peer: NodeId, waiting: impl Future) {
+        tokio::select! {
+            biased;
+            _ = waiting => {}
+            () = self.until_slow(peer) => {}
+        }
     }
 }
 
@@ -145,7 +158,7 @@ async fn follow_peers(node: Arc<ClusterNode>) {
 async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
     let (bus, queue) = (&node.bus, &peer.queue);
     let (pubsub, mut quiet_until, mut lacks_counts) = (&node.factory.pubsub, clock::instant(), false);
-    let (mut counts_due, mut slow_warning_due) = (clock::instant(), clock::instant());
+    let mut counts_due = clock::instant();
     for number in 0..u64::MAX {
         let records = tokio::time::timeout(HEARTBEAT, queue.next()).await.unwrap_or_default();
         let tells_counts = Level::ALL_CLIENTS.is_in_force();
@@ -165,7 +178,6 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
             if let Ok(answer) =
                 bus.call(&id.into(), Class::Publish, services::PUBLISH, 0, body, PUBLISH_RETRY_MAX).await
             {
-                pubsub.note_round_trip(id, begun.elapsed());
                 lacks_counts |= !answer.is_empty();
                 // Behind a backlog they would be asked for again and again.
                 if tells_counts && begun >= counts_due && std::mem::take(&mut lacks_counts) {
@@ -184,10 +196,6 @@ async fn send_forever(node: Arc<ClusterNode>, id: NodeId, peer: Arc<Peer>) {
                 break;
             }
             tokio::time::sleep(RETRY).await;
-        }
-        if queue.is_slow() && begun >= slow_warning_due {
-            slow_warning_due = begun + WARNING_PAUSE;
-            tracing::warn!(node = id.0, "a node is slow: its subscribers may get messages out of order");
         }
         let has_dropped = queue.take_dropped();
         lacks_counts |= has_dropped;

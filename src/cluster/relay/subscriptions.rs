@@ -98,7 +98,7 @@ impl ClusterNode {
             self.revoke_outdated_slot_leases().await;
         }
         if Level::ALL_CLIENTS.is_in_force() {
-            self.flush_queues(|_, _| true).await;
+            self.flush_queues().await;
         }
     }
 

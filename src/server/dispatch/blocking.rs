@@ -17,7 +17,6 @@
 mod across_slots;
 mod at_leader;
 mod command;
-pub(in crate::server) mod latency;
 pub(super) mod pipelines;
 pub(in crate::server) mod polling;
 pub(in crate::server) mod queues;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::latency::MEASUREMENT_LASTS;
 use super::queues::{OVERDUE, Topic};
 use crate::clock;
 use crate::cluster::forwarding::remote_probe;
@@ -83,19 +82,6 @@ pub(super) fn note_awaited(server: &Server, key: KeyHash) {
     }
 }
 
-/// Whether this node's clients would hold up those of other nodes if they kept their places at a topic.
-fn is_slow(server: &Arc<Server>, topic: &Topic) -> bool {
-    let (shared, db, slot, router) = (Arc::clone(server), topic.name.0, topic.slot, server.router());
-    let round_trip = move || {
-        let server = Arc::clone(&shared);
-        // For a key without claims, the leader answers at once.
-        async move { drop(probe_owner(&server, slot, &Probe::of_claims(db, b""), None).await) }
-    };
-    server.cluster.is_some()
-        && !router.is_empty()
-        && server.leader_latencies.is_slow(router.target(router.position_of(slot)).id(), round_trip)
-}
-
 /// Serves the queue of a topic until nobody waits in it. The last probe outlasts its clients, so those that repeat a short
 /// timeout find it still there.
 pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
@@ -109,11 +95,7 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
             server.wait_queues.ends(&topic).into_iter().for_each(|end| note_awaited(&server, end));
         }
         // A client that arrives during this probe inherits its place.
-        let (order, wait) = match order {
-            OVERDUE => (OVERDUE, POLL_INTERVAL),
-            _ if turn_at(order).is_some() && is_slow(&server, &topic) => (OVERDUE, MEASUREMENT_LASTS),
-            _ => (order, PROBE_WAIT_MAX),
-        };
+        let wait = if order == OVERDUE { POLL_INTERVAL } else { PROBE_WAIT_MAX };
         probe.wait_ms = wait.as_millis() as u64;
         let asked = clock::instant();
         let found = match probe_owner(&server, topic.slot, &probe, turn_at(order)).await {

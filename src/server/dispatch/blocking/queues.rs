@@ -19,7 +19,7 @@ use crate::shard::{PATIENCE, Turn, arrival_order};
 use crate::stats::awaited::KeyHash;
 use crate::types::{Db, Slot};
 
-/// The place of clients whose attempts take too long, or whose node is [slow](super::latency).
+/// The place of clients whose attempts take too long.
 pub(super) const OVERDUE: u64 = Turn::NOBODY - 1;
 
 /// What clients wait for at one key.

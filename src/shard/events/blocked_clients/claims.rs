@@ -135,3 +135,39 @@ pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind, group): Wanted<'_>, turn
         shard.serve_keys(&[at], None);
     }
 }
+
+/// A claim as it stood when its probe ended. Until its node renews it, the claim holds up others without a probe to take its turn.
+pub struct IdleClaim {
+    shard: Arc<Shard>,
+    at: (Db, Vec<u8>),
+    id: u64,
+    until: Instant,
+}
+
+impl IdleClaim {
+    pub(super) fn find(shard: &Arc<Shard>, at: (Db, Vec<u8>), id: u64) -> Option<Self> {
+        let until =
+            shard.events.blocked.state.lock().claims.0.get(&at)?.iter().find(|it| it.turn.claim == Some(id))?.until;
+        Some(Self { shard: Arc::clone(shard), at, id, until })
+    }
+
+    fn is(&self, claim: &Claim) -> bool {
+        claim.turn.claim == Some(self.id) && claim.until == self.until
+    }
+
+    /// Whether it was not renewed, moved or withdrawn since, and has not expired.
+    pub fn stands(&self) -> bool {
+        let state = self.shard.events.blocked.state.lock();
+        clock::instant() < self.until && state.claims.0.get(&self.at).into_iter().flatten().any(|it| self.is(it))
+    }
+
+    /// Lets those behind it go first.
+    pub fn revoke(&self) {
+        let Self { shard, at, .. } = self;
+        if let Some(claims) = shard.events.blocked.state.lock().claims.0.get_mut(at) {
+            claims.retain(|it| !self.is(it));
+        }
+        shard.events.probes.wake(at.0, &at.1);
+        shard.serve_keys(std::slice::from_ref(at), None);
+    }
+}

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::claims::{PATIENCE, Turn, claim};
+use super::claims::{IdleClaim, PATIENCE, Turn, claim};
 use super::may_claim;
 use super::serving::available;
 use super::yielding::Contested;
@@ -172,6 +172,12 @@ impl Probe {
     /// The slot of its key.
     pub fn slot(&self) -> Option<Slot> {
         parse(self).map(|(_, key, _)| slot_of(&key))
+    }
+
+    /// The claim that the probe has left with a turn.
+    pub fn idle_claim(&self, shard: &Arc<Shard>, turn: Turn) -> Option<IdleClaim> {
+        let id = turn.claim?;
+        IdleClaim::find(shard, (self.db, parse(self)?.1), id)
     }
 
     /// Answers the probe at a replica of its shard. With a `turn`, it finds elements only after those who came earlier. The

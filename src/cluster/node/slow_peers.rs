@@ -1,0 +1,84 @@
+//! Tells when to give up a wait for another node that only refines the order of messages or blocked clients.
+//!
+//! Pings are timed, not the awaited work: that also waits for disks and locks, which would delay any other client as much.
+//! A node is pinged only while somebody waits for it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::{ClusterNode, services};
+use crate::bus::{Body, Class};
+use crate::settings::Setting;
+use crate::types::NodeId;
+use crate::{clock, runtime};
+
+/// The pause between two checks of a wait. Most waits are over sooner, and cost no ping.
+pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(4);
+/// How long a late answer counts, unless a prompt one follows.
+const LATE_ANSWER_LASTS: Duration = Duration::from_secs(1);
+const WARNING_PAUSE: Duration = Duration::from_secs(600);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pings of one node.
+#[derive(Default)]
+struct Pings {
+    /// When the ping in flight was sent.
+    sent_at: Option<Instant>,
+    /// When the last ping ended, if it was late or failed.
+    late_at: Option<Instant>,
+    warned_at: Option<Instant>,
+}
+
+impl Pings {
+    fn is_slow(&self, now: Instant, limit: Duration) -> bool {
+        self.sent_at.is_some_and(|at| now > at + limit) || self.late_at.is_some_and(|at| now < at + LATE_ANSWER_LASTS)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct SlowPeers(Arc<Mutex<BTreeMap<NodeId, Pings>>>);
+
+impl ClusterNode {
+    /// Ends when a node takes longer than `cluster-slow-node-ms` to answer, and at once if it has just done so.
+    pub(in crate::cluster) async fn until_slow(&self, peer: NodeId) {
+        let limit = Duration::from_millis(self.factory.settings.unsigned(Setting::ClusterSlowNodeMs));
+        let is_slow = || self.slow_peers.0.lock().get(&peer).is_some_and(|it| it.is_slow(clock::instant(), limit));
+        if is_slow() {
+            // It may have recovered.
+            return self.ping(peer, limit);
+        }
+        while !is_slow() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            self.ping(peer, limit);
+        }
+    }
+
+    /// Sends a ping, unless one is in flight.
+    fn ping(&self, peer: NodeId, limit: Duration) {
+        let (all, sent_at) = (&self.slow_peers.0, clock::instant());
+        match &mut all.lock().entry(peer).or_default().sent_at {
+            Some(_) => return,
+            idle => *idle = Some(sent_at),
+        }
+        let (all, bus) = (Arc::clone(all), Arc::clone(&self.bus));
+        let _entered = self.bus.runtime().enter();
+        runtime::spawn(async move {
+            let answer =
+                bus.call(&peer.into(), Class::Raft, services::PRESENCE, 0, Body::default(), PING_TIMEOUT).await;
+            let (mut all, now) = (all.lock(), clock::instant());
+            let pings = all.entry(peer).or_default();
+            (pings.sent_at, pings.late_at) = (None, Some(now).filter(|_| answer.is_err() || now > sent_at + limit));
+            if answer.is_ok() && pings.late_at.is_some() && pings.warned_at.is_none_or(|at| now > at + WARNING_PAUSE) {
+                pings.warned_at = Some(now);
+                tracing::warn!(
+                    node = peer.0,
+                    round_trip_ms = (now - sent_at).as_millis(),
+                    "a node is slower than cluster-slow-node-ms: its messages and blocked clients may lose their order"
+                );
+            }
+        });
+    }
+}
