@@ -10,6 +10,7 @@ use super::{
 use crate::disk::{self, own_files};
 use crate::level::Level;
 use crate::types::ShardId;
+use crate::types::tag_prefixes::TagPrefixes;
 
 /// A marker's name and content. Only the content proves that a server wrote it.
 type Marker = (&'static str, &'static str);
@@ -114,6 +115,9 @@ impl DataDir {
         // A node has a log before it has a cluster.
         if self.holds_data()? && (!clustered || self.cluster_id()?.is_some()) {
             return Err(DataDirError::TagPrefixesChanged { stored, configured: configured.to_owned() });
+        }
+        if let Some(rule) = TagPrefixes::find_mistake(configured) {
+            return Err(DataDirError::TagPrefixMistake { rule: rule.to_owned(), file: self.path.join(TAG_PREFIXES) });
         }
         if !configured.is_empty() {
             require_level(&self.path, Level::TAG_PREFIXES)?;

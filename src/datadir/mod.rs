@@ -165,6 +165,18 @@ pub enum DataDirError {
         /// What the configuration says.
         configured: String,
     },
+    /// A new rule looks unintended, and could never be changed.
+    #[error(
+        "hash-tag-prefixes has {rule:?} as a prefix; put a comment on a line of its own, and leave out the quotes. To join a \
+         cluster or restore a backup that has these prefixes, first write them into {}",
+        file.display()
+    )]
+    TagPrefixMistake {
+        /// The rule.
+        rule: String,
+        /// Where the directory keeps its rules.
+        file: PathBuf,
+    },
     /// The operating system refuses something.
     #[error("cannot {action} {}", path.display())]
     Io {

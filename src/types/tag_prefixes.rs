@@ -47,6 +47,13 @@ impl TagPrefixes {
         text.split_whitespace().enumerate().map(parse).collect::<Result<_, _>>().map(Self)
     }
 
+    /// The first rule of a text that is probably a comment or has quotes. Released builds accept those, so existing data may
+    /// depend on one.
+    pub fn find_mistake(text: &str) -> Option<&str> {
+        const QUOTES: [char; 12] = ['"', '\'', '`', '‘', '’', '‚', '“', '”', '„', '«', '»', '‟'];
+        text.split_whitespace().find(|rule| rule.starts_with('#') || rule.contains(QUOTES))
+    }
+
     /// What [`parse`](Self::parse) reads.
     pub fn text(&self) -> String {
         self.0.join(" ")

@@ -71,3 +71,12 @@ def test_status_suggests_a_rule(cluster):
     with nodes[1].client() as client:
         client.pipeline([("MSET", *(word for at in range(8) for word in (f"bull:mail:{at}", 1)))] * 600)
     wait_until("the rule is suggested", lambda: 'hash-tag-prefixes "bull:*:"' in " ".join(status(nodes[0])["notes"]))
+
+
+@pytest.mark.parametrize("rules", ["bull:*: # one slot for a queue", "“bull:*:”", "'rq:' bull:"])
+def test_a_comment_or_a_quote_becomes_no_rule(server, rules):
+    node = server({"hash-tag-prefixes": rules}, start=False)
+    with pytest.raises(RuntimeError, match="hash-tag-prefixes"):
+        node.start()
+    node.settings["hash-tag-prefixes"] = "bull:*:"
+    assert node.start().call("CONFIG", "GET", "hash-tag-prefixes")[1] == b"bull:*:"
