@@ -315,6 +315,9 @@ impl Execution<'_, '_> {
     /// All keys below a position have moved.
     pub(super) fn reach(&mut self, position: u64) {
         if self.store.reach(position) {
+            // A restart must not bring the keys back into their old engine: it may have been left for lack of memory.
+            self.shard.log.view(self.shard.id).write_committed();
+            self.shard.snapshots.request();
             self.shard.keyspaces.follow(self.store.placement());
             tracing::info!(
                 shard = self.shard.id.0,

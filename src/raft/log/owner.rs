@@ -161,6 +161,20 @@ impl GroupView {
         }
     }
 
+    /// Writes the commit index now, and not with the next entry, so that a restart without a majority applies as much again.
+    pub fn write_committed(&self) {
+        let shared = &self.log.shared;
+        {
+            let mut inner = self.group.inner.lock();
+            let mut queue = shared.queue.lock();
+            if shared.policy() == super::FsyncPolicy::Memory || check_open(shared, &queue).is_err() {
+                return;
+            }
+            super::storage::queue_entries(&self.group, &mut inner, &mut queue);
+        }
+        shared.kick();
+    }
+
     /// Whether entries may be missing that this node had confirmed.
     pub fn is_untrusted(&self) -> bool {
         self.group.is_untrusted.load(Acquire)

@@ -26,6 +26,7 @@ pub struct SnapshotSchedule {
     last_index: AtomicU64,
     /// Size at which a log that is in memory only is trimmed.
     memory_log_max_bytes: AtomicU64,
+    is_requested: AtomicBool,
     running: AtomicBool,
 }
 
@@ -37,6 +38,7 @@ impl SnapshotSchedule {
             entries_limit: AtomicU64::new(log_entries),
             last_index: AtomicU64::new(0),
             memory_log_max_bytes: AtomicU64::new(crate::limits::MEMORY_LOG_MAX_BYTES),
+            is_requested: AtomicBool::new(false),
             running: AtomicBool::new(false),
         }
     }
@@ -45,6 +47,11 @@ impl SnapshotSchedule {
     #[inline]
     pub(super) fn add_applied_bytes(&self, bytes: u64) {
         self.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Makes a snapshot due, however short the log is.
+    pub(super) fn request(&self) {
+        self.is_requested.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn set_last_index(&self, index: u64) {
@@ -77,6 +84,7 @@ impl Shard {
         let turn = Turn::take(&self.snapshots.running).ok_or(SnapshotError::InProgress)?;
         self.stats.snapshot_begins(clock::now());
         let bytes_before = self.snapshots.applied_bytes.load(Ordering::Relaxed);
+        self.snapshots.is_requested.store(false, Ordering::Relaxed);
         let result = self.group().snapshot().await;
         drop(turn);
         if let Ok(index) = &result {
@@ -98,7 +106,8 @@ pub(super) fn start_snapshot_if_due(shard: &Arc<Shard>) {
     } else {
         bytes_limit
     };
-    let due = bytes >= bytes_limit
+    let due = shard.snapshots.is_requested.load(Ordering::Relaxed)
+        || bytes >= bytes_limit
         || (entries >= shard.snapshots.entries_limit.load(Ordering::Relaxed) && bytes >= bytes_limit / 4);
     if !due || shard.snapshots.is_running() || !shard.stats.snapshot_may_retry(clock::now()) {
         return;
