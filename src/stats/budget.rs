@@ -24,6 +24,8 @@ use crate::types::{Db, NodeId};
 
 /// Memory beside the data counts when it has been in use for so long, and at the latest after twice that time.
 const OVERHEAD_WINDOW: Duration = Duration::from_secs(5);
+/// The same without eviction. Nothing then makes up for lasting memory that counts late, such as that of a growing index.
+const REFUSAL_WINDOW: Duration = Duration::from_secs(1);
 /// Eviction begins this part of a limit below it, so that writers seldom wait.
 const SLACK_DIVISOR: u64 = 256;
 
@@ -79,6 +81,8 @@ struct State {
     max_bytes: u64,
     /// The least memory beside the data in the last window and in this one, and when this one began.
     overhead: ([u64; 2], Instant),
+    /// The part of the last sample that is neither data nor has lasted, such as the copies of a large write.
+    passing_bytes: u64,
     /// Followers that are far above their limits. Writers wait for each until its time.
     held_until: BTreeMap<NodeId, Instant>,
     over_since: Option<Instant>,
@@ -187,6 +191,7 @@ impl Budget {
             troubled: [0; 3],
             max_bytes: 0,
             overhead: ([u64::MAX; 2], clock::instant()),
+            passing_bytes: 0,
             held_until: BTreeMap::new(),
             over_since: None,
             over_total: Duration::ZERO,
@@ -227,7 +232,7 @@ impl Budget {
         self.state.lock().usage.clone()
     }
 
-    /// Is true if there is a limit of data, so that shards have to report after each entry.
+    /// Is true if there is a limit, so that shards have to report after each entry.
     #[inline]
     pub fn is_active(&self) -> bool {
         self.is_active.load(Relaxed)
@@ -298,21 +303,23 @@ impl Budget {
         state.count_evictable_bytes();
         let node = self.keyspaces.len();
         let data_bytes = state.scopes[node].bytes;
+        let evicts = state.policies.iter().any(|policy| policy.order().is_some());
         let ([before, least], since) = &mut state.overhead;
-        if since.elapsed() >= OVERHEAD_WINDOW {
+        if since.elapsed() >= if evicts { OVERHEAD_WINDOW } else { REFUSAL_WINDOW } {
             (*before, *least, *since) = (*least, u64::MAX, clock::instant());
         }
-        *least = used_bytes.saturating_sub(data_bytes).min(*least);
-        let evicts = state.policies.iter().any(|policy| policy.order().is_some());
+        let overhead_bytes = used_bytes.saturating_sub(data_bytes);
+        *least = overhead_bytes.min(*least);
+        state.passing_bytes = (overhead_bytes - (*before).min(*least)).min(max_bytes / 2);
         let limit = if evicts { max_bytes - (max_bytes / 2).min(*before).min(*least) } else { 0 };
         let scope = &mut state.scopes[node];
         scope.is_shrinking |= scope.limit == 0 || limit + slack_bytes(limit) < scope.limit;
         scope.limit = limit;
         if limit == 0 {
-            self.is_full.store(max_bytes > 0 && used_bytes > max_bytes, Relaxed);
+            self.is_full.store(max_bytes > 0 && used_bytes - state.passing_bytes > max_bytes, Relaxed);
         }
         state.held_until.retain(|_, until| *until > clock::instant());
-        self.is_active.store(state.scopes.iter().any(|scope| scope.limit > 0), Relaxed);
+        self.is_active.store(max_bytes > 0 || state.scopes.iter().any(|scope| scope.limit > 0), Relaxed);
         self.judge(state, 0..node);
     }
 
@@ -420,7 +427,7 @@ impl Budget {
     pub fn uncounted_bytes(&self, used_bytes: u64, max_bytes: u64) -> u64 {
         let (state, node) = (self.state.lock(), self.keyspaces.len());
         match state.scopes[node].limit {
-            0 => 0,
+            0 => state.passing_bytes,
             limit => used_bytes.saturating_sub(state.scopes[node].bytes + max_bytes.saturating_sub(limit)),
         }
     }
@@ -518,6 +525,19 @@ mod tests {
             budget.note_memory(1 << 30, || (1000, POLICY));
             assert!(budget.demand(0).is_none() && !budget.is_full());
         }
+    }
+
+    #[test]
+    fn without_eviction_only_data_and_lasting_memory_refuse_writes() {
+        let budget = Budget::new(Vec::new());
+        let is_full = |data_bytes, used_bytes| {
+            hold(&budget, data_bytes, 0);
+            budget.note_memory(used_bytes, || (1000, Some(Policy::NoEviction)));
+            budget.is_full()
+        };
+        assert!(!is_full(0, 100) && !is_full(600, 1400) && !is_full(900, 1500));
+        assert!(is_full(901, 1001), "data count at once");
+        assert!(is_full(600, 1501), "at most half of the limit is left out");
     }
 
     #[test]
