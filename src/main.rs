@@ -14,6 +14,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// What jemalloc does with memory that is free: a thread of its own gives it back to the system, after
 /// a second, so that the threads that serve requests need not. A large allocation gets no page more than it asks
 /// for: the engine's slabs and the chunks of replies are as long as they are on purpose.
+///
+/// There is one arena, because a shard's writes change threads: in several, each would keep the room that evictions free in it.
+/// Slabs of a few regions get four pages, because jemalloc never releases the 128 bytes that describe a slab.
+///
 /// `_RJEM_MALLOC_CONF` overrides it.
 mod allocator {
     #![allow(unsafe_code, reason = "jemalloc looks its configuration up by the name of a symbol")]
@@ -21,8 +25,9 @@ mod allocator {
     // SAFETY: the symbol is jemalloc's own, which declares it weak for programs to define as a pointer
     // to a string that ends with a zero byte; a reference to an array is such a pointer.
     #[unsafe(export_name = "_rjem_malloc_conf")]
-    static MALLOC_CONF: &[u8; 82] =
-        b"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,cache_oblivious:false\0";
+    static MALLOC_CONF: &[u8; 149] =
+        b"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,cache_oblivious:false,\
+        narenas:1,slab_sizes:512-512:4|1024-1024:4|2048-2048:4|4096-4096:4\0";
 }
 
 fn main() -> ExitCode {

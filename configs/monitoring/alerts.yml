@@ -45,11 +45,18 @@ groups:
           summary: "{{ $labels.instance }} cannot take a snapshot of shard {{ $labels.shard }}, so its log grows."
 
       - alert: KvorumOutOfMemory
-        expr: kvorum_memory_used_bytes / kvorum_memory_allowed_bytes > 0.9 or rate(kvorum_errors_total{code="OOM"}[5m]) > 0
+        expr: (kvorum_memory_used_bytes + kvorum_memory_fragmented_bytes) / kvorum_memory_allowed_bytes > 0.9 or rate(kvorum_errors_total{code="OOM"}[5m]) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses writes at maxmemory, or the machine is almost out of memory."
+
+      - alert: KvorumFragmented
+        expr: kvorum_memory_fragmented_bytes > 64e6 and kvorum_memory_fragmented_bytes / kvorum_memory_used_bytes > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The memory of {{ $labels.instance }} is fragmented, and compaction does not keep up. See MEMORY DOCTOR."
 
       - alert: KvorumTooManyClients
         expr: kvorum_clients / kvorum_clients_max > 0.9

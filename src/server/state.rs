@@ -151,6 +151,7 @@ pub struct Server {
     /// Certificates, and the port for TLS.
     pub tls: Arc<Tls>,
     pub(super) client_memory: ClientMemory,
+    pub(super) compactor: super::monitoring::compaction::Compactor,
     pub(super) snapshot_flags: SnapshotFlags,
     /// The RDB files that were written.
     pub saves: Saves,
@@ -215,6 +216,7 @@ impl Server {
             pause: Pause::default(),
             shutdown: Shutdown::default(),
             driver: Driver::default(),
+            compactor: Default::default(),
             wait_queues: Default::default(),
         };
         if let Some(node) = cluster {
@@ -255,7 +257,8 @@ impl Server {
 
     /// Takes a sample of the memory in use and compares it with `maxmemory`.
     pub fn sample_memory(&self) {
-        let memory::AllocatorUsage { allocated: used, retained, .. } = memory::allocator();
+        let usage @ memory::AllocatorUsage { allocated: used, retained, .. } = memory::allocator();
+        self.compactor.note_sample(&usage);
         crate::stats::address_space::sample(retained);
         self.used_memory.store(used, Ordering::Relaxed);
         self.stats.peak_memory.fetch_max(used, Ordering::Relaxed);
@@ -318,6 +321,7 @@ impl Server {
     pub fn reset_stats(&self) {
         self.stats.reset();
         self.counters.reset();
+        self.compactor.reset_stats();
         self.stats.peak_memory.store(self.used_memory.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 }

@@ -46,7 +46,7 @@ macro_rules! with_ignored_settings {
         LazyfreeLazyUserDel: "lazyfree-lazy-user-del", Kind::Bool, "no", COMPAT;
         /// Whether FLUSHALL without ASYNC or SYNC frees memory in the background.
         LazyfreeLazyUserFlush: "lazyfree-lazy-user-flush", Kind::Bool, "no", COMPAT;
-        /// Whether Redis defragments memory.
+        /// Whether Redis defragments memory. kvorum always does.
         Activedefrag: "activedefrag", Kind::Bool, "no", COMPAT;
         /// Minimum CPU percentage for Redis's defragmentation.
         ActiveDefragCycleMin: "active-defrag-cycle-min", Kind::Int { min: 1, max: 99 }, "1", COMPAT;

@@ -27,6 +27,7 @@ use super::rows::{FrozenRows, RowEngine, RowOptions};
 use super::{Address, LookUp};
 use super::{EncodingSettings, Engine, EngineKind, KeyspaceRules, Placement, StorageError, StorageResult};
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
+use crate::types::compaction::{Compaction, Step};
 use crate::types::{Db, UnixMs};
 
 pub use fork::Fork;
@@ -426,6 +427,11 @@ impl Store {
     /// The hash engine, which the shard's snapshots hold.
     pub fn hash_engine(&self) -> &HashEngine {
         &self.hash
+    }
+
+    /// Goes on with a [compaction](crate::types::compaction) of the data in memory.
+    pub fn compact_memory(&mut self, compaction: &mut Compaction) -> Step {
+        self.hash.compact(compaction)
     }
 
     /// The hash engine, to load a snapshot into it.

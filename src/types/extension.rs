@@ -8,6 +8,8 @@ use std::any::Any;
 use std::borrow::Cow;
 use std::fmt::Debug;
 
+use super::compaction::{Compaction, DONE, Step};
+
 /// The number of a type in stored data. It is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ExtensionId(pub u8);
@@ -84,6 +86,11 @@ pub trait Extension: Any + Clone + Debug + Send + Sync {
         Box::new(|head| *head = old)
     }
 
+    /// [Compacts](super::compaction) the allocations that a clone of the head would share.
+    fn compact(&mut self, _compaction: &mut Compaction) -> Step {
+        DONE
+    }
+
     /// Whether the value can have this page. RESTORE asks for each.
     fn accepts_page(&self, _number: u32, _page: &[u8]) -> bool {
         false
@@ -157,6 +164,8 @@ pub trait AnyHead: Any + Debug + Send + Sync {
     fn rdb_fields(&self) -> Vec<RdbField<'static>>;
     /// See [`Extension::undoably`].
     fn edit_undoably(&mut self, edit: &mut dyn FnMut(&mut dyn AnyHead)) -> Undo;
+    /// See [`Extension::compact`].
+    fn compact_parts(&mut self, compaction: &mut Compaction) -> Step;
     /// A clone.
     fn cloned(&self) -> Head;
 }
@@ -178,6 +187,10 @@ impl<T: Extension> AnyHead for T {
 
     fn resident_bytes(&self) -> usize {
         self.memory_bytes() - self.saved_bytes()
+    }
+
+    fn compact_parts(&mut self, compaction: &mut Compaction) -> Step {
+        self.compact(compaction)
     }
 
     fn can_have_page(&self, number: u32, page: &[u8]) -> bool {

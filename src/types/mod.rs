@@ -4,6 +4,7 @@
 
 pub mod bits;
 pub mod bloom;
+pub mod compaction;
 mod damage;
 pub mod decimal;
 pub mod eviction;

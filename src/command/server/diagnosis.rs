@@ -217,7 +217,7 @@ const MEMORY: CommandSpec = CommandSpec {
             name: "PURGE",
             since: "4.0.0",
             arity: Arity::exactly(2),
-            summary: "Asks the allocator to release unused memory.",
+            summary: "Releases unused memory, and starts a compaction.",
             complexity: "O(1)",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             ..Subcommand::BASE

@@ -31,6 +31,7 @@ pub(super) fn memory(call: &mut Call<'_>) -> Executed {
         "MALLOC-STATS" => malloc_stats(call),
         "PURGE" => {
             process_memory::purge();
+            call.server.compact();
             call.ok()
         }
         "STATS" => stats(call),
@@ -173,7 +174,8 @@ fn doctor(report: &MemoryReport, clients: u64) -> String {
     }
     if excessive(fragmentation, 1.1) {
         findings.push(format!(
-            "Fragmentation: the allocator's active pages take {:.2} times the allocated memory.",
+            "Fragmentation: the allocator's active pages take {:.2} times the allocated memory. Compaction \
+             runs by itself; MEMORY PURGE starts it now.",
             fragmentation.0
         ));
     }

@@ -108,6 +108,11 @@ fn write_process(page: &mut Exposition, server: &Server) {
     page.single("memory_allowed_bytes", "Memory limit of the machine or container, in bytes.", memory::allowed_total());
     for (name, help, value) in [
         ("memory_used_bytes", "Allocated memory, in bytes.", &server.used_memory),
+        (
+            "memory_fragmented_bytes",
+            "Free memory between allocations, which compaction has not released, in bytes.",
+            &server.compactor.fragmented_bytes,
+        ),
         ("memory_max_bytes", "Value of the maxmemory setting, in bytes; 0 means no limit.", &limits.memory_max_bytes),
         ("connections_total", "Accepted connections.", &stats.connections),
         ("connections_rejected_total", "Rejected connections.", &stats.rejected_connections),

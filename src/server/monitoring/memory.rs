@@ -1,9 +1,11 @@
 //! What the process uses of memory, as the allocator and the kernel see it.
 
 use std::ops::Range;
+use std::sync::LazyLock;
 
 pub use crate::cluster::{AllocatorUsage, allocator};
 pub use crate::stats::machine::{allowed_total, container_limit, machine_total};
+use crate::types::compaction;
 
 /// Resident set size of the process in bytes.
 pub fn resident_set() -> u64 {
@@ -29,6 +31,48 @@ pub fn purge() {
     if status != 0 {
         tracing::warn!(status, "the allocator failed to release its free pages");
     }
+}
+
+/// Disables this thread's cache of free blocks. Returns the test for [`Compaction::new`](compaction::Compaction::new).
+pub(super) fn prepare_thread_for_compaction() -> fn(usize) -> bool {
+    // A program that embeds the server may have another allocator, whose addresses jemalloc must not be asked about.
+    let uses_jemalloc = tikv_jemalloc_ctl::thread::allocatedp::read().is_ok_and(|allocated| {
+        let before = allocated.get();
+        drop(std::hint::black_box(Box::new(0_u8)));
+        allocated.get() != before
+    });
+    #[expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
+    // SAFETY: the value of this name is a `bool`.
+    let disabled = unsafe { tikv_jemalloc_ctl::raw::write(b"thread.tcache.enabled\0", false) };
+    if uses_jemalloc && disabled.is_ok() { is_in_sparse_slab } else { |_| false }
+}
+
+/// Asks jemalloc about the slab that has an address of a live allocation.
+fn is_in_sparse_slab(mut address: usize) -> bool {
+    static QUERY: LazyLock<Option<[usize; 3]>> = LazyLock::new(|| {
+        let mut query = [0; 3];
+        let found = tikv_jemalloc_ctl::raw::name_to_mib(b"experimental.utilization.batch_query\0", &mut query);
+        found.ok().map(|()| query)
+    });
+    let Some(query) = &*QUERY else { return false };
+    // Free regions, all regions, and bytes.
+    let mut slab = [0_usize; 3];
+    let mut slab_bytes = size_of_val(&slab);
+    let (answer, question) = (slab.as_mut_ptr().cast(), (&raw mut address).cast());
+    #[expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
+    // SAFETY: the query reads one pointer and writes three numbers, and checks both lengths. It looks the pointer up in its own
+    // map of pages, which has every live allocation.
+    let status = unsafe {
+        tikv_jemalloc_sys::mallctlbymib(
+            query.as_ptr(),
+            query.len(),
+            answer,
+            &mut slab_bytes,
+            question,
+            size_of::<usize>(),
+        )
+    };
+    status == 0 && compaction::is_sparse(slab[0], slab[1])
 }
 
 /// The read-only parts of the program and of its libraries.

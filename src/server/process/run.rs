@@ -302,6 +302,7 @@ async fn keep_house(server: Arc<Server>) {
         // The tickers of idle shards do this less often.
         clock::pull();
         server.sample_memory();
+        server.compact_if_due();
         server.limit_memory_logs();
         server.evict_clients();
         server.stats.sample_rates(clock::now().0);

@@ -22,6 +22,7 @@ use std::sync::atomic::{self, AtomicU16, AtomicU32, Ordering};
 
 use super::sharing::{self, Keep};
 use super::{cpu, slab};
+use crate::types::compaction::Compaction;
 
 /// Where the length stands, behind the clock.
 const LENGTH_AT: usize = size_of::<AtomicU32>();
@@ -64,6 +65,14 @@ const fn whole_bytes(length: usize) -> usize {
     }
 }
 
+/// The two fields of a [`Blob`].
+#[inline]
+fn split_address(memory: NonNull<u8>) -> (u32, u16) {
+    // Linux hands out longer addresses only to who asks for them, and jemalloc does not.
+    let address = memory.expose_provenance().get() as u64;
+    (address as u32, u16::try_from(address >> u32::BITS).expect("addresses have at most 48 bits"))
+}
+
 impl Blob {
     /// A blob that holds the concatenation of `parts`.
     pub(super) fn concat(parts: &[&[u8]], clock: u32) -> Self {
@@ -82,15 +91,23 @@ impl Blob {
             }
             copy_parts(memory.add(whole_bytes(total) - total).as_ptr(), parts);
         }
-        // Linux hands out longer addresses only to who asks for them, and jemalloc does not.
-        let address = memory.expose_provenance().get() as u64;
-        let high = u16::try_from(address >> u32::BITS).expect("addresses have at most 48 bits");
-        Self { low: address as u32, high }
+        let (low, high) = split_address(memory);
+        Self { low, high }
+    }
+
+    /// Moves the bytes out of a sparse slab, unless a clone shares them.
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) {
+        // Acquire: the reads of a clone that is gone come before the memory is freed.
+        if self.owners().is_none_or(|owners| owners.load(Ordering::Acquire) == 1) {
+            // SAFETY: the memory has this length, and its only owner is borrowed mutably and takes the new address.
+            let memory = unsafe { slab::compact(self.memory(), whole_bytes(self.len()), compaction) };
+            (self.low, self.high) = split_address(memory);
+        }
     }
 
     #[inline]
     fn memory(&self) -> NonNull<u8> {
-        // SAFETY: `concat` has stored the whole address of a `NonNull`, and has exposed its provenance.
+        // SAFETY: `split_address` has kept the whole address of a `NonNull`, and has exposed its provenance.
         unsafe { NonNull::new_unchecked(ptr::with_exposed_provenance_mut(self.address())) }
     }
 

@@ -33,33 +33,30 @@ use super::blob::Blob;
 use super::compact;
 use super::compact_zset;
 use super::database::Database;
-use super::frozen::{FrozenKey, FrozenSlot, FrozenValue, is_to_freeze};
-use super::layout::{
-    CHUNK_FULL_BYTES, RECORD_MIN_BYTES, VERSION, push_large_head, push_section, split_record, write_large,
-};
+use super::frozen::{FrozenKey, fits_part, start_part};
+use super::layout::{CHUNK_FULL_BYTES, RECORD_MIN_BYTES, VERSION, VERSION_KEYS, push_section, split_record};
 use super::originals::Originals;
+use super::paged::FLAT_MAX;
 use super::parts::Position;
-use super::record::{
-    FORM_BYTES, FORM_COMPACT, FORM_INT, FORM_LARGE, FORM_LIST, FORM_MASK, FORM_SET, FORM_ZSET, Payload, Record,
-};
+use super::record::{FORM_BYTES, FORM_COMPACT, FORM_INT, FORM_LARGE, FORM_LIST, FORM_MASK, FORM_SET, FORM_ZSET};
 use super::sharing::Counted;
-use super::slot_table::{Large, SlotTable};
+use super::slot_table::SlotTable;
 use super::{Databases, database_mut, list_view, small_set};
-use crate::codec::{Reader, push_sized};
+use crate::codec::Reader;
 use crate::storage::object_codec::corrupt;
 use crate::storage::{Address, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-/// What freezing a value or a slot costs, counted as if it were bytes written.
+/// What freezing a value costs, counted as if it were bytes written.
 const FROZEN_BYTES: usize = CHUNK_FULL_BYTES;
 
 /// Something to be written.
 pub(super) enum Piece {
     /// A chunk.
     Chunk(Vec<u8>, Counted),
-    /// A large value or a crowded slot, in chunks to come.
-    Frozen(Box<dyn Iterator<Item = Vec<u8>> + Send>),
+    /// A large value, in chunks to come.
+    Frozen(FrozenKey),
 }
 
 impl Piece {
@@ -88,47 +85,42 @@ pub(super) struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// Writes all keys that a slot had and returns how many bytes they took.
-    pub(super) fn write_slot(&mut self, db: Db, slot: Slot, table: &SlotTable, originals: &Originals) -> usize {
-        if table.table.entries().has_pages() {
-            return self.push_frozen(FrozenSlot::new((db, slot), table, self.whole_values));
+    /// Writes the next keys that a slot had, up to the end of a chunk. Returns how many bytes they took.
+    pub(super) fn write_keys(
+        &mut self,
+        (db, slot): (Db, Slot),
+        table: Option<&SlotTable>,
+        originals: &mut Originals,
+    ) -> usize {
+        // The keys of a crowded slot have chunks of their own, by which the loader makes room for all.
+        let (before, is_part) = (originals.given, originals.len > FLAT_MAX && !self.whole_values);
+        if is_part {
+            self.close();
+        } else if self.open.is_empty() {
+            self.open.push(VERSION);
         }
-        let mut written = 0;
-        let mut entries = originals.records(table).peekable();
-        while let Some(blob) = entries.peek() {
-            if let Some(value) = value_to_freeze(table, blob) {
-                written +=
-                    self.push_frozen(FrozenKey::new((db, slot), blob, FrozenValue::of(value), self.whole_values));
-                entries.next();
-                continue;
-            }
-            if self.open.is_empty() {
-                self.open.push(VERSION);
-            }
-            let start = self.open.len();
-            let count_at = push_section(&mut self.open, db, slot, 0);
-            let mut count = 0u32;
-            while self.open.len() < CHUNK_FULL_BYTES || count == 0 {
-                let Some(blob) = entries.next_if(|blob| value_to_freeze(table, blob).is_none()) else { break };
-                write_record(&mut self.open, table, blob);
-                count += 1;
-            }
-            self.open[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
-            written += self.open.len() - start;
-            if self.open.len() >= CHUNK_FULL_BYTES {
-                self.close();
-                // More is likely to follow. With room for the record that fills it, the next chunk is never copied.
-                self.open.reserve_exact(CHUNK_FULL_BYTES + CHUNK_FULL_BYTES / 4);
-            }
+        let start = self.open.len();
+        let count_at = push_section(&mut self.open, db, slot, 0);
+        let (count, frozen) =
+            originals.take(table, &mut self.open, |count, bytes| count == 0 || fits_part(count, bytes));
+        self.open[count_at..count_at + 4].copy_from_slice(&(count as u32).to_le_bytes());
+        let written = self.open.len() - start;
+        if count == 0 {
+            self.open.truncate(if start > 1 { start } else { 0 });
+        } else if is_part {
+            self.open.splice(..0, start_part(VERSION_KEYS, before, originals.len - before - count));
+        }
+        if let Some((blob, value)) = frozen {
+            self.close();
+            self.full.push(Piece::Frozen(FrozenKey::new((db, slot), &blob, value, self.whole_values)));
+            return written + FROZEN_BYTES;
+        }
+        if is_part || self.open.len() >= CHUNK_FULL_BYTES {
+            self.close();
+            // More is likely to follow. With room for the record that fills it, the next chunk is never copied.
+            self.open.reserve_exact(CHUNK_FULL_BYTES + CHUNK_FULL_BYTES / 4);
         }
         written
-    }
-
-    /// Adds chunks that are made later, and returns what that counts as.
-    fn push_frozen(&mut self, chunks: impl Iterator<Item = Vec<u8>> + Send + 'static) -> usize {
-        self.close();
-        self.full.push(Piece::Frozen(Box::new(chunks)));
-        FROZEN_BYTES
     }
 
     /// Ends the open chunk.
@@ -150,20 +142,6 @@ impl ChunkWriter {
     pub(super) fn take_full(&mut self) -> Vec<Piece> {
         std::mem::take(&mut self.full)
     }
-}
-
-/// The value of a record, if it is so large that it is frozen.
-fn value_to_freeze<'t>(table: &'t SlotTable, blob: &Blob) -> Option<&'t Large> {
-    match Record::of(blob).payload() {
-        Payload::Large(index) => Some(table.large(index)).filter(|value| is_to_freeze(value)),
-        _ => None,
-    }
-}
-
-fn write_record(out: &mut Vec<u8>, table: &SlotTable, blob: &Blob) {
-    let Payload::Large(index) = Record::of(blob).payload() else { return push_sized(out, blob.bytes()) };
-    push_large_head(out, blob);
-    write_large(out, table.large(index));
 }
 
 /// Adds the keys of a chunk to databases, in their order.

@@ -12,12 +12,12 @@ use super::changes::Changes;
 use super::dense::{hash_of, record_bytes};
 use super::due_keys::DueKeys;
 use super::expiry::Due;
-use super::originals::InPlace;
 use super::record::{self, Payload, Record};
 use super::slot_map::SlotMap;
 use super::slot_table::{Large, SlotTable, field_due};
 use super::snapshot::Part;
 use crate::storage::hidden::Hidden;
+use crate::types::compaction::{Compaction, Step};
 use crate::types::eviction::Amount;
 use crate::types::rng::Rng;
 use crate::types::{SLOT_COUNT, Slot, UnixMs};
@@ -266,41 +266,45 @@ impl Database {
         self.field_expiries.rewind();
     }
 
-    /// A slot's table, to change it in any way.
-    #[inline]
-    fn slot_mut(&mut self, slot: Slot) -> Option<&mut SlotTable> {
-        self.before_change(slot, None);
-        self.slots.get_mut(slot)
-    }
-
-    /// The same, but a slot without a table gets one with room for so many keys.
+    /// A slot's table, to add keys. A slot without a table gets one with room for so many.
     #[inline]
     fn slot_or_new(&mut self, slot: Slot, keys: usize) -> &mut SlotTable {
-        self.before_change(slot, None);
+        self.before_change(slot, &[]);
         self.slots.get_or_insert_with(slot, || SlotTable::with_capacity(keys))
     }
 
-    /// A slot's table, to replace the record at a position.
+    /// A slot's table, to replace the key at a position.
     #[inline]
     fn slot_to_overwrite(&mut self, slot: Slot, position: usize) -> &mut SlotTable {
-        self.before_change(slot, Some(InPlace::Overwrite(position)));
+        self.before_change(slot, &[position]);
         self.slots.get_mut(slot).expect("the position was found")
     }
 
-    /// Every change of a slot comes through here first, so that the snapshots that still want the slot keep it as it is.
+    /// The same if the last key moves too.
     #[inline]
-    fn before_change(&mut self, slot: Slot, change: Option<InPlace>) {
+    fn slot_to_reorder(&mut self, slot: Slot, position: usize) -> &mut SlotTable {
         if !self.frozen.is_empty() {
-            self.serve_snapshots(slot, change);
+            let last = self.slot(slot).expect("the position was found").table.len() - 1;
+            self.serve_snapshots(slot, &[position, last]);
+        }
+        self.slots.get_mut(slot).expect("the position was found")
+    }
+
+    /// Every change of a slot comes through here first, so that the snapshots that still want the slot keep its length, and the
+    /// keys at the positions that change.
+    #[inline]
+    fn before_change(&mut self, slot: Slot, positions: &[usize]) {
+        if !self.frozen.is_empty() {
+            self.serve_snapshots(slot, positions);
         }
     }
 
     #[cold]
-    fn serve_snapshots(&mut self, slot: Slot, change: Option<InPlace>) {
+    fn serve_snapshots(&mut self, slot: Slot, positions: &[usize]) {
         self.frozen.retain(|part| !part.is_over());
         let table = self.slots.get(slot);
         for part in &self.frozen {
-            part.before_change(slot, table, change);
+            part.before_change(slot, table, positions);
         }
     }
 
@@ -334,8 +338,7 @@ impl Database {
         value: NewValue<'_>,
         clock: u32,
     ) {
-        self.before_change(slot, Some(InPlace::Append));
-        let table = self.slots.get_or_insert_with(slot, || SlotTable::with_capacity(0));
+        let table = self.slot_or_new(slot, 0);
         let mut fields_due = None;
         let (payload, large_bytes) = match value {
             NewValue::Inline(payload) => (payload, 0),
@@ -382,7 +385,7 @@ impl Database {
 
     /// Makes room for so many more keys in a slot that has some.
     pub(super) fn reserve_more(&mut self, slot: Slot, keys: usize) {
-        if let Some(table) = self.slot_mut(slot) {
+        if let Some(table) = self.slots.get_mut(slot) {
             table.table.reserve(keys);
         }
     }
@@ -515,7 +518,7 @@ impl Database {
         index: u32,
         change: impl FnOnce(&mut Large, &mut Changes) -> T,
     ) -> T {
-        self.before_change(slot, None);
+        self.before_change(slot, &[position]);
         let table = self.slots.get_mut(slot).expect("the position was found");
         let large = table.large_mut(index);
         let (freed, old_fields_due) = (large.bytes(), field_due(large));
@@ -548,7 +551,7 @@ impl Database {
     /// Removes the key at `position` and gives out its record, and its value where that stands beside the record.
     /// Under a savepoint [`Self::after_take`] must follow.
     pub(super) fn take(&mut self, slot: Slot, hash: u64, position: usize) -> (Blob, Option<Large>) {
-        let table = self.slot_mut(slot).expect("the position was found");
+        let table = self.slot_to_reorder(slot, position);
         let blob = table.table.swap_remove(hash, position);
         let record = Record::of(&blob);
         let expires_at = record.expires_at();
@@ -601,6 +604,15 @@ impl Database {
             self.with_expiry += 1;
             self.expiries.insert(Due::of(at, slot, key), hash, key, &self.hidden);
         }
+    }
+
+    /// Compacts all that it holds. That is no change for a snapshot.
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        compaction.each(3, |compaction, part| match part {
+            0 => self.slots.compact(compaction, |compaction, table| table.compact(compaction)),
+            1 => self.expiries.index.compact(compaction),
+            _ => self.field_expiries.index.compact(compaction),
+        })
     }
 
     // ---- snapshots ----

@@ -27,6 +27,7 @@ use super::paged::{Paged, SHRINK_MIN};
 use super::record::Record;
 use super::segmented::{FEW_SEGMENTS_MAX, Segmented};
 pub(super) use crate::storage::keyed_hash::keyed_hash as hash_of;
+use crate::types::compaction::{Compaction, DONE, Step};
 
 /// Fewest entries that room is made for.
 const ENTRIES_MIN: usize = 4;
@@ -356,6 +357,34 @@ impl DenseTable {
         }
         position
     }
+
+    /// Compacts the table and its records. `visit` gets each record afterwards, and must keep its key.
+    pub(super) fn compact(
+        &mut self,
+        compaction: &mut Compaction,
+        mut visit: impl FnMut(&mut Compaction, &mut Blob) -> Step,
+    ) -> Step {
+        compaction.each(2, |compaction, part| match (part, &mut self.positions) {
+            (0, Positions::Few(_)) => DONE,
+            (0, Positions::Tags(tags)) => {
+                compaction.vec_within(tags, grown::<u16>(tags.len()));
+                DONE
+            }
+            (0, Positions::Medium(index)) => {
+                index.compact(compaction);
+                DONE
+            }
+            (0, Positions::Wide(segments)) => segments.compact(compaction),
+            _ => self.entries.compact(compaction, |compaction, blobs| {
+                blobs.iter().take(WALK_AHEAD).for_each(Blob::prefetch);
+                compaction.each(blobs.len(), |compaction, position| {
+                    blobs.get(position + WALK_AHEAD).into_iter().for_each(Blob::prefetch);
+                    blobs[position].compact(compaction);
+                    visit(compaction, &mut blobs[position])
+                })
+            }),
+        })
+    }
 }
 
 /// The capacity that a vector grows to from `len`: the next size class of the allocator, which is an
@@ -366,7 +395,7 @@ pub(super) fn grown<T>(len: usize) -> usize {
 }
 
 /// Blobs by which prefetching is ahead of a walk over many.
-const WALK_AHEAD: usize = 16;
+pub(super) const WALK_AHEAD: usize = 16;
 
 /// All blobs in order, each prefetched before it is asked for.
 pub(super) fn prefetched(blobs: &Paged<Blob>) -> impl Iterator<Item = &Blob> {

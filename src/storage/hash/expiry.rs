@@ -9,8 +9,10 @@ use std::ops::Bound;
 
 use twox_hash::XxHash3_64;
 
+use super::allocation::tree_root_bytes;
 use super::dense::{DenseTable, hash_of};
 use super::record::Record;
+use crate::types::compaction::{Compaction, Step, TreeKey};
 use crate::types::{Slot, UnixMs};
 
 /// Average bytes that one expiry takes in the tree.
@@ -63,6 +65,29 @@ impl FieldDue {
     /// That of a field.
     pub(super) fn of(at: UnixMs, field: &[u8]) -> Self {
         Self { at, turn: Turn::of(field) }
+    }
+}
+
+impl TreeKey for Due {
+    fn to_position(self) -> u128 {
+        FieldDue { at: self.at, turn: self.turn }.to_position() | (u128::from(self.slot.0) << 48)
+    }
+
+    fn from_position(position: u128) -> Self {
+        let FieldDue { at, turn } = FieldDue::from_position(position);
+        Self { at, slot: Slot((position >> 48) as u16), turn }
+    }
+}
+
+impl TreeKey for FieldDue {
+    fn to_position(self) -> u128 {
+        let turn = self.turn.0.iter().fold(0, |number, &byte| (number << 8) | u128::from(byte));
+        (u128::from(self.at.0.abs_diff(i64::MIN)) << 64) | turn
+    }
+
+    fn from_position(position: u128) -> Self {
+        let [_, _, turn @ ..] = (position as u64).to_be_bytes();
+        Self { at: UnixMs(i64::MIN.wrapping_add_unsigned((position >> 64) as u64)), turn: Turn(turn) }
     }
 }
 
@@ -160,6 +185,13 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
     pub(super) fn bytes(&self) -> usize {
         self.hashes.len() * DUE_BYTES + self.others_bytes
     }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step
+    where
+        D: TreeKey,
+    {
+        compaction.tree(&mut self.hashes)
+    }
 }
 
 /// The expiries of one hash's fields.
@@ -173,6 +205,6 @@ pub(super) struct FieldExpiries {
 impl FieldExpiries {
     /// Approximate bytes it takes.
     pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.by_time.bytes()
+        size_of::<Self>() + self.by_time.bytes() + tree_root_bytes::<(FieldDue, u64)>(self.by_time.hashes.len())
     }
 }

@@ -6,6 +6,7 @@ use super::record::Record;
 use super::sharing::{Keep, Live};
 use crate::storage::StorageResult;
 use crate::storage::extension::{ExtensionObject, ExtensionView, Pages, page_number};
+use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::extension::{AnyHead, Head};
 
 /// Bytes of the allocations around a head.
@@ -56,6 +57,19 @@ impl ExtensionValue {
         let pages = self.pages.0.as_ref().filter(|hash| hash.len() > 0);
         let page_bytes = pages.map_or(0, |hash| allocated_bytes(size_of::<LargeHash>()) + hash.bytes());
         HEAD_OVERHEAD_BYTES + self.head.resident_bytes() + page_bytes
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        compaction.each(2, |compaction, part| {
+            if part == 1 {
+                return self.pages.0.as_mut().map_or(DONE, |pages| pages.compact(compaction));
+            }
+            let Some(head) = self.head.compact(compaction) else { return DONE };
+            if compaction.must_move((&raw const **head).cast::<u8>(), size_of_val(&**head)) {
+                *head = head.cloned();
+            }
+            head.compact_parts(compaction)
+        })
     }
 }
 

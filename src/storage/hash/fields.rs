@@ -9,6 +9,7 @@ use super::record::{self, Payload, Record};
 use crate::storage::value::VisitField;
 use crate::storage::{EncodingSettings, ScanCursor};
 use crate::types::UnixMs;
+use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::rng::Rng;
 
 /// How often a field is drawn before any that has not expired is taken.
@@ -217,6 +218,15 @@ impl LargeHash {
         let due_of = |record: Record<'_>| Some(FieldDue::of(record.expires_at()?, record.key()));
         let position = by_time.find_first(due, &self.table, due_of).expect("a field has every expiry of the index");
         Some(self.table.record(position).key().to_vec())
+    }
+
+    pub(super) fn compact(self: &mut Box<Self>, compaction: &mut Compaction) -> Step {
+        let Self { table, expiries, .. } = compaction.boxed(self, || Self::with_capacity(0));
+        compaction.each(2, |compaction, part| match (part, &mut *expiries) {
+            (0, _) => table.compact(compaction, |_, _| DONE),
+            (_, Some(expiries)) => compaction.boxed(expiries, FieldExpiries::default).by_time.compact(compaction),
+            (_, None) => DONE,
+        })
     }
 }
 

@@ -1,16 +1,14 @@
-//! Large values and crowded slots as they were: frozen under the lock, made into chunks outside of it.
+//! Large values as they were: frozen under the lock, made into chunks outside of it.
 //!
 //! | what | is frozen | a write meanwhile copies |
 //! |---|---|---|
 //! | a hash, a set, a sorted set | from 256 KiB of memory | a page or two (`paged`) for each element |
 //! | an extension type | the same | the same, and it clones the head once |
-//! | a slot | when its table has pages | the same for each key |
 //! | a list | from 32 chunks | the chunk that it changes |
 //! | a stream | from 256 KiB of entries | the node that it changes |
 //! | a string | from 256 KiB | the string, once, if it edits it |
 //!
-//! The groups of a stream are serialised under the lock. So are the values of a slot that stand beside their records and are
-//! too small to be frozen. `chunk` draws the bytes.
+//! The groups of a stream are serialised under the lock. `chunk` draws the bytes.
 
 use std::collections::VecDeque;
 
@@ -18,15 +16,14 @@ use super::blob::Blob;
 use super::dense::prefetched_run;
 use super::layout::{
     CHUNK_FULL_BYTES, LARGE_EXTENSION, LARGE_LIST, LARGE_SET, LARGE_STREAM, LARGE_STRING, LARGE_ZSET, VERSION,
-    VERSION_KEYS, VERSION_LAST_PART, VERSION_PART, VERSION_VALUE, kind_of_hash, push_large_head, push_section,
-    write_large,
+    VERSION_LAST_PART, VERSION_PART, VERSION_VALUE, kind_of_hash, push_large_head, push_section,
 };
 use super::paged::FrozenPages;
 use super::quicklist::FrozenChunk;
-use super::record::{Payload, Record};
+use super::record::Record;
 use super::shared_bytes::SharedBytes;
 use super::sharing::{Counted, Frozen};
-use super::slot_table::{FROZEN_MIN_BYTES, Large, SlotTable};
+use super::slot_table::{FROZEN_MIN_BYTES, Large};
 use super::stream::FrozenStream;
 use crate::codec::{push_sized, push_varint};
 use crate::storage::extension::push_head;
@@ -195,12 +192,12 @@ impl FrozenValue {
 }
 
 /// Whether a part with so many items takes one more, which makes it so long.
-fn fits_part(items: usize, bytes: usize) -> bool {
+pub(super) fn fits_part(items: usize, bytes: usize) -> bool {
     items < PART_ITEMS_MAX && bytes <= CHUNK_FULL_BYTES
 }
 
 /// The beginning of a chunk that has so many elements or keys before and behind it.
-fn start_part(version: u8, before: usize, after: usize) -> Vec<u8> {
+pub(super) fn start_part(version: u8, before: usize, after: usize) -> Vec<u8> {
     let mut out = vec![version];
     push_varint(&mut out, before as u64);
     push_varint(&mut out, after as u64);
@@ -247,101 +244,5 @@ impl Iterator for FrozenKey {
 
     fn next(&mut self) -> Option<Vec<u8>> {
         self.value.next_chunk(&self.head, self.whole_values)
-    }
-}
-
-/// A value that stood beside its record in a frozen slot.
-enum Kept {
-    Written(Frozen<Vec<u8>>),
-    Frozen(Box<FrozenValue>),
-}
-
-/// A slot with many keys as it was: its chunks, each made when it is asked for.
-pub(super) struct FrozenSlot {
-    place: (Db, Slot),
-    records: FrozenPages<Blob>,
-    /// By the index that their records name.
-    large: Vec<Option<Kept>>,
-    /// The key whose chunks are being given out.
-    current: Option<FrozenKey>,
-    len: usize,
-    /// Number of keys that were given out or begun.
-    given: usize,
-    whole_values: bool,
-}
-
-impl FrozenSlot {
-    /// Freezes a slot. With `whole_values` it writes only what every build reads.
-    pub(super) fn new(place: (Db, Slot), table: &SlotTable, whole_values: bool) -> Self {
-        let keep = |value: &Large| {
-            if is_to_freeze(value) {
-                return Kept::Frozen(FrozenValue::of(value));
-            }
-            let mut written = Vec::new();
-            write_large(&mut written, value);
-            Kept::Written(Frozen::alone(written))
-        };
-        Self {
-            place,
-            records: table.table.entries().freeze(),
-            large: table.large_values().iter().map(|value| value.as_ref().map(keep)).collect(),
-            current: None,
-            len: table.table.len(),
-            given: 0,
-            whole_values,
-        }
-    }
-
-    /// Writes keys until they fill a chunk or one has a frozen value, which becomes the current one. Returns how many it wrote.
-    fn take_keys(&mut self, out: &mut Vec<u8>) -> usize {
-        let mut count = 0;
-        take_records(&mut self.records, |blob| {
-            if self.current.is_some() || !fits_part(count, out.len()) {
-                return false;
-            }
-            self.given += 1;
-            match Record::of(blob).payload() {
-                Payload::Large(index) => match self.large[index as usize].take().expect("one record names a value") {
-                    Kept::Written(value) => {
-                        push_large_head(out, blob);
-                        out.extend_from_slice(&value);
-                    }
-                    Kept::Frozen(value) => {
-                        self.current = Some(FrozenKey::new(self.place, blob, value, self.whole_values));
-                        return true;
-                    }
-                },
-                _ => push_sized(out, blob.bytes()),
-            }
-            count += 1;
-            true
-        });
-        count
-    }
-}
-
-impl Iterator for FrozenSlot {
-    type Item = Vec<u8>;
-
-    fn next(&mut self) -> Option<Vec<u8>> {
-        loop {
-            if let Some(chunk) = self.current.as_mut().and_then(FrozenKey::next) {
-                return Some(chunk);
-            }
-            self.current = None;
-            let before = self.given;
-            if before == self.len {
-                return None;
-            }
-            let mut body = Vec::with_capacity(CHUNK_FULL_BYTES);
-            let count = self.take_keys(&mut body);
-            if count > 0 {
-                let after = self.len - before - count;
-                let mut out = if self.whole_values { vec![VERSION] } else { start_part(VERSION_KEYS, before, after) };
-                push_section(&mut out, self.place.0, self.place.1, count as u32);
-                out.extend_from_slice(&body);
-                return Some(out);
-            }
-        }
     }
 }

@@ -15,6 +15,7 @@
 use super::allocation::allocated_bytes;
 use super::cpu;
 use super::paged::SHRINK_MIN;
+use crate::types::compaction::Compaction;
 
 /// The tag of an empty bucket. It is above all others, so it ends a search.
 const EMPTY: u16 = u16::MAX;
@@ -190,6 +191,15 @@ impl<P: Position> Index<P> {
             next = at + 1;
         }
         *self = resized;
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) {
+        if self.capacity() > SHRINK_MIN && self.len < self.capacity() / 2 {
+            self.resize(self.len);
+            compaction.note(size_of_val(&self.buckets[..]), true);
+        } else {
+            compaction.vec(&mut self.buckets);
+        }
     }
 }
 

@@ -40,12 +40,13 @@
 //! | `paged`, `shared_bytes` | vectors and bytes that snapshots share |
 //! | `savepoint`, `database/journal`, `changes` | undoing writes: of the engine, of keys, inside large values |
 //! | `fork` | private copies of keys |
-//! | `frozen`, `parts` | large values and crowded slots as they were, written in parts; the loading of parts |
+//! | `frozen`, `parts` | large values as they were, written in parts; the loading of parts |
 //!
 //! # Invariants
 //! - The order of keys in a slot and of fields in a hash depends on the history of writes alone, and
 //!   a snapshot keeps it: replicas iterate alike.
 //! - A slot changes only after `Database::before_change` has served the running snapshots.
+//! - Compaction moves allocations, and changes nothing that a command or a snapshot can see.
 //! - A hash that has become large stays so until its key goes.
 //!
 //! Each process hashes with a secret of its own, and nothing of this follows from the hashes: what expires in one
@@ -119,7 +120,7 @@ pub use list_view::ListElements;
 pub use sampling::{KeyClass, Sample, SeenAmounts};
 pub use set_members::SetMembers;
 pub use sharing::snapshot_bytes;
-pub use slab::idle_bytes;
+pub use slab::{idle_bytes, release_spare_blocks};
 pub use snapshot::{HashSnapshot, SlotCursor};
 pub use sorted::SortedSet;
 pub(in crate::storage) use stream::MemoryStream;
@@ -131,6 +132,7 @@ use self::savepoint::Move;
 use self::snapshot::Part;
 use super::hidden::Hidden;
 use super::{EncodingSettings, StorageResult};
+use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
 /// Keys or fields from which what holds them is freed by another thread.
@@ -238,6 +240,13 @@ impl HashEngine {
     /// the damage are there then.
     pub fn load_chunk(&mut self, chunk: &[u8]) -> StorageResult<()> {
         self.load_admitted(chunk, &|_| true)
+    }
+
+    /// Goes on with a [compaction](crate::types::compaction) of all its data.
+    pub fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        compaction.each(self.databases.len(), |compaction, number| {
+            self.databases[number].as_mut().map_or(DONE, |database| database.compact(compaction))
+        })
     }
 
     /// Number of keys in a slot of a database, expired ones included.

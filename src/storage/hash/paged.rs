@@ -16,6 +16,7 @@ use std::ops::{Index, IndexMut};
 use super::cpu;
 use super::dense::grown;
 use super::sharing::{Frozen, Keep, Live};
+use crate::types::compaction::{Compaction, DONE, Step};
 
 /// Items in a page. With the three counts of a shared piece, a page of blobs fills an allocation of 3 KiB, and one of
 /// scores 4 KiB.
@@ -76,7 +77,7 @@ impl<T: Keep> Paged<T> {
         }
     }
 
-    /// Whether it has pages to share.
+    /// Whether it has pages.
     pub(super) fn has_pages(&self) -> bool {
         matches!(self.0, Form::Pages(_))
     }
@@ -176,6 +177,27 @@ impl<T: Keep> Paged<T> {
     pub(super) fn freeze(&self) -> FrozenPages<T> {
         let (full, tail) = self.split();
         FrozenPages { full: full.iter().map(Live::freeze).collect(), tail: Some(Frozen::alone(tail.into())), taken: 0 }
+    }
+
+    /// Compacts the vector, and has `visit` compact each run of items that no snapshot shares.
+    pub(super) fn compact(
+        &mut self,
+        compaction: &mut Compaction,
+        mut visit: impl FnMut(&mut Compaction, &mut [T]) -> Step,
+    ) -> Step {
+        let Pages { full, tail } = match &mut self.0 {
+            Form::Flat(items) => {
+                compaction.vec_within(items, grown::<T>(items.len()));
+                return visit(compaction, items);
+            }
+            Form::Pages(pages) => compaction.boxed(pages, || Pages { full: Vec::new(), tail: Vec::new() }),
+        };
+        compaction.vec_within(full, 2 * full.len());
+        compaction.vec(tail);
+        compaction.each(full.len() + 1, |compaction, number| match full.get_mut(number) {
+            Some(page) => page.compact(compaction).map_or(DONE, |items| visit(compaction, items)),
+            None => visit(compaction, tail),
+        })
     }
 }
 

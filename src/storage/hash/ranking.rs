@@ -24,6 +24,7 @@ use super::allocation::allocated_bytes;
 use super::cpu;
 use super::dense::DenseTable;
 use super::paged::Paged;
+use crate::types::compaction::{Compaction, DONE, Step};
 
 /// Positions in a leaf: with its length a leaf fills an allocation of 512 bytes.
 const LEAF_MAX: usize = 126;
@@ -132,6 +133,21 @@ impl Leaf {
 enum Node {
     Leaf(Box<Leaf>),
     Inner(Vec<Child>),
+}
+
+impl Node {
+    fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        match self {
+            Self::Leaf(leaf) => {
+                compaction.boxed(leaf, || Leaf { len: 0, items: [0; LEAF_MAX] });
+                DONE
+            }
+            Self::Inner(children) => {
+                compaction.vec(children);
+                compaction.each(children.len(), |compaction, child| children[child].node.compact(compaction))
+            }
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -313,6 +329,10 @@ impl Ranking {
     /// Visits the positions with the ranks of a range, upwards or downwards, until `visit` wants no more.
     pub(super) fn walk(&self, ranks: Range<usize>, reverse: bool, visit: &mut dyn FnMut(u32) -> bool) {
         walk_node(&self.root, ranks, reverse, visit);
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        self.root.compact(compaction)
     }
 }
 

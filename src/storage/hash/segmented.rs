@@ -4,6 +4,7 @@
 //! and those bits tell records apart together with the sixteen of a tag.
 
 use super::index::Index;
+use crate::types::compaction::{Compaction, DONE, Step};
 
 /// Most positions of a table with few segments.
 pub(super) const FEW_SEGMENTS_MAX: usize = 1 << 16;
@@ -59,6 +60,14 @@ impl Segmented {
     pub(super) fn rename(&mut self, hash: u64, from: usize, to: usize) {
         let segment = self.segment_of(hash);
         self.0[segment].rename(hash, from, to);
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        compaction.slice(&mut self.0);
+        compaction.each(self.0.len(), |compaction, segment| {
+            self.0[segment].compact(compaction);
+            DONE
+        })
     }
 }
 

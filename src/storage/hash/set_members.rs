@@ -7,6 +7,7 @@ use super::record::{self, Payload, Record};
 use super::small_set;
 use crate::storage::ScanCursor;
 use crate::storage::sets::{SetEncoding, VisitMember};
+use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::rng::Rng;
 
 /// A set with a table of its own. It reports the encoding `hashtable`. A member is a record without a value.
@@ -103,6 +104,10 @@ impl LargeSet {
         let blob = self.table.swap_remove(hash_of(self.table.record(position).key()), position);
         self.bytes -= record_bytes(&blob);
         blob
+    }
+
+    pub(super) fn compact(self: &mut Box<Self>, compaction: &mut Compaction) -> Step {
+        compaction.boxed(self, || Self::with_capacity(0)).table.compact(compaction, |_, _| DONE)
     }
 }
 

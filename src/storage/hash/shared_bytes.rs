@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use super::allocation::allocated_bytes;
 use super::sharing::{Frozen, Live};
+use crate::types::compaction::Compaction;
 
 /// Bytes that sharing takes: the counts, and the vector.
 const SHARING_BYTES: usize = 48;
@@ -62,6 +63,14 @@ impl SharedBytes {
             Self::Own(bytes) => allocated_bytes(bytes.capacity()),
             Self::Shared(bytes) => allocated_bytes(bytes.capacity()) + SHARING_BYTES,
             Self::Frozen(bytes) => allocated_bytes(bytes.capacity()) + SHARING_BYTES,
+        }
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) {
+        match self {
+            Self::Own(bytes) => compaction.vec(bytes),
+            Self::Shared(bytes) => bytes.compact(compaction).into_iter().for_each(|bytes| compaction.vec(bytes)),
+            Self::Frozen(_) => {}
         }
     }
 }

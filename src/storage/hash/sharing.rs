@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, Ordering};
 
 use super::allocation::allocated_bytes;
+use crate::types::compaction::Compaction;
 
 /// Bytes of the counts of an `Arc`.
 const ARC_BYTES: usize = 2 * size_of::<usize>();
@@ -165,6 +166,16 @@ impl<T: Keep> Live<T> {
     pub(super) fn into_inner(mut self) -> T {
         self.make_mut();
         self.0.0.take().and_then(Arc::into_inner).expect("no snapshot has it").value
+    }
+
+    /// Compacts the piece, and returns it unless a snapshot or a clone has it too.
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Option<&mut T> {
+        let held = &mut self.0.0;
+        let inner = Arc::get_mut(held.as_mut()?)?;
+        if compaction.must_move(&raw const *inner, ARC_BYTES + size_of::<Inner<T>>()) {
+            *held = held.take().and_then(Arc::into_inner).map(Arc::new);
+        }
+        Some(&mut Arc::get_mut(held.as_mut()?)?.value)
     }
 }
 

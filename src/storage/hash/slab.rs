@@ -17,6 +17,8 @@
 //! used again or put back into its slab: the headers of sixteen slabs, which are seldom in the CPU caches, are then
 //! read at once.
 //!
+//! Compaction moves blocks out of sparse slabs into the first slab of set 0, bypassing the blocks that wait.
+//!
 //! What is longer than [`BLOCK_MAX_BYTES`] comes from the allocator directly.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -25,6 +27,8 @@ use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+
+use crate::types::compaction::{self, Compaction};
 
 /// Bytes of a slab, and what its address is a multiple of.
 const SLAB_BYTES: usize = 32 * 1024;
@@ -134,15 +138,15 @@ pub(super) fn allocate(bytes: usize) -> NonNull<u8> {
     let (set, size) = (own_set(), size_of_block(bytes));
     let mut list = LISTS[set][size].lock();
     list.used += 1;
+    if list.spares == 0 && list.first.is_null() {
+        list.refill(set, size);
+    }
     if let Some(last) = list.spares.checked_sub(1) {
         list.spares = last;
         // SAFETY: what was freed is not null.
         return unsafe { NonNull::new_unchecked(list.spare[last]) };
     }
-    if list.first.is_null() {
-        list.add(set, size);
-    }
-    // SAFETY: the list has a first slab now.
+    // SAFETY: without spare blocks, the list has a first slab.
     unsafe { list.take_block(size) }
 }
 
@@ -173,13 +177,16 @@ pub(super) unsafe fn free(memory: NonNull<u8>, bytes: usize) {
     unsafe { put_back(&full, size) };
 }
 
+fn slab_of(block: *mut u8) -> *mut Slab {
+    block.map_addr(|address| address & !(SLAB_BYTES - 1)).cast()
+}
+
 /// Puts blocks back into their slabs.
 ///
 /// # Safety
 /// They must be blocks of this size that nothing uses.
 #[cold]
 unsafe fn put_back(blocks: &[*mut u8; SPARE_MAX], size: usize) {
-    let slab_of = |block: *mut u8| block.map_addr(|address| address & !(SLAB_BYTES - 1)).cast::<Slab>();
     // SAFETY: each block lies in a slab, which begins at the multiple of its length below, and which lives as long as
     // a block of it was not put back. The set is written before any block is handed out and never again; a
     // block is put back under the lock of the list that has its slab.
@@ -187,6 +194,71 @@ unsafe fn put_back(blocks: &[*mut u8; SPARE_MAX], size: usize) {
         let sets = blocks.map(|block| usize::from((*slab_of(block)).set));
         for (&block, set) in blocks.iter().zip(sets) {
             LISTS[set][size].lock().put_block(slab_of(block), block, size);
+        }
+    }
+}
+
+/// Moves memory out of its slab if that is sparse. Returns where its bytes are now.
+///
+/// # Safety
+/// `memory` must come from [`allocate`] with the same `bytes`. Nothing else may use it, and only the result may be used afterwards.
+pub(super) unsafe fn compact(memory: NonNull<u8>, bytes: usize, compaction: &mut Compaction) -> NonNull<u8> {
+    if bytes > BLOCK_MAX_BYTES {
+        if !compaction.must_move(memory.as_ptr(), bytes) {
+            return memory;
+        }
+        let moved = allocate(bytes);
+        // SAFETY: both have `bytes`, and the caller gives the old one up.
+        unsafe {
+            moved.copy_from_nonoverlapping(memory, bytes);
+            free(memory, bytes);
+        }
+        return moved;
+    }
+    let (slab, size) = (slab_of(memory.as_ptr()), size_of_block(bytes));
+    // SAFETY: the block keeps its slab alive. The set never changes, and the count is read under the lock of the slab's list.
+    let (source, is_sparse) = unsafe {
+        let source = &LISTS[usize::from((*slab).set)][size];
+        let _locked = source.lock();
+        (source, compaction::is_sparse(blocks(size) - usize::from((*slab).used), blocks(size)))
+    };
+    let target = is_sparse.then(|| LISTS[0][size].lock()).filter(|target| target.first != slab);
+    compaction.note(bytes, target.is_some());
+    let Some(mut target) = target else { return memory };
+    if target.first.is_null() {
+        target.add(0, size);
+    }
+    // SAFETY: the list has a first slab. Its block is as long as the old one, which the caller gives up.
+    unsafe {
+        let moved = target.take_block(size);
+        drop(target);
+        moved.copy_from_nonoverlapping(memory, bytes);
+        source.lock().put_block(slab, memory.as_ptr(), size);
+        moved
+    }
+}
+
+/// Puts back the blocks that wait to be used again, each of which may keep a slab alive, and releases the empty slabs.
+pub fn release_spare_blocks() {
+    let lists = || LISTS.iter().flat_map(|set| set.iter().enumerate());
+    for (size, list) in lists() {
+        let (spare, count) = {
+            let mut list = list.lock();
+            (list.spare, std::mem::take(&mut list.spares))
+        };
+        for &block in &spare[..count] {
+            // SAFETY: as in `put_back`; no list has the block any more.
+            unsafe { LISTS[usize::from((*slab_of(block)).set)][size].lock().put_block(slab_of(block), block, size) };
+        }
+    }
+    for (_, list) in lists() {
+        let mut list = list.lock();
+        let first = list.first;
+        // SAFETY: the list is locked, and its slabs are alive.
+        unsafe {
+            if !first.is_null() && (*first).used == 0 {
+                list.release(first);
+            }
         }
     }
 }
@@ -224,6 +296,20 @@ impl List {
     /// Bytes of the slabs less those of blocks in use.
     fn idle(&self, size: usize) -> isize {
         (self.slabs * SLAB_BYTES) as isize - self.used * block_bytes(size) as isize
+    }
+
+    /// Gets spare blocks from a set that has several slabs with room, or else a new slab. Writes change threads, and a set that
+    /// is left behind would keep what is freed in it.
+    #[cold]
+    fn refill(&mut self, set: usize, size: usize) {
+        // Its own lock is taken, and waiting for another could deadlock.
+        let mut others = LISTS.iter().filter_map(|lists| lists[size].try_lock());
+        let Some(mut other) = others.find(|other| other.first != other.last) else { return self.add(set, size) };
+        while self.spares < SPARE_MAX && !other.first.is_null() {
+            // SAFETY: it has a first slab.
+            self.spare[self.spares] = unsafe { other.take_block(size) }.as_ptr();
+            self.spares += 1;
+        }
     }
 
     /// Makes a new slab the only one of the list, which is empty.
@@ -297,10 +383,21 @@ impl List {
                 self.append(slab);
             }
             if (*slab).used == 0 && self.first != self.last {
-                self.unlink(slab);
-                self.slabs -= 1;
-                dealloc(slab.cast(), slab_layout());
+                self.release(slab);
             }
+        }
+    }
+
+    /// Gives a slab back to the allocator.
+    ///
+    /// # Safety
+    /// The slab must be in the list, and have no block in use.
+    unsafe fn release(&mut self, slab: *mut Slab) {
+        self.slabs -= 1;
+        // SAFETY: as the caller says; `add` has allocated it with this layout.
+        unsafe {
+            self.unlink(slab);
+            dealloc(slab.cast(), slab_layout());
         }
     }
 
@@ -433,6 +530,42 @@ mod tests {
         // One is kept, and each block that waits to be used again may keep another.
         assert!(after <= slabs + 1 + SPARE_MAX, "{slabs} slabs before, {after} after");
         assert!(more_slabs > slabs + 1 + SPARE_MAX, "the test allocates enough");
+    }
+
+    #[test]
+    fn a_thread_uses_the_room_that_another_has_left() {
+        if crate::own_process::ran_in_own_process() {
+            return;
+        }
+        let fill = |count: usize| Vec::from_iter((0..count).map(|number| Filled::new(100, number as u8)));
+        let mut live = std::thread::spawn(move || fill(20_000)).join().unwrap();
+        live.retain(|filled| filled.2 % 2 == 0);
+        live.extend(fill(10_000));
+        assert!(idle_bytes() < 3 * SLAB_BYTES, "{}", idle_bytes());
+    }
+
+    #[test]
+    fn compaction_empties_sparse_slabs() {
+        if crate::own_process::ran_in_own_process() {
+            return;
+        }
+        let fill = || Vec::from_iter((0..20_000).map(|number| Filled::new(100, number as u8)));
+        let mut live = fill();
+        live.extend(std::thread::spawn(fill).join().unwrap());
+        live.retain(|filled| filled.2 % 10 == 0);
+        assert!(idle_bytes() > 100 * SLAB_BYTES);
+        let mut compaction = Compaction::new(|_| unreachable!("the blocks are in slabs"));
+        for pass in 0..2 {
+            release_spare_blocks();
+            compaction.moved = 0;
+            for filled in &mut live {
+                // SAFETY: it owns its memory, and takes the new address.
+                filled.0 = unsafe { compact(filled.0, filled.1, &mut compaction) };
+            }
+            release_spare_blocks();
+            assert!(idle_bytes() < 2 * SLAB_BYTES, "{}", idle_bytes());
+            assert_eq!(compaction.moved > 0, pass == 0);
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 use super::census::{GROUP, GROUPS};
 use crate::types::Slot;
+use crate::types::compaction::{Compaction, Step};
 
 /// The place of a group that never had a value.
 const NOWHERE: u16 = u16::MAX;
@@ -95,6 +96,19 @@ impl<T> SlotMap<T> {
         if group.values.len() <= group.values.capacity() / 4 {
             group.values.shrink_to(group.values.len() * 2);
         }
+    }
+
+    /// Compacts the map, and has `visit` compact each value.
+    pub(super) fn compact(
+        &mut self,
+        compaction: &mut Compaction,
+        mut visit: impl FnMut(&mut Compaction, &mut T) -> Step,
+    ) -> Step {
+        compaction.each(self.groups.len(), |compaction, group| {
+            let values = &mut self.groups[group].values;
+            compaction.vec_within(values, values.len().next_power_of_two());
+            compaction.each(values.len(), |compaction, index| visit(compaction, &mut values[index]))
+        })
     }
 }
 

@@ -1,17 +1,21 @@
 //! The keys of one slot.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
 use super::allocation::allocated_bytes;
 use super::blob::Blob;
 use super::dense::{DenseTable, record_bytes};
 use super::extension_value::ExtensionValue;
 use super::fields::LargeHash;
 use super::quicklist::Quicklist;
-use super::record::{Payload, Record};
+use super::record::{self, Payload, Record};
 use super::set_members::LargeSet;
 use super::shared_bytes::SharedBytes;
 use super::sorted::LargeZset;
 use super::stream::MemoryStream;
 use crate::types::UnixMs;
+use crate::types::compaction::{Compaction, DONE, Step};
 
 /// Fewest bytes of a value that a snapshot shares, and does not serialise under the lock.
 pub(super) const FROZEN_MIN_BYTES: usize = 256 * 1024;
@@ -95,13 +99,50 @@ impl Large {
             Self::Set(set) => set.len() >= super::LAZY_FREE_MIN_ITEMS,
         }
     }
+
+    fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        match self {
+            Self::String(bytes) => {
+                bytes.compact(compaction);
+                DONE
+            }
+            Self::Hash(hash) => hash.compact(compaction),
+            Self::List(list) => list.compact(compaction),
+            Self::Zset(zset) => zset.compact(compaction),
+            Self::Stream(stream) => stream.compact(compaction),
+            Self::Set(set) => set.compact(compaction),
+            Self::Extension(value) => value.compact(compaction),
+        }
+    }
 }
 
 /// The large values of a slot; records name them by index, and indexes are used again.
 #[derive(Default)]
 struct LargeValues {
     values: Vec<Option<Large>>,
-    free: Vec<u32>,
+    /// The lowest is used first, so that the end of `values` becomes free.
+    free: BinaryHeap<Reverse<u32>>,
+}
+
+impl LargeValues {
+    /// Moves a value to the lowest free index, if it is beyond the number of values. Returns its index.
+    fn lower(&mut self, index: u32) -> u32 {
+        let count = self.values.len() - self.free.len();
+        let Some(mut lowest) = self.free.peek_mut().filter(|_| index as usize >= count) else { return index };
+        let Reverse(lower) = std::mem::replace(&mut *lowest, Reverse(index));
+        self.values.swap(lower as usize, index as usize);
+        lower
+    }
+
+    /// Drops the free indexes at the end.
+    fn trim(self: &mut Box<Self>, compaction: &mut Compaction) {
+        let Self { values, free } = compaction.boxed(self, Self::default);
+        let (len, mut kept) = (values.iter().rposition(Option::is_some).map_or(0, |last| last + 1), Vec::new());
+        values.truncate(len);
+        kept.extend(free.iter().filter(|index| (index.0 as usize) < len));
+        *free = kept.into();
+        compaction.vec_within(values, len.next_power_of_two().max(4));
+    }
 }
 
 /// The keys of one slot.
@@ -141,7 +182,7 @@ impl SlotTable {
     pub(super) fn add_large(&mut self, value: Large) -> u32 {
         let large = self.large.get_or_insert_default();
         match large.free.pop() {
-            Some(index) => {
+            Some(Reverse(index)) => {
                 large.values[index as usize] = Some(value);
                 index
             }
@@ -157,7 +198,7 @@ impl SlotTable {
     pub(super) fn take_large(&mut self, index: u32) -> Large {
         let large = self.large.as_mut().expect("a record names a large value");
         let value = large.values[index as usize].take().expect("a record names a large value");
-        large.free.push(index);
+        large.free.push(Reverse(index));
         if large.free.len() == large.values.len() {
             self.large = None;
         }
@@ -171,6 +212,22 @@ impl SlotTable {
             _ => 0,
         };
         record_bytes(blob) + large
+    }
+
+    /// Compacts its keys and values. No snapshot or journal depends on the index of a large value.
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        self.table.compact(compaction, |compaction, blob| {
+            let Some(large) = &mut self.large else { return DONE };
+            let record = Record::of(blob);
+            let Payload::Large(before) = record.payload() else { return DONE };
+            let index = large.lower(before);
+            if index != before {
+                *blob = record::create(record.key(), record.expires_at(), Payload::Large(index), blob.clock());
+            }
+            large.values[index as usize].as_mut().expect("a record names a large value").compact(compaction)
+        })?;
+        self.large.iter_mut().for_each(|large| large.trim(compaction));
+        DONE
     }
 }
 

@@ -1,20 +1,14 @@
 //! Snapshots of the engine beside writes, without fork and without a copy of the data.
 //!
-//! Beginning one costs nothing: each database notes a [`Part`], with a bit for every slot that is
-//! done. From then on two sides serialise slots, each slot once:
-//! - the snapshot's own task, a few slots at a time under the shard's read lock
-//!   ([`HashSnapshot::serialise_slot`]);
-//! - a write that moves records or changes a large value, just before it first does so in a slot ([`Part::freeze`]).
+//! Beginning one costs nothing: each database notes a [`Part`], with a bit for every slot that is done. The snapshot's task then
+//! serialises the slots in order, in steps of at most a chunk under the shard's read lock ([`HashSnapshot::serialise_slot`]).
+//! A write first keeps the one or two keys that it changes, unless they are serialised ([`Part::before_change`], `originals`).
 //!
-//! Other writes only keep the record that they overwrite ([`Part::before_change`], `originals`).
 //! So each slot is written as it was at the beginning. A database that is flushed meanwhile is
 //! handed to the part whole, and read from there. Databases that are swapped take their parts along.
 //!
-//! A write waits for at most one slot to be serialised, at about a gigabyte a second. A slot of 61 keys of
-//! 80 bytes takes it some microseconds. Large values and slots with many keys are not serialised under the lock: the snapshot
-//! shares their pieces, and a write copies the piece that it changes (`frozen`).
-//! The queue between both sides holds what writes have
-//! serialised and the task has not yet drained; at worst, with the task stalled, the data set.
+//! Large values are not serialised under the lock: the snapshot shares their pieces, and a write copies the piece that it
+//! changes (`frozen`). What writes have kept is at worst, with the task stalled, the data set.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,12 +19,11 @@ use parking_lot::Mutex;
 use super::HashEngine;
 use super::chunk::{self, ChunkWriter, Piece};
 use super::database::Database;
-use super::originals::{InPlace, Originals};
+use super::originals::Originals;
 use super::slot_table::SlotTable;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-/// Bytes after which one step of the walk ends, so that the lock is held for well under a
-/// millisecond unless a single slot is larger.
+/// Bytes after which one step of the walk ends, so that the lock is held for less than a millisecond.
 const STEP_BYTES: usize = 64 * 1024;
 
 /// What all parts of a snapshot share.
@@ -47,7 +40,7 @@ pub(super) struct Part {
     db: Db,
     /// A bit for each slot that was serialised, or had no keys.
     done: Vec<AtomicU64>,
-    /// Of the other slots, those that have changed.
+    /// Of the other slots, those that have changed or are serialised in part.
     changed: Mutex<BTreeMap<Slot, Originals>>,
     shared: Arc<Shared>,
     /// The database itself, if it was flushed since.
@@ -65,30 +58,45 @@ impl Part {
         (&self.done[usize::from(slot.0) / 64], 1 << (slot.0 % 64))
     }
 
-    /// Secures the state of a slot that is about to change, in place or in any other way.
-    pub(super) fn before_change(&self, slot: Slot, table: Option<&SlotTable>, change: Option<InPlace>) {
+    /// Secures the length of a slot that is about to change, and the keys at some positions.
+    pub(super) fn before_change(&self, slot: Slot, table: Option<&SlotTable>, positions: &[usize]) {
         let (word, bit) = self.done_bit(slot);
         if word.load(Ordering::Relaxed) & bit != 0 {
             return;
         }
-        if let (Some(table), Some(change)) = (table, change)
-            && Originals::can_note(table, change)
-        {
-            self.changed.lock().entry(slot).or_insert_with(|| Originals::of(table)).note(table, change);
-        } else {
-            self.freeze(slot, table);
+        let mut changed = self.changed.lock();
+        if let Some(table) = table {
+            let originals = changed.entry(slot).or_insert_with(|| Originals::of(table));
+            positions.iter().for_each(|&position| originals.note(table, position));
+        } else if !changed.contains_key(&slot) {
+            word.fetch_or(bit, Ordering::Relaxed);
         }
     }
 
-    /// Serialises a slot unless that was done; returns the bytes written.
-    fn freeze(&self, slot: Slot, table: Option<&SlotTable>) -> usize {
-        let (word, bit) = self.done_bit(slot);
-        if word.fetch_or(bit, Ordering::Relaxed) & bit != 0 {
-            return 0;
+    /// The first slot from `from` on that had keys and is not serialised.
+    fn next_slot(&self, database: &Database, from: usize) -> Option<Slot> {
+        let is_wanted = |&slot: &Slot| {
+            let (word, bit) = self.done_bit(slot);
+            word.load(Ordering::Relaxed) & bit == 0
+        };
+        let next = |slot: &Slot| database.next_occupied(usize::from(slot.0) + 1);
+        let occupied = std::iter::successors(database.next_occupied(from), next).find(is_wanted);
+        let changed = self.changed.lock().range(Slot(from as u16)..).next().map(|(&slot, _)| slot);
+        occupied.into_iter().chain(changed).min()
+    }
+
+    /// Serialises the next keys of such a slot; returns the bytes written.
+    fn serialise(&self, slot: Slot, table: Option<&SlotTable>) -> usize {
+        let mut changed = self.changed.lock();
+        let mut originals = changed.remove(&slot).or_else(|| table.map(Originals::of)).expect("the slot had keys");
+        let written = self.shared.writer.lock().write_keys((self.db, slot), table, &mut originals);
+        if originals.given < originals.len {
+            changed.insert(slot, originals);
+        } else {
+            let (word, bit) = self.done_bit(slot);
+            word.fetch_or(bit, Ordering::Relaxed);
         }
-        let Some(table) = table else { return 0 };
-        let originals = self.changed.lock().remove(&slot).unwrap_or_else(|| Originals::of(table));
-        self.shared.writer.lock().write_slot(self.db, slot, table, &originals)
+        written
     }
 
     /// Takes a database that leaves the engine.
@@ -136,7 +144,7 @@ impl HashSnapshot {
         Self { parts, shared, walked: AtomicBool::new(false) }
     }
 
-    /// Serialises some slots from `next` on, at least one if any is left. Returns where to resume,
+    /// Serialises some keys from `next` on, at least one if any is left. Returns where to resume,
     /// or `None` when all are done.
     ///
     /// # Panics
@@ -148,9 +156,9 @@ impl HashSnapshot {
             let retired = current.retired.lock().clone();
             let database = retired.as_deref().or_else(|| engine.database_of(current));
             let database = database.expect("a database is in its engine or was handed over");
-            while let Some(occupied) = database.next_occupied(slot) {
-                written += current.freeze(occupied, database.slot(occupied));
-                slot = usize::from(occupied.0) + 1;
+            while let Some(next) = current.next_slot(database, slot) {
+                written += current.serialise(next, database.slot(next));
+                slot = usize::from(next.0);
                 if written >= STEP_BYTES {
                     return Some(SlotCursor { part, slot });
                 }

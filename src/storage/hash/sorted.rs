@@ -12,6 +12,7 @@ use super::record::{self, Payload, Record};
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::storage::ScanCursor;
 use crate::storage::zsets::{ScoreRule, VisitMember, ZaddOutcome, ZsetEdge, compare, partition_rank};
+use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::rng::Rng;
 
 /// Average bytes that a member takes beside its record: a score and its share of the growth.
@@ -232,6 +233,15 @@ impl LargeZset {
         }
         self.bytes -= record_bytes(&self.table.swap_remove(hash, position));
         self.scores.swap_remove(position);
+    }
+
+    pub(super) fn compact(self: &mut Box<Self>, compaction: &mut Compaction) -> Step {
+        let Self { table, scores, ranking, .. } = compaction.boxed(self, || Self::with_capacity(0));
+        compaction.each(3, |compaction, part| match part {
+            0 => table.compact(compaction, |_, _| DONE),
+            1 => scores.compact(compaction, |_, _| DONE),
+            _ => ranking.compact(compaction),
+        })
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::value::VALUE_BYTES;
 use super::{Precision, Value};
+use crate::types::compaction::{Compaction, DONE, Step};
 
 /// Shorter arrays would save too little.
 const PACKED_LEN_MIN: usize = 16;
@@ -116,6 +117,20 @@ impl Array {
         }
         let Elements::Values(values) = &mut Arc::make_mut(&mut self.0).elements else { unreachable!("it is unpacked") };
         values
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        let filler = Contents { elements: Elements::Values(Vec::new()), ..*self.0 };
+        match compaction.arc(&mut self.0, || filler).map(|contents| &mut contents.elements) {
+            Some(Elements::Values(values)) => {
+                compaction.vec(values);
+                compaction.each(values.len(), |compaction, position| values[position].compact(compaction))?;
+            }
+            Some(Elements::Singles(numbers)) => compaction.slice(numbers),
+            Some(Elements::Doubles(numbers)) => compaction.slice(numbers),
+            None => {}
+        }
+        DONE
     }
 }
 

@@ -8,6 +8,7 @@ use super::node::unpack;
 use super::path::Location;
 use super::value::Size;
 use super::{Node, Style, Value, cbor, codec, parse};
+use crate::types::compaction::{Compaction, Step};
 use crate::types::extension::{Extension, ExtensionId, Identity, Malformed, RdbField, RdbFields, Undo};
 
 /// The RDB encoding that is one string of JSON text. Redis and Valkey both load it.
@@ -157,6 +158,10 @@ impl Extension for Document {
 
     fn saved_bytes(&self) -> usize {
         self.size.saved_bytes
+    }
+
+    fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        self.root.compact(compaction)
     }
 
     fn undoably(&mut self, edit: &mut dyn FnMut(&mut Self)) -> Undo<Self> {

@@ -7,6 +7,7 @@ use hashbrown::hash_table::Entry;
 
 use super::value::{CONTAINER_BYTES, release_spare};
 use super::{Text, Value};
+use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::keyed_hash::keyed_hash;
 
 /// The most members that are searched linearly.
@@ -159,6 +160,21 @@ impl Object {
     /// The memory of an object of `len` members, without what their names and values allocate.
     pub(super) const fn heap_bytes_for(len: usize) -> usize {
         CONTAINER_BYTES + len * if len > LINEAR_MEMBERS_MAX { MEMBER_BYTES + INDEX_ENTRY_BYTES } else { MEMBER_BYTES }
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        let Some(Members { list, index }) = compaction.arc(&mut self.0, Members::default) else { return DONE };
+        compaction.vec(list);
+        if let Some(index) = index.as_mut().map(|index| compaction.boxed(index, HashTable::new))
+            && index.iter().next().is_some_and(|first| compaction.must_move(first, index.allocation_size()))
+        {
+            *index = index.clone();
+        }
+        compaction.each(list.len(), |compaction, position| {
+            let (name, value) = &mut list[position];
+            name.compact(compaction);
+            value.compact(compaction)
+        })
     }
 }
 

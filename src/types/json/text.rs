@@ -4,6 +4,8 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use crate::types::compaction::Compaction;
+
 /// The longest string that fits into a [`Value`](super::Value).
 const INLINE_BYTES: usize = 14;
 
@@ -70,6 +72,15 @@ impl Text {
 
     pub(super) fn heap_bytes(&self) -> usize {
         Self::heap_bytes_for(self.as_bytes().len())
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) {
+        if let Repr::Shared(shared) = &mut self.0
+            && let Some(text) = compaction.arc(shared, String::new)
+            && compaction.must_move(text.as_ptr(), text.capacity())
+        {
+            *text = text.as_str().to_owned();
+        }
     }
 }
 

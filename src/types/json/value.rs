@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::ops::{Add, Sub};
 
 use super::{Array, Object, Text};
+use crate::types::compaction::{Compaction, DONE, Step};
 
 pub(super) const VALUE_BYTES: usize = 16;
 
@@ -134,6 +135,18 @@ impl Value {
             Self::UInt(number) => Some(number as f64),
             Self::Float(number) => Some(number),
             _ => None,
+        }
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        match self {
+            Self::String(text) => {
+                text.compact(compaction);
+                DONE
+            }
+            Self::Array(array) => array.compact(compaction),
+            Self::Object(object) => object.compact(compaction),
+            _ => DONE,
         }
     }
 }

@@ -41,18 +41,14 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
     out.field("pubsub_channels", server.pubsub.count(Subscription::Channel));
     out.field("pubsub_patterns", server.pubsub.count(Subscription::Pattern));
     out.field("pubsubshard_channels", server.pubsub.count(Subscription::ShardChannel));
-    out.zeros(&[
-        "latest_fork_usec",
-        "total_forks",
-        "migrate_cached_sockets",
-        "slave_expires_tracked_keys",
-        "active_defrag_hits",
-        "active_defrag_misses",
-        "active_defrag_key_hits",
-        "active_defrag_key_misses",
-        "total_active_defrag_time",
-        "current_active_defrag_time",
-    ]);
+    out.zeros(&["latest_fork_usec", "total_forks", "migrate_cached_sockets", "slave_expires_tracked_keys"]);
+    let compactor = &server.compactor;
+    let compacting_ms = compactor.running_for().unwrap_or_default().as_millis() as u64;
+    out.field("active_defrag_hits", compactor.moved.load(Relaxed));
+    out.field("active_defrag_misses", compactor.kept.load(Relaxed));
+    out.zeros(&["active_defrag_key_hits", "active_defrag_key_misses"]);
+    out.field("total_active_defrag_time", compactor.total_ms.load(Relaxed) + compacting_ms);
+    out.field("current_active_defrag_time", compacting_ms);
     let tracking = server.pubsub.tracking.counts();
     out.field("tracking_total_keys", tracking.keys);
     out.field("tracking_total_items", tracking.items);

@@ -163,7 +163,8 @@ pub(super) fn memory(out: &mut Writer, server: &Server) {
     out.zeros(&["mem_cluster_links"]);
     out.field("mem_aof_buffer", report.log_queue);
     out.field("mem_allocator", "jemalloc-5.3.1");
-    out.zeros(&["active_defrag_running", "lazyfree_pending_objects", "lazyfreed_objects"]);
+    out.field("active_defrag_running", u8::from(server.compactor.running_for().is_some()));
+    out.zeros(&["lazyfree_pending_objects", "lazyfreed_objects"]);
 }
 
 pub(super) fn cpu(out: &mut Writer, _server: &Server) {

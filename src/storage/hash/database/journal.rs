@@ -206,7 +206,7 @@ impl Database {
                 let record = Record::of(&blob);
                 let place = (slot, hash_of(record.key()), record.key());
                 self.insert(place, record.expires_at(), value_of(record, large), blob.clock());
-                self.slot_mut(slot).expect("it has a key").table.swap_with_last(position);
+                self.slot_to_reorder(slot, position).table.swap_with_last(position);
                 self.blob(slot, position).set_clock(blob.clock());
                 None
             }

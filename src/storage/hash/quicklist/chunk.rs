@@ -6,6 +6,7 @@ use super::super::allocation::allocated_bytes;
 use super::super::packed::{self, Elements};
 use super::super::sharing::{Frozen, Live};
 use crate::storage::lists::ListEnd;
+use crate::types::compaction::Compaction;
 
 /// What a chunk may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,6 +190,10 @@ impl Chunk {
         let count = self.len() - index;
         self.count = index as u32;
         Self::of(tail, count)
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) {
+        self.bytes.compact(compaction).into_iter().for_each(|bytes| compaction.vec(bytes));
     }
 }
 

@@ -20,6 +20,7 @@ pub(super) use chunk::{Chunk, ChunkLimits, FrozenChunk};
 use super::allocation::allocated_bytes;
 use super::packed::{self, Elements};
 use crate::storage::lists::{ListEnd, VisitElement};
+use crate::types::compaction::{Compaction, DONE, Step};
 
 /// A list of chunks. It is not empty but while it is made or emptied.
 #[derive(Clone)]
@@ -353,6 +354,15 @@ impl Quicklist {
         let next = self.chunks.remove(at + 1).expect("the chunk is there");
         self.chunk_bytes -= next.memory();
         self.change(at, |chunk| chunk.append(&next));
+    }
+
+    pub(super) fn compact(self: &mut Box<Self>, compaction: &mut Compaction) -> Step {
+        let chunks = &mut compaction.boxed(self, Self::new).chunks;
+        compaction.deque(chunks);
+        compaction.each(chunks.len(), |compaction, chunk| {
+            chunks[chunk].compact(compaction);
+            DONE
+        })
     }
 }
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::shared_map::SharedMap;
-use crate::storage::hash::allocation::allocated_bytes;
+use crate::storage::hash::allocation::{allocated_bytes, tree_root_bytes};
 use crate::storage::streams::pending::Rank;
 use crate::storage::streams::{ConsumerHead, ConsumerId, GroupHead, GroupId, Holder, IdRange, Pending, VisitPending};
+use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::{StreamId, UnixMs};
 
 /// A B-tree's nodes are three quarters full on average.
@@ -43,7 +44,7 @@ impl<T> Named<T> {
 
     /// Bytes of memory, those that the things own left out.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + tree_root_bytes::<(u64, T)>(self.len()) + tree_root_bytes::<(Box<[u8]>, u64)>(self.len())
     }
 
     /// Adds something under a name that is free, and returns its number.
@@ -86,6 +87,16 @@ impl<T> Named<T> {
     /// All things in the order of their names.
     pub(super) fn by_name(&self) -> impl Iterator<Item = (&[u8], u64, &T)> {
         self.names.iter().filter_map(|(name, number)| Some((&**name, *number, self.items.get(number)?)))
+    }
+
+    fn compact(&mut self, compaction: &mut Compaction, mut visit: impl FnMut(&mut Compaction, &mut T) -> Step) -> Step {
+        compaction.each(2, |compaction, part| match part {
+            0 => {
+                compaction.short_tree(&mut self.names, |(name, number)| (name[..].into(), number));
+                DONE
+            }
+            _ => compaction.tree_with_values(&mut self.items, &mut visit),
+        })
     }
 }
 
@@ -136,7 +147,9 @@ impl Group {
     /// Bytes of memory of what it owns.
     pub(super) fn bytes(&self) -> usize {
         let ranks = self.ranks.as_ref().map_or(0, SharedMap::len) * tree_item_bytes(size_of::<Rank>());
-        self.consumers.bytes() + self.pending.len() * PENDING_BYTES + ranks
+        let pending = self.pending.len();
+        let roots = tree_root_bytes::<(StreamId, Pending)>(pending) + tree_root_bytes::<StreamId>(pending);
+        self.consumers.bytes() + pending * PENDING_BYTES + roots + ranks
     }
 
     pub(super) fn create_consumer(&mut self, name: &[u8], seen_at: UnixMs) -> ConsumerId {
@@ -279,5 +292,18 @@ impl Groups {
     /// All groups in the order of their names.
     pub(super) fn by_name(&self) -> impl Iterator<Item = (&[u8], GroupId, &Group)> {
         self.named.by_name().map(|(name, number, group)| (name, GroupId(number), group))
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        self.named.compact(compaction, |compaction, group| {
+            compaction.each(3, |compaction, part| match part {
+                0 => group.pending.compact(compaction),
+                1 => group.ranks.as_mut().map_or(DONE, |ranks| ranks.compact(compaction)),
+                _ => group.consumers.compact(compaction, |compaction, consumer| {
+                    compaction.slice(&mut consumer.name);
+                    consumer.pending.compact(compaction)
+                }),
+            })
+        })
     }
 }

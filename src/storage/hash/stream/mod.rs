@@ -18,12 +18,13 @@ pub(super) use undo::Journal as StreamJournal;
 use undo::StreamChange;
 pub(super) use view::MemoryView;
 
-use super::allocation::allocated_bytes;
+use super::allocation::{allocated_bytes, tree_root_bytes};
 use crate::storage::streams::trim::{self, TrimSteps};
 use crate::storage::streams::{
     ConsumerId, GroupId, NodeMark, Pending, StreamEdit, StreamHead, StreamObject, Threshold, Trim, weight,
 };
 use crate::storage::{EncodingSettings, StorageResult};
+use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::{StreamId, UnixMs};
 
 /// Bytes that a node takes besides its entries, its share of the tree included.
@@ -50,7 +51,8 @@ fn node_bytes(node: &Node) -> usize {
 impl MemoryStream {
     /// Approximate bytes that the stream takes.
     pub(in crate::storage) fn bytes(&self) -> usize {
-        allocated_bytes(size_of::<Self>()) + self.node_bytes + self.groups.bytes() + self.producer_bytes
+        let root_bytes = tree_root_bytes::<(StreamId, Node)>(self.nodes.len());
+        allocated_bytes(size_of::<Self>()) + root_bytes + self.node_bytes + self.groups.bytes() + self.producer_bytes
     }
 
     /// Approximate bytes of its nodes.
@@ -179,6 +181,21 @@ impl MemoryStream {
     fn find_first(&mut self) {
         let first = self.nodes.first_key_value().and_then(|(master, node)| node.packed(*master).find(Packed::is_live));
         self.head.first = first.map_or(StreamId::MIN, |entry| entry.id);
+    }
+
+    pub(super) fn compact(self: &mut Box<Self>, compaction: &mut Compaction) -> Step {
+        let Self { nodes, groups, producers, .. } = compaction.boxed(self, Self::default);
+        compaction.each(3, |compaction, part| match part {
+            0 => compaction.tree_with_values(nodes, |compaction, node| {
+                node.compact(compaction);
+                DONE
+            }),
+            1 => groups.compact(compaction),
+            _ => {
+                compaction.short_tree(producers, |(key, row)| (key[..].into(), row[..].into()));
+                DONE
+            }
+        })
     }
 }
 

@@ -17,6 +17,7 @@ use crate::storage::hash::shared_bytes::SharedBytes;
 use crate::storage::object_codec::corrupt;
 use crate::storage::streams::{NodeMark, StreamEntry, StreamNode, weight};
 use crate::types::StreamId;
+use crate::types::compaction::Compaction;
 
 const DELETED: u8 = 1;
 const SAME_FIELDS: u8 = 2;
@@ -271,6 +272,10 @@ impl Node {
         let mut node = Self { bytes, entries_at: verified.entries_at, live: verified.live, total, weight, last };
         node.close();
         Ok((master, verified.last_live, node))
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) {
+        self.bytes.compact(compaction);
     }
 }
 

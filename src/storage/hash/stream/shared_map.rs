@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::types::compaction::{Compaction, DONE, Step};
+
 /// A larger page is split in half. A write copies at most one page.
 const PAGE_MAX_ENTRIES: usize = 1024;
 
@@ -72,6 +74,17 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
     pub(super) fn between(&self, first: K, last: K) -> impl Iterator<Item = (&K, &V)> {
         let pages = self.pages.range(first..).map(|(_, page)| &**page).chain([&self.tail]);
         pages.flat_map(move |page| page.range(first..)).take_while(move |(key, _)| **key <= last)
+    }
+
+    pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
+        compaction.each(self.pages.len() + 1, |compaction, number| {
+            let page = match self.pages.values_mut().nth(number) {
+                Some(page) => compaction.arc(page, BTreeMap::new),
+                None => Some(&mut self.tail),
+            };
+            page.into_iter().for_each(|page| compaction.short_tree(page, |entry| entry));
+            DONE
+        })
     }
 }
 

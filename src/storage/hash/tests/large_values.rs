@@ -202,7 +202,7 @@ fn a_frozen_value_outlives_its_engine_and_is_written_by_another_thread() {
 
 #[test]
 fn a_write_during_a_snapshot_copies_one_page() {
-    for shape in [Shape::Hash, Shape::Set, Shape::Zset, Shape::Slot] {
+    for shape in [Shape::Hash, Shape::Set, Shape::Zset] {
         let mut engine = shape.filled();
         let addresses = |engine: &HashEngine| -> BTreeSet<usize> {
             shape.table(engine).unwrap().entries().iter().map(blob::Blob::address).collect()
@@ -243,17 +243,12 @@ fn counted() -> usize {
 
 #[test]
 fn what_only_snapshots_keep_counts_as_theirs_once() {
-    for shape in SHAPES {
+    for shape in [Shape::Hash, Shape::Set, Shape::Zset, Shape::Stream, Shape::String] {
         let mut engine = shape.filled();
         let data = engine.database(DB).unwrap().amount().bytes as usize;
         let (first, second) = (walk(engine.begin_snapshot(), &engine), walk(engine.begin_snapshot(), &engine));
         let frozen = counted();
-        if shape == Shape::Slot {
-            // Each snapshot has serialised the strings of 20,000 bytes.
-            assert!(frozen > 2 * 160 * 20_000, "{frozen}");
-        } else {
-            assert!(frozen < data / 10, "{shape:?}: {frozen} of {data}, which are shared");
-        }
+        assert!(frozen < data / 10, "{shape:?}: {frozen} of {data}, which are shared");
         shape.remove(&mut engine, 1);
         assert!(counted() > frozen, "{shape:?}: a piece was copied");
         drop(engine);
@@ -264,6 +259,23 @@ fn what_only_snapshots_keep_counts_as_theirs_once() {
         second.for_each(drop);
         assert_eq!(counted(), 0, "{shape:?}");
     }
+}
+
+#[test]
+fn a_snapshot_of_a_crowded_slot_keeps_a_chunk_and_the_keys_that_change() {
+    let mut engine = Shape::Slot.filled();
+    let (expected, snapshot) = (contents(&engine), engine.begin_snapshot());
+    let (mut chunks, mut next) = (Vec::new(), Some(SlotCursor::default()));
+    Shape::Slot.remove(&mut engine, 1);
+    assert!((80..400).contains(&counted()), "two keys take {} bytes", counted());
+    while let Some(cursor) = next {
+        Shape::Slot.remove(&mut engine, ELEMENTS - 2 - chunks.len() as u64);
+        next = snapshot.serialise_slot(&engine, cursor);
+        assert!(counted() < 1 << 20, "{}", counted());
+        chunks.extend(snapshot.drain());
+    }
+    chunks.extend(snapshot.finish());
+    assert!(chunks.len() > 15 && contents(&load(&chunks)) == expected);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The engine beside a naive model, and what only shows at its interface.
 
+mod compaction;
 mod large_values;
 mod model;
 mod pops;

@@ -76,7 +76,7 @@ fn snapshot_beside_writes_is_the_state_at_its_beginning() {
 }
 
 #[test]
-fn overwriting_and_adding_keys_serialises_no_slot() {
+fn a_write_serialises_no_slot() {
     // The last write is in place, moves a record, or takes the slot past the size at which it gets pages.
     let last_writes: [fn(&mut HashEngine); 3] = [
         |engine| set(engine, "{t}5", &[b'l'; 20_000]),
@@ -94,7 +94,7 @@ fn overwriting_and_adding_keys_serialises_no_slot() {
         engine.set_expiry(at("{t}9"), Some(UnixMs(i64::MAX)), NOW).unwrap();
         last_write(&mut engine);
         let mut chunks: Vec<Vec<u8>> = snapshot.drain().collect();
-        assert_eq!(chunks.is_empty(), case == 0);
+        assert!(chunks.is_empty(), "case {case}");
         let mut next = Some(SlotCursor::default());
         while let Some(cursor) = next {
             next = snapshot.serialise_slot(&engine, cursor);

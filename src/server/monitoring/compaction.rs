@@ -1,0 +1,191 @@
+//! Keeps resident memory close to used memory, by [compacting](crate::types::compaction) the replicas in memory.
+//!
+//! It has a thread of its own, without an allocator cache: a cache would hand out the block that the last move has freed.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Weak};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::memory::{self, AllocatorUsage};
+use crate::clock;
+use crate::limits::THREAD_STACK_BYTES;
+use crate::server::Server;
+use crate::storage::hash;
+use crate::types::compaction::Compaction;
+
+/// How long a step holds a store's lock.
+const STEP: Duration = Duration::from_micros(800);
+/// How often a pass measures the memory, and returns the pages that it has emptied.
+const PURGE_INTERVAL: Duration = Duration::from_millis(20);
+/// A pass begins when it may free this part of the used memory, and at least [`GAIN_MIN_BYTES`].
+const GAIN_DIVISOR: u64 = 16;
+const GAIN_MIN_BYTES: u64 = 1 << 20;
+/// How long fragmentation that a pass has left counts as unavoidable. A snapshot may have shared the data. The time doubles with
+/// each pass in vain.
+const RETRY_MIN: Duration = Duration::from_secs(10);
+const RETRY_MAX: Duration = Duration::from_secs(3600);
+
+/// What earlier passes say about the next.
+#[derive(Default)]
+struct Schedule {
+    /// The fragmented bytes that another pass would leave too.
+    unavoidable_bytes: u64,
+    /// When that is tried again, and how long the pause was.
+    retry: Option<(Instant, Duration)>,
+}
+
+impl Schedule {
+    fn is_due(&mut self, now: Instant, used_bytes: u64, fragmented_bytes: u64) -> bool {
+        let is_outdated = self.retry.is_some_and(|(at, _)| at <= now);
+        self.unavoidable_bytes = if is_outdated { 0 } else { self.unavoidable_bytes.min(fragmented_bytes) };
+        fragmented_bytes - self.unavoidable_bytes > (used_bytes / GAIN_DIVISOR).max(GAIN_MIN_BYTES)
+    }
+
+    /// While passes move much, what they leave may be new.
+    fn note_pass(&mut self, now: Instant, moved_bytes: u64, fragmented_bytes: u64) {
+        let in_vain = self.retry.filter(|_| moved_bytes < GAIN_MIN_BYTES);
+        let pause = in_vain.map_or(RETRY_MIN, |(_, pause)| RETRY_MAX.min(2 * pause));
+        *self =
+            Self { unavoidable_bytes: fragmented_bytes.saturating_sub(moved_bytes), retry: Some((now + pause, pause)) };
+    }
+}
+
+/// The pause after a step, as a multiple of the step. Compaction takes more than a quarter of the time only to stay near `maxmemory`.
+fn pause_factor(used_bytes: u64, fragmented_bytes: u64, max_bytes: u64) -> f64 {
+    match ((used_bytes + fragmented_bytes) * 100).checked_div(max_bytes).unwrap_or(0) {
+        _ if fragmented_bytes < used_bytes / GAIN_DIVISOR => 19.0,
+        116.. => 0.33,
+        110.. => 1.0,
+        _ => 3.0,
+    }
+}
+
+/// The compaction of a process.
+#[derive(Default)]
+pub(in crate::server) struct Compactor {
+    schedule: Mutex<Schedule>,
+    thread: Mutex<Option<Thread>>,
+    is_requested: AtomicBool,
+    /// When the current pass began.
+    running_since: Mutex<Option<Instant>>,
+    /// Bytes in the allocator's pages and in slabs that hold nothing, at the last sample.
+    pub(in crate::server) fragmented_bytes: AtomicU64,
+    /// Allocations that were moved, and those that were left in place.
+    pub(in crate::server) moved: AtomicU64,
+    pub(in crate::server) kept: AtomicU64,
+    /// The duration of the finished passes.
+    pub(in crate::server) total_ms: AtomicU64,
+}
+
+impl Compactor {
+    pub(in crate::server) fn note_sample(&self, usage: &AllocatorUsage) {
+        let unused_bytes = usage.active.saturating_sub(usage.allocated + hash::snapshot_bytes() as u64);
+        self.fragmented_bytes.store(unused_bytes, Relaxed);
+    }
+
+    /// How long the current pass has run.
+    pub(in crate::server) fn running_for(&self) -> Option<Duration> {
+        self.running_since.lock().map(|since| since.elapsed())
+    }
+
+    pub(in crate::server) fn reset_stats(&self) {
+        [&self.moved, &self.kept, &self.total_ms].iter().for_each(|count| count.store(0, Relaxed));
+    }
+}
+
+impl Server {
+    /// Starts a pass if the last sample calls for one.
+    pub(in crate::server) fn compact_if_due(self: &Arc<Self>) {
+        let compactor = &self.compactor;
+        let (used_bytes, fragmented_bytes) = (self.used_memory.load(Relaxed), compactor.fragmented_bytes.load(Relaxed));
+        if compactor.running_for().is_none()
+            && compactor.schedule.lock().is_due(clock::instant(), used_bytes, fragmented_bytes)
+        {
+            self.compact();
+        }
+    }
+
+    /// Starts a pass, behind the one that is running.
+    pub(in crate::server) fn compact(self: &Arc<Self>) {
+        self.compactor.is_requested.store(true, Relaxed);
+        let mut running = self.compactor.thread.lock();
+        if running.is_none() {
+            let (server, builder) = (Arc::downgrade(self), thread::Builder::new().stack_size(THREAD_STACK_BYTES));
+            // If no thread can be had, the next sample tries again.
+            let spawned = builder.name("kvorum-compact".to_owned()).spawn(move || serve_requests(&server));
+            *running = spawned.ok().map(|handle| handle.thread().clone());
+        }
+        running.iter().for_each(Thread::unpark);
+    }
+}
+
+fn serve_requests(server: &Weak<Server>) {
+    let is_in_sparse_slab = memory::prepare_thread_for_compaction();
+    while let Some(server) = server.upgrade() {
+        if server.compactor.is_requested.swap(false, Relaxed) {
+            run_pass(&server, is_in_sparse_slab);
+        }
+        drop(server);
+        thread::park();
+    }
+}
+
+fn run_pass(server: &Server, is_in_sparse_slab: fn(usize) -> bool) {
+    let (compactor, begun, mut compaction) = (&server.compactor, clock::instant(), Compaction::new(is_in_sparse_slab));
+    *compactor.running_since.lock() = Some(begun);
+    hash::release_spare_blocks();
+    let purge = || {
+        memory::purge();
+        let usage = memory::allocator();
+        compactor.note_sample(&usage);
+        let max_bytes = server.limits.memory_max_bytes.load(Relaxed);
+        pause_factor(usage.allocated, compactor.fragmented_bytes.load(Relaxed), max_bytes)
+    };
+    let (mut factor, mut purged_at) = (purge(), begun);
+    // A replica that is closed meanwhile must not stay open for this.
+    for shard in Vec::from_iter(server.replicas().iter().map(Arc::downgrade)) {
+        compaction.rewind();
+        while let Some(held) = shard.upgrade().and_then(|shard| shard.compact_memory(&mut compaction, STEP)) {
+            compactor.moved.fetch_add(std::mem::take(&mut compaction.moved), Relaxed);
+            compactor.kept.fetch_add(std::mem::take(&mut compaction.kept), Relaxed);
+            if purged_at.elapsed() >= PURGE_INTERVAL {
+                (factor, purged_at) = (purge(), clock::instant());
+            }
+            thread::sleep(held.min(2 * STEP).mul_f64(factor));
+        }
+    }
+    hash::release_spare_blocks();
+    compactor.moved.fetch_add(compaction.moved, Relaxed);
+    compactor.kept.fetch_add(compaction.kept, Relaxed);
+    purge();
+    let fragmented_bytes = compactor.fragmented_bytes.load(Relaxed);
+    compactor.schedule.lock().note_pass(clock::instant(), compaction.moved_bytes, fragmented_bytes);
+    compactor.total_ms.fetch_add(begun.elapsed().as_millis() as u64, Relaxed);
+    *compactor.running_since.lock() = None;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn passes_repeat_while_they_move_much_and_back_off_when_they_cannot() {
+        let (mut schedule, start) = (Schedule::default(), clock::instant());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        assert!(!schedule.is_due(start, 160 * MIB, 10 * MIB) && schedule.is_due(start, 160 * MIB, 11 * MIB));
+        schedule.note_pass(start, 50 * MIB, 20 * MIB);
+        assert!(schedule.is_due(start, 160 * MIB, 20 * MIB), "writes may have caused the rest");
+        schedule.note_pass(start, 0, 20 * MIB);
+        assert!(!schedule.is_due(at(19), 160 * MIB, 30 * MIB) && schedule.is_due(at(19), 160 * MIB, 31 * MIB));
+        assert!(schedule.is_due(at(20), 160 * MIB, 20 * MIB));
+        schedule.note_pass(at(20), 0, 20 * MIB);
+        assert!(!schedule.is_due(at(59), 160 * MIB, 20 * MIB));
+        assert!(!schedule.is_due(at(59), 160 * MIB, MIB) && schedule.is_due(at(59), 160 * MIB, 20 * MIB));
+    }
+}

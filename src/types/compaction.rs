@@ -1,0 +1,289 @@
+//! Moves allocations out of mostly free slabs, so that the allocator can release those.
+//!
+//! A [`Compaction`] is one walk over nested collections, in steps of bounded work. Between two steps it keeps only a path of
+//! positions. The data may change meanwhile: then the walk skips or repeats some of it, which the next walk makes up for.
+//!
+//! **It changes no value, no order and no reported size**, so each replica compacts on its own. Whatever a snapshot or a fork
+//! shares stays in place, because moving it would copy it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use super::StreamId;
+
+/// The allocator gives larger allocations pages of their own.
+const SLAB_OBJECT_MAX_BYTES: usize = 14 * 1024;
+/// Moving so many bytes takes as long as visiting one item.
+const BYTES_PER_VISIT: usize = 128;
+/// Entries of a tree that are moved together.
+const TREE_BATCH_ENTRIES: usize = 1024;
+/// The nodes at the start of a batch stay in place, so it starts among those that the last batch has made.
+const TREE_OVERLAP_ENTRIES: usize = 256;
+
+/// `Break` means that the step's work is used up.
+pub type Step<T = ()> = ControlFlow<(), T>;
+/// A value is compacted to its end.
+pub const DONE: Step = Step::Continue(());
+
+/// Whether a slab with so many free blocks of all is worth emptying.
+pub fn is_sparse(free_blocks: usize, blocks: usize) -> bool {
+    free_blocks * 16 > blocks
+}
+
+/// A key of a tree that can stand in a path. The numbers have the order of the keys.
+pub trait TreeKey: Copy + Ord {
+    /// The key as a number.
+    fn to_position(self) -> u128;
+    /// The inverse. It takes any number.
+    fn from_position(position: u128) -> Self;
+}
+
+impl TreeKey for u64 {
+    fn to_position(self) -> u128 {
+        self.into()
+    }
+
+    fn from_position(position: u128) -> Self {
+        position.try_into().unwrap_or(Self::MAX)
+    }
+}
+
+impl TreeKey for StreamId {
+    fn to_position(self) -> u128 {
+        (u128::from(self.ms) << 64) | u128::from(self.seq)
+    }
+
+    fn from_position(position: u128) -> Self {
+        Self { ms: (position >> 64) as u64, seq: position as u64 }
+    }
+}
+
+/// One walk.
+pub struct Compaction {
+    is_in_sparse_slab: fn(usize) -> bool,
+    /// The position in each of the nested loops.
+    path: Vec<u128>,
+    depth: usize,
+    visits_left: usize,
+    /// The allocations that it has moved.
+    pub moved: u64,
+    /// Their bytes.
+    pub moved_bytes: u64,
+    /// The allocations that it has left in place.
+    pub kept: u64,
+}
+
+impl Compaction {
+    /// A walk that asks the allocator about addresses within live allocations.
+    pub fn new(is_in_sparse_slab: fn(usize) -> bool) -> Self {
+        Self { is_in_sparse_slab, path: Vec::new(), depth: 0, visits_left: 0, moved: 0, moved_bytes: 0, kept: 0 }
+    }
+
+    /// Makes the next step begin a walk.
+    pub fn rewind(&mut self) {
+        self.path.clear();
+    }
+
+    /// Lets `walk` go on for about so many visits of items. Returns whether it has ended.
+    pub fn step(&mut self, visits: usize, walk: impl FnOnce(&mut Self) -> Step) -> bool {
+        (self.depth, self.visits_left) = (0, visits);
+        walk(self).is_continue()
+    }
+
+    /// A loop that the next step resumes. `visit` gets a position, first 0, and returns the next one. It may run one such loop
+    /// itself; [`each`](Self::each) puts several in sequence.
+    pub fn resume(&mut self, mut visit: impl FnMut(&mut Self, u128) -> Step<Option<u128>>) -> Step {
+        let depth = self.depth;
+        self.path.resize(self.path.len().max(depth + 1), 0);
+        self.depth += 1;
+        while let Some(next) = visit(self, self.path[depth])? {
+            self.path.truncate(depth + 1);
+            self.path[depth] = next;
+            self.visits_left = self.visits_left.saturating_sub(1);
+            if self.visits_left == 0 {
+                return Step::Break(());
+            }
+        }
+        self.path.truncate(depth);
+        self.depth = depth;
+        DONE
+    }
+
+    /// Such a loop over `0..count`.
+    pub fn each(&mut self, count: usize, mut visit: impl FnMut(&mut Self, usize) -> Step) -> Step {
+        self.resume(|this, at| {
+            if at >= count as u128 {
+                return Step::Continue(None);
+            }
+            visit(this, at as usize).map_continue(|()| Some(at + 1))
+        })
+    }
+
+    /// Counts an allocation, and passes on whether it moves.
+    pub fn note(&mut self, bytes: usize, is_moved: bool) -> bool {
+        if is_moved {
+            self.moved += 1;
+            self.moved_bytes += bytes as u64;
+            self.visits_left = self.visits_left.saturating_sub(2 + bytes / BYTES_PER_VISIT);
+        } else {
+            self.kept += 1;
+        }
+        is_moved
+    }
+
+    /// Whether to move an allocation of so many bytes. `inside` must point into the heap, unless there are no bytes.
+    pub fn must_move<T>(&mut self, inside: *const T, bytes: usize) -> bool {
+        bytes > 0 && self.note(bytes, bytes <= SLAB_OBJECT_MAX_BYTES && (self.is_in_sparse_slab)(inside.addr()))
+    }
+
+    /// Compacts a vector, which keeps its capacity.
+    pub fn vec<T>(&mut self, items: &mut Vec<T>) {
+        self.vec_within(items, usize::MAX);
+    }
+
+    /// Compacts a vector, and lowers its capacity to a bound.
+    pub fn vec_within<T>(&mut self, items: &mut Vec<T>, capacity_max: usize) {
+        let capacity = items.capacity().min(capacity_max).max(items.len());
+        let bytes = capacity * size_of::<T>();
+        if if capacity < items.capacity() { self.note(bytes, true) } else { self.must_move(items.as_ptr(), bytes) } {
+            let mut moved = Vec::with_capacity(capacity);
+            moved.append(items);
+            *items = moved;
+        }
+    }
+
+    /// Compacts a deque, which keeps its capacity.
+    pub fn deque<T>(&mut self, items: &mut VecDeque<T>) {
+        if items.front().is_some_and(|first| self.must_move(first, items.capacity() * size_of::<T>())) {
+            let mut moved = VecDeque::with_capacity(items.capacity());
+            moved.append(items);
+            *items = moved;
+        }
+    }
+
+    /// Compacts a boxed slice.
+    pub fn slice<T>(&mut self, items: &mut Box<[T]>) {
+        let mut vector = std::mem::take(items).into_vec();
+        self.vec(&mut vector);
+        *items = vector.into();
+    }
+
+    /// Compacts a box. `filler` makes any cheap value.
+    pub fn boxed<'b, T>(&mut self, value: &'b mut Box<T>, filler: impl FnOnce() -> T) -> &'b mut T {
+        if self.must_move(&raw const **value, size_of::<T>()) {
+            let moved = Box::new(std::mem::replace(&mut **value, filler()));
+            *value = moved;
+        }
+        value
+    }
+
+    /// The same for an `Arc`. `None` if it is shared.
+    pub fn arc<'a, T>(&mut self, shared: &'a mut Arc<T>, filler: impl FnOnce() -> T) -> Option<&'a mut T> {
+        let value = Arc::get_mut(shared)?;
+        if self.must_move(&raw const *value, size_of::<T>()) {
+            *shared = Arc::new(std::mem::replace(value, filler()));
+        }
+        Arc::get_mut(shared)
+    }
+
+    /// Whether the tree nodes that have these keys should move. A few always stay behind.
+    fn must_move_nodes<'k, K: 'k, V>(&mut self, keys: impl Iterator<Item = &'k K>) -> bool {
+        let (mut expected, mut entries, mut nodes, mut sparse) = (0, 0, 0, 0);
+        for address in keys.map(|key| std::ptr::from_ref(key).addr()) {
+            // The keys of a node are an array.
+            if std::mem::replace(&mut expected, address + size_of::<K>()) != address {
+                nodes += 1;
+                sparse += usize::from((self.is_in_sparse_slab)(address));
+            }
+            entries += 1;
+        }
+        let must_move = sparse > 0 && sparse * 32 >= nodes;
+        self.visits_left = self.visits_left.saturating_sub(if must_move { 2 * entries } else { nodes });
+        self.note(entries * size_of::<(K, V)>(), must_move)
+    }
+
+    /// Compacts the nodes of a tree, unless it is long. `renew` gets each entry that moves.
+    pub fn short_tree<K: Ord, V>(&mut self, tree: &mut BTreeMap<K, V>, renew: impl FnMut((K, V)) -> (K, V)) {
+        if (1..=TREE_BATCH_ENTRIES).contains(&tree.len()) && self.must_move_nodes::<K, V>(tree.keys()) {
+            *tree = std::mem::take(tree).into_iter().map(renew).collect();
+        }
+    }
+
+    /// Compacts the nodes of a tree of any length. Removing a run of entries frees its nodes, and inserting it makes new ones.
+    pub fn tree<K: TreeKey, V>(&mut self, tree: &mut BTreeMap<K, V>) -> Step {
+        if tree.len() <= TREE_BATCH_ENTRIES {
+            self.short_tree(tree, |entry| entry);
+            return DONE;
+        }
+        self.resume(|this, at| {
+            let first = K::from_position(at);
+            let keys = || tree.range(first..).map(|(key, _)| key);
+            let mut last_keys = keys().skip(TREE_BATCH_ENTRIES - TREE_OVERLAP_ENTRIES);
+            let next = last_keys.next().filter(|_| last_keys.nth(TREE_OVERLAP_ENTRIES - 1).is_some());
+            let next = next.map(|key| key.to_position());
+            if this.must_move_nodes::<K, V>(keys().take(TREE_BATCH_ENTRIES)) {
+                let batch = Vec::from_iter(tree.extract_if(first.., |_, _| true).take(TREE_BATCH_ENTRIES));
+                tree.extend(batch);
+            }
+            Step::Continue(next)
+        })
+    }
+
+    /// Compacts the nodes of a tree, and then has `visit` compact each value.
+    pub fn tree_with_values<K: TreeKey, V>(
+        &mut self,
+        tree: &mut BTreeMap<K, V>,
+        mut visit: impl FnMut(&mut Self, &mut V) -> Step,
+    ) -> Step {
+        self.each(2, |this, part| match part {
+            0 => this.tree(tree),
+            _ => this.resume(|this, at| match tree.range_mut(K::from_position(at)..).next() {
+                Some((key, value)) => visit(this, value).map_continue(|()| key.to_position().max(at).checked_add(1)),
+                None => Step::Continue(None),
+            }),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn nested_loops_visit_each_item_once_whatever_the_steps() {
+        let lengths = [3, 0, 1, 5];
+        let expected = Vec::from_iter((0..4).flat_map(|outer| (0..lengths[outer]).map(move |inner| (outer, inner))));
+        for visits in [1, 2, 3, 100] {
+            let (mut compaction, mut visited, mut steps) = (Compaction::new(|_| true), Vec::new(), 1);
+            let mut walk = |compaction: &mut Compaction| {
+                compaction.each(4, |compaction, outer| {
+                    compaction.each(lengths[outer], |_, inner| {
+                        visited.push((outer, inner));
+                        DONE
+                    })
+                })
+            };
+            while !compaction.step(visits, &mut walk) {
+                steps += 1;
+            }
+            assert_eq!(visited, expected);
+            assert_eq!(steps, 1 + (4 + expected.len()) / visits);
+        }
+    }
+
+    #[test]
+    fn a_long_tree_keeps_its_entries_and_leaves_its_sparse_nodes() {
+        let addresses = |tree: &BTreeMap<u64, u64>| BTreeSet::from_iter(tree.keys().map(|it| (&raw const *it).addr()));
+        let mut tree = BTreeMap::from_iter((0..5000).map(|key| (key * 7, key)));
+        let (expected, before) = (tree.clone(), addresses(&tree));
+        for (is_sparse, is_moved) in [((|_| false) as fn(usize) -> bool, false), (|_| true, true)] {
+            let mut compaction = Compaction::new(is_sparse);
+            while !compaction.step(50, |compaction| compaction.tree(&mut tree)) {}
+            assert!(tree == expected);
+            assert_eq!((addresses(&tree) != before, compaction.moved > 0), (is_moved, is_moved));
+        }
+    }
+}
