@@ -61,6 +61,7 @@
 //! - Writes have IDs in requests, entries and prepared work. The service `RESOLVE`. Signs of life carry applied indexes.
 //! - Plain pipelines can withdraw their votes, or be committed by one shard alone. KEYS validates its read instead of locking.
 //! - Nodes tell each other of gaps in published messages.
+//! - The rule `Chosen` for the number of shards. Reports count the requests that cross slots.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -156,6 +157,8 @@ impl Level {
     pub const NAMED_TRANSFERS: Self = Self(7);
     /// Requests have IDs by which lost replies are recovered, and a failed node or shard affects fewer clients.
     pub const FAILOVER: Self = Self(7);
+    /// The number of shards follows the traffic and the room, and a split may relieve full nodes.
+    pub const GROWTH: Self = Self(7);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(7);

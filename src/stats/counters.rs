@@ -94,6 +94,8 @@ pub struct Counters {
     pub cross_shard: CrossShard,
     /// Writes whose replies were lost.
     pub outcomes: super::outcomes::OutcomeStats,
+    /// The requests that need several slots.
+    pub crossing: super::crossing::CrossingStats,
     /// Where clients wait for keys in several slots.
     pub awaited: super::awaited::AwaitedKeys,
     /// What `DEBUG PLANT` has planted.
@@ -176,6 +178,7 @@ impl Default for Counters {
             migrations: MigrationStats::default(),
             cross_shard: CrossShard::default(),
             outcomes: Default::default(),
+            crossing: Default::default(),
             awaited: Default::default(),
             planted: PlantedBugs::default(),
             scrub: Default::default(),

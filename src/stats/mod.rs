@@ -11,6 +11,7 @@ pub mod common_prefixes;
 pub mod counters;
 pub mod cpu;
 pub mod cross_shard;
+pub mod crossing;
 pub mod errors;
 pub mod hot_keys;
 pub mod import_hold;

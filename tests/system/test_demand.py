@@ -17,7 +17,8 @@ def test_one_shard_until_the_nodes_outnumber_the_replicas(cluster, server):
     cluster = cluster(shards="auto")
     node = cluster.nodes[0]
     with node.client() as client:
-        assert client.pipeline([("MULTI",), *(("SET", key, key) for key in KEYS), ("EXEC",)])[-1] == ["OK"] * len(KEYS)
+        assert client.pipeline([("MULTI",), *(("SET", key, 0) for key in KEYS[:2]), ("EXEC",)])[-1] == ["OK"] * 2
+        assert [client.call("SET", key, key) for key in KEYS] == ["OK"] * len(KEYS)
         assert info(client)["cross_shard_commits"] == "0"
     assert shards_and_notes(node)[0] == 1
 

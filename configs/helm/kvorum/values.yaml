@@ -18,6 +18,7 @@ auth:
   existingSecret: ""
 
 # More settings, in TOML. A change restarts the pods one at a time.
+# For BullMQ or RQ, set hash-tag-prefixes = "bull:*: rq:" before the first start; see docs/scaling.md.
 config: ""
 
 # maxmemory and the number of threads follow from the limits.

@@ -16,8 +16,8 @@ use crate::types::ShardId;
 
 /// Memory for the parts in flight and for the target's cached log entries.
 const PARTS_MEMORY_BYTES: u64 = 1 << 20;
-/// A full cache counts this fraction of its memory as spare. Each migration reuses what was evicted for the one before.
-const CACHE_STEP_DIVISOR: u64 = 32;
+/// A full node counts this fraction of its memory as spare. Each migration reuses what was evicted or freed for the one before.
+const STEP_DIVISOR: u64 = 32;
 /// How long a released reservation waits for the local replica to apply the migration's parts.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A reservation ends this much later, for a request that measured the room just before the parts were applied.
@@ -37,11 +37,25 @@ pub(in crate::cluster) enum Question {
 pub(in crate::cluster) fn answer(node: &Arc<ClusterNode>, target: ShardId, question: Question) -> Admission {
     match question {
         Question::Reserve(request) => reserve(node, target, &request),
-        Question::Check(granted) => check(&Resources::of(&Health::of(node)), granted),
+        Question::Check(granted) => {
+            let sources = node.capacity.ledger.lock().sources_of(target);
+            check(&resources_for(node, &sources), granted)
+        }
         Question::Release(ticket) => {
             release(node, target, ticket);
             Admission::Busy
         }
+    }
+}
+
+/// A migration may take a node beyond its limit if the node has the source too, and so gets the memory back.
+fn resources_for(node: &ClusterNode, sources: &[ShardId]) -> Resources {
+    let is_relief = node.state().is_some_and(|state| state.is_resharding() && state.split_frees_memory());
+    let health = Health::of(node);
+    if is_relief && sources.iter().all(|&source| node.shard(source).is_some()) {
+        Resources::with_overdraft(&health)
+    } else {
+        Resources::of(&health)
     }
 }
 
@@ -54,12 +68,12 @@ fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admis
     // Asked before the measurement, which then shows whatever was cleared or compacted.
     let shards = node.shards.all();
     let is_freeing = node.capacity.is_compacting() || shards.iter().any(|shard| shard.slots.has_leftover_slots());
-    let resources = Resources::of(&Health::of(node));
+    let resources = resources_for(node, &[request.source]);
     let purpose = if node.shard(request.source).is_some() { Purpose::Temporary } else { Purpose::Required };
     let mut spare = resources.room().spare(purpose) - Space { memory_bytes: PARTS_MEMORY_BYTES, disk_bytes: 0 };
     if request.may_evict {
-        let step_bytes = (resources.limit.memory_bytes / CACHE_STEP_DIVISOR).max(request.least.memory_bytes);
-        spare.memory_bytes = spare.memory_bytes.max(step_bytes.min(resources.cache_intake_bytes));
+        let step_bytes = (resources.limit.memory_bytes / STEP_DIVISOR).max(request.least.memory_bytes);
+        spare.memory_bytes = spare.memory_bytes.max(step_bytes.min(resources.beyond_limit_bytes()));
     }
     let lacks_disk = request.most.disk_bytes > spare.disk_bytes / 2 && resources.reserved == Space::default();
     let is_freeing = is_freeing || (lacks_disk && compaction::begin(node, &resources, spare.disk_bytes));
@@ -70,7 +84,8 @@ fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admis
 fn check(resources: &Resources, granted: Space) -> Admission {
     let margin = resources.room().margin(Purpose::Temporary).scaled(1, 2);
     let needed = margin.zip(granted, |margin, granted| if granted > 0 { margin } else { 0 });
-    let free = Space { memory_bytes: resources.free.memory_bytes.max(resources.cache_intake_bytes), ..resources.free };
+    let free =
+        Space { memory_bytes: resources.free.memory_bytes.max(resources.beyond_limit_bytes()), ..resources.free };
     if needed.fits_in(free) {
         Admission::Granted { space: granted, spare: free - needed }
     } else {

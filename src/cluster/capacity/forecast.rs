@@ -7,15 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::resources::Resources;
 use crate::cluster::metadata::records::Move;
 use crate::cluster::metadata::state::ClusterState;
-use crate::cluster::node::reports::Reports;
+use crate::cluster::node::reports::{Health, Reports};
 use crate::cluster::plan::{DataSize, Purpose, Room, Space, View};
 use crate::types::{NodeId, ShardId};
 
 type Nodes = BTreeMap<NodeId, Resources>;
 type Sizes = BTreeMap<ShardId, DataSize>;
 
-fn resources(reports: &Reports) -> Nodes {
-    reports.nodes.iter().map(|(id, report)| (*id, Resources::of(&report.health))).collect()
+fn resources(state: &ClusterState, reports: &Reports) -> Nodes {
+    let may_overdraw = state.split_frees_memory();
+    let of = |health: &Health| {
+        if may_overdraw && !health.replicas.is_empty() {
+            Resources::with_overdraft(health)
+        } else {
+            Resources::of(health)
+        }
+    };
+    reports.nodes.iter().map(|(id, report)| (*id, of(&report.health))).collect()
 }
 
 /// By shard, the size of its largest replica in each engine.
@@ -33,7 +41,7 @@ fn data_sizes(nodes: &Nodes) -> Sizes {
 
 /// By node, what the replicas that are moving to it still need.
 pub(in crate::cluster) fn moving_in(state: &ClusterState, reports: &Reports) -> BTreeMap<NodeId, Space> {
-    let nodes = resources(reports);
+    let nodes = resources(state, reports);
     rest_of_moves(state, reports, &nodes, &data_sizes(&nodes))
 }
 
@@ -76,7 +84,7 @@ fn migrations(state: &ClusterState, sizes: &Sizes) -> BTreeMap<ShardId, (Space, 
 
 /// Fills in the room of the nodes and the sizes of the shards.
 pub(in crate::cluster) fn add_capacity(view: &mut View, state: &ClusterState, reports: &Reports) {
-    let nodes = resources(reports);
+    let nodes = resources(state, reports);
     let sizes = data_sizes(&nodes);
     let (moving, flows) = (rest_of_moves(state, reports, &nodes, &sizes), migrations(state, &sizes));
     let mut node_flows = BTreeMap::<NodeId, (Space, Space)>::new();

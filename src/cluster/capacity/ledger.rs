@@ -85,6 +85,11 @@ impl Ledger {
         own.map(|(ticket, reservation)| (*ticket, reservation.target)).collect()
     }
 
+    /// The sources that have reserved room for a target.
+    pub(super) fn sources_of(&self, target: ShardId) -> Vec<ShardId> {
+        self.0.values().filter(|it| it.target == target).map(|it| it.source).collect()
+    }
+
     pub(super) fn release(&mut self, ticket: u64) {
         self.0.remove(&ticket);
     }

@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::node::reports::{Health, ReplicaHealth};
+use crate::cluster::node::reports::{Health, Memory, ReplicaHealth};
 use crate::cluster::plan::{DataSize, Room, Space};
 use crate::types::ShardId;
+
+/// A split may take this fraction of a node's memory limit in addition, and at least room for a few empty replicas.
+const OVERDRAFT_DIVISOR: u64 = 8;
+const OVERDRAFT_MIN_BYTES: u64 = 16 << 20;
 
 /// The figures of one node.
 #[derive(Debug, Default)]
@@ -17,6 +21,8 @@ pub(super) struct Resources {
     pub(super) reserved: Space,
     /// See [`Room::cache_intake_bytes`].
     pub(super) cache_intake_bytes: u64,
+    /// See [`Room::overdraft_bytes`].
+    pub(super) overdraft_bytes: u64,
     pub(super) replicas: BTreeMap<ShardId, DataSize>,
 }
 
@@ -31,8 +37,18 @@ impl Resources {
             reserved: health.reserved,
             // Keys are evicted only after the data have arrived. Half of the machine's free memory is left to others.
             cache_intake_bytes: cache.map_or(0, |memory| memory.available_bytes.unwrap_or(u64::MAX) / 2),
+            overdraft_bytes: 0,
             replicas: health.replicas.iter().map(|(id, replica)| (*id, data_size(replica))).collect(),
         }
+    }
+
+    /// The same for a split that frees memory on the node.
+    pub(super) fn with_overdraft(health: &Health) -> Self {
+        let of = |memory: Memory| {
+            let bytes = (memory.limit_bytes / OVERDRAFT_DIVISOR).max(OVERDRAFT_MIN_BYTES);
+            bytes.min(memory.available_bytes.unwrap_or(u64::MAX) / 2)
+        };
+        Self { overdraft_bytes: health.memory.map_or(0, of), ..Self::of(health) }
     }
 
     /// The node's room, with its promises to migrations still counted as free. The largest replica keeps the disk for its next
@@ -44,7 +60,13 @@ impl Resources {
             limit: self.limit,
             growth: Space::default(),
             cache_intake_bytes: self.cache_intake_bytes,
+            overdraft_bytes: self.overdraft_bytes,
         }
+    }
+
+    /// The memory that a resharding may use although the node is full.
+    pub(super) fn beyond_limit_bytes(&self) -> u64 {
+        self.cache_intake_bytes.max(self.overdraft_bytes)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::bus::Answer;
 use crate::bus::{BusError, Class, Target};
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::keyspace_records::{first_values, wanted_value};
-use crate::cluster::metadata::records::{NodeRecord, ShardCount};
+use crate::cluster::metadata::records::{Choice, NodeRecord, ShardCount, SplitCause};
 use crate::cluster::metadata::state::{ClusterState, lay_out, node_number};
 use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::reports::Reports;
@@ -199,8 +199,15 @@ impl ClusterNode {
         self.place(numbers.iter().map(|(node, address)| (*node, address.clone())));
         let level = self.common_level(&layout, deadline).await?;
         if plan.shards.is_none() && level >= Level::DEMAND {
-            layout = with_shards(fewest_shards(plan.nodes.len(), plan.replicas))?;
-            layout.set_shard_count(ShardCount::OnDemand(None));
+            let (nodes, shards) = (plan.nodes.len(), fewest_shards(plan.nodes.len(), plan.replicas));
+            let choice =
+                Choice { shards, nodes, cause: (shards > 1).then_some(SplitCause::Nodes), ..Choice::default() };
+            layout = with_shards(shards)?;
+            layout.set_shard_count(if level >= Level::GROWTH {
+                ShardCount::Chosen(choice)
+            } else {
+                ShardCount::OnDemand(None)
+            });
         } else if plan.shards.is_none()
             && let Some(shards) = self.ideal_for(layout.clone(), deadline).await?
         {

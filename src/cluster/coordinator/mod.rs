@@ -13,6 +13,7 @@ pub mod orders;
 mod progress;
 mod resharding;
 mod scheduler;
+mod sizing;
 pub(super) mod state;
 pub mod status;
 mod survey;
@@ -66,7 +67,7 @@ pub(super) async fn coordinate_forever(node: Weak<ClusterNode>) {
         let elapsed = std::mem::replace(&mut last_round, Instant::now()).elapsed();
         last_epoch = state.epoch;
         let (reports, census) = tokio::join!(Reports::gather(&node, &state), Census::take(&node, &state));
-        let survey = Survey::new(reports, &node.factory.settings);
+        let survey = Survey::new(reports, &node);
         let mut next = (*state).clone();
         detector.observe(&mut next, &survey, elapsed.as_millis() as i64);
         next.client_node.take_if(|it| !balancing::is_automatic(&node) || !state.nodes.contains_key(it));
@@ -95,6 +96,9 @@ async fn commit(metadata: &Metadata, before: &ClusterState, next: &ClusterState)
         if is.is_lost && !was.is_lost {
             tracing::warn!("node {name} is lost: its replicas will be rebuilt on other nodes that have room");
         }
+    }
+    if let Some(choice) = sizing::describe(next).filter(|text| sizing::describe(before).as_ref() != Some(text)) {
+        tracing::info!("{choice}");
     }
     let (was, is) = (before.staying_shards(), next.staying_shards());
     if was != is {

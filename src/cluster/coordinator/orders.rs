@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use super::census::Census;
 use super::error::OrderError;
 use super::survey::Survey;
-use super::{progress, resharding};
+use super::{progress, resharding, sizing};
 use crate::cluster::metadata::Transaction;
-use crate::cluster::metadata::records::{JobKind, JobState, NodeRecord, ShardCount};
+use crate::cluster::metadata::records::{Choice, JobKind, JobState, NodeRecord, ShardCount};
 use crate::cluster::metadata::state::{ClusterState, node_number};
 use crate::cluster::node::ClusterNode;
-use crate::cluster::node::reports::Reports;
+use crate::cluster::node::reports::{Memory, Reports};
 use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::limits::SHARDS_MAX;
@@ -70,6 +70,9 @@ impl Order {
         state: &mut ClusterState,
         reports: &Reports,
     ) -> Result<Vec<u64>, OrderError> {
+        if matches!(self, Self::Add(_) | Self::Remove { .. } | Self::Reshard(ShardCount::Automatic)) {
+            sizing::adopt(state);
+        }
         match self {
             Self::Add(records) => records.iter().map(|record| add(state, record, None)).collect(),
             Self::Remove { nodes, are_dead, is_forced } => {
@@ -213,7 +216,11 @@ fn reshard(state: &mut ClusterState, count: ShardCount) -> Result<u64, OrderErro
         return Err(OrderError::ShardCount);
     }
     state.set_shard_count(match (count, state.sharding.count) {
-        (ShardCount::Automatic, same @ ShardCount::OnDemand(_)) => same,
+        (ShardCount::Automatic, same @ (ShardCount::OnDemand(_) | ShardCount::Chosen(_))) => same,
+        // As if all nodes had just been added.
+        (ShardCount::Automatic, _) if state.level >= Level::GROWTH => {
+            ShardCount::Chosen(Choice { shards: state.staying_shards(), nodes: 0, ..Choice::default() })
+        }
         (ShardCount::Automatic, _) if state.level >= Level::DEMAND => ShardCount::OnDemand(None),
         _ => count,
     });
@@ -300,7 +307,7 @@ impl ClusterNode {
     /// When the order would be refused.
     pub async fn dry_run(&self, order: &Order, zones: &[String]) -> Result<String, OrderError> {
         let mut state = self.state_for_orders(Instant::now() + TIMEOUT).await?;
-        let mut survey = Survey::new(Reports::gather(self, &state).await, &self.factory.settings);
+        let mut survey = Survey::new(Reports::gather(self, &state).await, self);
         order.apply(&mut state, &survey.reports)?;
         let mut census = Census::of_cores(self, &state).await;
         let mean_cores = census.cores.values().sum::<usize>() / census.cores.len().max(1);
@@ -308,7 +315,8 @@ impl ClusterNode {
             let newcomer = number_of(record)?;
             // It has not joined, so it cannot be asked.
             census.cores.entry(newcomer).or_insert(mean_cores);
-            survey.reports.nodes.entry(newcomer).or_default();
+            let health = &mut survey.reports.nodes.entry(newcomer).or_default().health;
+            health.memory.get_or_insert(Memory { limit_bytes: u64::MAX, ..Memory::default() });
             let details = state.details.entry(newcomer).or_default();
             details.endpoint.get_or_insert_default();
             details.zone = zones.get(index).cloned().unwrap_or_default();

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use self::shortfalls::Shortfall;
 pub(super) use self::shortfalls::describe_shortfalls;
 use super::census::Census;
-use super::resharding;
 use super::survey::{Survey, job_of};
+use super::{resharding, sizing};
 use crate::cluster::metadata::records::{Job, JobKind, JobState, Move, ShardCount};
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::plan::{plan_leaders, plan_moves};
@@ -53,8 +53,14 @@ pub(super) fn describe_plan(state: &ClusterState, survey: &Survey) -> String {
     )
 }
 
-/// Changes the number of shards as the coordinator would, and says so; nothing if the number stays.
+/// Chooses and changes the number of shards as the coordinator would, and says so.
 pub(super) fn describe_resharding(state: &mut ClusterState, survey: &Survey, census: &Census) -> String {
+    sizing::choose(state, survey);
+    let choice = sizing::describe(state).map(|text| text + "\n").unwrap_or_default();
+    describe_change(state, survey, census) + &choice
+}
+
+fn describe_change(state: &mut ClusterState, survey: &Survey, census: &Census) -> String {
     let (now, wanted) = (state.staying_shards(), resharding::wanted(state, census));
     if now == wanted {
         return String::new();
@@ -119,6 +125,8 @@ pub(super) struct JobProgress {
     subject: String,
     /// The reason for which it stands still.
     obstacle: Option<String>,
+    /// For the last change of the nodes, the number of shards that the cluster has chosen.
+    choice: Option<String>,
 }
 
 impl JobProgress {
@@ -135,6 +143,8 @@ impl JobProgress {
                 lacks.entry(job).or_insert(text);
             }
         }
+        let is_of_nodes = |job: &Job| matches!(job.kind, JobKind::AddNode | JobKind::RemoveNode);
+        let last_change = state.jobs.iter().rfind(|(_, job)| is_of_nodes(job)).map(|(&number, _)| number);
         let progress = |(&number, job): (&u64, &Job)| {
             let moves = moves.remove(&number).unwrap_or_default();
             let waits = job.state == JobState::Running && state.waits_for_resharding(job.kind);
@@ -159,9 +169,14 @@ impl JobProgress {
                     JobKind::Replace(new) => format!("{} by {}", job.address, state.address(new)),
                     _ => job.address.clone(),
                 },
-                obstacle: obstacle(state, survey, job, &moves, lacks.remove(&number)).or_else(|| {
-                    waits.then(|| resharding_obstacle(state, survey, misplaced).or_else(|| delays.first().cloned()))?
-                }),
+                obstacle: obstacle(state, survey, job, &moves, lacks.remove(&number))
+                    .or_else(|| {
+                        waits.then(|| {
+                            resharding_obstacle(state, survey, misplaced).or_else(|| delays.first().cloned())
+                        })?
+                    })
+                    .or_else(|| lack_of_relief(state, survey, job).filter(|_| !waits && moves.is_empty())),
+                choice: sizing::describe(state).filter(|_| last_change == Some(number) && job.state == JobState::Done),
             }
         };
         state.jobs.iter().map(progress).collect()
@@ -182,7 +197,7 @@ impl JobProgress {
         if self.slots_left > 0 {
             text += &format!(", {} slots to migrate", self.slots_left);
         }
-        text + &self.obstacle.as_ref().map(|obstacle| format!("; {obstacle}")).unwrap_or_default()
+        self.obstacle.iter().chain(&self.choice).fold(text, |text, remark| format!("{text}; {remark}"))
     }
 
     pub(super) fn json(&self) -> Value {
@@ -211,6 +226,7 @@ fn resharding_obstacle(state: &ClusterState, survey: &Survey, misplaced: usize) 
     };
     let missing = match state.sharding.count {
         ShardCount::Pinned(count) => usize::from(count).saturating_sub(state.staying_shards()),
+        ShardCount::Chosen(choice) => choice.shards.saturating_sub(state.staying_shards()),
         _ => 0,
     };
     let lack = (missing > 0).then(|| shortfalls::of_new_shards(state, survey, missing)).flatten();
@@ -227,6 +243,20 @@ fn resharding_obstacle(state: &ClusterState, survey: &Survey, misplaced: usize) 
         None if misplaced == 0 && !state.sharding.going.is_empty() => "the emptied shards are being retired".to_owned(),
         None => return None,
     })
+}
+
+/// Why an added node has not helped a full one.
+fn lack_of_relief(state: &ClusterState, survey: &Survey, job: &Job) -> Option<String> {
+    let added = job.node.filter(|_| job.kind == JobKind::AddNode && job.state == JobState::Running)?;
+    let has_chosen =
+        state.sharding.count.choice().is_none_or(|choice| choice.nodes == sizing::facts(state, survey).nodes);
+    let full = state.address(survey.unrelieved_by(state, added).filter(|_| has_chosen)?);
+    let why = if state.sharding.count.is_automatic() || state.staying_shards() >= state.nodes.len() {
+        "most of its data is in one hash slot or shard, which cannot be divided; give it more room or delete data"
+    } else {
+        "the number of shards is fixed and too low to divide its data; run 'kvorum cluster shards auto'"
+    };
+    Some(format!("node {full} is still full: {why}"))
 }
 
 /// The reason why a job stands still. `lack` describes one of its moves that does not fit.

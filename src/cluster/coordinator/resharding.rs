@@ -11,6 +11,7 @@
 //! - A shard that is going and has no slots never comes back: its log may say already that it is retired.
 
 use super::census::Census;
+use super::sizing;
 use super::survey::Survey;
 use crate::cluster::metadata::records::{JobKind, JobState, ShardCount, ShardRecord, Split, SplitCause};
 use crate::cluster::metadata::ring::{DEFAULT_VIRTUAL_NODES, DEFAULT_WEIGHT, moves};
@@ -30,13 +31,14 @@ pub(super) fn reshard(state: &mut ClusterState, survey: &Survey, census: &Census
     let in_vain = state.sharding.coming.iter().filter(|id| state.holders(**id).iter().any(has_failed));
     let dropped: Vec<ShardId> = census.done_with.iter().filter(is_emptied).chain(in_vain).copied().collect();
     dropped.into_iter().for_each(|id| drop_shard(state, id));
+    sizing::choose(state, survey);
     let wanted = wanted(state, census);
     if !state.is_paused {
         change_number(state, survey, wanted);
         admit(state, survey);
     }
-    // An automatic number that finds no room holds up no job.
-    let insists = state.is_paused || !state.sharding.count.is_automatic();
+    // An automatic number that finds no room holds up only the addition of the nodes that it is meant for.
+    let insists = state.is_paused || !state.sharding.count.is_automatic() || sizing::is_awaited(state);
     let has_work = !state.sharding.coming.is_empty()
         || !state.sharding.going.is_empty()
         || (insists && state.staying_shards() != wanted);
@@ -82,6 +84,7 @@ pub(super) fn wanted(state: &ClusterState, census: &Census) -> usize {
         ShardCount::AsCreated => state.staying_shards(),
         ShardCount::Pinned(count) => usize::from(count),
         ShardCount::Automatic => wanted_shards(state.staying_shards(), &census.capacities(state)),
+        ShardCount::Chosen(choice) => choice.shards,
         ShardCount::OnDemand(split) => {
             let (now, nodes) = (state.staying_shards(), census.capacities(state));
             let asked = match split {
@@ -114,6 +117,18 @@ pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: u
         state.ring.dissolve(&state.sharding.going);
         return;
     }
+    // The new shards are meant for a node that is being added, so they wait until it has told its room.
+    let is_joining = |id: &NodeId| {
+        let has_told =
+            view.nodes[id].takes_replicas && survey.reports.nodes.get(id).is_some_and(|it| it.health.memory.is_some());
+        !has_told && !view.nodes[id].is_full && state.details(*id).suspect_since_ms.is_none()
+    };
+    let mut added =
+        state.running_jobs().filter(|(_, job)| job.kind == JobKind::AddNode).filter_map(|(_, job)| job.node);
+    if state.level >= Level::GROWTH && added.any(|id| is_joining(&id)) {
+        return;
+    }
+    drop(added);
     view.nodes.iter_mut().for_each(|(id, node)| node.takes_replicas &= survey.reports.has(*id));
     let new: Vec<ShardId> = (state.sharding.last + 1..).map(ShardId).take(wanted - now).collect();
     for (id, replicas) in place_shards(view, &new).unwrap_or_default() {

@@ -4,9 +4,12 @@ use crate::clock;
 use crate::cluster::capacity::forecast;
 use crate::cluster::metadata::records::{JobKind, Move, Reason};
 use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::plan::View;
-use crate::settings::{Setting, Settings};
+use crate::cluster::plan::sizing::Load;
+use crate::level::Level;
+use crate::settings::Setting;
 use crate::types::NodeId;
 
 /// The reports of one moment, with the time and the settings by which they are judged.
@@ -18,16 +21,26 @@ pub(super) struct Survey {
     pub(super) node_timeout_ms: i64,
     pub(super) replacement_delay_ms: i64,
     pub(super) bytes_per_second: u64,
+    pub(super) half_life_ms: i64,
+    pub(super) shard_max_bytes: u64,
+    pub(super) has_transactions: bool,
+    /// Only the coordinator knows it, and only while it balances automatically.
+    pub(super) load: Option<Load>,
 }
 
 impl Survey {
-    pub(super) fn new(reports: Reports, settings: &Settings) -> Self {
+    pub(super) fn new(reports: Reports, node: &ClusterNode) -> Self {
+        let settings = &node.factory.settings;
         Self {
             reports,
             now_ms: clock::now().0,
             node_timeout_ms: settings.int(Setting::NodeTimeout),
             replacement_delay_ms: settings.int(Setting::ReplicaReplacementDelay),
             bytes_per_second: settings.unsigned(Setting::SnapshotBytesPerSecond),
+            half_life_ms: settings.int(Setting::ClusterBalanceHalfLife),
+            shard_max_bytes: settings.unsigned(Setting::ClusterShardMaxBytes),
+            has_transactions: settings.bool(Setting::CrossShardTransactions),
+            load: *node.coordinator.load.lock(),
         }
     }
 
@@ -43,6 +56,15 @@ impl Survey {
         let counted = state.nodes.keys().filter(|&&node| !state.is_leaving(node) && !is_replaced(node));
         let (answering, silent): (Vec<NodeId>, Vec<NodeId>) = counted.partition(|&&node| self.reports.has(node));
         silent.len() * 2 > answering.len()
+    }
+
+    /// A node that refuses writes for lack of room, while an added one has taken next to nothing off it.
+    pub(super) fn unrelieved_by(&self, state: &ClusterState, added: NodeId) -> Option<NodeId> {
+        let bytes_of = |node| state.held_by(node).map(|shard| self.reports.bytes(shard)).sum::<u64>();
+        let mut nodes = self.reports.nodes.iter().filter(|(node, _)| !state.is_leaving(**node));
+        let full =
+            nodes.find(|(node, it)| (it.is_over_memory || it.is_disk_full) && bytes_of(added) < bytes_of(**node) / 4);
+        full.map(|(node, _)| *node).filter(|_| state.level >= Level::GROWTH)
     }
 
     /// The planner's view.

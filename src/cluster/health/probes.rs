@@ -91,7 +91,8 @@ async fn probe_forever(node: Weak<ClusterNode>) {
 fn condition(node: &ClusterNode) -> Condition {
     let mut refusing: BTreeSet<_> =
         node.shards.all().iter().filter(|it| it.space.is_full()).map(|it| it.id()).collect();
-    refusing.extend(node.log.is_stalled().map(|_| METADATA_GROUP));
+    // Once its log has stalled, a leader cannot even record the term of its successor.
+    refusing.extend(node.log.is_disk_full().then_some(METADATA_GROUP));
     let is_low = |disk: Disk| disk.free_bytes < LOW_DISK_BYTES.min(disk.total_bytes / LOW_DISK_DIVISOR);
     Condition { refusing, is_low_on_disk: Disk::of(node).is_some_and(is_low), ..Condition::default() }
 }

@@ -94,15 +94,41 @@ pub enum ShardCount {
     Pinned(u16),
     /// It follows the nodes and their cores. Before level 6, this is what `auto` means.
     Automatic,
-    /// It is as low as the nodes allow, and as the last split has asked for.
+    /// It is as low as the nodes allow, and as the last split has asked for. At level 6, this is what `auto` means.
     OnDemand(Option<Split>),
+    /// It follows the nodes, their room and the traffic. This needs feature level 7.
+    Chosen(Choice),
 }
 
 impl ShardCount {
     /// Whether the cluster chooses the number.
     pub fn is_automatic(self) -> bool {
-        matches!(self, Self::Automatic | Self::OnDemand(_))
+        matches!(self, Self::Automatic | Self::OnDemand(_) | Self::Chosen(_))
     }
+
+    /// The choice, under the rule that has one.
+    pub fn choice(self) -> Option<Choice> {
+        if let Self::Chosen(choice) = self { Some(choice) } else { None }
+    }
+}
+
+/// The number of shards that a cluster has chosen, and what the next choice has to know.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Choice {
+    /// The number.
+    pub shards: usize,
+    /// Why it is more than one.
+    pub cause: Option<SplitCause>,
+    /// The split that is not made, because requests would cross shards.
+    pub withheld: Option<Split>,
+    /// The number of nodes for which it was chosen.
+    pub nodes: usize,
+    /// When the cluster last changed it without an operator, and whether that was a merge.
+    pub last_change: Option<(i64, bool)>,
+    /// The half-lives for which the wish for a merge has to last, if that is more than at first.
+    pub merge_age: u32,
+    /// The same for the wish to spread the data over spare nodes.
+    pub spread_age: u32,
 }
 
 /// A number of shards that the load or the data has made necessary.
@@ -123,6 +149,10 @@ pub enum SplitCause {
     Writes,
     /// A leader had no CPU time left.
     LeaderCpu,
+    /// A node ran short of memory or disk. This needs feature level 7.
+    Room,
+    /// Some nodes would hold no data otherwise. This needs feature level 7.
+    Nodes,
 }
 
 impl SplitCause {
@@ -132,6 +162,8 @@ impl SplitCause {
             Self::Size => "the shards outgrew cluster-shard-max-bytes",
             Self::Writes => "one shard's writes took more than half a core",
             Self::LeaderCpu => "a leader ran out of CPU",
+            Self::Room => "fewer would leave a node short of memory or disk space",
+            Self::Nodes => "it has more nodes than replicas",
         }
     }
 }

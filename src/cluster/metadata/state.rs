@@ -284,6 +284,12 @@ impl ClusterState {
         self.resharding_job().is_some()
     }
 
+    /// Whether more shards leave each node less data. Such a split may take a node beyond `maxmemory` for a moment.
+    pub fn split_frees_memory(&self) -> bool {
+        let staying = self.nodes.keys().filter(|&&node| !self.is_leaving(node) && !self.details(node).is_lost);
+        self.level >= Level::GROWTH && self.sharding.going.is_empty() && staying.count() > self.replication_factor
+    }
+
     /// Whether a running job of the given kind cannot finish before the current resharding.
     pub fn waits_for_resharding(&self, kind: JobKind) -> bool {
         let follows_nodes = self.sharding.count.is_automatic();

@@ -19,9 +19,7 @@ use crate::level::Level;
 use crate::raft::{CopyProgress, Group};
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
-#[cfg(test)]
-pub(in crate::cluster) use health::Memory;
-pub(in crate::cluster) use health::{Disk, Health, ReplicaHealth, StuckLocks, WriteRefusal};
+pub(in crate::cluster) use health::{Disk, Health, Memory, ReplicaHealth, StuckLocks, WriteRefusal};
 
 /// How long a node is waited for.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -110,6 +108,7 @@ impl Report {
 
     /// This report with only the fields of a feature level.
     fn at_level(mut self, level: Level) -> Self {
+        self.health.requests.take_if(|_| level < Level::GROWTH);
         if level < Level::PLANTED_BUGS {
             self.health.planted_bugs.clear();
             self.health.error_replies = None;

@@ -1,4 +1,4 @@
-//! Plans by the clients' demand: which node should lead because the requests enter there, and when to split the shards.
+//! Plans by the clients' demand: which node should lead because the requests enter there.
 //!
 //! A wish counts only when every round has had it for some time, and the thresholds for undoing one are lower.
 
@@ -7,26 +7,19 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use super::balance::DATA_AGE;
-use crate::cluster::metadata::records::{Split, SplitCause};
-use crate::limits::SHARDS_MAX;
 use crate::types::NodeId;
 
 /// Fewer requests a second say nothing about where the clients are.
-const REQUESTS_MIN: f64 = 100.0;
+pub(in crate::cluster) const REQUESTS_MIN: f64 = 100.0;
 /// A node gets the leaders with this share of all requests, and keeps them down to [`KEEPING_SHARE`].
 const GAINING_SHARE: f64 = 0.8;
 const KEEPING_SHARE: f64 = 0.6;
 /// A node that needs others less often a second gains nothing by leading.
 const REMOTE_MIN: f64 = 10.0;
 /// A node that uses this share of its cores is saturated.
-const SATURATED: f64 = 0.85;
+pub(in crate::cluster) const SATURATED: f64 = 0.85;
 /// After saturation, the leaders stay spread until the requests have fallen to this share.
 const RELIEVED: f64 = 0.7;
-/// The cores that one shard's writes may take.
-const WRITES_MAX: f64 = 0.5;
-/// With a larger share of blocks, scripts and commands on several keys, a split would cost more than it gains.
-const COMPOUND_SHARE_MAX: f64 = 0.1;
 
 /// What a node has done lately. Counts are per second.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,22 +43,15 @@ pub(in crate::cluster) struct Demand {
     /// Its length in half-lives of the load average.
     pub(in crate::cluster) half_lives: f64,
     pub(in crate::cluster) nodes: BTreeMap<NodeId, NodeDemand>,
-    pub(in crate::cluster) machines: usize,
     pub(in crate::cluster) shards: usize,
-    /// The most shards for which there are cores.
-    pub(in crate::cluster) shards_by_cores: usize,
-    /// The fewest shards that are small enough.
-    pub(in crate::cluster) shards_by_size: usize,
-    /// The cores that the busiest shard's writes take, without those to its busiest slot, which no split divides.
-    pub(in crate::cluster) writes: f64,
 }
 
 /// A wish, and for how many half-lives it has been the same.
 #[derive(Default)]
-struct Lasting<T>(T, f64);
+pub(super) struct Lasting<T>(T, f64);
 
 impl<T: PartialEq> Lasting<T> {
-    fn age(&mut self, wish: T, half_lives: f64) -> f64 {
+    pub(super) fn age(&mut self, wish: T, half_lives: f64) -> f64 {
         let before = if wish == self.0 { self.1 } else { 0.0 };
         *self = Self(wish, before + half_lives);
         self.1
@@ -77,32 +63,13 @@ impl<T: PartialEq> Lasting<T> {
 pub(in crate::cluster) struct DemandPlanner {
     /// With whether the cluster is idle.
     client_node: Lasting<(Option<NodeId>, bool)>,
-    split: Lasting<Option<Split>>,
     /// The node that the leaders have saturated, with its requests at that time.
     saturated: Option<(NodeId, f64)>,
 }
 
 impl Demand {
-    fn total(&self, of: fn(&NodeDemand) -> f64) -> f64 {
+    pub(in crate::cluster) fn total(&self, of: fn(&NodeDemand) -> f64) -> f64 {
         self.nodes.values().map(of).sum()
-    }
-
-    fn wanted_split(&self) -> Option<Split> {
-        let nodes = self.nodes.len().max(1);
-        let more = |least: usize| least.max(2 * self.shards).next_multiple_of(nodes).min(SHARDS_MAX);
-        let is_leader_saturated = self.nodes.values().any(|node| node.leads && node.cpu >= SATURATED);
-        let (shards, cause) = if self.shards_by_size > self.shards {
-            (more(self.shards_by_size), SplitCause::Size)
-        } else if self.total(|node| node.compound) > COMPOUND_SHARE_MAX * self.total(|node| node.requests) {
-            return None;
-        } else if self.writes > WRITES_MAX {
-            (more(0).min(self.shards_by_cores), SplitCause::Writes)
-        } else if is_leader_saturated && self.machines > 1 && self.total(|node| node.requests) >= REQUESTS_MIN {
-            (nodes.min(SHARDS_MAX), SplitCause::LeaderCpu)
-        } else {
-            return None;
-        };
-        (shards > self.shards).then_some(Split { shards, cause })
     }
 }
 
@@ -127,12 +94,5 @@ impl DemandPlanner {
         }
         self.saturated = now.and_then(|id| Some((id, demand.nodes.get(&id).filter(|it| is_saturated(it))?.plain)));
         wish
-    }
-
-    /// The split that is due, if any.
-    pub(in crate::cluster) fn split(&mut self, demand: &Demand) -> Option<Split> {
-        let wish = demand.wanted_split();
-        let age = self.split.age(wish, demand.half_lives);
-        wish.filter(|_| age >= DATA_AGE as f64)
     }
 }

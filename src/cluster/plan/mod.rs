@@ -14,7 +14,8 @@
 //! | `shards` | how many shards there should be, where new ones go, and which are retired |
 //! | [`balance`] | which leaders, replicas and slots move to even out the load |
 //! | `evidence` | what the load has been lately |
-//! | `demand` | where the clients are, and whether they need more shards |
+//! | `demand` | where the clients are |
+//! | `sizing` | when to split and to merge shards |
 //! | `voters` | which nodes vote in the metadata group |
 //! | `members` | which step brings one raft group closer to its wanted voters |
 
@@ -27,6 +28,7 @@ mod paths;
 mod replicas;
 mod shards;
 mod shortfalls;
+pub(super) mod sizing;
 mod space;
 #[cfg(test)]
 mod tests;

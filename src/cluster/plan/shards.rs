@@ -61,15 +61,17 @@ pub fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space
     let each = data + DataSize::default().to_copy();
     let room_of = |(id, node): (&NodeId, &NodeView)| {
         let held = view.shards.values().filter(|shard| shard.replicas.contains(id));
+        let occupied = held.clone().map(|shard| shard.data.occupied()).sum::<Space>();
         let released = held.map(|shard| share(DataSize::released, shard)).sum::<Space>().scaled(count, 1);
-        let spare = if may_evict {
-            node.room.spare_by_evicting(Purpose::Temporary)
-        } else {
-            node.room.spare(Purpose::Temporary)
-        };
+        let spare = if may_evict { node.room.spare_for_split() } else { node.room.spare(Purpose::Temporary) };
         let mut room = spare + released;
         let empty_replicas = spare.memory_bytes / EMPTY_REPLICA_MEMORY_BYTES;
         room.memory_bytes = room.memory_bytes.min(each.scaled(empty_replicas, 1).memory_bytes);
+        let usable = node.room.limit - node.room.margin(Purpose::Temporary);
+        if spare.disk_bytes == 0 && occupied.disk_bytes > usable.disk_bytes {
+            // No compaction would make room for the first slot.
+            room.disk_bytes = 0;
+        }
         (*id, room)
     };
     (each, view.nodes.iter().map(room_of).collect())
@@ -91,6 +93,9 @@ fn place(mut view: View, new: &[ShardId], may_evict: bool) -> Option<BTreeMap<Sh
     // The new shards are of one size, so a node's room is a number of them. The planner takes them for empty.
     let (each, rooms) = room_for_new_shards(&view, new.len(), may_evict);
     for (node, room) in view.nodes.values_mut().zip(rooms.into_values()) {
+        if may_evict && node.room.overdraft_bytes > 0 {
+            node.takes_replicas |= std::mem::take(&mut node.is_full);
+        }
         let counts = room.zip(each, |room, each| room.checked_div(each).unwrap_or(u64::MAX));
         let count = counts.memory_bytes.min(counts.disk_bytes);
         let limited = Room::exactly(DataSize::default().to_copy().scaled(count, 1));

@@ -53,13 +53,18 @@ impl Space {
 
     /// Says what a node lacks that has only `room` for this amount, and what to do about it. The text follows the node's name.
     pub fn describe_lack(self, room: Self) -> String {
+        self.describe_lack_or(room, "add a node")
+    }
+
+    /// The same with another last resort.
+    pub fn describe_lack_or(self, room: Self, last_resort: &str) -> String {
         let (what, needed, spare, remedy) = if self.memory_bytes > room.memory_bytes {
             ("memory", self.memory_bytes, room.memory_bytes, "raise maxmemory or add memory")
         } else {
             ("disk space", self.disk_bytes, room.disk_bytes, "enlarge the disk")
         };
         let (needed, spare) = (human::bytes(needed), human::bytes(spare));
-        format!("lacks {what} ({needed} needed, {spare} to spare); {remedy}, delete data, or add a node")
+        format!("lacks {what} ({needed} needed, {spare} to spare); {remedy}, delete data, or {last_resort}")
     }
 }
 
@@ -160,6 +165,8 @@ pub struct Room {
     pub growth: Space,
     /// The memory that a cache can take in by evicting keys; 0 on other nodes. Only the machine bounds it.
     pub cache_intake_bytes: u64,
+    /// The memory beyond its limit that it may use for a split that frees more than that; 0 if no split would.
+    pub overdraft_bytes: u64,
 }
 
 impl Default for Room {
@@ -171,7 +178,7 @@ impl Default for Room {
 impl Room {
     /// So much for any purpose.
     pub fn exactly(free: Space) -> Self {
-        Self { free, limit: Space::default(), growth: Space::default(), cache_intake_bytes: 0 }
+        Self { free, limit: Space::default(), growth: Space::default(), cache_intake_bytes: 0, overdraft_bytes: 0 }
     }
 
     /// What has to stay free.
@@ -182,6 +189,12 @@ impl Room {
             Purpose::Optional => Space { memory_bytes: 10, disk_bytes: 10 },
         };
         self.limit.zip(percent, |limit, percent| scale(limit.min(MARGIN_BASE_MAX_BYTES), percent, 100))
+    }
+
+    /// What new shards may use if nothing fits otherwise.
+    pub fn spare_for_split(&self) -> Space {
+        let spare = self.spare_by_evicting(Purpose::Temporary);
+        Space { memory_bytes: spare.memory_bytes.max(self.overdraft_bytes), ..spare }
     }
 
     /// What may be used if nothing fits otherwise, at the price of evicted keys.

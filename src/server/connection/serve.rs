@@ -226,6 +226,9 @@ impl Connection {
         self.socket.make_room();
         self.batches.limit_replies(replies_max_bytes);
         self.session.reply_start = self.socket.output.len();
+        if server.cluster.is_some() {
+            dispatcher.draw_sample();
+        }
         let step = self.process_requests(&mut dispatcher);
         self.session.reply_start = usize::MAX;
         if let Some(node) = server.cluster.as_deref() {

@@ -50,9 +50,12 @@ impl Server {
     /// Whether a client's commands for different shards take effect in the order sent.
     #[inline]
     pub(in crate::server) fn keeps_order(&self, session: &Session) -> bool {
-        self.crosses_shards(session)
-            && session.is_ordered.unwrap_or_else(|| self.routing.is_ordered.load(Relaxed))
-            && Level::ORDER.is_in_force()
+        self.crosses_shards(session) && self.wants_order(session)
+    }
+
+    /// Whether they would if there were several shards.
+    pub(in crate::server) fn wants_order(&self, session: &Session) -> bool {
+        session.is_ordered.unwrap_or_else(|| self.routing.is_ordered.load(Relaxed)) && Level::ORDER.is_in_force()
     }
 
     /// Whether commands that divide by key are executed shard by shard.

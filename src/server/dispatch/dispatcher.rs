@@ -80,6 +80,7 @@ pub struct Dispatcher<'s> {
     pub(super) busy_ns: u64,
     /// When the last read ended, if the next command follows it at once: reading the clock costs some percent of a GET.
     last_read_ended: Option<Tick>,
+    pub(super) sample: Option<Box<super::sampling::Sample>>,
 }
 
 /// Whether a request that is no command is a line of HTTP. A web page can make a browser send such lines to a port of
@@ -117,6 +118,7 @@ impl<'s> Dispatcher<'s> {
             requests: 0,
             busy_ns: 0,
             last_read_ended: None,
+            sample: None,
         }
     }
 
@@ -259,6 +261,9 @@ impl<'s> Dispatcher<'s> {
     #[inline(always)]
     fn dispatch_checked(&mut self, request: &mut Request<'_>) -> Outcome {
         let spec = request.spec;
+        if self.sample.is_some() {
+            self.add_to_sample(request);
+        }
         if let Some(outcome) = self.authorize(request) {
             outcome
         } else if let Some(outcome) = self.hold_if_busy(request) {
@@ -459,6 +464,9 @@ impl<'s> Dispatcher<'s> {
     /// Releases the locks and adds up the counters.
     pub fn finish(mut self) {
         self.release();
+        if self.sample.is_some() {
+            self.end_sample();
+        }
         self.count();
     }
 

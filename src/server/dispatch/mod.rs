@@ -25,6 +25,7 @@ mod redirect;
 pub mod renames;
 pub(super) mod request;
 mod route;
+mod sampling;
 mod scoped;
 mod scripts;
 mod slot_scan;

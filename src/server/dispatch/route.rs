@@ -332,9 +332,8 @@ impl Dispatcher<'_> {
     /// to end then, because nothing in the log can be refused.
     #[cold]
     pub(super) fn may_use_up_memory(&self, batches: &mut PendingBatches, spec: &CommandSpec, args: &[&[u8]]) -> bool {
-        let max = self.server.limits.memory_max_bytes.load(Ordering::Relaxed);
         // The shard's leader may have a limit although this node has none.
-        (max > 0 || self.server.counters.budget.is_active() || self.server.cluster.is_some())
+        (self.server.counters.budget.is_active() || self.server.cluster.is_some())
             && batches.add_growth(spec.growth.bytes(args)) >= crate::limits::BATCH_GROWTH_MAX_BYTES
     }
 

@@ -1,4 +1,4 @@
-//! Gathers the nodes' request counts, and writes the decisions of the [`DemandPlanner`] into the metadata.
+//! Gathers the nodes' request counts, and writes the decisions of the [`DemandPlanner`] and the [`Sizer`] into the metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,13 +10,17 @@ use tokio::time::Instant;
 use super::{TIMEOUT, gather, policy};
 use crate::cluster::coordinator::census::{self, Census};
 use crate::cluster::coordinator::error::BalanceError;
+use crate::cluster::coordinator::sizing;
+use crate::cluster::coordinator::survey::Survey;
 use crate::cluster::metadata::Transaction;
-use crate::cluster::metadata::records::ShardCount;
+use crate::cluster::metadata::records::{Choice, ShardCount, Split, SplitCause};
 use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::reports::Reports;
 use crate::cluster::node::{ClusterNode, services};
-use crate::cluster::plan::demand::{Demand, DemandPlanner, NodeDemand};
+use crate::cluster::plan::demand::{Demand, DemandPlanner, NodeDemand, REQUESTS_MIN, SATURATED};
 use crate::cluster::plan::evidence::Evidence;
 use crate::cluster::plan::ideal_shards;
+use crate::cluster::plan::sizing::{Facts, Load, Sizer};
 use crate::codec::{Decode, Encode};
 use crate::command::{CommandSpec, Flags, table};
 use crate::settings::Setting;
@@ -66,6 +70,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 pub(super) struct DemandRounds {
     last: BTreeMap<NodeId, Requests>,
     planner: DemandPlanner,
+    sizer: Sizer,
 }
 
 impl DemandRounds {
@@ -75,29 +80,30 @@ impl DemandRounds {
         let before = std::mem::replace(&mut self.last, gather(node, &state, services::REQUESTS, requests).await);
         let demand =
             node.coordinator.evidence.lock().as_ref().map(|it| self.demand(node, &state, it, (&before, interval)));
-        let demand = demand.ok_or(BalanceError::LoadUnknown)?;
-        let (client_node, split) = (self.planner.client_node(&demand, state.client_node), self.planner.split(&demand));
-        let is_calm = demand.nodes.len() == state.nodes.len() && state.running_jobs().next().is_none();
-        // Without transactions, a second shard would make requests with several slots fail.
-        let is_harmless = demand.shards > 1 || node.factory.settings.bool(Setting::CrossShardTransactions);
-        let split = split.filter(|&split| {
-            is_calm
-                && is_harmless
-                && state.import.is_none()
-                && matches!(state.sharding.count, ShardCount::OnDemand(last) if last != Some(split))
-        });
-        if state.is_paused || (client_node == state.client_node && split.is_none()) {
+        let (demand, load) = demand.ok_or(BalanceError::LoadUnknown)?;
+        *node.coordinator.load.lock() = Some(load);
+        let client_node = self.planner.client_node(&demand, state.client_node);
+        let count = self.shard_count(&state, &Survey::new(Reports::gather(node, &state).await, node), &demand);
+        if state.is_paused || (client_node == state.client_node && count == state.sharding.count) {
             return Ok(());
         }
         let mut next = ClusterState { client_node, ..(*state).clone() };
-        split.inspect(|_| next.set_shard_count(ShardCount::OnDemand(split)));
+        if count != state.sharding.count {
+            next.set_shard_count(count);
+        }
         if !node
             .commit(Transaction::new(Some(state.epoch), next.changes_since(&state)?), Instant::now() + TIMEOUT)
             .await?
         {
             return Err(BalanceError::Conflict);
         }
-        split.inspect(|it| tracing::info!("balance: splitting into {} shards, because {}", it.shards, it.cause.text()));
+        match count {
+            _ if count == state.sharding.count => {}
+            ShardCount::OnDemand(Some(it)) => {
+                tracing::info!("balance: splitting into {} shards, because {}", it.shards, it.cause.text());
+            }
+            _ => tracing::info!("balance: {}", sizing::describe(&next).as_deref().unwrap_or("one shard is enough")),
+        }
         match client_node {
             _ if client_node == state.client_node => {}
             Some(it) => tracing::info!("balance: leaders move to {}, where most requests enter", state.address(it)),
@@ -106,13 +112,36 @@ impl DemandRounds {
         Ok(())
     }
 
+    /// The rule for the number of shards after this round.
+    fn shard_count(&mut self, state: &ClusterState, survey: &Survey, demand: &Demand) -> ShardCount {
+        let (count, facts) = (state.sharding.count, sizing::facts(state, survey));
+        // Without transactions, a second shard would make requests with several slots fail.
+        if !sizing::is_calm(state, survey) || (facts.shards == 1 && !survey.has_transactions) {
+            self.sizer = Sizer::default();
+            return count;
+        }
+        match count {
+            ShardCount::Chosen(choice) => ShardCount::Chosen(self.sizer.decide(&facts, choice, demand.half_lives)),
+            // The rule of level 6 only splits, and judges the traffic by its commands.
+            ShardCount::OnDemand(_) => {
+                let crossing = Some(demand.total(|it| it.compound) / demand.total(|it| it.requests).max(1.0));
+                let now = Choice { shards: facts.shards, ..Choice::default() };
+                let Choice { shards, cause, .. } =
+                    self.sizer.decide(&Facts { crossing, ..facts }, now, demand.half_lives);
+                let cause = cause.filter(|&cause| shards > now.shards && cause != SplitCause::Nodes);
+                cause.map_or(count, |cause| ShardCount::OnDemand(Some(Split { shards, cause })))
+            }
+            _ => count,
+        }
+    }
+
     fn demand(
         &self,
         node: &ClusterNode,
         state: &ClusterState,
         evidence: &Evidence,
         (before, interval): (&BTreeMap<NodeId, Requests>, Duration),
-    ) -> Demand {
+    ) -> (Demand, Load) {
         let leaders = BTreeSet::from_iter(state.shards.values().filter_map(|shard| shard.replicas.first()));
         let of_node = |(id, now): (&NodeId, &Requests)| {
             let before = before.get(id)?;
@@ -138,14 +167,20 @@ impl DemandRounds {
         let sizes = || evidence.balancer.sizes.iter().map(|size| size.bytes);
         // No split divides a slot.
         let bytes = sizes().sum::<u64>() - sizes().max().unwrap_or(0);
-        Demand {
+        let demand = Demand {
             half_lives: interval.as_millis() as f64 / policy(settings).half_life_ms as f64,
             nodes: self.last.iter().filter_map(of_node).collect(),
-            machines: BTreeSet::from_iter(capacities.iter().map(|it| it.machine)).len(),
             shards: state.staying_shards(),
+        };
+        let load = Load {
+            machines: BTreeSet::from_iter(capacities.iter().map(|it| it.machine)).len(),
             shards_by_cores: ideal_shards(&capacities),
             shards_by_size: bytes.div_ceil(settings.unsigned(Setting::ClusterShardMaxBytes)) as usize,
             writes: writes.values().map(|(sum, most)| sum - most).fold(0.0, f64::max),
-        }
+            is_leader_saturated: demand.nodes.values().any(|it| it.leads && it.cpu >= SATURATED)
+                && demand.total(|it| it.requests) >= REQUESTS_MIN,
+            cpu: demand.total(|it| it.cpu),
+        };
+        (demand, load)
     }
 }

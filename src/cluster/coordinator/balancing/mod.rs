@@ -160,6 +160,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
             let leader = node.metadata().and_then(|metadata| metadata.group().leadership().borrow().leader);
             if leader != Some(node.number) || mode(&node) == "off" {
                 (last_round, *node.coordinator.evidence.lock(), demand) = Default::default();
+                *node.coordinator.load.lock() = None;
             }
             continue;
         };
@@ -180,7 +181,7 @@ pub(in crate::cluster) async fn balance_forever(node: Weak<ClusterNode>) {
             evidence.balancer.is_due((&view, &owners), &policy)
         };
         if !is_automatic(&node) {
-            demand = Default::default();
+            (demand, *node.coordinator.load.lock()) = Default::default();
             continue;
         }
         if let Some(interval) = interval.filter(|_| state.level >= Level::DEMAND)
@@ -240,7 +241,7 @@ fn obstacle(state: &ClusterState, survey: &Survey, view: &View) -> Option<String
 /// Plans, carries the plan out unless it is a dry run, and describes it.
 async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, BalanceError> {
     let state = coordinated(node).ok_or(BalanceError::CoordinatorChanged)?;
-    let survey = Survey::new(Reports::gather(node, &state).await, &node.factory.settings);
+    let survey = Survey::new(Reports::gather(node, &state).await, node);
     let (view, owners, policy) = (survey.view(&state), wanted_owners(&state), policy(&node.factory.settings));
     let obstacle = obstacle(&state, &survey, &view);
     if let Some(why) = obstacle.as_ref().filter(|_| urge != Urge::DryRun) {

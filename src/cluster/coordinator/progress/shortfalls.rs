@@ -63,7 +63,11 @@ pub(super) fn of_new_shards(state: &ClusterState, survey: &Survey, count: usize)
     let replicas = (count * state.replication_factor).div_ceil(takers.clone().count().max(1)).min(count);
     let needed = each.scaled(replicas as u64, 1);
     let (node, room) = takers.clone().find(|(_, room)| !needed.fits_in(**room))?;
-    Some(format!("node {} {}", state.address(*node), needed.describe_lack(*room)))
+    Some(format!(
+        "node {} {}",
+        state.address(*node),
+        needed.describe_lack_or(*room, "replace the node by a larger one")
+    ))
 }
 
 /// One line for each node that has no room for the slots that the ring wants there.

@@ -148,6 +148,7 @@ fn end_jobs(state: &mut ClusterState, survey: &Survey, plan: &[Move]) {
                 survey.reports.replica(METADATA_GROUP, node).is_some_and(|replica| replica.applied > 0)
                     && metadata.voters.contains(&node) == wanted_voters.contains(&node)
                     && !moves.iter().any(|planned| planned.to == Some(node))
+                    && survey.unrelieved_by(state, node).is_none()
                     && to_lead.all(|(id, _)| survey.reports.leader(*id) == Some(node))
             }
             (JobKind::RemoveNode | JobKind::Replace(_), Some(node)) => {

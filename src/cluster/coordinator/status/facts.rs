@@ -10,6 +10,7 @@ use crate::bus::Class;
 use crate::clock;
 use crate::cluster::backup::{self, BackupStatus};
 use crate::cluster::coordinator::progress::{JobProgress, describe_shortfalls};
+use crate::cluster::coordinator::sizing;
 use crate::cluster::coordinator::survey::Survey;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::metadata::records::{JobKind, Move, NodeRecord, ShardCount, ShardRecord};
@@ -18,6 +19,7 @@ use crate::cluster::migration::describe_delays;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::plan::evidence::BusyKey;
+use crate::cluster::plan::sizing::CROSSING_MAX;
 use crate::cluster::plan::{plan_moves, plan_voters};
 use crate::cluster::shared::keyspaces;
 use crate::level::Level;
@@ -76,7 +78,7 @@ impl Facts {
             reports.led(*group).inspect(|led| voters.clone_from(&led.voters));
         }
         let delays = describe_delays(node, &state, &reports).await;
-        let survey = Survey::new(reports, &node.factory.settings);
+        let survey = Survey::new(reports, node);
         let plan = plan_moves(&survey.view(&state));
         let mut slots = BTreeMap::new();
         state.owners.iter().for_each(|(_, claim)| *slots.entry(claim.owner).or_default() += 1);
@@ -133,6 +135,7 @@ impl Facts {
         let state = &self.state;
         let (shards, all_hold_all) = (state.staying_shards(), state.nodes.len() <= state.replication_factor);
         Some(match state.sharding.count {
+            ShardCount::Chosen(_) => sizing::describe(state)?,
             ShardCount::OnDemand(Some(split)) if split.shards >= shards => {
                 format!("the cluster has chosen {} shards, because {}", split.shards, split.cause.text())
             }
@@ -228,6 +231,15 @@ impl Facts {
             ));
         }
         notes.extend(self.reason_for_shards());
+        if let Some(share) =
+            sizing::crossing_share(&self.survey).filter(|&it| it > CROSSING_MAX && state.staying_shards() > 1)
+        {
+            notes.push(format!(
+                "{:.0} % of the recent requests use several hash slots, which costs more with several shards; hash tags \
+                 avoid that, and 'ordered-pipelines no' halves it for pipelines",
+                100.0 * share
+            ));
+        }
         notes.extend(state.client_node.filter(|node| state.may_lead(*node)).map(|node| {
             format!(
                 "most requests entered at {} lately, so it is preferred as the leader of its shards",

@@ -4,7 +4,9 @@
 //! end before it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use crate::clock;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::allocator::allocator;
 use crate::cluster::plan::Space;
@@ -14,6 +16,7 @@ use crate::settings::Setting;
 use crate::shard::Shard;
 use crate::shard::slots::MigrationId;
 use crate::stats::counters::ReplicaUsage;
+use crate::stats::crossing::Requests;
 use crate::stats::machine;
 use crate::types::{ShardId, Slot};
 
@@ -35,6 +38,8 @@ pub(in crate::cluster) struct Health {
     pub(in crate::cluster) error_replies: Option<u64>,
     /// What its traffic suggests for `hash-tag-prefixes`.
     pub(in crate::cluster) common_prefixes: String,
+    /// Its clients' recent requests, from level 7 on.
+    pub(in crate::cluster) requests: Option<Requests>,
 }
 
 /// The slots of a shard, according to its log.
@@ -134,6 +139,7 @@ impl Health {
     pub(in crate::cluster) fn of(node: &ClusterNode) -> Self {
         let shards = node.shards.all();
         let state = node.state().unwrap_or_default();
+        let half_life = Duration::from_millis(node.factory.settings.unsigned(Setting::ClusterBalanceHalfLife));
         let is_known = |peer| state.nodes.contains_key(&peer) || state.removed.contains(&peer);
         Self {
             replicas: shards.iter().map(|shard| (shard.id(), ReplicaHealth::of(node, shard))).collect(),
@@ -146,6 +152,7 @@ impl Health {
             planted_bugs: node.factory.counters.planted.names(),
             error_replies: Some(node.factory.counters.errors.total()),
             common_prefixes: node.factory.counters.cross_shard.prefixes.lock().suggestion(),
+            requests: Some(node.factory.counters.crossing.recent(clock::instant(), half_life)),
         }
     }
 }
@@ -197,14 +204,12 @@ impl Encode for Health {
         if *self == Self::default() {
             return Ok(());
         }
-        let Self { memory, disk, replicas, reserved, network, slots, planted_bugs, error_replies, common_prefixes } =
-            self;
-        (memory, disk, replicas, reserved, network, slots).encode(encoder)?;
-        if planted_bugs.is_empty() && error_replies.is_none() {
-            Ok(())
-        } else {
-            (planted_bugs, error_replies, common_prefixes).encode(encoder)
+        (&self.memory, &self.disk, &self.replicas, &self.reserved, &self.network, &self.slots).encode(encoder)?;
+        if self.planted_bugs.is_empty() && self.error_replies.is_none() && self.requests.is_none() {
+            return Ok(());
         }
+        (&self.planted_bugs, &self.error_replies, &self.common_prefixes).encode(encoder)?;
+        self.requests.map_or(Ok(()), |requests| requests.encode(encoder))
     }
 }
 
@@ -219,7 +224,22 @@ impl<Context> Decode<Context> for Health {
             Err(DecodeValueError::UnexpectedEnd { .. }) => Default::default(),
             of_level_6 => of_level_6?,
         };
-        Ok(Self { memory, disk, replicas, reserved, network, slots, planted_bugs, error_replies, common_prefixes })
+        let requests = match Decode::decode(decoder) {
+            Err(DecodeValueError::UnexpectedEnd { .. }) => None,
+            of_level_7 => Some(of_level_7?),
+        };
+        Ok(Self {
+            memory,
+            disk,
+            replicas,
+            reserved,
+            network,
+            slots,
+            planted_bugs,
+            error_replies,
+            common_prefixes,
+            requests,
+        })
     }
 }
 

@@ -9,7 +9,7 @@ fn demand(shards: usize, requests: [f64; 3]) -> Demand {
         )
     };
     let nodes = (0..).zip(requests).map(node).collect();
-    Demand { half_lives: 0.25, nodes, machines: 3, shards, shards_by_cores: 12, ..Demand::default() }
+    Demand { half_lives: 0.25, nodes, shards }
 }
 
 fn with_first(mut demand: Demand, change: impl FnOnce(&mut NodeDemand)) -> Demand {
@@ -47,23 +47,4 @@ fn leaders_do_not_return_to_the_load_that_has_saturated_a_node() {
     let busy = || demand(8, [900., 0., 0.]);
     let demands = [busy(), with_first(busy(), |it| it.cpu = 0.9), busy(), demand(8, [500., 0., 0.])];
     assert_eq!(client_nodes(99, demands), [Some(0), None, None, Some(0)]);
-}
-
-#[test]
-fn shards_split_on_lasting_evidence() {
-    let split = |demand: Demand| {
-        let mut planner = DemandPlanner::default();
-        assert!((1..4 * DATA_AGE).all(|_| planner.split(&demand).is_none()));
-        planner.split(&demand).map(|it| (it.shards, it.cause))
-    };
-    let busy = |shards| demand(shards, [900., 0., 0.]);
-    let saturated = |shards| with_first(busy(shards), |it| it.cpu = 0.9);
-    let scripted = || with_first(saturated(1), |it| it.compound = 300.);
-    assert_eq!(split(saturated(1)), Some((3, SplitCause::LeaderCpu)));
-    assert_eq!(split(Demand { writes: 0.6, ..busy(3) }), Some((6, SplitCause::Writes)));
-    assert_eq!(split(Demand { shards_by_size: 7, ..scripted() }), Some((9, SplitCause::Size)));
-    let one_machine = Demand { machines: 1, ..saturated(1) };
-    for useless in [busy(1), saturated(3), scripted(), one_machine, Demand { writes: 0.6, ..busy(12) }] {
-        assert_eq!(split(useless), None);
-    }
 }

@@ -1,0 +1,107 @@
+//! The facts by which the [number of shards](crate::cluster::plan::sizing) is chosen, and the choice in words.
+
+use super::census::Census;
+use super::survey::Survey;
+use crate::cluster::metadata::records::{Choice, JobKind, ShardCount, Split, SplitCause};
+use crate::cluster::metadata::state::ClusterState;
+use crate::cluster::node::reports::{Health, ReplicaHealth};
+use crate::cluster::plan::sizing::Facts;
+use crate::level::Level;
+use crate::stats::crossing::Requests;
+
+/// The larger share of its memory or its disk that a node uses. What other programs take counts as not being there.
+///
+/// A split needs room for the next snapshot, and for a copy of a B+ tree, whose file does not shrink otherwise. Both count as used.
+fn fullness(health: &Health) -> f64 {
+    let share = |used: u64, free: u64| used as f64 / used.saturating_add(free).max(1) as f64;
+    let sum = |bytes: fn(&ReplicaHealth) -> u64| health.replicas.values().map(bytes).sum::<u64>();
+    let snapshot_bytes = health.replicas.values().map(|replica| replica.hash_bytes).max().unwrap_or(0);
+    let (file_bytes, copy_bytes) = (sum(|it| it.disk_bytes), sum(|it| it.btree_bytes) + snapshot_bytes);
+    let memory = health.memory.map_or(0.0, |memory| share(memory.used_bytes, memory.free_bytes()));
+    memory
+        .max(health.disk.map_or(0.0, |disk| share(file_bytes + copy_bytes, disk.free_bytes.saturating_sub(copy_bytes))))
+}
+
+pub(super) fn crossing_share(survey: &Survey) -> Option<f64> {
+    Requests::crossing_share(survey.reports.nodes.values().filter_map(|report| report.health.requests))
+}
+
+pub(super) fn facts(state: &ClusterState, survey: &Survey) -> Facts {
+    let held = state.nodes.keys().map(|&node| state.held_by(node).count()).max().unwrap_or(0);
+    let bytes: u64 = state.shards.keys().map(|&shard| survey.reports.bytes(shard)).sum();
+    Facts {
+        nodes: Census::default().capacities(state).len(),
+        replicas: state.replication_factor,
+        shards: state.sharding.count.choice().map_or(state.staying_shards(), |choice| choice.shards),
+        crossing: crossing_share(survey),
+        fullness: survey.reports.nodes.values().map(|report| fullness(&report.health)).fold(0.0, f64::max),
+        held: held as f64 / state.shards.len().max(1) as f64,
+        size: bytes as f64 / survey.shard_max_bytes.max(1) as f64,
+        load: survey.load,
+        now_ms: survey.now_ms,
+        half_life_ms: survey.half_life_ms,
+    }
+}
+
+/// Whether the facts are complete, and no change is in progress.
+pub(super) fn is_calm(state: &ClusterState, survey: &Survey) -> bool {
+    state.nodes.keys().all(|&node| survey.reports.has(node))
+        && state.running_jobs().next().is_none()
+        && state.import.is_none()
+        && !state.is_paused
+}
+
+/// Makes the decisions that need no lasting evidence.
+pub(super) fn choose(state: &mut ClusterState, survey: &Survey) {
+    let Some(before) = state.sharding.count.choice() else { return };
+    let facts = facts(state, survey);
+    // Without transactions, a second shard makes requests with several slots fail, so only an operator causes one.
+    if facts.nodes != before.nodes || (is_calm(state, survey) && (before.shards > 1 || survey.has_transactions)) {
+        state.set_shard_count(ShardCount::Chosen(facts.decide_now(before)));
+    }
+}
+
+/// Replaces the rule of level 6 before an operator changes the nodes. An upgrade alone must migrate no slot.
+pub(super) fn adopt(state: &mut ClusterState) {
+    if let ShardCount::OnDemand(split) = state.sharding.count
+        && state.level >= Level::GROWTH
+    {
+        let (shards, nodes) = (state.staying_shards(), Census::default().capacities(state).len());
+        let cause = split.map(|split| split.cause);
+        state.set_shard_count(ShardCount::Chosen(Choice { shards, nodes, cause, ..Choice::default() }));
+    }
+}
+
+/// Whether an `add-node` job has to wait for the chosen number, however long room is lacking.
+pub(super) fn is_awaited(state: &ClusterState) -> bool {
+    let runs = |is_kind: fn(JobKind) -> bool| state.running_jobs().any(|(_, job)| is_kind(job.kind));
+    state.sharding.count.choice().is_some_and(|choice| choice.shards > state.staying_shards())
+        && runs(|kind| kind == JobKind::AddNode)
+        && !runs(|kind| matches!(kind, JobKind::Replace(_)))
+}
+
+/// Says what the cluster has chosen and why, unless that is one shard on all nodes.
+pub(super) fn describe(state: &ClusterState) -> Option<String> {
+    const CROSSING: &str =
+        "over a tenth of the recent requests use several hash slots, and a split would slow them down";
+    let Choice { shards, cause, withheld, nodes, .. } = state.sharding.count.choice()?;
+    let count = if shards == 1 { "one shard".to_owned() } else { format!("{shards} shards") };
+    Some(match (withheld, cause) {
+        (Some(Split { shards: more, cause }), _) => {
+            let although = match nodes.saturating_sub(shards * state.replication_factor) {
+                spares @ 1.. if cause == SplitCause::Nodes => {
+                    format!("with {spares} of {nodes} nodes as spares, which serve clients and replace lost replicas")
+                }
+                _ => format!("although {}", cause.text()),
+            };
+            format!(
+                "the cluster keeps {count}, {although}: {CROSSING}; to split anyway, run 'kvorum cluster shards {more}'"
+            )
+        }
+        (None, Some(cause)) => format!(
+            "the cluster has chosen {count}, because {}; to set the number yourself, run 'kvorum cluster shards COUNT'",
+            cause.text()
+        ),
+        (None, None) => return None,
+    })
+}

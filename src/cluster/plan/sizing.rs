@@ -1,0 +1,225 @@
+//! Chooses the number of shards from present facts.
+//!
+//! A split spreads data and load, and makes each request with several slots cost several times as much. So only a lack of room
+//! splits the shards of such traffic. A merge needs every figure below half of its threshold, and waits longer each time that a
+//! change turns out to have followed a cycle of the load.
+
+#[cfg(test)]
+mod tests;
+
+use super::balance::DATA_AGE;
+use super::demand::{Lasting, SATURATED};
+use super::shards::fewest_shards;
+use crate::cluster::metadata::records::{Choice, Split, SplitCause};
+use crate::limits::SHARDS_MAX;
+
+/// With a larger share of requests that cross slots, a split costs more than it gains.
+pub(in crate::cluster) const CROSSING_MAX: f64 = 0.1;
+/// A node that uses more of its memory or disk needs relief.
+pub(in crate::cluster) const FULLNESS_MAX: f64 = 0.6;
+/// The cores that one shard's writes may take.
+const WRITES_MAX: f64 = 0.5;
+/// Half-lives of the load average for which the wish for a merge has to last at first.
+const MERGE_AGE: u32 = 10;
+/// A change that has lasted so many half-lives, two weeks by default, has followed no cycle.
+const CYCLE_MAX: u32 = 14 * 24 * 60;
+
+/// What the balancer has measured.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::cluster) struct Load {
+    pub(in crate::cluster) machines: usize,
+    /// The most shards for which there are cores.
+    pub(in crate::cluster) shards_by_cores: usize,
+    /// The fewest shards that are small enough.
+    pub(in crate::cluster) shards_by_size: usize,
+    /// The cores that the busiest shard's writes take, without those to its busiest slot, which no split divides.
+    pub(in crate::cluster) writes: f64,
+    /// Clients keep a leader's node busy.
+    pub(in crate::cluster) is_leader_saturated: bool,
+    /// The sum of the shares of their cores that the nodes use.
+    pub(in crate::cluster) cpu: f64,
+}
+
+/// All that a choice depends on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::cluster) struct Facts {
+    pub(in crate::cluster) nodes: usize,
+    pub(in crate::cluster) replicas: usize,
+    pub(in crate::cluster) shards: usize,
+    /// The share of recent requests that cross slots; `None` without traffic.
+    pub(in crate::cluster) crossing: Option<f64>,
+    /// The largest share of a node's memory or disk that is in use.
+    pub(in crate::cluster) fullness: f64,
+    /// The largest share of the shards that one node holds.
+    pub(in crate::cluster) held: f64,
+    /// The size of all data, in units of `cluster-shard-max-bytes`.
+    pub(in crate::cluster) size: f64,
+    /// `None` unless the balancer runs.
+    pub(in crate::cluster) load: Option<Load>,
+    /// The cluster's time, and the half-life of the load average.
+    pub(in crate::cluster) now_ms: i64,
+    pub(in crate::cluster) half_life_ms: i64,
+}
+
+fn split(shards: usize, cause: SplitCause) -> Split {
+    Split { shards: shards.min(SHARDS_MAX), cause }
+}
+
+impl Facts {
+    fn crosses(&self) -> bool {
+        self.crossing.is_some_and(|share| share > CROSSING_MAX)
+    }
+
+    /// Whether all nodes can hold equally many of so many shards.
+    fn is_even(&self, shards: usize) -> bool {
+        self.nodes <= self.replicas || (shards * self.replicas).is_multiple_of(self.nodes)
+    }
+
+    /// The fewest shards that give the fullest node all the relief that the others can offer.
+    fn split_for_room(&self) -> Option<Split> {
+        let shards = (self.shards..=SHARDS_MAX).find(|&shards| self.is_even(shards))?;
+        (self.fullness > FULLNESS_MAX && shards > self.shards).then(|| split(shards, SplitCause::Room))
+    }
+
+    fn split_for_nodes(&self) -> Option<Split> {
+        let shards = fewest_shards(self.nodes, self.replicas);
+        (shards > self.shards).then(|| split(shards, SplitCause::Nodes))
+    }
+
+    fn split_for_load(&self) -> Option<Split> {
+        let (load, nodes) = (self.load?, self.nodes.max(1));
+        let more = |least: usize| least.max(2 * self.shards).next_multiple_of(nodes);
+        let wanted = if load.shards_by_size > self.shards {
+            split(more(load.shards_by_size), SplitCause::Size)
+        } else if load.writes > WRITES_MAX {
+            split(more(0).min(load.shards_by_cores), SplitCause::Writes)
+        } else if load.is_leader_saturated && load.machines > 1 {
+            split(nodes, SplitCause::LeaderCpu)
+        } else {
+            return None;
+        };
+        (wanted.shards > self.shards).then_some(wanted)
+    }
+
+    /// The fewest shards that keep every figure below half of its threshold, with the figure that needs the most.
+    fn needed(&self, cause: Option<SplitCause>) -> (usize, Option<SplitCause>) {
+        let nodes = self.nodes.max(1);
+        let for_all_leaders =
+            |shards: f64| if shards > 1.0 { (shards.ceil() as usize).next_multiple_of(nodes) } else { 1 };
+        let has_room = |&shards: &usize| {
+            let held = (shards * self.replicas).div_ceil(nodes).min(shards) as f64 / shards as f64;
+            self.is_even(shards) || self.fullness * held <= self.held * FULLNESS_MAX / 2.0
+        };
+        // Without measurements, a split for load stays.
+        let by_load = |kind, shards: &dyn Fn(Load) -> usize| {
+            (self.load.map_or(if cause == Some(kind) { self.shards } else { 1 }, shards), kind)
+        };
+        let is_busy = |load: Load| load.machines > 1 && load.cpu > SATURATED / 2.0;
+        let needs = [
+            by_load(SplitCause::LeaderCpu, &|load| if is_busy(load) { nodes } else { 1 }),
+            by_load(SplitCause::Writes, &|load| for_all_leaders(2.0 * load.writes * self.shards as f64 / WRITES_MAX)),
+            (for_all_leaders(2.0 * self.size), SplitCause::Size),
+            ((1..self.shards).find(has_room).unwrap_or(self.shards), SplitCause::Room),
+            (if self.crosses() { 1 } else { fewest_shards(nodes, self.replicas) }, SplitCause::Nodes),
+        ];
+        let most = needs.into_iter().map(|(shards, cause)| (shards.min(self.shards), cause)).max_by_key(|need| need.0);
+        most.filter(|need| need.0 > 1).map_or((1, None), |(shards, cause)| (shards, Some(cause)))
+    }
+
+    /// The decisions that do not wait: when nodes have been added or removed, and when a node runs out of room.
+    pub(in crate::cluster) fn decide_now(&self, before: Choice) -> Choice {
+        let mut choice = Choice { shards: self.shards, nodes: self.nodes, ..before };
+        let spread = self.split_for_nodes().filter(|_| self.nodes > before.nodes);
+        if self.nodes < before.nodes {
+            (choice.shards, choice.cause) = self.needed(before.cause);
+        }
+        let merged = Self { shards: choice.shards, ..*self };
+        if self.nodes != before.nodes {
+            choice.withheld = merged.split_for_nodes().filter(|_| self.crosses());
+        }
+        if let Some(Split { shards, cause }) = spread.filter(|_| !self.crosses()).or(merged.split_for_room()) {
+            (choice.shards, choice.cause, choice.withheld) = (shards, Some(cause), None);
+        }
+        if self.nodes == before.nodes { self.learn(before, choice) } else { Choice { last_change: None, ..choice } }
+    }
+
+    /// Notes a change that no operator has caused. If it undoes the last one, the wish for that must last twice as long as it did
+    /// before it is followed again. Of two opposite changes, the one that can wait does: merging, or spreading over idle nodes.
+    fn learn(&self, before: Choice, mut choice: Choice) -> Choice {
+        if choice.shards == before.shards {
+            return choice;
+        }
+        let is_merge = choice.shards < before.shards;
+        let undone = before.last_change.filter(|&(_, was_merge)| was_merge != is_merge);
+        let age = undone.and_then(|(at_ms, _)| u32::try_from((self.now_ms - at_ms) / self.half_life_ms.max(1)).ok());
+        if let Some(age) = age.filter(|&age| age < CYCLE_MAX) {
+            let longer = |age_min: u32| CYCLE_MAX.min(2 * (age + age_min.max(MERGE_AGE)));
+            match (is_merge, if is_merge { before.cause } else { choice.cause } == Some(SplitCause::Nodes)) {
+                (true, true) => choice.spread_age = longer(before.spread_age),
+                (false, false) => choice.merge_age = longer(before.merge_age),
+                _ => {}
+            }
+        }
+        Choice { last_change: Some((self.now_ms, is_merge)), ..choice }
+    }
+}
+
+/// What the facts of one round call for.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Wish {
+    #[default]
+    Stay,
+    Split(Split),
+    /// The traffic stands against a split.
+    Withhold(Split),
+    Merge,
+}
+
+/// The decisions that need lasting evidence.
+#[derive(Default)]
+pub(in crate::cluster) struct Sizer {
+    wish: Lasting<Wish>,
+    /// The most shards that any round of the current wish to merge has needed.
+    needed: (usize, Option<SplitCause>),
+}
+
+impl Sizer {
+    /// Takes in a round of so many half-lives, and returns the choice from now on.
+    pub(in crate::cluster) fn decide(&mut self, facts: &Facts, before: Choice, half_lives: f64) -> Choice {
+        let needed = facts.needed(before.cause);
+        // Spares stay spares while there is no traffic to judge.
+        let is_simple = facts.crossing.is_some_and(|share| share < CROSSING_MAX / 2.0);
+        let wish = match (facts.split_for_load(), facts.split_for_nodes()) {
+            (Some(split), _) if !facts.crosses() => Wish::Split(split),
+            (None, Some(split)) if is_simple => Wish::Split(split),
+            _ if needed.0 < facts.shards => Wish::Merge,
+            (Some(split), _) | (None, Some(split)) => Wish::Withhold(split),
+            (None, None) => Wish::Stay,
+        };
+        let lasted = self.wish.age(wish, half_lives);
+        self.needed = if lasted > half_lives && self.needed.0 > needed.0 { self.needed } else { needed };
+        let age_min = match wish {
+            Wish::Merge if before.cause == Some(SplitCause::Nodes) => MERGE_AGE,
+            Wish::Merge => before.merge_age.max(MERGE_AGE),
+            Wish::Split(Split { cause: SplitCause::Nodes, .. }) => before.spread_age.max(DATA_AGE as u32),
+            _ => DATA_AGE as u32,
+        };
+        if lasted < f64::from(age_min) {
+            return before;
+        }
+        let mut choice = Choice { withheld: None, ..before };
+        match wish {
+            Wish::Stay => {}
+            Wish::Withhold(split) => choice.withheld = Some(split),
+            Wish::Split(Split { shards, cause }) => (choice.shards, choice.cause) = (shards, Some(cause)),
+            Wish::Merge => {
+                (choice.shards, choice.cause) = self.needed;
+                choice.withheld = Facts { shards: choice.shards, ..*facts }.split_for_nodes();
+            }
+        }
+        if choice.shards != before.shards {
+            *self = Self::default();
+        }
+        facts.learn(before, choice)
+    }
+}
