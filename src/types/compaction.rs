@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::StreamId;
 
 /// The allocator gives larger allocations pages of their own.
-const SLAB_OBJECT_MAX_BYTES: usize = 14 * 1024;
+pub const SLAB_OBJECT_MAX_BYTES: usize = 14 * 1024;
 /// Moving so many bytes takes as long as visiting one item.
 const BYTES_PER_VISIT: usize = 128;
 /// Entries of a tree that are moved together.

@@ -19,6 +19,7 @@ use super::damage::Doubt;
 use super::flushes::Flushes;
 use super::record::{ENTRY_OVERHEAD_BYTES, Position};
 use crate::limits::LOG_INDEX_STRIDE_BYTES;
+use crate::types::compaction::SLAB_OBJECT_MAX_BYTES;
 
 /// The groups of a process share the cache of so many.
 const FULL_CACHES_MAX: u64 = 16;
@@ -336,6 +337,18 @@ impl GroupInner {
         }
         self.written = self.written.max(next.min(self.next));
         self.shrink_cache();
+    }
+
+    /// Copies the short payloads at some positions of the cache. Returns whether more follow.
+    pub(super) fn renew_cached(&mut self, positions: std::ops::Range<usize>) -> bool {
+        for cached in self.cache.iter_mut().take(positions.end).skip(positions.start) {
+            if let EntryPayload::Normal(payload) = &mut cached.entry.payload
+                && payload.0.len() <= SLAB_OBJECT_MAX_BYTES
+            {
+                payload.0 = payload.0.to_vec().into();
+            }
+        }
+        positions.end < self.cache.len()
     }
 
     /// Forgets the oldest entries that can be read back.

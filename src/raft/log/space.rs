@@ -37,6 +37,18 @@ impl SharedLog {
         self.policy() == FsyncPolicy::Memory || bytes as u64 <= room_bytes().max(SMALL_BYTES)
     }
 
+    /// Moves the cached entries in memory. Those of a mass deletion lie where it has just freed memory, and each keeps a slab alive.
+    pub fn compact_caches(&self) {
+        const STEP_ENTRIES: usize = 256;
+        let groups = Vec::from_iter(self.shared.groups.read().values().cloned());
+        for group in groups {
+            let mut first = 0;
+            while group.inner.lock().renew_cached(first..first + STEP_ENTRIES) {
+                first += STEP_ENTRIES;
+            }
+        }
+    }
+
     /// Deletes the spare files. Blocking.
     pub fn drop_spares(&self) {
         if self.stats().spare_bytes > 0 {

@@ -58,8 +58,8 @@ impl Schedule {
 fn pause_factor(used_bytes: u64, fragmented_bytes: u64, max_bytes: u64) -> f64 {
     match ((used_bytes + fragmented_bytes) * 100).checked_div(max_bytes).unwrap_or(0) {
         _ if fragmented_bytes < used_bytes / GAIN_DIVISOR => 19.0,
-        116.. => 0.33,
-        110.. => 1.0,
+        114.. => 0.33,
+        109.. => 1.0,
         _ => 3.0,
     }
 }
@@ -159,6 +159,7 @@ fn run_pass(server: &Server, is_in_sparse_slab: fn(usize) -> bool) {
         }
     }
     hash::release_spare_blocks();
+    server.log.compact_caches();
     compactor.moved.fetch_add(compaction.moved, Relaxed);
     compactor.kept.fetch_add(compaction.kept, Relaxed);
     purge();
