@@ -121,6 +121,67 @@ def test_one_node_relieves_full_memory(cluster, server, policy):
     made.check_replicas()
 
 
+def fill_share(made, share):
+    """Fills the first node to a share of 100 MiB."""
+    with made.nodes[0].client() as client:
+        for number in itertools.count():
+            client.call("SETRANGE", f"large:{number}", 65_000, "x")
+            if number % 20 == 0 and int(info(client, "memory")["used_memory"]) > share * (100 << 20):
+                return number + 1
+
+
+def test_a_well_filled_cache_does_not_merge_for_its_traffic(cluster):
+    made = cluster(nodes=6, shards="auto", settings=QUICK | {"maxmemory": "100mb", "maxmemory-policy": "allkeys-lru"})
+    fill_share(made, 0.5)
+    end = time.monotonic() + 12
+    while time.monotonic() < end:
+        send(made.nodes[0], CROSSING["block"], 10)
+        assert shards(made) == 6
+        time.sleep(0.2)
+
+
+def test_a_removal_that_does_not_fit_begins_no_merge(cluster):
+    made = cluster(nodes=4, shards="auto", settings={"maxmemory": "100mb"})
+    keys, order = fill_share(made, 0.8), ("--node", made.nodes[0].address)
+    made.cli("remove-node", made.nodes[3].address, "--no-wait", *order)
+    wait_until("the job says why", lambda: "lacks memory" in obstacle(made))
+    made.cli("cancel", status(made.nodes[0])["jobs"][0]["job"], *order)
+    wait_healthy(made.nodes[0])
+    assert (shards(made), made.nodes[0].call("DBSIZE")) == (4, keys)
+
+
+def test_a_merge_that_is_no_longer_wanted_keeps_its_shards(cluster):
+    made = cluster(nodes=4, shards="auto", settings={"snapshot-bytes-per-second": "64kb"})
+    keys, order = fill_share(made, 0.2), ("--node", made.nodes[0].address)
+    made.cli("remove-node", made.nodes[3].address, "--no-wait", *order)
+    wait_until("the merge has begun", lambda: len(status(made.nodes[0])["jobs"]) == 2)
+    made.cli("cancel", status(made.nodes[0])["jobs"][0]["job"], *order)
+    made.nodes[0].call("CONFIG", "SET", "snapshot-bytes-per-second", "128mb")
+    wait_healthy(made.nodes[0])
+    assert ([shard["shard"] for shard in status(made.nodes[0])["shards"]], made.nodes[0].call("DBSIZE")) == ([1, 2, 3, 4], keys)
+
+
+def test_a_passing_buffer_splits_nothing(cluster, server):
+    made = cluster(shards="auto", settings={"maxmemory": "100mb"})
+    send(made.nodes[0], CROSSING["pipeline"])
+    add_node(made, server)
+    with made.nodes[0].client() as holder, made.nodes[3].client() as spare:
+        for client in (holder, spare):
+            client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n" % (70 << 20) + bytes(66 << 20))
+        time.sleep(3)
+    assert shards(made) == 1
+
+
+def test_a_cluster_below_level_7_still_splits_by_size(cluster):
+    made = cluster(shards="auto", settings=QUICK | {"max-feature-level": 6, "cluster-shard-max-bytes": "2mb"})
+
+    def has_split():
+        made.nodes[0].call("MSET", *(word for key in KEYS for word in (key, "x" * 30_000)))
+        return shards(made) == 3
+
+    wait_until("it splits", has_split)
+
+
 def on_small_disks(cluster, small_disk, engine):
     made = cluster(shards="auto", settings={"snapshot-log-bytes": "1mb", "log-segment-bytes": "256kb"}, engine=engine, start=False)
     for node in made.nodes:

@@ -69,13 +69,19 @@ pub(super) fn begin_job(state: &mut ClusterState) -> u64 {
 /// A hand-over that the claims do not show yet is undone by another migration.
 pub(super) fn cancel(state: &mut ClusterState) {
     state.sharding.coming.clone().into_iter().for_each(|id| drop_shard(state, id));
-    state.ring = state.ring.with_owners(state.owners.iter().map(|(_, claim)| claim.owner));
+    leave_slots(state);
     state.sharding.going = state.shards.keys().copied().filter(|id| state.ring.weight(*id).is_none()).collect();
     let count = state.staying_shards().try_into().expect("there are fewer shards than slots");
     state.set_shard_count(ShardCount::Pinned(count));
     if !state.sharding.going.is_empty() {
         begin_job(state);
     }
+}
+
+/// Has the ring want each slot where it is, so that no shard with slots is retired.
+fn leave_slots(state: &mut ClusterState) {
+    state.ring = state.ring.with_owners(state.owners.iter().map(|(_, claim)| claim.owner));
+    state.sharding.going.retain(|id| state.ring.weight(*id).is_none());
 }
 
 /// The number of shards that the cluster should have.
@@ -105,6 +111,14 @@ pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: u
         && let Some(&id) = state.sharding.coming.last()
     {
         drop_shard(state, id);
+    }
+    let has_slots = |id: &ShardId| !state.owners.slots_of(*id).is_empty();
+    if state.sharding.count.choice().is_some()
+        && state.staying_shards() < wanted
+        && state.sharding.going.iter().any(has_slots)
+    {
+        // The merge may be waiting for room, which only the split would bring.
+        leave_slots(state);
     }
     let now = state.staying_shards();
     if now == wanted {

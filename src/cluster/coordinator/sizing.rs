@@ -9,15 +9,23 @@ use crate::cluster::plan::sizing::Facts;
 use crate::level::Level;
 use crate::stats::crossing::Requests;
 
+/// The data explain this multiple of their size.
+const DATA_FACTOR: f64 = 1.5;
+/// Indexes and the like may take more. No split relieves a node whose memory has a larger multiple.
+const LASTING_DATA_FACTOR: f64 = 20.0;
+
 /// The larger share of its memory or its disk that a node uses. What other programs take counts as not being there.
 ///
 /// A split needs room for the next snapshot, and for a copy of a B+ tree, whose file does not shrink otherwise. Both count as used.
-fn fullness(health: &Health) -> f64 {
+/// Memory counts up to a multiple of the data.
+fn fullness(health: &Health, data_factor: f64) -> f64 {
     let share = |used: u64, free: u64| used as f64 / used.saturating_add(free).max(1) as f64;
     let sum = |bytes: fn(&ReplicaHealth) -> u64| health.replicas.values().map(bytes).sum::<u64>();
     let snapshot_bytes = health.replicas.values().map(|replica| replica.hash_bytes).max().unwrap_or(0);
     let (file_bytes, copy_bytes) = (sum(|it| it.disk_bytes), sum(|it| it.btree_bytes) + snapshot_bytes);
-    let memory = health.memory.map_or(0.0, |memory| share(memory.used_bytes, memory.free_bytes()));
+    let counted =
+        |used_bytes: u64| (data_factor * sum(|it| it.memory_bytes) as f64 / used_bytes.max(1) as f64).min(1.0);
+    let memory = health.memory.map_or(0.0, |it| share(it.used_bytes, it.free_bytes()) * counted(it.used_bytes));
     memory
         .max(health.disk.map_or(0.0, |disk| share(file_bytes + copy_bytes, disk.free_bytes.saturating_sub(copy_bytes))))
 }
@@ -29,12 +37,16 @@ pub(super) fn crossing_share(survey: &Survey) -> Option<f64> {
 pub(super) fn facts(state: &ClusterState, survey: &Survey) -> Facts {
     let held = state.nodes.keys().map(|&node| state.held_by(node).count()).max().unwrap_or(0);
     let bytes: u64 = state.shards.keys().map(|&shard| survey.reports.bytes(shard)).sum();
+    let healths = || survey.reports.nodes.values().map(|report| &report.health);
+    let fullest = |data_factor| healths().map(|health| fullness(health, data_factor)).fold(0.0, f64::max);
     Facts {
         nodes: Census::default().capacities(state).len(),
         replicas: state.replication_factor,
         shards: state.sharding.count.choice().map_or(state.staying_shards(), |choice| choice.shards),
         crossing: crossing_share(survey),
-        fullness: survey.reports.nodes.values().map(|report| fullness(&report.health)).fold(0.0, f64::max),
+        fullness: fullest(LASTING_DATA_FACTOR),
+        data_fullness: fullest(DATA_FACTOR),
+        evicts: healths().all(|health| health.memory.is_some_and(|memory| memory.evicts)),
         held: held as f64 / state.shards.len().max(1) as f64,
         size: bytes as f64 / survey.shard_max_bytes.max(1) as f64,
         load: survey.load,

@@ -17,6 +17,8 @@ use crate::limits::SHARDS_MAX;
 pub(in crate::cluster) const CROSSING_MAX: f64 = 0.1;
 /// A node that uses more of its memory or disk needs relief.
 pub(in crate::cluster) const FULLNESS_MAX: f64 = 0.6;
+/// A merge on nodes that all hold everything may fill them up to this share.
+const MERGED_FULLNESS_MAX: f64 = 0.9;
 /// The cores that one shard's writes may take.
 const WRITES_MAX: f64 = 0.5;
 /// Half-lives of the load average for which the wish for a merge has to last at first.
@@ -50,6 +52,10 @@ pub(in crate::cluster) struct Facts {
     pub(in crate::cluster) crossing: Option<f64>,
     /// The largest share of a node's memory or disk that is in use.
     pub(in crate::cluster) fullness: f64,
+    /// As much of that as the data explain. The rest may be gone in a moment.
+    pub(in crate::cluster) data_fullness: f64,
+    /// Every node is a cache.
+    pub(in crate::cluster) evicts: bool,
     /// The largest share of the shards that one node holds.
     pub(in crate::cluster) held: f64,
     /// The size of all data, in units of `cluster-shard-max-bytes`.
@@ -76,9 +82,9 @@ impl Facts {
     }
 
     /// The fewest shards that give the fullest node all the relief that the others can offer.
-    fn split_for_room(&self) -> Option<Split> {
+    fn split_for_room(&self, fullness: f64) -> Option<Split> {
         let shards = (self.shards..=SHARDS_MAX).find(|&shards| self.is_even(shards))?;
-        (self.fullness > FULLNESS_MAX && shards > self.shards).then(|| split(shards, SplitCause::Room))
+        (fullness > FULLNESS_MAX && shards > self.shards).then(|| split(shards, SplitCause::Room))
     }
 
     fn split_for_nodes(&self) -> Option<Split> {
@@ -101,15 +107,20 @@ impl Facts {
         (wanted.shards > self.shards).then_some(wanted)
     }
 
+    /// Whether the nodes have room for a merge into so many shards. Until their replicas are balanced, one node may hold them all.
+    fn has_room_for(&self, shards: usize) -> bool {
+        if self.nodes <= self.replicas {
+            return self.evicts || self.fullness <= self.held * MERGED_FULLNESS_MAX;
+        }
+        let held = (shards * self.replicas).div_ceil(self.nodes) as f64 / shards as f64;
+        self.fullness * held.max(0.5) <= self.held * FULLNESS_MAX / 2.0
+    }
+
     /// The fewest shards that keep every figure below half of its threshold, with the figure that needs the most.
     fn needed(&self, cause: Option<SplitCause>) -> (usize, Option<SplitCause>) {
         let nodes = self.nodes.max(1);
         let for_all_leaders =
             |shards: f64| if shards > 1.0 { (shards.ceil() as usize).next_multiple_of(nodes) } else { 1 };
-        let has_room = |&shards: &usize| {
-            let held = (shards * self.replicas).div_ceil(nodes).min(shards) as f64 / shards as f64;
-            self.is_even(shards) || self.fullness * held <= self.held * FULLNESS_MAX / 2.0
-        };
         // Without measurements, a split for load stays.
         let by_load = |kind, shards: &dyn Fn(Load) -> usize| {
             (self.load.map_or(if cause == Some(kind) { self.shards } else { 1 }, shards), kind)
@@ -119,7 +130,7 @@ impl Facts {
             by_load(SplitCause::LeaderCpu, &|load| if is_busy(load) { nodes } else { 1 }),
             by_load(SplitCause::Writes, &|load| for_all_leaders(2.0 * load.writes * self.shards as f64 / WRITES_MAX)),
             (for_all_leaders(2.0 * self.size), SplitCause::Size),
-            ((1..self.shards).find(has_room).unwrap_or(self.shards), SplitCause::Room),
+            ((1..self.shards).find(|&shards| self.has_room_for(shards)).unwrap_or(self.shards), SplitCause::Room),
             (if self.crosses() { 1 } else { fewest_shards(nodes, self.replicas) }, SplitCause::Nodes),
         ];
         let most = needs.into_iter().map(|(shards, cause)| (shards.min(self.shards), cause)).max_by_key(|need| need.0);
@@ -137,7 +148,9 @@ impl Facts {
         if self.nodes != before.nodes {
             choice.withheld = merged.split_for_nodes().filter(|_| self.crosses());
         }
-        if let Some(Split { shards, cause }) = spread.filter(|_| !self.crosses()).or(merged.split_for_room()) {
+        let for_room =
+            merged.split_for_room(if self.nodes > before.nodes { self.fullness } else { self.data_fullness });
+        if let Some(Split { shards, cause }) = spread.filter(|_| !self.crosses()).or(for_room) {
             (choice.shards, choice.cause, choice.withheld) = (shards, Some(cause), None);
         }
         if self.nodes == before.nodes { self.learn(before, choice) } else { Choice { last_change: None, ..choice } }
@@ -190,6 +203,7 @@ impl Sizer {
         // Spares stay spares while there is no traffic to judge.
         let is_simple = facts.crossing.is_some_and(|share| share < CROSSING_MAX / 2.0);
         let wish = match (facts.split_for_load(), facts.split_for_nodes()) {
+            _ if let Some(split) = facts.split_for_room(facts.fullness) => Wish::Split(split),
             (Some(split), _) if !facts.crosses() => Wish::Split(split),
             (None, Some(split)) if is_simple => Wish::Split(split),
             _ if needed.0 < facts.shards => Wish::Merge,

@@ -122,12 +122,13 @@ impl DemandRounds {
         }
         match count {
             ShardCount::Chosen(choice) => ShardCount::Chosen(self.sizer.decide(&facts, choice, demand.half_lives)),
-            // The rule of level 6 only splits, and judges the traffic by its commands.
+            // The rule of level 6 only splits, by size or load. For load it judges the traffic by its commands.
             ShardCount::OnDemand(_) => {
                 let crossing = Some(demand.total(|it| it.compound) / demand.total(|it| it.requests).max(1.0));
+                let crossing = crossing.filter(|_| facts.load.is_none_or(|load| load.shards_by_size <= facts.shards));
                 let now = Choice { shards: facts.shards, ..Choice::default() };
                 let Choice { shards, cause, .. } =
-                    self.sizer.decide(&Facts { crossing, ..facts }, now, demand.half_lives);
+                    self.sizer.decide(&Facts { crossing, fullness: 0.0, ..facts }, now, demand.half_lives);
                 let cause = cause.filter(|&cause| shards > now.shards && cause != SplitCause::Nodes);
                 cause.map_or(count, |cause| ShardCount::OnDemand(Some(Split { shards, cause })))
             }

@@ -14,6 +14,8 @@ fn cluster(nodes: usize, shards: usize, crossing: Option<f64>, fullness: f64) ->
         shards,
         crossing,
         fullness,
+        data_fullness: fullness,
+        evicts: false,
         held,
         size: 0.0,
         load: Some(IDLE),
@@ -41,10 +43,12 @@ fn a_change_of_nodes_or_a_lack_of_room_decides_at_once() {
         ((3, 3), 1, single, 1.0, (1, None, false)),
         ((6, 6), 1, None, 0.1, (1, None, false)),
         ((6, 5), 1, None, 0.1, (1, None, false)),
-        ((6, 3), 6, single, 0.5, (1, None, false)),
+        ((6, 3), 6, single, 0.4, (1, None, false)),
+        ((4, 3), 4, single, 0.8, (4, Some(Room), false)),
         ((6, 4), 6, single, 0.1, (4, Some(Nodes), false)),
         ((6, 4), 6, crossing, 0.1, (1, None, true)),
-        ((6, 4), 6, crossing, 0.4, (4, Some(Room), false)),
+        ((6, 4), 6, crossing, 0.2, (4, Some(Room), false)),
+        ((6, 4), 6, crossing, 0.4, (6, Some(Room), false)),
     ] {
         let before = cluster(nodes.0, shards, traffic, fullness);
         let choice = Facts { nodes: nodes.1, ..before }.decide_now(choice_of(&before));
@@ -83,6 +87,12 @@ fn load_and_size_split_on_lasting_evidence_unless_requests_would_cross() {
 }
 
 #[test]
+fn memory_beside_the_data_splits_only_when_it_lasts() {
+    let facts = Facts { data_fullness: 0.1, ..cluster(4, 1, Some(0.5), 0.7) };
+    assert_eq!((facts.decide_now(choice_of(&facts)).shards, after(DATA_AGE as u32, facts).shards), (1, 4));
+}
+
+#[test]
 fn shards_merge_below_half_of_every_threshold() {
     let merged = |facts: Facts| {
         let (mut sizer, mut choice) = (Sizer::default(), choice_of(&facts));
@@ -93,7 +103,8 @@ fn shards_merge_below_half_of_every_threshold() {
     assert_eq!([0.5, 0.6, 1.6].map(|size| merged(three(size, IDLE))), [1, 3, 6]);
     assert_eq!([0.04, 0.05, 0.2].map(|writes| merged(three(0.0, Load { writes, ..IDLE }))), [1, 3, 6]);
     assert_eq!([0.4, 0.5].map(|cpu| merged(three(0.0, Load { cpu, ..IDLE }))), [1, 3]);
-    assert_eq!([0.15, 0.16].map(|fullness| merged(cluster(6, 6, Some(0.5), fullness))), [1, 2]);
+    assert_eq!([0.15, 0.16, 0.31].map(|fullness| merged(cluster(6, 6, Some(0.5), fullness))), [1, 2, 6]);
+    assert_eq!([true, false].map(|evicts| merged(Facts { evicts, ..cluster(3, 6, None, 1.0) })), [1, 6]);
     assert_eq!([None, Some(0.1)].map(|crossing| merged(cluster(6, 6, crossing, 0.0))), [6, 6]);
 }
 
