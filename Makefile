@@ -247,6 +247,14 @@ bench-instructions: setup build ## instructions per GET, SET and forwarded SET (
 bench-growth: setup build ## cost per request with N and 10 N of keys, clients, keyspaces and more; writes benches/growth/RESULTS.md
 	benches/growth/run.py $(ARGS) | tee benches/growth/RESULTS.md
 
+.PHONY: bench-ageing
+bench-ageing: setup build ## resident memory under churn and after deletions, beside Redis; writes benches/ageing/RESULTS.md
+	benches/ageing/run.py $(ARGS)
+
+.PHONY: bench-scaling
+bench-scaling: setup build ## cost per job and capacity on three, four and six nodes; writes benches/scaling/RESULTS.md
+	benches/scaling/run.py $(ARGS) | tee benches/scaling/RESULTS.md
+
 .PHONY: bench-cluster
 bench-cluster: setup build ## what a cluster costs, beside standalone and etcd; writes benches/cluster/RESULTS.md
 	benches/cluster/run.py $(ARGS)

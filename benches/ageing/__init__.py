@@ -1,0 +1,1 @@
+"""A benchmark of resident memory while the data drifts."""
