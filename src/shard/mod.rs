@@ -104,6 +104,7 @@ pub use snapshot::frozen::Frozen;
 pub use snapshot::image::{ShardImage, VisitValue};
 pub use space::Space;
 pub use space::admission::{Admission, Write};
+pub use space::compaction::compact_memory;
 pub use space::eviction::{Candidate, Inquiry, Offer};
 pub use time::Time;
 pub use write::cross_engine::spans_engines;

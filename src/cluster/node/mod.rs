@@ -29,6 +29,7 @@ pub(super) mod slow_peers;
 pub mod subscriber;
 
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -59,6 +60,7 @@ use crate::datadir;
 use crate::level::Level;
 use crate::raft::{ClusterOptions, GroupOptions, SharedLog};
 use crate::runtime;
+use crate::settings::Setting;
 use crate::shard::Shard;
 use crate::types::{NodeId, ShardId, Slot};
 
@@ -324,5 +326,11 @@ impl ClusterNode {
             metadata.shutdown().await;
         }
         self.bus.shutdown();
+    }
+
+    /// Ends when a node takes longer than `cluster-slow-node-ms` to answer, and at once if it has just done so.
+    pub(in crate::cluster) async fn until_slow(&self, peer: NodeId) {
+        let limit = Duration::from_millis(self.factory.settings.unsigned(Setting::ClusterSlowNodeMs));
+        self.slow_peers.until_slow(&self.bus, peer, limit).await;
     }
 }

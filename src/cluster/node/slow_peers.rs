@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::{ClusterNode, services};
-use crate::bus::{Body, Class};
-use crate::settings::Setting;
+use super::services;
+use crate::bus::{Body, Bus, Class};
 use crate::types::NodeId;
 use crate::{clock, runtime};
 
@@ -41,30 +40,29 @@ impl Pings {
 #[derive(Default)]
 pub(super) struct SlowPeers(Arc<Mutex<BTreeMap<NodeId, Pings>>>);
 
-impl ClusterNode {
-    /// Ends when a node takes longer than `cluster-slow-node-ms` to answer, and at once if it has just done so.
-    pub(in crate::cluster) async fn until_slow(&self, peer: NodeId) {
-        let limit = Duration::from_millis(self.factory.settings.unsigned(Setting::ClusterSlowNodeMs));
-        let is_slow = || self.slow_peers.0.lock().get(&peer).is_some_and(|it| it.is_slow(clock::instant(), limit));
+impl SlowPeers {
+    /// Ends when a node takes longer than the limit to answer, and at once if it has just done so.
+    pub(super) async fn until_slow(&self, bus: &Arc<Bus>, peer: NodeId, limit: Duration) {
+        let is_slow = || self.0.lock().get(&peer).is_some_and(|it| it.is_slow(clock::instant(), limit));
         if is_slow() {
             // It may have recovered.
-            return self.ping(peer, limit);
+            return self.ping(bus, peer, limit);
         }
         while !is_slow() {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            self.ping(peer, limit);
+            self.ping(bus, peer, limit);
         }
     }
 
     /// Sends a ping, unless one is in flight.
-    fn ping(&self, peer: NodeId, limit: Duration) {
-        let (all, sent_at) = (&self.slow_peers.0, clock::instant());
+    fn ping(&self, bus: &Arc<Bus>, peer: NodeId, limit: Duration) {
+        let (all, sent_at) = (&self.0, clock::instant());
         match &mut all.lock().entry(peer).or_default().sent_at {
             Some(_) => return,
             idle => *idle = Some(sent_at),
         }
-        let (all, bus) = (Arc::clone(all), Arc::clone(&self.bus));
-        let _entered = self.bus.runtime().enter();
+        let _entered = bus.runtime().enter();
+        let (all, bus) = (Arc::clone(all), Arc::clone(bus));
         runtime::spawn(async move {
             let answer =
                 bus.call(&peer.into(), Class::Raft, services::PRESENCE, 0, Body::default(), PING_TIMEOUT).await;

@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 use super::pending::PendingBatches;
 use super::renames;
 use super::request::Request;
+use super::sampling::Sample;
 use super::transact::is_executed_at_once;
 use super::transaction::Exec;
 use crate::clock::{self, Tick};
@@ -80,7 +81,7 @@ pub struct Dispatcher<'s> {
     pub(super) busy_ns: u64,
     /// When the last read ended, if the next command follows it at once: reading the clock costs some percent of a GET.
     last_read_ended: Option<Tick>,
-    pub(super) sample: Option<Box<super::sampling::Sample>>,
+    sample: Option<Box<Sample>>,
 }
 
 /// Whether a request that is no command is a line of HTTP. A web page can make a browser send such lines to a port of
@@ -261,8 +262,8 @@ impl<'s> Dispatcher<'s> {
     #[inline(always)]
     fn dispatch_checked(&mut self, request: &mut Request<'_>) -> Outcome {
         let spec = request.spec;
-        if self.sample.is_some() {
-            self.add_to_sample(request);
+        if let Some(sample) = &mut self.sample {
+            sample.add(self.server, request.session, spec, request.args);
         }
         if let Some(outcome) = self.authorize(request) {
             outcome
@@ -461,11 +462,17 @@ impl<'s> Dispatcher<'s> {
         self.last_read_ended = None;
     }
 
+    /// Samples this turn, if its number is drawn.
+    #[inline]
+    pub(in crate::server) fn draw_sample(&mut self) {
+        self.sample = Sample::draw(&self.server.counters.crossing, self.rng.next_u64() as u32);
+    }
+
     /// Releases the locks and adds up the counters.
     pub fn finish(mut self) {
         self.release();
-        if self.sample.is_some() {
-            self.end_sample();
+        if let Some(sample) = self.sample.take() {
+            sample.end(&self.server.counters.crossing);
         }
         self.count();
     }

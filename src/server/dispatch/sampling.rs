@@ -1,9 +1,9 @@
 //! Finds out which requests of a turn would [cross shards](crate::stats::crossing) if there were many.
 
-use super::dispatcher::Dispatcher;
-use super::request::Request;
 use crate::command::{CommandSpec, Flags, Handler, ServerCommand, keys_of};
-use crate::stats::crossing::Requests;
+use crate::server::Server;
+use crate::server::connection::session::Session;
+use crate::stats::crossing::{CrossingStats, Requests};
 use crate::types::Slot;
 use crate::types::slot::slot_of;
 
@@ -44,17 +44,15 @@ pub(super) struct Sample {
     ordered: Span,
 }
 
-impl Dispatcher<'_> {
-    /// Samples this turn, if its number is drawn.
+impl Sample {
+    /// The sample of a turn, if its random number is drawn.
     #[inline]
-    pub(in crate::server) fn draw_sample(&mut self) {
-        let weight = self.server.counters.crossing.draw(self.rng.next_u64() as u32);
-        self.sample = weight.map(|weight| Box::new(Sample { weight, ..Sample::default() }));
+    pub(super) fn draw(stats: &CrossingStats, random: u32) -> Option<Box<Self>> {
+        stats.draw(random).map(|weight| Box::new(Self { weight, ..Self::default() }))
     }
 
     #[cold]
-    pub(super) fn add_to_sample(&mut self, Request { session, spec, args, .. }: &Request<'_>) {
-        let Some(sample) = &mut self.sample else { return };
+    pub(super) fn add(&mut self, server: &Server, session: &Session, spec: &CommandSpec, args: &[&[u8]]) {
         let (span, count) = match &session.transaction {
             Some(transaction) if matches!(spec.handler, Handler::Server(ServerCommand::Exec)) => {
                 let spans = transaction.commands.iter().map(|queued| Span::of(queued.spec, &queued.borrowed()));
@@ -66,21 +64,20 @@ impl Dispatcher<'_> {
         if span == Span::Nothing {
             return;
         }
-        sample.requests.all += count;
-        if self.server.may_transact(session) {
-            sample.requests.crossing += if span == Span::Several { count } else { 0 };
-            if self.server.wants_order(session) {
-                sample.ordered = sample.ordered.and(span);
+        self.requests.all += count;
+        if server.may_transact(session) {
+            self.requests.crossing += if span == Span::Several { count } else { 0 };
+            if server.wants_order(session) {
+                self.ordered = self.ordered.and(span);
             }
         }
     }
 
     #[cold]
-    pub(super) fn end_sample(&mut self) {
-        let Some(Sample { weight, mut requests, ordered }) = self.sample.take().map(|sample| *sample) else { return };
-        if ordered == Span::Several {
-            requests.crossing = requests.all;
+    pub(super) fn end(mut self, stats: &CrossingStats) {
+        if self.ordered == Span::Several {
+            self.requests.crossing = self.requests.all;
         }
-        self.server.counters.crossing.add(weight, requests);
+        stats.add(self.weight, self.requests);
     }
 }

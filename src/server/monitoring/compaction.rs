@@ -14,6 +14,7 @@ use super::memory::{self, AllocatorUsage};
 use crate::clock;
 use crate::limits::THREAD_STACK_BYTES;
 use crate::server::Server;
+use crate::shard::compact_memory;
 use crate::storage::hash;
 use crate::types::compaction::Compaction;
 
@@ -34,7 +35,7 @@ const RETRY_MAX: Duration = Duration::from_secs(3600);
 struct Schedule {
     /// The fragmented bytes that another pass would leave too.
     unavoidable_bytes: u64,
-    /// When that is tried again, and how long the pause was.
+    /// When that is retried, and how long the pause was.
     retry: Option<(Instant, Duration)>,
 }
 
@@ -149,7 +150,7 @@ fn run_pass(server: &Server, is_in_sparse_slab: fn(usize) -> bool) {
     // A replica that is closed meanwhile must not stay open for this.
     for shard in Vec::from_iter(server.replicas().iter().map(Arc::downgrade)) {
         compaction.rewind();
-        while let Some(held) = shard.upgrade().and_then(|shard| shard.compact_memory(&mut compaction, STEP)) {
+        while let Some(held) = shard.upgrade().and_then(|shard| compact_memory(&shard, &mut compaction, STEP)) {
             compactor.moved.fetch_add(std::mem::take(&mut compaction.moved), Relaxed);
             compactor.kept.fetch_add(std::mem::take(&mut compaction.kept), Relaxed);
             if purged_at.elapsed() >= PURGE_INTERVAL {

@@ -1,7 +1,7 @@
 //! Memory and disk space: admission, eviction, compaction, and what a shard does on a full disk.
 
 pub(super) mod admission;
-mod compaction;
+pub(super) mod compaction;
 pub(super) mod eviction;
 mod full_disk;
 

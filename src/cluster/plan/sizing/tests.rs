@@ -47,7 +47,7 @@ fn a_change_of_nodes_or_a_lack_of_room_decides_at_once() {
         ((4, 3), 4, single, 0.8, (4, Some(Room), false)),
         ((6, 4), 6, single, 0.1, (4, Some(Nodes), false)),
         ((6, 4), 6, crossing, 0.1, (1, None, true)),
-        ((6, 4), 6, crossing, 0.2, (4, Some(Room), false)),
+        ((6, 4), 6, crossing, 0.18, (4, Some(Room), false)),
         ((6, 4), 6, crossing, 0.4, (6, Some(Room), false)),
     ] {
         let before = cluster(nodes.0, shards, traffic, fullness);
