@@ -68,8 +68,8 @@ def test_a_mass_deletion_returns_the_memory(server, kind):
     for_each(aged, range(count), f"if n % 10 > 0 then {remove} end")
     wait_for_resident(aged, resident + 1.25 * (figure(fresh, "used_memory") - used) + SLACK)
     assert figure(aged, "active_defrag_hits") > 0
-    if kind != "streams":
-        # Their digests include the times of deliveries.
+    if kind != "streams" and "'EX'" not in add:
+        # The digests of those include times.
         assert aged.call("DEBUG", "DIGEST") == fresh.call("DEBUG", "DIGEST")
 
 

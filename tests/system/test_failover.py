@@ -113,15 +113,17 @@ def test_a_read_only_script_in_a_logged_block_cannot_write(cluster):
 def test_only_those_are_disconnected_whom_a_lost_leader_may_have_owed_a_message(three):
     network, leader, node, other = three
     script = "redis.call('PUBLISH', ARGV[1], 1) return redis.call('INCR', KEYS[1])"
+    of_engines = "redis.call('INCR', KEYS[2]) " + script
     node.call("EVAL", script, 1, "ready", "nobody")
+    node.call("EVAL", of_engines, 2, "ready", "d:ready", "nobody")
     owed = [send(node, ("SUBSCRIBE", "of:script")), send(other, ("PSUBSCRIBE", "*:block"))]
-    owed.append(send(other, ("SUBSCRIBE", "of:engines")))
+    owed.append(send(node, ("SUBSCRIBE", "of:engines")))
     spared = send(node, ("SUBSCRIBE", "unrelated"))
     assert [client.read()[2] for client in (*owed, spared)] == [1] * 4
     lose_replies(network, leader, node)
     caller = send(node, ("EVAL", script, 1, "a", "of:script"))
     block = send(node, ("MULTI",), ("INCR", "b"), ("PUBLISH", "of:block", 1), ("EXEC",))
-    across = send(node, ("EVAL", "redis.call('INCR', KEYS[2]) " + script, 2, "c", "d:c", "of:engines"))
+    across = send(node, ("EVAL", of_engines, 2, "c", "d:c", "of:engines"))
     wait_until("the leader has executed all", lambda: leader.call("EXISTS", "a", "b", "c") == 3)
     leader.kill()
     network.reset()
