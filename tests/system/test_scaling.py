@@ -39,7 +39,8 @@ def shards(made):
 
 
 def obstacle(made):
-    return next((job["obstacle"] for job in status(made.nodes[-1])["jobs"] if job["obstacle"]), "")
+    # A node that has just been added knows no jobs until it has the metadata.
+    return next((job["obstacle"] for job in status(made.nodes[-1]).get("jobs", []) if job["obstacle"]), "")
 
 
 def shards_on(node):
