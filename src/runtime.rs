@@ -1,7 +1,10 @@
 //! What every layer may ask of the runtime.
 
+use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::task::JoinHandle;
@@ -20,9 +23,32 @@ pub fn start_threads(name: &str, threads: usize) -> io::Result<Runtime> {
         .worker_threads(threads)
         .thread_name(name)
         .thread_stack_size(THREAD_STACK_BYTES)
+        .on_thread_park(flush_cache_if_asked)
         .enable_all()
         .build()
         .map_err(|error| io::Error::new(error.kind(), format!("cannot start the threads {name}: {error}")))
+}
+
+static FLUSH_REQUESTS: AtomicU64 = AtomicU64::new(0);
+
+/// Asks the runtimes' threads to empty their allocator caches between two jobs. jemalloc trims a cache only while its thread
+/// allocates, and after a mass deletion each cached block keeps another slab alive.
+pub fn flush_allocator_caches() {
+    FLUSH_REQUESTS.fetch_add(1, Relaxed);
+}
+
+fn flush_cache_if_asked() {
+    thread_local! {
+        static SERVED: Cell<u64> = const { Cell::new(0) };
+    }
+    let requests = FLUSH_REQUESTS.load(Relaxed);
+    if SERVED.replace(requests) != requests {
+        #[expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
+        // SAFETY: this name neither reads nor writes a value. It fails only for a thread without a cache.
+        let _ = unsafe {
+            tikv_jemalloc_sys::mallctl(c"thread.tcache.flush".as_ptr(), null_mut(), null_mut(), null_mut(), 0)
+        };
+    }
 }
 
 /// Starts a task.
@@ -34,6 +60,10 @@ pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) 
 
 /// Runs blocking work on a thread of its own. Boxed for the same reason as [`spawn`].
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    let work = move || {
+        flush_cache_if_asked();
+        work()
+    };
     tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> T + Send>)
 }
 

@@ -17,11 +17,12 @@ sys.path[:1] = [str(HERE.parent), str(HERE.parents[1] / "scripts")]
 import peers
 from ageing.plot import MB, Panel, plot
 from ageing.workloads import STAYS, WORKLOADS, Workload, fill
-from harness import Server, machine
+from harness import Client, ReplyError, Server, machine
 
 SERVERS = {"kvorum": ("kvorum", {}), "Redis": ("redis8", {}), "Redis with activedefrag": ("redis8", {"activedefrag": "yes"})}
 SAMPLE_S, IDLE_S, START_S = 0.5, 60, 3
 RATIO_MAX = 1.25
+RETRIES = 1000
 METHOD = """# Resident memory while the data drifts
 
 `make bench-ageing` writes this page. {cpu}, {cores} cores, Redis {redis}. All other settings are the defaults.
@@ -43,6 +44,20 @@ class Result(NamedTuple):
     ratio: float
 
 
+class PeerClient(Client):
+    """Redis refuses a script's first write while its eviction lags behind. The same reply from kvorum ends the benchmark."""
+
+    def call(self, *args: object) -> object:
+        for _ in range(RETRIES):
+            try:
+                return super().call(*args)
+            except ReplyError as error:
+                if "OOM" not in str(error):
+                    raise
+                time.sleep(0.01)
+        return super().call(*args)
+
+
 @contextmanager
 def started(name: str, settings: dict[str, str]) -> Iterator[tuple[Server, int]]:
     """A server, and its resident memory."""
@@ -62,7 +77,8 @@ def needed_bytes(name: str, size: int) -> int:
 
 def measure(workload: Workload, size: int, name: str) -> Result:
     settings = {"maxmemory": str(size), "maxmemory-policy": workload.policy} if workload.policy else {}
-    with started(name, settings) as (server, empty), server.client(600) as client, ThreadPoolExecutor(1) as pool:
+    connect = Client if name == "kvorum" else PeerClient
+    with started(name, settings) as (server, empty), connect(server.port, 600) as client, ThreadPoolExecutor(1) as pool:
 
         def run() -> None:
             workload.run(client, size)

@@ -83,6 +83,14 @@ def test_every_replica_of_a_cache_stays_near_maxmemory_while_lengths_drift(clust
         wait_for_resident(node, resident + 1.25 * 24 * MIB)
 
 
+def test_a_tiny_document_is_counted_with_all_its_allocations(server):
+    node, count = server(), 300_000
+    _, empty = warmed_up(node)
+    for_each(node, range(count), """call('JSON.SET', '{tag}' .. n, '$', '{"a":1}')""")
+    counted = count * node.call("MEMORY", "USAGE", "{tag}200000")
+    wait_until("the count explains the memory", lambda: 0.9 < (figure(node, "used_memory") - empty) / counted < 1.15)
+
+
 def test_memory_purge_compacts_what_is_too_little_to_start_a_pass(server):
     node = server()
     for_each(node, range(2000), "call('SET', n, text(400))")

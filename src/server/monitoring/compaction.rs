@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::memory::{self, AllocatorUsage};
-use crate::clock;
 use crate::limits::THREAD_STACK_BYTES;
 use crate::server::Server;
 use crate::shard::compact_memory;
 use crate::storage::hash;
 use crate::types::compaction::Compaction;
+use crate::{clock, runtime};
 
 /// How long a step holds a store's lock.
 const STEP: Duration = Duration::from_micros(800);
@@ -139,6 +139,7 @@ fn run_pass(server: &Server, is_in_sparse_slab: fn(usize) -> bool) {
     let (compactor, begun, mut compaction) = (&server.compactor, clock::instant(), Compaction::new(is_in_sparse_slab));
     *compactor.running_since.lock() = Some(begun);
     hash::release_spare_blocks();
+    runtime::flush_allocator_caches();
     let purge = || {
         memory::purge();
         let usage = memory::allocator();

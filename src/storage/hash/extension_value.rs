@@ -9,12 +9,12 @@ use crate::storage::extension::{ExtensionObject, ExtensionView, Pages, page_numb
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::extension::{AnyHead, Head};
 
-/// Bytes of the allocations around a head.
+/// Bytes of the allocation by which snapshots share a head.
 const HEAD_OVERHEAD_BYTES: usize = 48;
 
 impl Keep for Head {
     fn keep(&self) -> usize {
-        self.resident_bytes()
+        allocated_bytes(size_of_val(&**self)) + self.resident_bytes()
     }
 }
 
@@ -56,7 +56,7 @@ impl ExtensionValue {
     pub(super) fn bytes(&self) -> usize {
         let pages = self.pages.0.as_ref().filter(|hash| hash.len() > 0);
         let page_bytes = pages.map_or(0, |hash| allocated_bytes(size_of::<LargeHash>()) + hash.bytes());
-        HEAD_OVERHEAD_BYTES + self.head.resident_bytes() + page_bytes
+        HEAD_OVERHEAD_BYTES + allocated_bytes(size_of_val(&**self.head)) + self.head.resident_bytes() + page_bytes
     }
 
     pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
