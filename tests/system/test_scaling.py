@@ -173,6 +173,17 @@ def test_a_passing_buffer_splits_nothing(cluster, server):
     assert shards(made) == 1
 
 
+def test_a_large_request_does_not_split_a_cluster_that_is_under_half_full(cluster, server):
+    made = cluster(shards="auto", settings={"maxmemory": "100mb"})
+    fill_share(made, 0.43)
+    send(made.nodes[0], CROSSING["pipeline"], 200)
+    add_node(made, server)
+    with made.nodes[0].client() as client:
+        client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n" % (30 << 20) + bytes(29 << 20))
+        time.sleep(3)
+    assert shards(made) == 1
+
+
 def test_a_cluster_below_level_7_still_splits_by_size(cluster):
     made = cluster(shards="auto", settings=QUICK | {"max-feature-level": 6, "cluster-shard-max-bytes": "2mb"})
 

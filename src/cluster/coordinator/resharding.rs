@@ -119,6 +119,7 @@ pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: u
     {
         // The merge may be waiting for room, which only the split would bring.
         leave_slots(state);
+        state.ring.even_out();
     }
     let now = state.staying_shards();
     if now == wanted {

@@ -10,7 +10,7 @@ use crate::level::Level;
 use crate::stats::crossing::Requests;
 
 /// The data explain this multiple of their size.
-const DATA_FACTOR: f64 = 1.5;
+const DATA_FACTOR: f64 = 1.2;
 /// Indexes and the like may take more. No split relieves a node whose memory has a larger multiple.
 const LASTING_DATA_FACTOR: f64 = 20.0;
 

@@ -46,6 +46,22 @@ impl Ring {
         Ok(())
     }
 
+    /// Moves slots from the shards with more than the mean to those with less.
+    pub(in crate::cluster) fn even_out(&mut self) {
+        let mut counts = slots_of(&self.members, &self.tokens);
+        let mean = (self.owners.len() / counts.len().max(1)) as u64;
+        let takers: Vec<ShardId> =
+            counts.iter().flat_map(|(&shard, &count)| (count..mean).map(move |_| shard)).collect();
+        let mut takers = takers.into_iter();
+        *self = self.with_owners(self.owners.iter().map(|&owner| match counts.get_mut(&owner) {
+            Some(count) if *count > mean => {
+                *count -= 1;
+                takers.next().unwrap_or(owner)
+            }
+            _ => owner,
+        }));
+    }
+
     /// How many slots each member keeps beside `count` new shards. The most loaded gives one slot after the other, as long as that
     /// leaves it no less loaded than the taker.
     fn kept_beside(&self, count: u64, weight: u32) -> Slots {
@@ -84,6 +100,16 @@ mod tests {
     /// A ring in which neighbouring slots have different owners.
     fn scattered(count: u32) -> Ring {
         Ring::new().with_owners((0..u32::from(SLOT_COUNT)).map(|slot| ShardId(slot % count + 1)))
+    }
+
+    #[test]
+    fn half_drained_shards_get_their_share_back() {
+        let owners = [6438, 957, 2552, 6437].into_iter().zip(1..).flat_map(|(count, id)| vec![ShardId(id); count]);
+        let before = Ring::new().with_owners(owners);
+        let mut ring = before.clone();
+        ring.even_out();
+        assert_eq!(slots_of(&ring.members, &ring.tokens).into_values().collect::<Vec<_>>(), [4096; 4]);
+        assert!(moves(&before, &ring).iter().all(|it| matches!(it.from, Some(ShardId(1 | 4)))));
     }
 
     #[test]
