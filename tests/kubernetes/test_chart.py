@@ -1,6 +1,8 @@
 """The Helm chart against a real control plane, with its pods as processes."""
 
 import json
+import ssl
+import subprocess
 import threading
 from contextlib import closing, contextmanager
 
@@ -24,11 +26,11 @@ PATIENCE_S = 240
 
 
 class Release:
-    def __init__(self, api, kubelet):
-        self.api, self.kubelet = api, kubelet
+    def __init__(self, api, kubelet, *values, secure=lambda plain: plain):
+        self.api, self.kubelet, self.secure = api, kubelet, secure
         shared = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
         api.call("POST", "persistentvolumeclaims", {"metadata": {"name": "archive"}, "spec": shared})
-        api.helm("install", "kvorum", CHART, *IMAGE, *BACKUPS, "--set=shards=3")
+        api.helm("install", "kvorum", CHART, *IMAGE, *BACKUPS, "--set=shards=3", *values)
         self.secrets = kubelet.data("secrets", "kvorum")
         self.acknowledged = []
 
@@ -37,6 +39,7 @@ class Release:
 
     def client(self, pod):
         client = Client(6379, host=pod.ip)
+        client.socket = self.secure(client.socket)
         client.call("AUTH", self.secrets["password"])
         return client
 
@@ -222,3 +225,24 @@ def test_options_and_bad_values(api, host):
     (service,) = api.call("GET", f"services?labelSelector={selector}")["items"]
     assert service["metadata"]["labels"][monitor["spec"]["jobLabel"]] == "kvorum"
     assert monitor["spec"]["endpoints"][0]["port"] in [port["name"] for port in service["spec"]["ports"]]
+
+
+@pytest.mark.timeout(900)
+def test_tls_and_encrypted_backups(api, host, tmp_path):
+    service = f"kvorum.{NAMESPACE}.svc.cluster.local"
+    request = f"openssl req -x509 -nodes -newkey ed25519 -keyout key -out crt -subj /CN=kvorum -addext subjectAltName=DNS:{service}"
+    subprocess.run(request.split(), cwd=tmp_path, check=True, capture_output=True, timeout=60)
+    certificate, key = (tmp_path / "crt").read_text(), (tmp_path / "key").read_text()
+    for name, data in {"tls": {"tls.crt": certificate, "ca.crt": certificate, "tls.key": key}, "keys": {"keys": "a" * 64}}.items():
+        api.call("POST", "secrets", {"metadata": {"name": name}, "stringData": data})
+    context = ssl.create_default_context(cadata=certificate)
+    context.load_cert_chain(tmp_path / "crt", tmp_path / "key")
+    values = "--set=enabled=true,nodes=4,tls.existingSecret=tls,tls.authClients=true,backup.encryption.existingSecret=keys"
+    with closing(Kubelet(api, host)) as kubelet:
+        release = Release(api, kubelet, values, secure=lambda plain: context.wrap_socket(plain, server_hostname=service))
+        with release.writing():
+            release.wait(4)
+            release.upgrade("--set=nodes=3")
+            release.wait(3)
+        wait_until("backups work", lambda: release.wait(3)["backup"]["state"] == "ok")
+        assert release.wait(3)["backup"]["needed_key_ids"]

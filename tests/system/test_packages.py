@@ -154,6 +154,7 @@ def test_the_tarball(dist, tmp_path):
     run("tar", "-xf", tarball, "-C", tmp_path, "--strip-components=1")
     assert ".symtab" not in run("readelf", "--sections", tmp_path / "bin/kvorum")
     assert "ExecStart=/usr/local/bin/kvorum " in (tmp_path / "lib/systemd/system/kvorum.service").read_text()
+    assert {"alerts.yml", "dashboard.json"} <= {file.name for file in (tmp_path / "share/kvorum").iterdir()}
     licenses = (tmp_path / "share/doc/kvorum/THIRD-PARTY").read_text()
     assert all(name in licenses for name in ("OpenLDAP", "Jason Evans", "LevelDB", "PUC-Rio"))
     assert_keeps_a_key(server_of(tmp_path / "bin/kvorum", tmp_path / "data"))

@@ -17,6 +17,13 @@ auth:
   # A Secret with the keys `password` and `cluster-secret`. If empty, the chart generates one, and keeps it.
   existingSecret: ""
 
+tls:
+  # A Secret with the keys `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes it. With it, port 6379, the member port and the
+  # bus use TLS only. Set it when you install the chart: nodes with and without TLS cannot talk to each other.
+  existingSecret: ""
+  # Whether clients need a certificate from the same CA.
+  authClients: false
+
 # More settings, in TOML. A change restarts the pods one at a time.
 # For BullMQ or RQ, set hash-tag-prefixes = "bull:*: rq:" before the first start; see docs/scaling.md.
 config: ""
@@ -53,7 +60,7 @@ user: 999
 # An existing service account, for example one that may write to the backup bucket. Its token is not mounted.
 serviceAccountName: ""
 
-# For example certificates, which `config` then names.
+# For example an ACL file, which `config` then names.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -68,6 +75,9 @@ monitoring:
 backup:
   # s3://BUCKET/PREFIX, or file:///PATH on a volume that all pods share. If empty, there are no backups.
   url: ""
+  encryption:
+    # A Secret whose key `keys` holds the encryption keys, one on each line. The pods read it when they start.
+    existingSecret: ""
   s3:
     endpoint: ""
     region: ""

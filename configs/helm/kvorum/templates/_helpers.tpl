@@ -64,9 +64,15 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end -}}
 
-{{/* The command `kvorum cluster` reads this variable. */}}
-{{- define "kvorum.password" -}}
+{{/* The command `kvorum cluster` reads these variables. */}}
+{{- define "kvorum.credentials" -}}
 - name: KVORUM_PASSWORD
   valueFrom:
     secretKeyRef: {name: {{ include "kvorum.secret" . | quote }}, key: password}
+{{- if (.Values.tls).existingSecret }}
+- {name: KVORUM_CACERT, value: /run/kvorum/tls/ca.crt}
+- {name: KVORUM_CERT, value: /run/kvorum/tls/tls.crt}
+- {name: KVORUM_KEY, value: /run/kvorum/tls/tls.key}
+- {name: KVORUM_SNI, value: {{ include "kvorum.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}}
+{{- end }}
 {{- end -}}

@@ -26,7 +26,14 @@ spec:
             - {name: NODES, value: {{ int .Values.nodes | quote }}}
             - {name: STATEFUL_SET, value: {{ include "kvorum.name" . | quote }}}
             - {name: DOMAIN, value: {{ include "kvorum.domain" . | quote }}}
-            {{- include "kvorum.password" . | nindent 12 }}
+            {{- include "kvorum.credentials" . | nindent 12 }}
           resources:
             requests: {cpu: 10m, memory: 64Mi}
             limits: {memory: 128Mi}
+      {{- with (.Values.tls).existingSecret }}
+          volumeMounts:
+            - {name: kvorum-tls, mountPath: /run/kvorum/tls, readOnly: true}
+      volumes:
+        - name: kvorum-tls
+          secret: {secretName: {{ quote . }}, defaultMode: 288}  # 0440
+      {{- end }}

@@ -1,5 +1,7 @@
 {{- $name := include "kvorum.name" . }}
 {{- $backup := .Values.backup }}
+{{- /* With --reuse-values, the values of an earlier chart lack these sections. */}}
+{{- $secrets := dict "tls" (.Values.tls).existingSecret "backup" ($backup.encryption).existingSecret }}
 {{- $isS3 := hasPrefix "s3://" $backup.url }}
 {{- if and $isS3 (eq (empty $backup.s3.existingSecret) (not $backup.s3.instanceCredentials)) }}
 {{- fail "backups to S3 need either backup.s3.existingSecret or backup.s3.instanceCredentials" }}
@@ -63,11 +65,27 @@ spec:
             - --cluster-secret-file=/run/kvorum/auth/cluster-secret
             - --cluster-peers=$(PEERS)
             - --cluster-announce-ip=$(POD).{{ include "kvorum.domain" . }}
+            {{- if $secrets.tls }}
+            - --port=0
+            - --tls-port=6379
+            - --cluster-port=16379
+            - --cluster-member-tls-port=26379
+            - --tls-cluster=yes
+            - --tls-cert-file=/run/kvorum/tls/tls.crt
+            - --tls-key-file=/run/kvorum/tls/tls.key
+            - --tls-ca-cert-file=/run/kvorum/tls/ca.crt
+            - --tls-auth-clients={{ if .Values.tls.authClients }}yes{{ else }}no{{ end }}
+            - --tls-auto-reload-interval=60
+            {{- else }}
             - --cluster-member-port=26379
+            {{- end }}
             - --cluster-initial-replicas={{ int .Values.replicasPerShard }}
             - --cluster-initial-shards={{ int .Values.shards }}
             {{- with $backup.url }}
             - {{ print "--backup-url=" . | quote }}
+            {{- end }}
+            {{- if $secrets.backup }}
+            - --backup-encryption-key-file=/run/kvorum/backup/keys
             {{- end }}
             {{- if $isS3 }}
             - --backup-s3-credentials={{ $backup.s3.instanceCredentials | ternary "instance" "environment" }}
@@ -87,7 +105,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - name: PEERS
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: peers}}
-            {{- include "kvorum.password" . | nindent 12 }}
+            {{- include "kvorum.credentials" . | nindent 12 }}
             {{- if and $isS3 $backup.s3.existingSecret }}
             - name: AWS_ACCESS_KEY_ID
               valueFrom: {secretKeyRef: {name: {{ quote $backup.s3.existingSecret }}, key: access-key-id}}
@@ -123,6 +141,11 @@ spec:
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /run/kvorum/config, readOnly: true}
             - {name: auth, mountPath: /run/kvorum/auth, readOnly: true}
+            {{- range $use, $secret := $secrets }}
+            {{- if $secret }}
+            - {name: kvorum-{{ $use }}, mountPath: /run/kvorum/{{ $use }}, readOnly: true}
+            {{- end }}
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -134,6 +157,12 @@ spec:
           configMap: {name: {{ $name }}}
         - name: auth
           secret: {secretName: {{ include "kvorum.secret" . | quote }}, defaultMode: 288}  # 0440
+        {{- range $use, $secret := $secrets }}
+        {{- if $secret }}
+        - name: kvorum-{{ $use }}
+          secret: {secretName: {{ quote $secret }}, defaultMode: 288}
+        {{- end }}
+        {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}
