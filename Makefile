@@ -203,6 +203,7 @@ cluster-tests: setup build ## a cluster as users and operators meet it (ENGINE=h
 .PHONY: faults
 faults: setup build ## long fault rounds with the linearizability checker (FAULT_ROUNDS=200)
 	tests/faults/run --rounds $(FAULT_ROUNDS) $(ARGS)
+	tests/faults/run --rounds $$((($(FAULT_ROUNDS) + 4) / 5)) --promises $(ARGS)
 	tests/faults/run --rounds $$((($(FAULT_ROUNDS) + 2) / 3)) $(WIDE) $(ARGS)
 	scripts/build-release $(lastword $(RELEASES)) $(LAST_RELEASE_BIN)
 	tests/faults/run --rounds $$((($(FAULT_ROUNDS) + 9) / 10)) --upgrade-from $(LAST_RELEASE_BIN) $(ARGS)

@@ -62,6 +62,7 @@
 //! - Plain pipelines can withdraw their votes, or be committed by one shard alone. KEYS validates its read instead of locking.
 //! - Nodes tell each other of gaps in published messages.
 //! - The rule `Chosen` for the number of shards. Reports count the requests that cross slots.
+//! - Reports have problems with codes. The service `WITHDRAW_PAUSES`. The metadata's `backup/keys` and `backup/retention-error`.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -159,6 +160,8 @@ impl Level {
     pub const FAILOVER: Self = Self(7);
     /// The number of shards follows the traffic and the room, and a split may relieve full nodes.
     pub const GROWTH: Self = Self(7);
+    /// Reports have problems with codes, a pause ends with its node, and the metadata records the keys and the retention of backups.
+    pub const PROBLEMS: Self = Self(7);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(7);

@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down or not ready. Check /readyz and its log."
 
+      # Every node reports the problems of the whole cluster. The alert has the labels code and severity of the problem.
+      - alert: KvorumProblem
+        expr: max without (instance, pod) (kvorum_problems) > 0
+        for: 5m
+        annotations:
+          summary: "The status lists the problem {{ $labels.code }}. 'kvorum cluster status' has its cause and the next step."
+
       - alert: KvorumShardWithoutLeader
         expr: kvorum_shards_without_leader > 0
         for: 1m

@@ -1,6 +1,6 @@
 //! The rules of a selector that begin with `+` or `-`. The last one that names a command decides.
 
-use super::newer::{is_always_accepted, is_newer};
+use super::newer::{OF_LEVEL_6, is_always_accepted, is_newer};
 use super::rule::{Applied, SYNTAX, join};
 use crate::command::categories::Category;
 use crate::command::{CommandSpec, Subcommand, find, find_subcommand};
@@ -45,12 +45,13 @@ impl Target {
         }
     }
 
-    /// Whether builds before feature level 5 refuse its name.
-    fn is_newer(&self) -> bool {
+    /// Whether builds of a feature level refuse its name.
+    fn is_newer(&self, level: Level) -> bool {
         let text = self.text();
         let is_new_command =
             matches!(self, Self::Command(spec) | Self::FirstArgument(spec, _) if spec.level >= Level::REDIS_8);
-        is_newer(&text) || (is_new_command && !is_always_accepted(&text))
+        (level < Level::REDIS_8 && (is_newer(&text) || (is_new_command && !is_always_accepted(&text))))
+            || (level < Level::ORDER && OF_LEVEL_6.contains(&&text[..]))
     }
 
     /// Whether an earlier rule has no effect any more.
@@ -92,12 +93,12 @@ impl CommandRules {
         Ok(())
     }
 
-    pub(super) fn has_newer_names(&self) -> bool {
-        self.rules.iter().any(|(_, target)| target.is_newer())
+    pub(super) fn has_newer_names(&self, level: Level) -> bool {
+        self.rules.iter().any(|(_, target)| target.is_newer(level))
     }
 
     pub(super) fn remove_newer_names(&mut self) {
-        self.rules.retain(|(_, target)| !target.is_newer());
+        self.rules.retain(|(_, target)| !target.is_newer(Level::SLOTS));
     }
 
     pub(super) fn allow_all(&self) -> bool {

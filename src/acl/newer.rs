@@ -5,6 +5,9 @@
 /// Those that every build accepts.
 const ALWAYS_ACCEPTED: [&str; 2] = ["failover", "restore-asking"];
 
+/// The subcommands that builds before feature level 6 refuse.
+pub(super) const OF_LEVEL_6: [&[u8]; 3] = [b"backup|release", b"backup|takeover", b"client|ordered"];
+
 /// Of Redis 8 with its bundled modules, and of Valkey 9.
 const CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk @vectorset";
 const COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset \

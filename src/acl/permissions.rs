@@ -28,7 +28,7 @@ impl std::fmt::Debug for Permissions {
 
 impl Permissions {
     pub(super) fn new(selectors: Vec<Selector>) -> Self {
-        let older_rules = selectors.iter().any(|selector| selector.commands.has_newer_names()).then(|| {
+        let older_rules = selectors.iter().any(|selector| selector.commands.has_newer_names(Level::SLOTS)).then(|| {
             let mut older = selectors.clone();
             older.iter_mut().for_each(|selector| selector.commands.remove_newer_names());
             text_of(&older)
@@ -61,6 +61,11 @@ impl Permissions {
     /// The text for nodes that may know only `level`. It lacks the rules about commands that cannot run at that level.
     pub fn rules_at(&self, level: Level) -> &[u8] {
         self.older_rules.as_ref().filter(|_| level < Level::REDIS_8).unwrap_or(&self.rules)
+    }
+
+    /// Whether nodes that know only `level` can read [`Self::rules`].
+    pub(super) fn are_readable_at(&self, level: Level) -> bool {
+        !self.selectors.iter().any(|selector| selector.commands.has_newer_names(level))
     }
 
     /// The selectors. The first has the rules that stand outside of parentheses.

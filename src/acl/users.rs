@@ -65,7 +65,7 @@ impl Users {
 
     /// Whether nodes that know only `level` can read [`Self::text`].
     pub fn are_readable_at(&self, level: Level) -> bool {
-        self.all().map(|user| user.permissions()).all(|it| it.rules_at(level) == it.rules())
+        self.all().all(|user| user.permissions().are_readable_at(level))
     }
 
     /// The user of a name.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig};
@@ -113,6 +113,8 @@ impl Credentials {
 /// A client, and the archive's place in its storage.
 pub(super) struct Location {
     pub(super) client: Arc<dyn ObjectStore>,
+    /// For S3, the same with a checksum header on each upload.
+    pub(super) checksum_client: Option<Arc<dyn ObjectStore>>,
     pub(super) root: Path,
     /// The same place, if it is a directory.
     pub(super) directory: Option<PathBuf>,
@@ -145,16 +147,18 @@ pub(super) fn locate(text: &str, access: &Access, retries: Retries) -> Result<Lo
     match (url.scheme(), url.host_str()) {
         ("file", None) if has_slashes && !root.is_root() => {
             let client = LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(true);
-            Ok(Location { client: Arc::new(client), root, directory: url.to_file_path().ok() })
+            Ok(Location { client: Arc::new(client), checksum_client: None, root, directory: url.to_file_path().ok() })
         }
         ("s3", Some(bucket)) if url.port().is_none() => {
-            Ok(Location { client: s3(bucket, access, retries)?, root, directory: None })
+            let builder = s3(bucket, access, retries)?;
+            let checksum_client = Some(build(builder.clone().with_checksum_algorithm(Checksum::SHA256))?);
+            Ok(Location { client: build(builder)?, checksum_client, root, directory: None })
         }
         _ => Err(invalid(format!("the backup URL must be {FORMS}"))),
     }
 }
 
-fn s3(bucket: &str, access: &Access, retries: Retries) -> Result<Arc<dyn ObjectStore>> {
+fn s3(bucket: &str, access: &Access, retries: Retries) -> Result<AmazonS3Builder> {
     let is_name =
         |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
     let region = access.region.as_deref().unwrap_or("us-east-1");
@@ -191,8 +195,11 @@ fn s3(bucket: &str, access: &Access, retries: Retries) -> Result<Arc<dyn ObjectS
     }
     // reqwest panics without a default provider. The call fails only if one is installed already.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let client = builder.with_client_options(options).build();
-    Ok(Arc::new(client.map_err(|error| invalid(format!("cannot create the S3 client: {}", causes(&error))))?))
+    Ok(builder.with_client_options(options))
+}
+
+fn build(builder: AmazonS3Builder) -> Result<Arc<dyn ObjectStore>> {
+    Ok(Arc::new(builder.build().map_err(|error| invalid(format!("cannot create the S3 client: {}", causes(&error))))?))
 }
 
 /// A builder without keys would ask the metadata service, so only `Instance` gets one.

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::access::{Access, Retries};
 use super::envelope::short_digest;
 use super::error::{ArchiveError, Result};
+use super::locked::Locked;
 use super::names::{BatchRef, ImageRef, LabelRef, Name};
 use super::objects::{ArchiveId, Break, ChainId, Manifest, MetaId, Writer};
 use super::store::{Store, encode};
@@ -55,6 +56,11 @@ impl Archive {
     /// The URL, which contains no credentials.
     pub fn url(&self) -> &str {
         &self.store.url
+    }
+
+    /// The IDs of the keys that it was opened with. The first encrypts.
+    pub fn key_ids(&self) -> Vec<String> {
+        self.store.keys.ids()
     }
 
     /// The archive's ID; `None` if nobody has claimed the place.
@@ -121,18 +127,21 @@ impl Archive {
         self.store.require(Name::Meta(chain, manifest.mark.meta)).await?;
         self.plan_shards(chain, manifest, &manifest.mark).await?;
         // A node of an earlier build may begin the next chain, and would give it no number.
-        let number = if Level::in_force() == Level::BACKUP { 0 } else { self.number_for(chain).await? };
+        let number =
+            if Level::in_force() == Level::BACKUP { 0 } else { self.number_for(chain, manifest.started).await? };
         self.store.put_bytes(Name::Manifest(chain, manifest.started), encode(&(manifest, number))?).await
     }
 
     /// The number that a chain has, or else one that puts it after all others.
-    async fn number_for(&self, chain: ChainId) -> Result<u64> {
+    async fn number_for(&self, chain: ChainId, now: UnixMs) -> Result<u64> {
         let mut highest = 0;
         for other in self.chains().await? {
             for object in self.store.list(format!("{other}/full"), 0).await? {
                 match self.store.extended::<Manifest, u64>(object.name).await {
                     Ok(Some((_, Some(own @ 1..)))) if other == chain => return Ok(own),
                     Ok(found) => highest = highest.max(found.and_then(|(_, number)| number).unwrap_or(0)),
+                    // Its number is a small count, or an earlier time.
+                    Err(ArchiveError::NoKey(_)) => highest = highest.max(now.0.unsigned_abs()),
                     // No reader will see its number either.
                     Err(error) if error.is_damage() => {}
                     Err(error) => return Err(error),
@@ -151,17 +160,19 @@ impl Archive {
         Ok(())
     }
 
-    /// The full backups of a chain, oldest first.
+    /// The full backups of a chain for which there is a key, oldest first.
     pub async fn manifests(&self, chain: ChainId) -> Result<Vec<Manifest>> {
-        Ok(self.numbered_manifests(chain).await?.1)
+        Ok(self.numbered_manifests(chain, &mut Locked::default()).await?.1)
     }
 
     /// The same with the chain's number, which is 0 if it was written before feature level 6.
-    pub(super) async fn numbered_manifests(&self, chain: ChainId) -> Result<(u64, Vec<Manifest>)> {
+    pub(super) async fn numbered_manifests(&self, chain: ChainId, locked: &mut Locked) -> Result<(u64, Vec<Manifest>)> {
         let (mut highest, mut manifests) = (0, Vec::new());
         for object in self.store.list(format!("{chain}/full"), 0).await? {
             // Retention may delete one meanwhile.
-            if let Some((manifest, number)) = self.store.extended::<Manifest, u64>(object.name).await? {
+            if let Some((manifest, number)) =
+                locked.skip(object.name, self.store.extended::<Manifest, u64>(object.name).await)?
+            {
                 highest = highest.max(number.unwrap_or(0));
                 manifests.push(manifest);
             }

@@ -1,11 +1,15 @@
 //! What an archive can restore. Only the objects after each chain's newest full backup are listed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
 
 use super::archive::Archive;
-use super::error::Result;
-use super::names::Name;
-use super::objects::{ArchiveId, Break, ChainId, Manifest, Mark};
+use super::error::{ArchiveError, Result};
+use super::locked::Locked;
+use super::marks::name_key;
+use super::names::{ImageRef, Name};
+use super::objects::{ArchiveId, Break, ChainId, Label, Manifest, Mark};
 use super::segments::cover;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
@@ -19,6 +23,18 @@ pub struct Catalog {
     pub id: Option<ArchiveId>,
     /// Oldest first. Those without a full backup come last.
     pub chains: Vec<Chain>,
+    pub(super) locked: Locked,
+}
+
+/// What needs an encryption key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyNeed {
+    /// The writer encrypts with it.
+    pub is_current: bool,
+    /// Full backups.
+    pub fulls: usize,
+    /// Marks that are exempt from retention.
+    pub kept: usize,
 }
 
 /// An overview of a chain.
@@ -68,26 +84,67 @@ pub(super) enum Reach {
 impl Archive {
     /// The chains with their full backups, kept marks and breaks only.
     pub(super) async fn outline(&self) -> Result<Catalog> {
-        let (id, mut chains) = (self.existing_id().await?, Vec::new());
+        let (id, mut chains, mut locked) = (self.existing_id().await?, Vec::new(), Locked::default());
         for id in self.chains().await? {
-            let ((number, fulls), kept) = (self.numbered_manifests(id).await?, self.kept(id).await?);
-            let broken = self.store.optional(Name::Break(id)).await?;
+            let (number, mut fulls) = self.numbered_manifests(id, &mut locked).await?;
+            let (kept, end) = (self.kept(id, &mut locked).await?, self.store.optional(Name::Break(id)).await);
+            if let Err(ArchiveError::NoKey(text)) = &end {
+                // Without its end, nobody knows which marks of the chain are valid.
+                locked.0.extend(fulls.drain(..).map(|full| (Name::Manifest(id, full.started), text.clone())));
+            }
+            let broken = locked.skip(Name::Break(id), end)?;
             chains.push((number, Chain { id, fulls, kept, broken, restorable: None, labelled: Vec::new() }));
         }
         chains.sort_by_key(|(number, it)| (it.fulls.is_empty(), *number, it.fulls.first().map(|full| full.mark.time)));
-        Ok(Catalog { id, chains: chains.into_iter().map(|(_, chain)| chain).collect() })
+        Ok(Catalog { id, chains: chains.into_iter().map(|(_, chain)| chain).collect(), locked })
+    }
+
+    /// By key ID, the manifests and images that need the key. The log has too many objects to look at each.
+    pub async fn needed_keys(&self, catalog: &Catalog) -> Result<BTreeMap<String, KeyNeed>> {
+        let mut needs = BTreeMap::<String, KeyNeed>::new();
+        let mut owners = vec![(Name::Id, None)];
+        owners.extend(catalog.locked.0.iter().map(|(name, _)| (*name, None)));
+        for Chain { id, fulls, kept, .. } in &catalog.chains {
+            owners.extend(fulls.iter().map(|full| (Name::Manifest(*id, full.started), Some((*id, full)))));
+            owners.extend(kept.iter().filter_map(|it| match &it.mark.label {
+                Some(Label::Named(name)) => Some((Name::Kept(*id, name_key(name)), Some((*id, it)))),
+                _ => None,
+            }));
+        }
+        for (owner, manifest) in owners {
+            let images = manifest.into_iter().flat_map(|(chain, it): (ChainId, &Manifest)| {
+                it.images.iter().map(move |(&shard, &index)| Name::Image(ImageRef { chain, shard, index }))
+            });
+            let mut ids = BTreeSet::new();
+            for found in join_all(images.chain([owner]).map(|name| self.store.key_id_of(name))).await {
+                // Retention may delete an object meanwhile.
+                ids.extend(found.or_else(|error| if error.is_damage() { Ok(None) } else { Err(error) })?);
+            }
+            for id in ids {
+                let need = needs.entry(id).or_default();
+                need.is_current |= owner == Name::Id;
+                need.fulls += usize::from(matches!(owner, Name::Manifest(..)));
+                need.kept += usize::from(matches!(owner, Name::Kept(..)));
+            }
+        }
+        Ok(needs)
     }
 
     /// Reads the overview. It trusts the names of images and segments; [`Archive::verify`] reads them.
     pub async fn catalog(&self) -> Result<Catalog> {
         let mut catalog = self.outline().await?;
         for chain in &mut catalog.chains {
-            let Some(newest) = self.newest_mark(chain, Reach::Now).await? else { continue };
+            let newest = match self.newest_mark(chain, Reach::Now).await {
+                Err(ArchiveError::NoKey(_)) => chain.fulls.last().map(|full| full.mark.clone()),
+                found => found?,
+            };
+            let Some(newest) = newest else { continue };
             let range = chain.fulls[0].mark.time..=newest.time;
             let mut labels = self.labels(chain.id).await?;
             labels.retain(|label| range.contains(&label.time));
             for label in labels.split_off(labels.len().saturating_sub(LABELLED_MAX)) {
-                chain.labelled.extend(self.store.optional::<Mark>(Name::Label(chain.id, label)).await?);
+                let name = Name::Label(chain.id, label);
+                chain.labelled.extend(catalog.locked.skip(name, self.store.optional::<Mark>(name).await)?);
             }
             chain.restorable = Some(range.into_inner());
         }

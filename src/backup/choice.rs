@@ -1,7 +1,7 @@
 //! Chooses the mark for a restore, and the objects that lead to it.
 
 use super::archive::Archive;
-use super::catalog::{Chain, Reach};
+use super::catalog::{Catalog, Chain, Reach};
 use super::error::{ArchiveError, Result};
 use super::marks::name_key;
 use super::names::{FLUSH_KEY, ImageRef, Name};
@@ -58,7 +58,7 @@ impl Archive {
 
     /// The same within a scope.
     pub async fn choose_in(&self, target: &Target, scope: Scope) -> Result<Plan> {
-        let mut chains = self.outline().await?.chains;
+        let Catalog { mut chains, locked, .. } = self.outline().await?;
         chains.retain(|chain| scope.chain.is_none_or(|only| only == chain.id));
         if let Some(only) = scope.chain.filter(|_| chains.is_empty()) {
             return Err(ArchiveError::NoMark(format!("{} has no chain {only}", self.url())));
@@ -70,7 +70,31 @@ impl Archive {
                 let (shards, mark) = (self.plan_shards(chain, manifest, &manifest.mark).await?, manifest.mark.clone());
                 Plan { chain, mark, manifest: manifest.clone(), shards, warnings: Vec::new() }
             }
-            None => self.plan(&chains, target).await?,
+            None => {
+                let planned = self.plan(&chains, target).await;
+                // An older backup must not take the place of one that cannot be decrypted.
+                let base = planned.as_ref().ok().map(|plan| plan.manifest.started);
+                let is_later = |started| match target {
+                    Target::Latest => Some(started) > base,
+                    Target::At(time) => Some(started) > base && started <= *time,
+                    Target::Named(_) | Target::BeforeFlush => false,
+                };
+                if matches!(planned, Ok(_) | Err(ArchiveError::NoMark(_))) {
+                    locked.check(|name| match name {
+                        Name::Manifest(chain, started) => {
+                            scope.chain.is_none_or(|only| only == chain) && is_later(started)
+                        }
+                        Name::Kept(_, key) => matches!(target, Target::Named(name) if name_key(name) == key),
+                        _ => false,
+                    })?;
+                }
+                match (planned, locked.check(|_| true)) {
+                    (Err(ArchiveError::NoMark(why)), Err(no_key)) => {
+                        return Err(ArchiveError::NoMark(format!("{why}; {no_key}")));
+                    }
+                    (planned, _) => planned?,
+                }
+            }
         };
         match self.store.require(Name::Meta(plan.chain, plan.mark.meta)).await {
             _ if scope.is_keys_only => Ok(plan),

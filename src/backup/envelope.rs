@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use ring::digest::{Context, SHA256};
 
-use super::keys::{Cipher, Keys, SEAL_BYTES, TAG_BYTES};
+use super::keys::{Cipher, KEY_ID_BYTES, Keys, SEAL_BYTES, TAG_BYTES, shown_id};
 use super::objects::Origin;
 use crate::codec::{DecodeError, Reader, push_sized};
 use crate::level::Level;
@@ -40,8 +40,12 @@ pub(super) const HEADER_MAX_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub(super) enum Fault {
     Damaged(String),
-    TooNew { build: String, reason: String },
-    NoKey,
+    TooNew {
+        build: String,
+        reason: String,
+    },
+    /// With the ID of the key.
+    NoKey(String),
     Read(io::Error),
     Write(io::Error),
 }
@@ -155,6 +159,20 @@ impl<W: Write> Write for Encoder<W> {
     }
 }
 
+/// An object's key ID lies within so many bytes.
+pub(super) const KEY_ID_END_MAX_BYTES: u64 = 1024;
+
+/// The ID of the key that the first bytes of an object name, if it is encrypted. Nothing is verified.
+pub(super) fn key_id_in(start: &[u8]) -> Result<Option<String>, DecodeError> {
+    let mut reader = Reader::new(start, "header");
+    reader.bytes(MAGIC.len() + size_of::<u32>())?;
+    if reader.u32()? != VERSION_ENCRYPTED {
+        return Ok(None);
+    }
+    let (_build, _level, _architecture, _name) = (reader.sized()?, reader.u8()?, reader.sized()?, reader.sized()?);
+    Ok(Some(shown_id(reader.bytes(KEY_ID_BYTES)?)))
+}
+
 /// A header whose checksum and name are right.
 pub(super) struct Header {
     pub(super) origin: Origin,
@@ -220,7 +238,8 @@ impl<R: Read> Decoder<R> {
             return Err(Fault::Damaged(format!("it was written as {}", written_as.escape_ascii())));
         }
         if version == VERSION_ENCRYPTED {
-            self.cipher = Some(keys.cipher(reader.bytes(SEAL_BYTES)?, &header).ok_or(Fault::NoKey)?);
+            let seal = reader.bytes(SEAL_BYTES)?;
+            self.cipher = Some(keys.cipher(seal, &header).ok_or_else(|| Fault::NoKey(shown_id(seal)))?);
         }
         Ok(Header { origin: Origin { level, build, architecture }, attributes: reader.take_rest().to_vec() })
     }

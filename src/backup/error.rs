@@ -45,9 +45,10 @@ pub enum ArchiveError {
         /// What this build lacks.
         reason: String,
     },
-    /// The key that encrypted an object was not given.
+    /// The key that encrypted an object was not given. The text names both.
     #[error(
-        "{0} is encrypted with a key that was not given; see --encryption-key-file, or backup-encryption-key-file on a server"
+        "{0} is encrypted with a key that was not given; see --encryption-key-file, or backup-encryption-key-file on a \
+         server. If the current key is lost, give the server a new backup-url"
     )]
     NoKey(String),
     /// The archive has no restorable mark that fits the request.

@@ -113,10 +113,15 @@ impl Archive {
     ) -> Result<u64> {
         let name = Name::Image(ImageRef { chain, shard: header.shard, index: header.last.index });
         let (store, attributes) = (&self.store, header.to_bytes()?);
-        let failed = |error: object_store::Error| store.failed("write", name, &error);
+        let (client, switches) = store.uploader();
+        let failed = |error: object_store::Error| {
+            // The caller retries.
+            switches(&error);
+            store.failed("write", name, &error)
+        };
         store.check_writable(name)?;
         let (mut unfinished, keys) = (Unfinished(None), store.keys.clone());
-        let upload = unfinished.0.insert(store.client().put_multipart(&store.path(name)).await.map_err(failed)?);
+        let upload = unfinished.0.insert(client.put_multipart(&store.path(name)).await.map_err(failed)?);
         let (sender, mut parts) = mpsc::channel(1);
         let written = blocking(move || {
             let parts = Parts { sender, part: Vec::new(), sent: 0 };

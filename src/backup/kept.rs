@@ -3,6 +3,7 @@
 use super::archive::Archive;
 use super::choice::Target;
 use super::error::{ArchiveError, Result};
+use super::locked::Locked;
 use super::marks::name_key;
 use super::names::Name;
 use super::objects::{ChainId, Label, Manifest};
@@ -55,10 +56,10 @@ impl Archive {
         self.store.delete(&chain.to_string(), &[Name::Kept(chain, name_key(name))]).await
     }
 
-    pub(super) async fn kept(&self, chain: ChainId) -> Result<Vec<Manifest>> {
+    pub(super) async fn kept(&self, chain: ChainId, locked: &mut Locked) -> Result<Vec<Manifest>> {
         let mut kept = Vec::new();
         for object in self.store.list(format!("{chain}/kept"), 0).await? {
-            kept.extend(self.store.optional::<Manifest>(object.name).await?);
+            kept.extend(locked.skip(object.name, self.store.optional::<Manifest>(object.name).await)?);
         }
         Ok(kept)
     }

@@ -15,7 +15,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use super::error::{ArchiveError, Result};
 
 pub(super) const TAG_BYTES: usize = 16;
-const KEY_ID_BYTES: usize = 8;
+pub(super) const KEY_ID_BYTES: usize = 8;
 /// A key's ID, and then the salt.
 pub(super) const SEAL_BYTES: usize = KEY_ID_BYTES + 32;
 const KEY_MIN_BYTES: usize = 32;
@@ -36,11 +36,22 @@ fn key_id(key: &str) -> Vec<u8> {
         .to_vec()
 }
 
+/// A key's ID as operators see it. It does not reveal the key.
+pub(super) fn shown_id(seal: &[u8]) -> String {
+    seal.iter().take(KEY_ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
+}
+
 impl Keys {
+    /// The ID of each key, in their order.
+    pub fn ids(&self) -> Vec<String> {
+        self.0.iter().map(|key| shown_id(&key_id(key))).collect()
+    }
+
     /// Reads a file with one key on each line.
     pub fn read(path: &Path) -> Result<Self> {
         let refuse = |why: &dyn std::fmt::Display| {
-            let advice = "create a key with 'openssl rand -hex 32'";
+            let advice =
+                "an existing archive needs its own keys; for a new one, create a key with 'openssl rand -hex 32'";
             ArchiveError::Configuration(format!(
                 "cannot use the encryption key file {}: {why}; {advice}",
                 path.display()

@@ -24,6 +24,7 @@ mod error;
 mod images;
 mod kept;
 mod keys;
+mod locked;
 mod marks;
 mod meta;
 mod names;
@@ -38,7 +39,7 @@ mod verify;
 
 pub use access::{Access, Credentials};
 pub use archive::Archive;
-pub use catalog::{Catalog, Chain};
+pub use catalog::{Catalog, Chain, KeyNeed};
 pub use choice::{Plan, Scope, Target};
 pub use error::ArchiveError;
 pub use keys::Keys;

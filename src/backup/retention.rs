@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::archive::Archive;
-use super::catalog::Chain;
+use super::catalog::{Catalog, Chain};
 use super::error::Result;
 use super::names::Name;
 use super::objects::{ChainId, Manifest};
@@ -88,19 +88,28 @@ impl Archive {
     /// Keeps the newest full backup that is older than `window`, all after it, and always the last two. `current` is the chain
     /// that is being written. A run that was interrupted is completed by a later one.
     pub async fn retain(&self, now: UnixMs, window: Window, current: Option<ChainId>) -> Result<Removed> {
-        let chains = self.outline().await?.chains;
+        let Catalog { chains, locked, .. } = self.outline().await?;
         let start = UnixMs(now.0.saturating_sub(i64::try_from(window.length.as_millis()).unwrap_or(i64::MAX)));
         let times: Vec<_> = chains.iter().flat_map(|chain| &chain.fulls).map(|full| full.mark.time).collect();
         let (mut removed, mut left) = (Removed::default(), count_expired(&times, now, window));
+        // A full backup without a key expires when those after it cover the window.
+        let is_covered = count_expired(&[&[UnixMs(0)], &times[..]].concat(), now, window) > 0;
+        let oldest_kept = times.get(left).copied().filter(|_| is_covered);
         for chain in chains.iter().filter(|_| !times.is_empty()) {
             let id = chain.id;
             // The current chain keeps a base for its next marks.
             let expiring = chain.fulls.len().saturating_sub(usize::from(current == Some(id)));
             let (expired, kept) = chain.fulls.split_at(expiring.min(left));
             left = left.saturating_sub(chain.fulls.len());
-            for full in expired {
-                removed.objects += self.remove(chain, vec![Name::Manifest(id, full.started)]).await?;
+            let (outdated, unread): (Vec<_>, Vec<_>) = locked.fulls_of(id).partition(|at| Some(*at) < oldest_kept);
+            let expired = Vec::from_iter(outdated.into_iter().chain(expired.iter().map(|full| full.started)));
+            for started in &expired {
+                removed.objects += self.remove(chain, vec![Name::Manifest(id, *started)]).await?;
                 removed.fulls += 1;
+            }
+            // A manifest that cannot be read may need any object of its chain.
+            if !unread.is_empty() || locked.check(|name| matches!(name, Name::Kept(of, _) if of == id)).is_err() {
+                continue;
             }
             if let Some(floor) = Floor::of(kept) {
                 removed.objects += self.trim(chain, &floor).await?;
@@ -114,7 +123,7 @@ impl Archive {
                 }
             }
         }
-        Ok(removed)
+        locked.check(|name| matches!(name, Name::Kept(..))).map(|()| removed)
     }
 
     async fn trim(&self, chain: &Chain, floor: &Floor) -> Result<u64> {

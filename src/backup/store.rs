@@ -2,15 +2,16 @@
 
 use std::fmt::Display;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
 use futures_util::{StreamExt, stream};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use parking_lot::Mutex;
 
 use super::access::{Access, Location, Retries, causes, locate};
-use super::envelope::{Decoder, Encoder, Fault};
+use super::envelope::{Decoder, Encoder, Fault, KEY_ID_END_MAX_BYTES, key_id_in};
 use super::error::{ArchiveError, Result};
 use super::keys::Keys;
 use super::names::{Name, parse_chain};
@@ -40,6 +41,8 @@ pub(super) struct Store {
     pub(super) keys: Keys,
     /// From then on, another server may be the writer.
     pub(super) lease_end: Mutex<Option<Instant>>,
+    /// A bucket with Object Lock refuses uploads without a checksum, and some other services refuse those with one.
+    sends_checksums: AtomicBool,
 }
 
 /// Starts `work` immediately, on a thread where it delays no other task.
@@ -89,6 +92,7 @@ impl Store {
             secrets,
             keys: access.keys.clone(),
             lease_end: Mutex::default(),
+            sends_checksums: AtomicBool::new(false),
         })
     }
 
@@ -106,6 +110,29 @@ impl Store {
 
     pub(super) fn client(&self) -> &dyn ObjectStore {
         &*self.location.client
+    }
+
+    /// The client for an upload, and a function for its errors. That tells whether the next upload will use the other client.
+    pub(super) fn uploader(&self) -> (&dyn ObjectStore, impl Fn(&object_store::Error) -> bool) {
+        let (sends, with_checksums) = (self.sends_checksums.load(Relaxed), self.location.checksum_client.as_deref());
+        let switches = move |error: &object_store::Error| {
+            let text = causes(error).to_ascii_lowercase();
+            let is_about_checksums = ["invalidrequest", "checksum", "content-md5"].iter().any(|it| text.contains(it));
+            if is_about_checksums {
+                self.sends_checksums.store(!sends, Relaxed);
+            }
+            is_about_checksums
+        };
+        (with_checksums.filter(|_| sends).unwrap_or(self.client()), switches)
+    }
+
+    async fn upload(&self, name: Name, bytes: &PutPayload, mode: PutMode) -> object_store::Result<()> {
+        let ((client, switches), path) = (self.uploader(), self.path(name));
+        match client.put_opts(&path, bytes.clone(), mode.clone().into()).await {
+            Err(error) if switches(&error) => self.uploader().0.put_opts(&path, bytes.clone(), mode.into()).await,
+            done => done,
+        }
+        .map(drop)
     }
 
     pub(super) fn path(&self, name: impl Display) -> Path {
@@ -148,13 +175,14 @@ impl Store {
         match fault {
             Fault::Damaged(reason) => self.damaged(name, reason),
             Fault::TooNew { build, reason } => ArchiveError::TooNew { object: self.url_of(name), build, reason },
-            Fault::NoKey => ArchiveError::NoKey(self.url_of(name)),
+            Fault::NoKey(id) => ArchiveError::NoKey(format!("{} (key ID {id})", self.url_of(name))),
             Fault::Read(error) => self.failed("read", name, &error),
             Fault::Write(source) => ArchiveError::Local { object: self.url_of(name), source },
         }
     }
 
-    /// Writes an object in one request and returns its size. With [`PutMode::Create`], an existing object stays.
+    /// Writes an object in one request and returns its size. With [`PutMode::Create`], an existing object stays if the
+    /// service has conditional writes.
     pub(super) async fn put(
         &self,
         name: Name,
@@ -170,8 +198,15 @@ impl Store {
         let bytes = blocking(wrap).await.map_err(|error| self.failed("encode", name, &error))?;
         self.check_writable(name)?;
         let (size, may_exist) = (bytes.len() as u64, mode == PutMode::Create);
-        match self.client().put_opts(&self.path(name), bytes.into(), mode.into()).await {
-            Ok(_) => Ok(size),
+        let bytes = PutPayload::from(bytes);
+        let uploaded = match self.upload(name, &bytes, mode).await {
+            Err(error) if may_exist && causes(&error).replace(' ', "").contains("NotImplemented") => {
+                self.upload(name, &bytes, PutMode::Overwrite).await
+            }
+            uploaded => uploaded,
+        };
+        match uploaded {
+            Ok(()) => Ok(size),
             Err(object_store::Error::AlreadyExists { .. }) if may_exist => Ok(size),
             Err(error) => Err(self.failed("write", name, &error)),
         }
@@ -211,6 +246,14 @@ impl Store {
             Err(ArchiveError::Missing(_)) => Ok(None),
             read => decode_extended(&read?.0).map(Some).map_err(|error| self.damaged(name, error)),
         }
+    }
+
+    /// The ID of the key that has encrypted an object.
+    pub(super) async fn key_id_of(&self, name: Name) -> Result<Option<String>> {
+        let options = GetOptions { range: Some((0..KEY_ID_END_MAX_BYTES).into()), ..GetOptions::default() };
+        let read = async { self.client().get_opts(&self.path(name), options).await?.bytes().await };
+        key_id_in(&read.await.map_err(|error| self.unreadable(name, &error))?)
+            .map_err(|error| self.damaged(name, error))
     }
 
     pub(super) async fn require(&self, name: Name) -> Result<()> {

@@ -8,6 +8,7 @@ use futures_util::{StreamExt, stream};
 use super::archive::Archive;
 use super::catalog::{Chain, Reach};
 use super::error::{ArchiveError, Result};
+use super::locked::Locked;
 use super::marks::{Batch, label_of};
 use super::names::{ImageRef, Name};
 use super::objects::{ArchiveId, Break, ChainId, EntryId, Manifest, Mark, Segment};
@@ -207,7 +208,7 @@ impl Archive {
             Err(error) if error.is_damage() => {}
             Err(error) => return Err(error),
         }
-        let kept = self.kept(chain).await.unwrap_or_default();
+        let kept = self.kept(chain, &mut Locked::default()).await.unwrap_or_default();
         for (shard, end) in links.reached {
             let segments = self.segments(chain, shard, LogIndex(0)).await?;
             // Retention deletes a manifest before its log, so one that exists after the listing needs all of its log in it.

@@ -37,6 +37,7 @@ use super::frame::{Header, Kind, OutFrame};
 use super::outbox::write_frames;
 use super::secret::{NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Secrets, nonce};
 use super::stream::FrameReader;
+use crate::certificates::Failure;
 use crate::codec::{DecodeError, Reader};
 use crate::level::Level;
 use crate::limits::{BUS_FRAME_MAX_BYTES, BUS_GUEST_FRAME_MAX_BYTES};
@@ -320,6 +321,8 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, own: Side) ->
         }
         Ok(Some(_)) => refused("the peer did not complete the handshake"),
         Ok(None) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+        // With TLS 1.3, the verdict on the dialler's certificate arrives after its handshake has ended.
+        Err(error) if Failure::of(&error) == Failure::RejectedByPeer => refused(Failure::explain(error).to_string()),
         // It speaks something else.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             refused(format!("invalid handshake: {error}; check that tls-cluster is the same on all nodes"))

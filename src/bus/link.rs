@@ -210,6 +210,15 @@ impl Link {
         state.wrong_node.filter(|_| is_current)
     }
 
+    /// Why the last attempt to connect has failed, if that was in the handshake.
+    pub(super) fn handshake_error(&self) -> Option<String> {
+        let state = self.state.lock();
+        match &state.last_error {
+            Some(BusError::Stranger(why)) if state.connected.is_none() => Some(why.clone()),
+            _ => None,
+        }
+    }
+
     pub(super) fn queued_bytes(&self) -> usize {
         self.outbox.queued_bytes()
     }

@@ -104,6 +104,11 @@ impl Bus {
         self.shared.links.read().get(&(Target::Node(node), class))?.wrong_node()
     }
 
+    /// Why the handshake with the process at a node's address failed, as the last call of a class has found.
+    pub fn handshake_error_of(&self, node: NodeId, class: Class) -> Option<String> {
+        self.shared.links.read().get(&(Target::Node(node), class))?.handshake_error()
+    }
+
     /// Whether there is a connection to a node, in either direction.
     pub fn is_connected(&self, node: NodeId) -> bool {
         let links = self.shared.links.read();

@@ -3,18 +3,20 @@
 //! [`Identity`] and [`Authorities`] are read from PEM files, and errors name the file and the cause. The verifiers are those of
 //! rustls, with one addition: a self-signed certificate that is itself in the CA file is trusted, as by OpenSSL.
 
+mod client;
 mod failure;
 mod pem;
 mod verify;
 
 use std::path::{Path, PathBuf};
 
+pub use client::{client_config, system_authorities};
 pub use failure::Failure;
 use tokio_rustls::rustls::Error;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
-pub use verify::{Authorities, Names};
+pub use verify::{Authorities, Names, check_server};
 use x509_cert::der::Decode;
 use x509_cert::{Certificate, Version};
 
@@ -72,6 +74,14 @@ enum Problem {
     Mismatch(PathBuf),
     #[error("the certificate cannot be used: {0}")]
     Rejected(String),
+    #[error("the certificate has expired or is not valid yet")]
+    OutOfDate,
+    #[error("the certificate's extended key usage lacks serverAuth")]
+    NotForServers,
+    #[error("with tls-cluster, the certificate's extended key usage must include both serverAuth and clientAuth")]
+    NotForNodes,
+    #[error("the certificate is not signed by a CA in {0}, or an intermediate certificate is missing")]
+    Untrusted(PathBuf),
     #[error("no certificate in the file is trusted for {0} authentication")]
     NoneTrusted(&'static str),
 }

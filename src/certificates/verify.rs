@@ -24,7 +24,7 @@ use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName};
 
 use super::pem::{self, Entry};
-use super::{FileError, Problem, Source};
+use super::{Failure, FileError, Problem, Source};
 
 const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 const CLIENT_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
@@ -36,6 +36,22 @@ pub enum Names {
     Checked,
     /// Any certificate of the CA will do.
     Ignored,
+}
+
+/// Verifies what every client checks of a server's certificate, whichever CAs it trusts.
+///
+/// # Errors
+/// When its dates or its purposes rule it out.
+pub fn check_server(file: Source<'_>, chain: &[CertificateDer<'_>]) -> Result<(), FileError> {
+    let Some(parsed) = chain.first().and_then(|der| Certificate::from_der(der).ok()) else { return Ok(()) };
+    let (signed, now) = (parsed.tbs_certificate(), UnixTime::now().as_secs());
+    let [first, last] =
+        [signed.validity().not_before, signed.validity().not_after].map(|it| it.to_unix_duration().as_secs());
+    match signed.get_extension::<ExtendedKeyUsage>() {
+        _ if !(first..=last).contains(&now) => Err(file.error(Problem::OutOfDate)),
+        Ok(Some((_, usage))) if !usage.0.contains(&SERVER_AUTH) => Err(file.error(Problem::NotForServers)),
+        _ => Ok(()),
+    }
 }
 
 /// The certificates of a CA file.
@@ -80,6 +96,25 @@ impl Authorities {
         let chains = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(ring::default_provider())).build();
         let chains = chains.map_err(|_| self.none_trusted("server"))?;
         Ok(Arc::new(ServerVerifier { chains, listed, names }))
+    }
+
+    /// Verifies a node's own chain as its peers do, in both roles.
+    ///
+    /// # Errors
+    /// When a peer with the same CA file would refuse it.
+    pub fn check_node(&self, file: Source<'_>, chain: &[CertificateDer<'_>]) -> Result<(), FileError> {
+        let (own, rest) = chain.split_first().ok_or_else(|| file.error(Problem::NoCertificate))?;
+        let (now, any_name) = (UnixTime::now(), ServerName::from(std::net::Ipv4Addr::UNSPECIFIED));
+        let as_server = self.of_servers(Names::Ignored)?.verify_server_cert(own, rest, &any_name, &[], now).map(drop);
+        let as_client = self.of_clients(true)?.verify_client_cert(own, rest, now).map(drop);
+        as_server.and(as_client).map_err(|error| {
+            file.error(match Failure::of(&std::io::Error::other(error.clone())) {
+                Failure::OutOfDate => Problem::OutOfDate,
+                Failure::WrongPurpose => Problem::NotForNodes,
+                Failure::Untrusted => Problem::Untrusted(self.path.clone()),
+                _ => Problem::rejected(&error),
+            })
+        })
     }
 
     /// A certificate that rustls cannot parse is left out: a system's bundle may have one.

@@ -135,7 +135,10 @@ impl Connection {
     }
 
     /// An error for a request that the node has refused.
-    pub(super) fn refused(&self, message: String) -> AdminError {
+    pub(super) fn refused(&self, mut message: String) -> AdminError {
+        if message.starts_with("NOAUTH") {
+            message += " Set KVORUM_PASSWORD, or pass --password.";
+        }
         AdminError::Refused { address: self.address.clone(), message }
     }
 

@@ -3,18 +3,13 @@
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use clap::builder::{FalseyValueParser, ValueParser};
 use clap::{Arg, ArgAction, ArgMatches};
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
+use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 
-use crate::certificates::{Authorities, Failure, Identity, Names, Source};
-
-/// The CA bundle of Debian and its derivatives.
-const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
+use crate::certificates::{Failure, Names, Source, client_config, system_authorities};
 
 /// A connection, with or without TLS.
 pub(super) trait Transport: Read + Write + Send {}
@@ -27,10 +22,10 @@ pub struct Credentials {
     pub(super) user: Option<String>,
     pub(super) password: Option<String>,
     pub(super) uses_tls: bool,
-    authority: Option<PathBuf>,
+    pub(super) authority: Option<PathBuf>,
     /// The files of the certificate and of its key.
-    identity: Option<(PathBuf, PathBuf)>,
-    server_name: Option<String>,
+    pub(super) identity: Option<(PathBuf, PathBuf)>,
+    pub(super) server_name: Option<String>,
 }
 
 impl Credentials {
@@ -69,23 +64,12 @@ impl Credentials {
         if !self.uses_tls {
             return Ok(Box::new(tcp));
         }
-        let authorities = Source("--cacert", self.authority.as_deref().unwrap_or(SYSTEM_AUTHORITIES.as_ref()));
-        let verifier = Authorities::read(authorities).and_then(|read| read.of_servers(Names::Checked));
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
-            .dangerous()
-            .with_custom_certificate_verifier(verifier.map_err(io::Error::other)?);
-        let config = match &self.identity {
-            None => builder.with_no_client_auth(),
-            Some((certificate, key)) => {
-                let Identity { chain, key } =
-                    Identity::read(Source("--cert", certificate), Source("--key", key)).map_err(io::Error::other)?;
-                builder.with_client_auth_cert(chain, key).map_err(io::Error::other)?
-            }
-        };
+        let authorities = self.authority.clone().unwrap_or_else(system_authorities);
+        let identity =
+            self.identity.as_ref().map(|(certificate, key)| [Source("--cert", certificate), Source("--key", key)]);
+        let config = client_config(Source("--cacert", &authorities), Names::Checked, identity)?;
         let name = ServerName::try_from(self.server_name.as_deref().unwrap_or(host)).map_err(io::Error::other)?;
-        let mut session = ClientConnection::new(Arc::new(config), name.to_owned()).map_err(io::Error::other)?;
+        let mut session = ClientConnection::new(config, name.to_owned()).map_err(io::Error::other)?;
         tcp.set_nodelay(true)?;
         session.complete_io(&mut tcp).map_err(Failure::explain)?;
         Ok(Box::new(StreamOwned::new(session, tcp)))

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use twox_hash::XxHash3_64;
 
+use super::keys::{REQUEST_BYTES, Scan, answers_moved, databases, number};
 use super::pipeline::Pipeline;
 use super::progress::{Progress, Unit};
 use super::redis_dir::RedisDir;
@@ -21,14 +22,8 @@ use crate::resp::client::Value;
 use crate::settings::inherit_permissions;
 use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::{self, Dialect, value_of};
-use crate::types::slot::slot_of;
-use crate::types::{Db, SlotSet, UnixMs, human, text};
+use crate::types::{Db, UnixMs, human, text};
 
-/// Keys of a step of SCAN.
-const STEP_KEYS: &[u8] = b"500";
-/// Bytes of requests that are sent before their replies are read: less than what sockets hold, so that neither
-/// side waits for the other to read first.
-const REQUEST_BYTES: usize = 16 * 1024;
 /// How often a key is read again that changes while it is read.
 const ATTEMPTS_MAX: usize = 100;
 
@@ -132,56 +127,7 @@ fn redirects(node: &mut Pipeline) -> Result<bool, AdminError> {
         return Ok(is_enabled == "yes" && node.setting("cluster-routing")?.is_some_and(|routing| routing == "redirect"));
     }
     // Without the right to read settings, it is asked for a key of every slot.
-    let (mut asked, mut count) = (SlotSet::new(), 0);
-    for key in (0u32..).map(|number| number.to_string()) {
-        let slot = slot_of(key.as_bytes());
-        if asked.contains(slot) {
-            continue;
-        }
-        asked.insert(slot);
-        node.push(&[b"EXISTS", key.as_bytes()]);
-        count += 1;
-        if node.unsent_bytes() >= REQUEST_BYTES || asked.is_all() {
-            node.send()?;
-            for _ in 0..std::mem::take(&mut count) {
-                if matches!(node.reply()?, Value::Error(message) if message.starts_with("MOVED")) {
-                    return Ok(true);
-                }
-            }
-        }
-        if asked.is_all() {
-            break;
-        }
-    }
-    Ok(false)
-}
-
-/// The databases with keys, and how many these are.
-fn databases(node: &mut Pipeline, only: Option<u16>) -> Result<Vec<(Db, u64)>, AdminError> {
-    let count = node.setting("databases")?.and_then(|count| count.parse::<u16>().ok());
-    let mut databases = Vec::new();
-    for db in (0..count.unwrap_or(u16::MAX)).filter(|&db| only.is_none_or(|only| only == db)) {
-        match node.call(&[b"SELECT", db.to_string().as_bytes()]) {
-            Err(AdminError::Refused { message, .. })
-                if message.contains("out of range") || message.contains("in cluster mode") =>
-            {
-                break;
-            }
-            selected => selected?,
-        };
-        let keys = number(&node.call(&[b"DBSIZE"])?).unwrap_or(0);
-        if keys > 0 {
-            databases.push((Db(db), keys));
-        }
-    }
-    Ok(databases)
-}
-
-fn number(reply: &Value) -> Option<u64> {
-    match reply {
-        Value::Bytes(text) => std::str::from_utf8(text).ok()?.parse().ok(),
-        _ => None,
-    }
+    answers_moved(node)
 }
 
 /// Returns the file, what to print, and whether no key was skipped.
@@ -250,6 +196,12 @@ impl<W: Write + Seek> Export<W> {
     }
 
     fn about(&mut self) -> std::io::Result<()> {
+        // By the IDs of the node and its cluster, a server knows its own export in its `dir`.
+        if let Ok(Value::Array(fields)) = self.node.call(&[b"CLUSTER", b"DESCRIBE"])
+            && let [_, node, _, cluster, ..] = &fields[..]
+        {
+            self.writer.aux(b"kvorum-source", format!("{} {}", node.text(), cluster.text()).as_bytes())?;
+        }
         self.writer.aux(b"redis-ver", crate::server::version::REDIS_VERSION.as_bytes())?;
         self.writer.aux(b"redis-bits", b"64")?;
         self.writer.aux(b"ctime", (clock::now().0 / 1000).to_string().as_bytes())?;
@@ -265,29 +217,14 @@ impl<W: Write + Seek> Export<W> {
         self.writer.select(db).map_err(|error| self.in_file(error))?;
         self.selected = db;
         self.seen.clear();
-        let mut cursor = b"0".to_vec();
-        loop {
-            let reply = self.node.call(&[b"SCAN", &cursor, b"COUNT", STEP_KEYS])?;
-            let Value::Array(parts) = reply else { return Err(self.node.strange("the reply to SCAN is not an array")) };
-            let [Value::Bytes(next), Value::Array(keys)] = &parts[..] else {
-                return Err(self.node.strange("the reply to SCAN is not a cursor and a list of keys"));
-            };
-            let keys = keys.iter().filter_map(|key| match key {
-                Value::Bytes(key) => Some(key.clone()),
-                _ => None,
+        let mut scan = Scan::new();
+        while let Some(mut keys) = scan.step(&mut self.node)? {
+            keys.retain(|key| {
+                self.seen.insert((XxHash3_64::oneshot_with_seed(1, key), XxHash3_64::oneshot_with_seed(2, key)))
             });
-            let fresh: Vec<Vec<u8>> = keys
-                .filter(|key| {
-                    let hashes = (XxHash3_64::oneshot_with_seed(1, key), XxHash3_64::oneshot_with_seed(2, key));
-                    self.seen.insert(hashes)
-                })
-                .collect();
-            self.dump(&fresh, progress)?;
-            if next == b"0" {
-                return Ok(());
-            }
-            cursor.clone_from(next);
+            self.dump(&keys, progress)?;
         }
+        Ok(())
     }
 
     /// Writes keys to the file.

@@ -11,6 +11,7 @@ mod credentials;
 mod export;
 mod import;
 mod indexes;
+mod keys;
 mod pipeline;
 mod progress;
 mod redis_dir;

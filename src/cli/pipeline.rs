@@ -16,6 +16,11 @@ pub(super) const ATTEMPTS_MAX: usize = 150;
 /// How long it is waited between.
 pub(super) const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
+/// Whether an error says that the request was not executed, and may be soon.
+pub(super) fn is_transient(message: &str) -> bool {
+    matches!(message.split(' ').next(), Some("CLUSTERDOWN" | "TRYAGAIN" | "LOADING"))
+}
+
 /// A connection to a node.
 pub(super) struct Pipeline {
     connection: Connection,
@@ -103,10 +108,8 @@ impl Pipeline {
 
     /// The same, but repeats a request that was not executed. An idempotent one is also repeated after an unknown outcome.
     pub(super) fn insist(&mut self, args: &[&[u8]], is_idempotent: bool) -> Result<Value, AdminError> {
-        let passes = |message: &str| match message.split(' ').next() {
-            Some("CLUSTERDOWN" | "TRYAGAIN" | "LOADING") => true,
-            _ => is_idempotent && message.starts_with("ERR outcome unknown"),
-        };
+        let passes =
+            |message: &str| is_transient(message) || (is_idempotent && message.starts_with("ERR outcome unknown"));
         for _ in 1..ATTEMPTS_MAX {
             match self.call(args) {
                 Err(AdminError::Refused { message, .. }) if passes(&message) => std::thread::sleep(ATTEMPT_PAUSE),

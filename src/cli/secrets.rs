@@ -4,12 +4,13 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue};
 
+use super::import::url::is_url;
 use crate::settings::Setting;
 
 /// Whether a flag, given without its dashes, takes a secret.
 fn is_secret_flag(name: &[u8]) -> bool {
     let setting = str::from_utf8(name).ok().and_then(Setting::named);
-    name == b"password" || setting.is_some_and(|setting| setting.spec().sensitive)
+    name == b"password" || name == b"source-password" || setting.is_some_and(|setting| setting.spec().sensitive)
 }
 
 /// The arguments that hold a secret: the index of each, and the offset at which the secret begins.
@@ -25,13 +26,15 @@ fn find(args: &[OsString]) -> Vec<(usize, usize)> {
         // A flag's first value may itself begin with dashes.
         if std::mem::take(&mut needs_value) || (takes_more && flag.is_none()) {
             found.push((index, 0));
+        } else if is_url(arg) && arg.contains(&b'@') {
+            found.push((index, "redis".len()));
         }
         let Some(flag) = flag else { continue };
         let name = flag.split(|byte| b"= \t".contains(byte)).next().unwrap_or(flag);
         let is_secret = is_secret_flag(name) || (is_server && is_secret_directive(name));
         needs_value = is_secret && name.len() == flag.len();
         // The words after `--password` are operands, such as the file to import.
-        takes_more = is_secret && name != b"password";
+        takes_more = is_secret && !name.ends_with(b"password");
         if is_secret && !needs_value {
             found.push((index, "--".len() + name.len() + 1));
         }
@@ -119,6 +122,7 @@ mod tests {
         assert_eq!(secrets("server --cluster-secret a b --requirepass --c --port 1"), ["a", "b", "--c"]);
         assert_eq!(secrets("server --user a >b --RENAME-COMMAND c d --port 1"), ["a", ">b", "c", "d"]);
         assert_eq!(secrets("import --user b --password a dump.rdb"), ["a"]);
+        assert_eq!(secrets("import --source-password a redis://b redis://:c@d"), ["a", "://:c@d"]);
         assert!(secrets("server --cluster-secret-file a --requirepass").is_empty());
     }
 }

@@ -7,6 +7,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
+use crate::cli::import::url;
 use crate::cli::{Credentials, ExportOptions, ImportOptions, Node};
 use crate::storage::rdb::Dialect;
 
@@ -16,6 +17,10 @@ Examples:
   kvorum import dump.rdb --node db1:7001 --replace    into a cluster, through any node
   kvorum import /var/lib/redis/appendonlydir          append-only files
   redis-cli -h other --rdb - | kvorum import -        from standard input
+  kvorum import rediss://cache.example.com:6380       from a running Redis, Redis Cluster, Valkey or kvorum
+
+With a URL, redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB], it copies with SCAN and DUMP, and then compares both sides.
+Stop all writers first: later changes are not copied.
 
 Reads RDB and append-only files from Redis up to 8.8 and from Valkey 9. Of a directory, it reads the append-only files or the RDB
 file; if it has both, name one. Append-only files are replayed in memory first.
@@ -70,21 +75,32 @@ fn common(command: Command, file_help: &'static str) -> Command {
 /// `kvorum import`
 pub(super) fn import_command() -> Command {
     let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
+    let source = |name: &'static str, value: &'static str, help: &'static str| {
+        Arg::new(name).long(name).value_name(value).help(help)
+    };
     let rename = Arg::new("rename-command")
         .long("rename-command")
         .num_args(2)
         .value_names(["NAME", "NEW"])
         .action(ArgAction::Append)
         .help("A rename-command line of the Redis server that wrote the append-only files; repeatable");
-    let command = Command::new("import").about("Imports an RDB file or append-only files into a server or a cluster");
+    let command = Command::new("import")
+        .about("Imports an RDB file, append-only files or a running server's keys into a server or a cluster");
     common(
         command.after_help(IMPORT_AFTER),
-        "An RDB file, an append-only file, a manifest, a directory, or - for standard input",
+        "An RDB file, an append-only file, a manifest, a directory, a redis:// or rediss:// URL, or - for standard input",
     )
     .args([
         flag("replace", "Overwrite existing keys"),
-        flag("check", "Validate the file and all its values without connecting to a server"),
+        flag("check", "Validate the source and all its values without connecting to the target"),
         rename,
+        source("source-password", "PASSWORD", "Password of the source, if the URL has none")
+            .env("KVORUM_SOURCE_PASSWORD")
+            .hide_env_values(true),
+        source("source-cacert", "FILE", "CA certificate to verify the source with, instead of the system's CAs"),
+        source("source-cert", "FILE", "Client certificate for the source").requires("source-key"),
+        source("source-key", "FILE", "Private key of that certificate").requires("source-cert"),
+        source("source-sni", "NAME", "Name in the source's certificates, if not its host"),
     ])
 }
 
@@ -131,14 +147,37 @@ fn node(matches: &ArgMatches) -> Result<Node, clap::Error> {
     Ok(Node { address, credentials: Credentials::of(matches) })
 }
 
+/// The server that the operand names, if it is a URL, and the only database to import.
+fn source(matches: &ArgMatches) -> Result<(Option<Node>, Option<u16>), &'static str> {
+    let (operand, only) = (file(matches), matches.get_one::<u16>("db").copied());
+    if !url::is_url(operand.as_os_str().as_encoded_bytes()) {
+        return Ok((None, only));
+    }
+    let text = |name| matches.get_one::<String>(name).cloned();
+    let path = |name| text(name).map(PathBuf::from);
+    let given = Credentials {
+        password: text("source-password"),
+        authority: path("source-cacert"),
+        identity: path("source-cert").zip(path("source-key")),
+        server_name: text("source-sni"),
+        ..Credentials::default()
+    };
+    match url::parse(&operand.to_string_lossy(), given)? {
+        (_, Some(db)) if only.is_some_and(|only| only != db) => Err("the URL and --db name different databases"),
+        (node, db) => Ok((Some(node), db.or(only))),
+    }
+}
+
 /// What an `import` asks for.
 pub(super) fn import_options(matches: &ArgMatches) -> Result<ImportOptions, clap::Error> {
     let names: Vec<&String> = matches.get_many::<String>("rename-command").into_iter().flatten().collect();
+    let (source, db) = source(matches).map_err(|why| clap::Error::raw(ErrorKind::InvalidValue, format!("{why}\n")))?;
     Ok(ImportOptions {
+        source,
         renames: names.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
         file: file(matches),
         node: node(matches)?,
-        db: matches.get_one::<u16>("db").copied(),
+        db,
         replace: matches.get_flag("replace"),
         check: matches.get_flag("check"),
     })

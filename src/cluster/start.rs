@@ -90,6 +90,7 @@ impl ClusterNode {
 
     /// Starts serving other nodes and following the metadata. `server` is notified of changes.
     pub fn serve(self: &Arc<Self>, server: Weak<dyn Subscriber>) {
+        self.server.get_or_init(|| server.clone());
         crate::cluster::restore::serve(self);
         join::serve(self);
         super::forwarding::serve(self);

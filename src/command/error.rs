@@ -123,7 +123,7 @@ pub fn unknown_command(args: &[&[u8]]) -> CommandError {
 #[cold]
 pub fn unavailable_command(spec: &CommandSpec) -> CommandError {
     CommandError::Text(format!(
-        "ERR {} needs feature level {}, which is not active yet; upgrade all nodes first",
+        "ERR {} needs feature level {}, which is not active yet; upgrade all nodes first, and remove any max-feature-level",
         spec.name, spec.level
     ))
 }

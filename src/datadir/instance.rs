@@ -78,7 +78,13 @@ impl Instance {
         if let Some(path) = self.best_match()? {
             return DataDir::open(&path);
         }
+        // Without Redis's format, `dir` alone names the data, unless there is another instance's file to load.
+        let is_alone =
+            !self.is_redis_format && self.persistence != Persistence::None && !self.dir.join(&self.rdb_name).exists();
         for other in data_directories(&self.dir) {
+            if is_alone && !is_in_use(&other) && !contents::is_cache(&other)? {
+                return Err(DataDirError::OtherNames(other));
+            }
             tracing::warn!(
                 "{} is not opened: it is in use, or was written with another dbfilename or appendfilename",
                 other.display()

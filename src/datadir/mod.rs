@@ -94,6 +94,13 @@ pub enum DataDirError {
         /// What the lock file says of the process: its id, or that it is unknown.
         holder: String,
     },
+    /// The server would start empty beside data that is probably its own.
+    #[error(
+        "{} holds data that was written with another dbfilename or appendfilename. To serve it, set the names that its \
+         file kvorum-instance lists; to start empty, use another 'dir'",
+        .0.display()
+    )]
+    OtherNames(PathBuf),
     /// A newer version of the server made it.
     #[error("the data directory {} {needs}: start it with the build that used it last, or a newer one", path.display())]
     TooNew {

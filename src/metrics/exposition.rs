@@ -4,6 +4,7 @@ use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::stats::counters::{BUCKETS, CommandStats, bucket_bound};
+use crate::stats::problems::Problems;
 use crate::types::text;
 
 /// The first bucket that is shown: a microsecond. Every second one follows, because each is a series for Prometheus.
@@ -33,6 +34,16 @@ impl Exposition {
         self.head(name, help, kind_of(name));
         for (of, value) in samples {
             self.line(format_args!("kvorum_{name}{{{}}} {value}", pair(label, of)));
+        }
+    }
+
+    /// The verdict, and a sample for every code of a problem.
+    pub(super) fn problems(&mut self, problems: &Problems) {
+        self.single("healthy", "1 if the status is healthy, 0 if it is DEGRADED.", u8::from(problems.is_healthy()));
+        self.head("problems", "Problems in the status.", "gauge");
+        for (code, count) in problems.counts() {
+            let (code, severity) = (pair("code", code.name()), pair("severity", code.severity().name()));
+            self.line(format_args!("kvorum_problems{{{code},{severity}}} {count}"));
         }
     }
 

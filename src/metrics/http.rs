@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, Either};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_TYPE};
+use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -21,6 +22,7 @@ use super::exposition::Exposition;
 use crate::bus::Lobby;
 use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUEST_MAX_BYTES, HTTP_TIMEOUT};
 use crate::runtime;
+use crate::stats::problems::Problems;
 
 /// The pause after the operating system refused to accept.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -29,6 +31,8 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 pub trait Source: Send + Sync + 'static {
     /// Writes all metrics.
     fn write_metrics(&self, page: &mut Exposition);
+    /// The problems that the status would show, if they are known yet.
+    fn problems(&self) -> BoxFuture<'_, Option<Problems>>;
     /// The reason why the process needs a restart, if it does.
     fn why_broken(&self) -> Option<String>;
     /// The reason why clients should go elsewhere, if they should.
@@ -92,7 +96,7 @@ async fn accept_forever(listener: TcpListener, source: Arc<dyn Source>, pages: O
         let service = service_fn(move |request: Request<Incoming>| {
             let response = match pages.clone().filter(|pages| pages.serves(&request)) {
                 Some(pages) => Either::Left(pages.answer(peer.ip(), request)),
-                None => Either::Right(std::future::ready(answer(&*source, request.method(), request.uri().path()))),
+                None => Either::Right(answer(Arc::clone(&source), request.into_parts().0)),
             };
             async { Ok::<_, Infallible>(response.await) }
         });
@@ -110,17 +114,20 @@ async fn accept_forever(listener: TcpListener, source: Arc<dyn Source>, pages: O
     }
 }
 
-fn answer(source: &dyn Source, method: &Method, path: &str) -> Response<String> {
+async fn answer(source: Arc<dyn Source>, Parts { method, uri, .. }: Parts) -> Response<String> {
     let verdict = |problem: Option<String>| match problem {
         None => (StatusCode::OK, "ok\n".to_owned()),
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem + "\n"),
     };
-    let (status, body) = match path {
+    let (status, body) = match uri.path() {
         _ if method != Method::GET && method != Method::HEAD => (StatusCode::METHOD_NOT_ALLOWED, String::new()),
         "/healthz" => verdict(source.why_broken()),
         "/readyz" => verdict(source.why_not_ready()),
         "/metrics" => {
             let mut page = Exposition::default();
+            if let Some(problems) = source.problems().await {
+                page.problems(&problems);
+            }
             source.write_metrics(&mut page);
             (StatusCode::OK, page.into_text())
         }

@@ -33,6 +33,7 @@ use crate::server::process::ending::Shutdown;
 use crate::settings::{Origin, SettingError, Settings};
 use crate::shard::{Admission, Write};
 use crate::stats::Counters;
+use crate::stats::problems::Problem;
 use crate::stats::process::Stats;
 use crate::storage::KeyspaceRules;
 use crate::types::Db;
@@ -152,6 +153,7 @@ pub struct Server {
     pub tls: Arc<Tls>,
     pub(super) client_memory: ClientMemory,
     pub(super) compactor: super::monitoring::compaction::Compactor,
+    pub(super) audit: Arc<super::access::audit::Audit>,
     pub(super) snapshot_flags: SnapshotFlags,
     /// The RDB files that were written.
     pub saves: Saves,
@@ -217,6 +219,7 @@ impl Server {
             shutdown: Shutdown::default(),
             driver: Driver::default(),
             compactor: Default::default(),
+            audit: Arc::default(),
             wait_queues: Default::default(),
         };
         if let Some(node) = cluster {
@@ -327,6 +330,10 @@ impl Server {
 }
 
 impl Subscriber for Server {
+    fn problems(&self) -> Vec<Problem> {
+        self.process_problems()
+    }
+
     fn router(&self) -> Arc<Router> {
         self.router()
     }

@@ -204,10 +204,6 @@ macro_rules! with_ignored_settings {
         TlsSessionCacheTimeout: "tls-session-cache-timeout", SMALL_COUNT, "300", COMPAT;
         /// Passphrase of Redis's private key. kvorum needs an unencrypted key.
         TlsKeyFilePass: "tls-key-file-pass", Kind::String, "", COMPAT.sensitive();
-        /// Certificate for Redis's outgoing connections.
-        TlsClientCertFile: "tls-client-cert-file", Kind::String, "", COMPAT;
-        /// Private key for Redis's outgoing connections.
-        TlsClientKeyFile: "tls-client-key-file", Kind::String, "", COMPAT;
         /// Passphrase of `tls-client-key-file`.
         TlsClientKeyFilePass: "tls-client-key-file-pass", Kind::String, "", COMPAT.sensitive();
         /// Redis's Diffie-Hellman parameters. kvorum uses elliptic curves only.

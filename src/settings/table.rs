@@ -522,7 +522,14 @@ with_ignored_settings! {
         Masterauth: "masterauth" | "primaryauth", Kind::String, "", RUNTIME.sensitive();
         /// User name for the source server of a live import (REPLICAOF).
         Masteruser: "masteruser" | "primaryuser", Kind::String, "", RUNTIME.sensitive();
-        /// Require TLS for a live import. kvorum imports over plain TCP only, so with `yes` it refuses REPLICAOF.
+        /// PEM file with the CAs that verify the source of a live import, whose certificate must then have its host name. If empty,
+        /// `tls-ca-cert-file` is used as in Redis, or else the system's CAs.
+        TlsReplicationCaCertFile: "tls-replication-ca-cert-file", Kind::String, "", RUNTIME;
+        /// Certificate that a live import presents to its source, if not `tls-cert-file`.
+        TlsClientCertFile: "tls-client-cert-file", Kind::String, "", RUNTIME;
+        /// Private key of `tls-client-cert-file`.
+        TlsClientKeyFile: "tls-client-key-file", Kind::String, "", RUNTIME;
+        /// Connect to the source of a live import with TLS.
         TlsReplication: "tls-replication", Kind::Bool, "no", RUNTIME;
         /// Timeout for a silent peer in a live import or export, in seconds. It also limits how long REPLICAOF NO ONE
         /// waits for the import.

@@ -21,6 +21,7 @@ pub mod machine;
 pub mod migrations;
 pub mod outcomes;
 pub mod planted;
+pub mod problems;
 pub mod process;
 pub mod scripts;
 pub mod scrub;

@@ -11,7 +11,10 @@ from harness import HOST
 
 @contextmanager
 def relay(port, admits):
-    """Yields an endpoint. `admits(request)` sees each request first, and cuts its connection by returning false."""
+    """Yields an endpoint. `admits(request)` sees each request first, and cuts its connection by returning false.
+
+    If it returns a status and an error code, those are the answer.
+    """
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self):
@@ -20,7 +23,13 @@ def relay(port, admits):
                 while True:
                     source = select.select([near, far], [], [])[0][0]
                     data = source.recv(1 << 16)
-                    if not data or (source is near and not admits(data)):
+                    verdict = data and (source is far or admits(data))
+                    if isinstance(verdict, tuple):
+                        near.sendall(b"HTTP/1.1 %d No\r\nConnection: close\r\n\r\n<Error><Code>%b</Code></Error>" % verdict)
+                        near.shutdown(socket.SHUT_WR)
+                        while near.recv(1 << 16):
+                            pass
+                    if not verdict or isinstance(verdict, tuple):
                         return
                     (far if source is near else near).sendall(data)
 

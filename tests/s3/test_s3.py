@@ -229,3 +229,31 @@ def test_the_later_of_two_competing_claims_loses(place):
         wait_until("it gives up", lambda: "of another server or cluster" in backup_status(late)["storage_error"])
         late.kill()
     place.check_restore(first)
+
+
+BUCKETS = {
+    "object_lock": (rb"PUT (?!.*x-amz-checksum-)", (400, b"InvalidRequest")),
+    "no_checksums": (rb"PUT .*x-amz-checksum-", (400, b"InvalidArgument")),
+    "no_conditional_writes": (rb"PUT .*if-none-match", (501, b"NotImplemented")),
+    "no_deletions": (rb"DELETE |POST \S+\?delete", (403, b"AccessDenied")),
+}
+
+
+@pytest.mark.parametrize("bucket", BUCKETS)
+def test_a_bucket_that_refuses_some_requests(place, bucket):
+    refused, answer = BUCKETS[bucket]
+    with relay(place.s3.ports["s3.port"], lambda request: answer if re.match(refused, request, re.DOTALL) else True) as endpoint:
+        source = place.source({"backup-s3-endpoint": endpoint, "backup-retention": int(bucket == "no_deletions")})
+
+        def back_up():
+            source.call("INCR", "counter")
+            kvorum("backup", "now", "--node", source.address)
+            return bucket != "no_deletions" or "AccessDenied" in backup_status(source)["retention_error"]
+
+        try:
+            wait_for_full_backup(source)
+            wait_until("a full backup, and any failure of retention", back_up)
+            place.check_restore(source)
+            wait_until("backups work", lambda: backup_status(source)["state"] == "ok")
+        finally:
+            source.kill()

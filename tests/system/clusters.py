@@ -81,16 +81,21 @@ def wait_healthy(node):
     wait_until("the cluster is healthy and settled", lambda: (now := status(node))["healthy"] and now["settled"])
 
 
-def wait_for_problem(node, *words):
-    """Waits until one problem in a node's status has all these words."""
+def codes(node):
+    """The codes in a node's status, except the one that depends on the machine that runs the tests."""
+    return {it["code"] for it in status(node)["problem_list"]} - {"disk-low"}
+
+
+def wait_for_problem(node, code, *words):
+    """Waits until one problem in a node's status has this code and all these words."""
     seen = []
 
     def is_named():
-        seen[:] = problems(node)
-        return any(all(word in line for word in words) for line in seen)
+        seen[:] = [(it["code"], f"{it['cause']}; {it['next_step']}") for it in status(node)["problem_list"]]
+        return any(found == code and all(word in line for word in words) for found, line in seen)
 
     try:
-        wait_until(f"{node.address} names a problem with {words}", is_named, 30)
+        wait_until(f"{node.address} names the problem {code} with {words}", is_named, 45)
     except AssertionError as error:
         raise AssertionError(f"{error}; it names {seen}") from None
 

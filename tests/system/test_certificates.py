@@ -7,7 +7,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from harness import HOST, Client, Disconnected, free_port, info, kvorum_binary, wait_until
+from clusters import status, wait_for_problem, wait_healthy
+from harness import HOST, Client, Disconnected, ReplyError, free_port, info, kvorum_binary, wait_until
 
 NEW = "req -x509 -nodes -days 2 -newkey ec -pkeyopt ec_paramgen_curve"
 BOM = b"\xef\xbb\xbf"
@@ -143,3 +144,37 @@ def test_files_that_cannot_be_used_are_refused_with_the_cause(server):
         command = server(tls(certificate, key), start=False).command()
         done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
         assert done.returncode == 1 and cause in done.stderr, done
+
+
+def issue_for_nodes(ca="self", usage="serverAuth,clientAuth", days=30):
+    Path("extensions").write_text(f"subjectAltName=IP:{HOST}\nextendedKeyUsage={usage}\n")
+    openssl("req -nodes -newkey ed25519 -subj /CN=node -keyout node.key -out node.csr")
+    openssl(f"x509 -req -in node.csr -CA {ca}.pem -CAkey {ca}.key -days {days} -extfile extensions -out node.pem")
+
+
+def test_a_renewed_certificate_is_verified_as_peers_would(cluster):
+    certify("other")
+    issue_for_nodes()
+    node, restarted, _ = cluster(settings=tls("node.pem", "node.key") | {"tls-port": 0, "tls-cluster": "yes"}).nodes
+    for flaw, cause in [({"ca": "other"}, "not signed"), ({"days": -1}, "expired"), ({"usage": "serverAuth"}, "clientAuth")]:
+        issue_for_nodes(**flaw)
+        wait_for_problem(node, "certificate-unusable", "after a restart", cause)
+        assert not status(node)["may_reboot"]
+        with pytest.raises(ReplyError, match=cause):
+            node.call("CONFIG", "SET", "tls-cert-file", node.settings["tls-cert-file"])
+    assert "clientAuth" in subprocess.check_output([*node.command(), "--check"], text=True, timeout=60)
+    restarted.stop()
+    wait_for_problem(restarted.start(), "certificate-unusable", "new TLS connections fail")
+    wait_for_problem(node, "certificate-unusable", restarted.address, "new TLS connections fail")
+    issue_for_nodes(days=2)
+    restarted.call("CONFIG", "SET", "tls-cert-file", node.settings["tls-cert-file"])
+    wait_healthy(node)
+    wait_for_problem(node, "certificate-expiring", restarted.address)
+
+
+def test_an_expired_certificate_does_not_replace_that_of_the_client_port(server):
+    node = server(tls())
+    issue_for_nodes(days=-1)
+    with pytest.raises(ReplyError, match="expired"):
+        node.call("CONFIG", "SET", "tls-cert-file", Path("node.pem").resolve(), "tls-key-file", Path("node.key").resolve())
+    assert admits(node, "self")

@@ -141,7 +141,7 @@ def test_status_names_a_stuck_lock(cluster):
     with pytest.raises((Disconnected, OSError)):
         driver.call("MSET", *[word for key in KEYS for word in (key, "x")])
     lower_the_time_limit(survivor)
-    wait_for_problem(survivor, f"shard {kept['shard']} has slots that stuck", f"a leader of shard {lost['shard']}")
+    wait_for_problem(survivor, "slots-unavailable", f"shard {kept['shard']} has slots that stuck", f"a leader of shard {lost['shard']}")
     (stuck,) = status(survivor)["stuck_locks"]
     assert (stuck["shard"], stuck["waits_for"]) == (kept["shard"], [lost["shard"]])
     assert set(stuck["slots"]) < {survivor.call("CLUSTER", "KEYSLOT", key) for key in KEYS}

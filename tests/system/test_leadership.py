@@ -50,7 +50,7 @@ def test_a_node_that_accepts_no_connections_stops_leading(cluster, request, grou
     wait_until("others lead", lambda: not {identity(victim), None} & set(leaders(others[0]).values()))
     wait_served(cluster.nodes, keys.values())
     for node in cluster.nodes:
-        wait_for_problem(node, victim.address, "no other node can connect")
+        wait_for_problem(node, "link-cut", victim.address, "no other node can connect")
     # The victim must also find leaders that are elected while none can call it.
     for other in others[:2]:
         wait_until("another node takes over", lambda other=other: other.call("CLUSTER", "FAILOVER"))
@@ -70,7 +70,7 @@ def test_leadership_avoids_both_ends_of_a_cut_link(cluster, request, is_watched)
     wait_until("the third node leads all groups", lambda: set(leaders(third).values()) == {identity(third)})
     wait_served(cluster.nodes, keys.values())
     for node in cluster.nodes:
-        wait_for_problem(node, one.address, other.address, "is cut")
+        wait_for_problem(node, "link-cut", one.address, other.address, "is cut")
     assert "replace" not in str(problems(one))
     wait_until("only the third node must stay", lambda: status(third)["must_stay"] == [identity(third)])
     if is_watched:
@@ -85,7 +85,7 @@ def test_the_status_names_a_node_that_cannot_connect_to_others(cluster, request)
     victim, *others = cluster.nodes
     network.refuse((victim, other) for other in others)
     for node in cluster.nodes:
-        wait_for_problem(node, victim.address, "cannot connect to any other node")
+        wait_for_problem(node, "link-cut", victim.address, "cannot connect to any other node")
     wait_served(others, ["key"])
 
 
@@ -110,7 +110,7 @@ def test_a_leader_whose_engine_is_full_stops_leading(cluster, is_watched):
     with other.client() as client:
         for number in range(20):
             client.pipeline([("SET", f"{{{key}}}{number}:{part}", os.urandom(100_000)) for part in range(10)])
-    wait_for_problem(other, victim.address, f"the engine of shard {shard} cannot grow")
+    wait_for_problem(other, "disk-full", victim.address, f"the engine of shard {shard} cannot grow")
     wait_served(cluster.nodes, [key])
     assert leaders(other)[shard] != identity(victim)
     if is_watched:
@@ -122,7 +122,7 @@ def test_the_leader_stays_when_all_engines_are_full(cluster):
     asked = nodes.nodes[0]
     assert "MISCONF" in write_until_refused(asked)
     wait_until("all are full", lambda: sum("cannot grow" in line for line in problems(asked)) == 3)
-    wait_for_problem(asked, "writes are refused")
+    wait_for_problem(asked, "disk-full", "writes are refused")
 
     def is_settled():
         before = terms(asked)

@@ -22,11 +22,11 @@ def test_a_node_over_maxmemory_and_a_migration_that_keeps_failing(cluster):
     (node,) = cluster(nodes=1, shards=2, replicas=1, settings=SETTINGS).nodes
     wait_healthy(node)
     node.call("CONFIG", "SET", "maxmemory", 1)
-    wait_for_problem(node, node.address, "over maxmemory", "refuses writes")
+    wait_for_problem(node, "out-of-memory", node.address, "over maxmemory", "refuses writes")
     with pytest.raises(ReplyError, match="OOM"):
         node.call("SET", "key", "value")
     node.call("DEBUG", "RING", 0, 99, 2)
-    wait_for_problem(node, "from shard 1 to shard 2 keeps failing", "memory")
+    wait_for_problem(node, "migration-failing", "from shard 1 to shard 2 keeps failing", "memory")
     node.call("CONFIG", "SET", "maxmemory", 0)
     wait_healthy(node)
 
@@ -46,7 +46,7 @@ def test_slots_that_were_given_and_not_taken(cluster, request):
     network.cut([tuple(ends), tuple(reversed(ends))])
     source.process.send_signal(signal.SIGCONT)
 
-    wait_for_problem(third, "1 slots are not served by any shard", "shard 1 has released")
+    wait_for_problem(third, "slots-unavailable", "1 slots are not served by any shard", "shard 1 has released")
     network.heal()
     wait_healthy(third)
 
@@ -67,7 +67,7 @@ def test_a_replaced_node_that_returns_with_its_old_volume(cluster, tmp_path):
     shutil.rmtree(victim.directory)
     (tmp_path / "volume").rename(victim.directory)
     victim.start()
-    wait_for_problem(asked, victim.address, "removed or replaced", "empty its directory")
+    wait_for_problem(asked, "node-down", victim.address, "removed or replaced", "empty its directory")
 
 
 def test_two_processes_of_one_node(cluster, request, server, tmp_path):
@@ -82,7 +82,7 @@ def test_two_processes_of_one_node(cluster, request, server, tmp_path):
     copy = server({**original.settings, "cluster-port": free_port()}, directory=tmp_path / "copy", start=False)
     copy.launch()
 
-    wait_for_problem(asked, "two processes", original.address, copy.address)
+    wait_for_problem(asked, "identity-conflict", "two processes", original.address, copy.address)
     copy.kill()
     wait_until("the line goes", lambda: "two processes" not in str(problems(asked)))
 
@@ -94,7 +94,7 @@ def test_a_shard_with_fewer_voters_than_there_are_nodes_for(cluster, server):
     second = server({**first.settings, "cluster-port": free_port()})
     cluster.cli("pause", "--node", first.address)
     cluster.cli("add-node", second.address, "--node", first.address, "--no-wait")
-    wait_for_problem(first, "only 1 of 2 voters in shard 1", "resume")
+    wait_for_problem(first, "replicas-missing", "only 1 of 2 voters in shard 1", "resume")
     cluster.cli("resume", "--node", first.address)
     wait_healthy(first)
 
@@ -107,7 +107,7 @@ def test_a_node_that_answers_with_loading(cluster):
     holder.kill()
     starting.kill()
     starting.launch()
-    wait_for_problem(asked, starting.address, "LOADING")
+    wait_for_problem(asked, "not-ready", starting.address, "LOADING")
     wait_until("the node serves", lambda: starting.call("PING"))
     wait_until("the problem is gone", lambda: "LOADING" not in str(problems(asked)))
 

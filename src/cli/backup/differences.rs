@@ -1,12 +1,14 @@
-//! The settings and keyspaces in which a restore's target differs from the source of the backup.
+//! The settings, keyspaces and users in which a restore's target differs from the source of the backup.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backup::{Details, Meta};
+use crate::cli::AdminError;
 use crate::cli::pipeline::Pipeline;
+use crate::resp::client::Value;
 use crate::settings::Settings;
 use crate::storage::KeyspaceRules;
-use crate::types::text::one_line;
+use crate::types::text::{key, one_line};
 
 /// The result of a comparison.
 pub(super) struct Differences {
@@ -75,4 +77,51 @@ pub(super) fn compare(
             || table.split_once("\nmaxmemory-policy = \"").is_some_and(|(_, own)| is_milder(own))
     };
     Ok(Differences { lines, endangers_keys: policy != "noeviction" && theirs.difference(&own).any(protects) })
+}
+
+/// The rules of each user in an ACL file.
+fn rules_by_user(file: &[u8]) -> BTreeMap<&[u8], Vec<&[u8]>> {
+    let users = file.split(|&byte| byte == b'\n').filter_map(|line| {
+        let mut words = line.strip_prefix(b"user ")?.split(|&byte| byte == b' ');
+        Some((words.next()?, words.collect()))
+    });
+    users.collect()
+}
+
+/// One line for each user that the ACL file of a backup would add, remove or change.
+pub(super) fn compare_users(restored: &[u8], target: &mut Pipeline) -> Result<Vec<String>, AdminError> {
+    const KEEP: &str = "--keep-users leaves the target's users as they are";
+    let listed = match target.call(&[b"ACL", b"LIST"]) {
+        Ok(Value::Array(lines)) => Vec::from_iter(lines.iter().map(Value::text)).join("\n"),
+        Ok(_) | Err(AdminError::Refused { .. }) => {
+            return Ok(vec![format!("the target's users cannot be read, and will all be replaced; {KEEP}")]);
+        }
+        Err(error) => return Err(error),
+    };
+    let (own, theirs) = (rules_by_user(listed.as_bytes()), rules_by_user(restored));
+    let is_password = |rule: &&[u8]| rule.starts_with(b"#") || *rule == b"nopass";
+    let is_open = |rules: &[&[u8]]| rules.contains(&&b"on"[..]) && rules.contains(&&b"nopass"[..]);
+    let describe = |name: &&[u8]| {
+        let change = match (own.get(name), theirs.get(name)) {
+            (None, _) => "be added",
+            (_, None) => "be removed",
+            // A restore never takes the password off its target.
+            (Some(own), Some(theirs)) if *name == b"default" && is_open(theirs) && !is_open(own) => return None,
+            (Some(own), Some(theirs)) => {
+                let [own, theirs] =
+                    [own, theirs].map(|rules| rules.iter().copied().partition::<Vec<_>, _>(is_password));
+                match (own.0 == theirs.0, own.1 == theirs.1) {
+                    (true, true) => return None,
+                    (false, true) => "get the passwords of the backup",
+                    (true, false) => "get the permissions of the backup",
+                    (false, false) => "get the passwords and permissions of the backup",
+                }
+            }
+        };
+        Some(format!("user '{}' will {change}", key(name)))
+    };
+    let mut lines =
+        Vec::from_iter(BTreeSet::from_iter(own.keys().chain(theirs.keys())).into_iter().filter_map(describe));
+    lines.extend((!lines.is_empty()).then(|| KEEP.to_owned()));
+    Ok(lines)
 }

@@ -6,7 +6,7 @@ use anyhow::bail;
 use serde_json::{Value, json};
 
 use super::storage::{Storage, work_directory};
-use crate::backup::{Catalog, Chain, Label, Manifest, Mark, Target, utc};
+use crate::backup::{ArchiveError, Catalog, Chain, KeyNeed, Label, Manifest, Mark, Target, utc};
 use crate::cli::progress::StatusLine;
 use crate::server::restore::verify_replay;
 use crate::types::{UnixMs, human, text};
@@ -24,15 +24,42 @@ pub(super) fn describe(label: &Label) -> String {
 pub(super) fn list(storage: &Storage, json: bool) -> anyhow::Result<String> {
     let (runtime, archive) = storage.open()?;
     let catalog = runtime.block_on(archive.catalog())?;
-    Ok(if json { format!("{}\n", as_json(archive.url(), &catalog)) } else { as_text(archive.url(), &catalog) })
+    let (mut needs, given) = (runtime.block_on(archive.needed_keys(&catalog))?, archive.key_ids());
+    given.iter().for_each(|id| _ = needs.entry(id.clone()).or_default());
+    let keys = needs.iter().map(|(id, need)| (id, given.iter().position(|it| it == id).map(|at| at + 1), need));
+    if !json {
+        return Ok(as_text(archive.url(), &catalog, keys.map(|(id, number, need)| describe_key(id, number, need))));
+    }
+    let mut listed = as_json(archive.url(), &catalog);
+    listed["keys"] = Value::from_iter(keys.map(|(id, number, KeyNeed { is_current, fulls, kept })| {
+        json!({ "id": id, "number": number, "current": is_current, "full_backups": fulls, "kept_marks": kept })
+    }));
+    Ok(format!("{listed}\n"))
 }
 
-fn as_text(url: &str, catalog: &Catalog) -> String {
+/// `number` is the key's place in the key file.
+fn describe_key(id: &str, number: Option<usize>, need: &KeyNeed) -> String {
+    let place = number.map_or_else(|| "NOT GIVEN".to_owned(), |number| format!("number {number} in the key file"));
+    let uses = [
+        need.is_current.then(|| "new backups".to_owned()),
+        (need.fulls > 0).then(|| format!("{} full backups", need.fulls)),
+        (need.kept > 0).then(|| format!("{} kept marks", need.kept)),
+    ];
+    match Vec::from_iter(uses.into_iter().flatten()).join(", ").as_str() {
+        "" => format!(
+            "key {id} ({place}): no image needs it, but the log may; keep it until 'kvorum backup verify' passes without it"
+        ),
+        uses => format!("key {id} ({place}): needed for {uses}"),
+    }
+}
+
+fn as_text(url: &str, catalog: &Catalog, keys: impl Iterator<Item = String>) -> String {
     let mut lines = vec![format!("archive {url}")];
     let ranges: Vec<_> = catalog.chains.iter().filter_map(|chain| chain.restorable).collect();
     lines.extend(ranges.iter().map(|&(first, last)| format!("restorable from {} to {}", utc(first), utc(last))));
     lines.extend(ranges.is_empty().then(|| "nothing is restorable yet: no full backup is complete".to_owned()));
     lines.extend(catalog.gaps().into_iter().map(|(first, last)| format!("gap from {} to {}", utc(first), utc(last))));
+    lines.extend(keys);
     let mut events = Vec::new();
     for chain in &catalog.chains {
         let full = |it: &Manifest| format!("full backup: {} shards, {}", it.images.len(), human::bytes(it.bytes));
@@ -91,7 +118,9 @@ pub(super) fn verify(storage: &Storage, work_dir: Option<&PathBuf>) -> anyhow::R
     if !verified.problems.is_empty() {
         let mut problems: Vec<_> = verified.problems.iter().map(|it| text::one_line(it).to_string()).collect();
         problems.extend((verified.more_problems > 0).then(|| format!("and {} more", verified.more_problems)));
-        bail!("the archive is damaged:\n  {}", problems.join("\n  "));
+        let lacks_only_keys = verified.problems.iter().all(|it| matches!(it, ArchiveError::NoKey(_)));
+        let verdict = if lacks_only_keys { "needs more keys" } else { "is damaged" };
+        bail!("the archive {verdict}:\n  {}", problems.join("\n  "));
     }
     let newest = runtime.block_on(archive.choose(&Target::Latest))?;
     let mut lines = vec![format!("verified {} objects, {}", verified.objects, human::bytes(verified.bytes))];

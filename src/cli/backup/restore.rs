@@ -16,7 +16,7 @@ use crate::cli::terminal::print;
 use crate::cli::{ImportOptions, Node, import};
 use crate::clock;
 use crate::server::restore::{RdbOptions, Selection, write_rdb};
-use crate::types::{UnixMs, human};
+use crate::types::{UnixMs, human, text};
 
 /// A mark that is older than the requested time by more than this is pointed out.
 const CLOSE_MS: i64 = 5000;
@@ -66,6 +66,9 @@ impl Restore {
         match &self.destination {
             Destination::Node(node) => self.check_target(node, &meta, source.as_ref())?,
             Destination::File(path) => ensure!(!path.exists(), "{} exists already", path.display()),
+        }
+        if let Some(prefix) = self.selection.prefix.as_ref().filter(|prefix| prefix.ends_with(b"*")) {
+            warn(&format!("--prefix is not a pattern: '{}' matches only keys with that asterisk", text::key(prefix)));
         }
         if self.is_dry_run {
             return Ok(String::new());
@@ -124,7 +127,10 @@ impl Restore {
     fn check_target(&self, node: &Node, meta: &Meta, source: Option<&(Meta, Option<Details>)>) -> anyhow::Result<()> {
         let (mut connection, keyspaces) = target::check(node, self.replaces || self.is_partial())?;
         let Some(source) = source else { return Ok(()) };
-        let found = differences::compare(source, &meta.settings, &mut connection, &keyspaces)?;
+        let mut found = differences::compare(source, &meta.settings, &mut connection, &keyspaces)?;
+        if !self.keeps_users && !self.scope.is_keys_only && !self.is_partial() {
+            found.lines.extend(differences::compare_users(&meta.users, &mut connection)?);
+        }
         found.lines.iter().for_each(|line| print(format_args!("{line}\n")));
         ensure!(
             !found.endangers_keys || self.ignores_keyspaces,
@@ -138,7 +144,7 @@ impl Restore {
     fn merge(&self, node: &Node, file: PathBuf) -> anyhow::Result<String> {
         let (node, replace) = (node.clone(), self.replaces);
         let (summary, is_complete) =
-            import(&ImportOptions { file, node, db: None, replace, check: false, renames: Vec::new() })?;
+            import(&ImportOptions { file, source: None, node, db: None, replace, check: false, renames: Vec::new() })?;
         ensure!(is_complete, "{}", summary.trim_end());
         Ok(summary)
     }

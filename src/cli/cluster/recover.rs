@@ -1,7 +1,9 @@
 //! `kvorum cluster recover`: empty nodes take the identities of lost ones, so that every group has a majority again. Then all
 //! nodes accept the loss of what only the lost ones had. Each step can be repeated.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -14,6 +16,8 @@ use crate::clock;
 
 /// How long the new nodes may take to restart, and then the shards to elect leaders.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a lost node gets to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
@@ -86,6 +90,12 @@ impl ClusterOptions {
             }
             return Err(refused("no majority is lost; replace a dead node with 'kvorum cluster replace'".to_owned()));
         }
+        if let Some(why) = items(&status["nodes"]).find_map(|node| self.sign_of_life(node, &newcomers)) {
+            return Err(refused(format!(
+                "{why}. A recovery would make two clusters that both accept writes. Restore the connection between the \
+                 nodes, or stop that process for good"
+            )));
+        }
         let (pairs, mut text) = (plan(&status, &newcomers).map_err(refused)?, String::new());
         for (new, old) in &pairs {
             writeln!(text, "{} takes the place of {}", new.address, word(&old["address"])).expect("it is a string");
@@ -127,6 +137,30 @@ impl ClusterOptions {
             print_error("the recovery has not finished; it is safe to repeat this command\n");
         }
         Ok((self.show("STATUS", false)?, if has_recovered { EXIT_OK } else { EXIT_UNHEALTHY }))
+    }
+
+    /// Why a member that counts as lost may be running. The node that was asked may only be unable to reach it.
+    fn sign_of_life(&self, node: &Value, newcomers: &[Described<'_>]) -> Option<String> {
+        let addresses = ["plain_address", "tls_address", "address"].iter().filter_map(|field| node[field].as_str());
+        let is_newcomer =
+            |address: &str| newcomers.iter().any(|new| new.address == address || node["id"] == new.record[0]);
+        if node["up"] == true || addresses.clone().any(is_newcomer) {
+            return None;
+        }
+        let answers = |address: &str| match self.at(address).call(&["DESCRIBE"], PROBE_TIMEOUT) {
+            Ok(reply) => reply.text().contains(&word(&node["id"])),
+            // It has another password or certificate, so it cannot say who it is.
+            Err(AdminError::Io { source, .. }) => source.kind() == ErrorKind::InvalidData,
+            Err(error) => matches!(error, AdminError::Refused { .. }),
+        };
+        let address = word(&node["address"]);
+        match node["handshake_error"].as_str() {
+            Some(why) => Some(format!("node {address} is running, but its handshake fails ({why})")),
+            None => BTreeSet::from_iter(addresses)
+                .into_iter()
+                .any(answers)
+                .then(|| format!("node {address} is running and answers")),
+        }
     }
 
     fn at(&self, address: &str) -> Self {

@@ -1,9 +1,11 @@
-//! `kvorum import`: the keys of Redis's files, sent to a server or a cluster.
+//! `kvorum import`: the keys of Redis's files or of a running server, sent to a server or a cluster.
 
+mod copy;
 mod input;
 mod large;
 mod sender;
 mod tally;
+pub(super) mod url;
 mod whole;
 
 use std::path::PathBuf;
@@ -25,6 +27,8 @@ const STOPPED: &str = "INCOMPLETE: the import stopped here, and the rest of the 
 pub struct ImportOptions {
     /// The file or directory; `-` is the standard input.
     pub file: PathBuf,
+    /// The server to copy from instead.
+    pub source: Option<Node>,
     /// Where to.
     pub node: Node,
     /// Only this database of the file.
@@ -37,11 +41,14 @@ pub struct ImportOptions {
     pub renames: Vec<(String, String)>,
 }
 
-/// Imports a file or a directory.
+/// Imports a file, a directory, or the keys of a server.
 ///
 /// # Errors
 /// When a file or the server fails. The answer is what to print, and whether everything was stored.
 pub fn import(options: &ImportOptions) -> Result<(String, bool), AdminError> {
+    if let Some(source) = &options.source {
+        return copy::copy(source, options);
+    }
     dispatch::renames::enforce_pairs(&options.renames).map_err(|(name, error)| AdminError::File {
         path: options.file.clone(),
         message: format!("--rename-command {name}: {error}"),

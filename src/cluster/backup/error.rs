@@ -20,7 +20,7 @@ pub enum BackupError {
     #[error("this node is not in a cluster yet")]
     NoCluster,
     /// An upgrade has not finished.
-    #[error("backups require feature level {}; upgrade all nodes", Level::BACKUP)]
+    #[error("backups require feature level {}; upgrade all nodes, and remove any max-feature-level", Level::BACKUP)]
     LevelTooLow,
     /// Nobody leads the metadata, or another node does.
     #[error("the cluster has no coordinator at the moment; try again")]

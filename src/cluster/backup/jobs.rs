@@ -13,7 +13,7 @@ use super::progress::Point;
 use super::record::{FullDone, FullJob, Record};
 use super::state::Backups;
 use super::{marks, schedule, storage};
-use crate::backup::{Break, ChainId, Manifest, Mark, Window};
+use crate::backup::{ArchiveError, Break, ChainId, Manifest, Mark, Window};
 use crate::clock;
 use crate::level::Level;
 use crate::runtime;
@@ -91,6 +91,8 @@ impl Jobs {
             let fresh = ChainId(clock::entropy());
             backups.change(|record| record.begin(fresh, clock::wall())).await?;
             tracing::info!("a full backup has started");
+        } else {
+            backups.replace_unreadable_backup(&record).await?;
         }
         self.retain(backups, &record).await;
         if self.checked.is_none_or(|at| at.elapsed() >= backups.check_interval() * CHECKS_PER_LOOK) {
@@ -138,7 +140,9 @@ impl Jobs {
         let backups = Arc::clone(backups);
         self.retaining = Some(runtime::spawn(async move {
             let current = backups.record().and_then(|record| record.chain_id());
-            let removed = backups.archive.retain(clock::wall(), window, current).await?;
+            let retained = backups.archive.retain(clock::wall(), window, current).await;
+            backups.note_retention(retained.as_ref().err().map(ToString::to_string)).await?;
+            let removed = retained?;
             if removed.objects > 0 {
                 tracing::info!(fulls = removed.fulls, objects = removed.objects, "deleted expired backups");
             }
@@ -147,12 +151,15 @@ impl Jobs {
     }
 }
 
-/// Begins a new chain if an expiry rule or a person has deleted the last full backup.
+/// Begins a new chain if an expiry rule or a person has deleted the last full backup, or its key is gone.
 pub(super) async fn check_last_full(backups: &Backups) -> Result<(), BackupError> {
     let idle = backups.record().filter(|it| it.running.is_none() && it.requested.is_none() && it.gap.is_none());
     let Some((job, chain)) = idle.and_then(|it| Some((it.last_full?.job, it.chain_id()))) else { return Ok(()) };
     match backups.archive.check_full(job.chain, job.started).await {
-        Err(error) if error.is_damage() && backups.archive.id().await?.is_some() => {
+        Err(error)
+            if (error.is_damage() || matches!(error, ArchiveError::NoKey(_)))
+                && backups.archive.id().await?.is_some() =>
+        {
             backups.begin_chain(chain, &error.to_string(), clock::wall()).await
         }
         checked => Ok(checked?),

@@ -23,6 +23,8 @@ pub(super) enum Found {
     Leased,
     /// Another copy was seen to hold it.
     Superseded,
+    /// The archive is encrypted, and this node has no key.
+    Encrypted,
 }
 
 /// What this node knows about the storage.

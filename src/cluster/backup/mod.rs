@@ -28,6 +28,7 @@ mod archiver;
 mod error;
 mod exchange;
 mod jobs;
+mod keys;
 mod knowledge;
 mod lease;
 mod marks;

@@ -8,11 +8,15 @@ use super::error::BackupError;
 use super::record::Record;
 use super::state::Backups;
 use super::{exchange, schedule};
-use crate::clock;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
 use crate::level::Level;
+use crate::stats::problems::{Code, Problem};
 use crate::types::{UnixMs, human};
+use crate::{clock, codec};
+
+/// The value of the metadata that has [`BackupStatus::retention_error`].
+const RETENTION_ERROR: &str = "backup/retention-error";
 
 /// The state of backups as one node knows it. Times are in ms since the Unix epoch, and 0 stands for none.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +41,11 @@ pub struct BackupStatus {
     pub held_log_bytes: u64,
     /// Everything that needs attention, in words.
     pub problems: Vec<String>,
+    /// Why the last run of retention has failed. New backups are not affected.
+    retention_error: String,
+    /// The IDs of this node's keys, of which the first encrypts, and of those that the newest point needs.
+    key_ids: Vec<String>,
+    needed_key_ids: Vec<String>,
     mark_pause_us: u64,
     url: String,
     chain: String,
@@ -56,6 +65,20 @@ impl Backups {
         self.status_with(self.exchange.summary().storage_problem)
     }
 
+    fn retention_error(&self) -> Option<String> {
+        self.options.retention?;
+        codec::decode(&self.metadata()?.get(RETENTION_ERROR)?).ok()
+    }
+
+    /// Tells all nodes how a run of retention has ended.
+    pub(super) async fn note_retention(&self, error: Option<String>) -> Result<(), BackupError> {
+        let error = error.unwrap_or_default();
+        if !Level::PROBLEMS.is_in_force() || self.retention_error().unwrap_or_default() == error {
+            return Ok(());
+        }
+        self.edit_value(RETENTION_ERROR, |stored| *stored = Some(error.clone())).await
+    }
+
     /// The time of the newest point that can be restored.
     pub(super) fn restorable(&self, record: &Record) -> Option<UnixMs> {
         let reached = self.progress().reached.filter(|_| record.has_base());
@@ -67,6 +90,8 @@ impl Backups {
         let (now, summary) = (clock::wall(), self.exchange.summary());
         let mut status = BackupStatus {
             is_enabled: true,
+            key_ids: self.archive.key_ids(),
+            retention_error: self.retention_error().unwrap_or_default(),
             mark_pause_us: self.mark_pause_us(),
             url: self.options.url.clone(),
             is_continuous: self.options.is_continuous,
@@ -111,6 +136,7 @@ impl Backups {
 
     fn fill(&self, status: &mut BackupStatus, record: &Record, image_bytes: u64) {
         status.chain = record.chain_id().map(|chain| chain.to_string()).unwrap_or_default();
+        status.needed_key_ids = Vec::from_iter(self.key_use(record).needed(record));
         status.restorable_ms = self.restorable(record).map_or(0, |time| time.0);
         status.gap = record.gap.as_ref().map(|gap| gap.reason.clone());
         status.last_failure = record.last_failure.clone().map(|(id, why)| (id.0, why)).unwrap_or_default();
@@ -162,7 +188,7 @@ impl BackupStatus {
         }
     }
 
-    fn values(&self) -> [(&'static str, Value); 23] {
+    fn values(&self) -> [(&'static str, Value); 26] {
         [
             ("enabled", json!(self.is_enabled)),
             ("state", json!(self.state())),
@@ -187,6 +213,9 @@ impl BackupStatus {
             ("stale", json!(self.is_stale)),
             ("held_log_bytes", json!(self.held_log_bytes)),
             ("mark_pause_us", json!(self.mark_pause_us)),
+            ("key_ids", json!(self.key_ids.join(" "))),
+            ("needed_key_ids", json!(self.needed_key_ids.join(" "))),
+            ("retention_error", json!(self.retention_error)),
         ]
     }
 
@@ -205,8 +234,27 @@ impl BackupStatus {
         self.values().into_iter().chain([("problems", json!(self.problems))]).collect()
     }
 
-    /// The same for people: a summary, then the running backup and the problems.
+    /// Its entries in the list of all problems.
+    pub fn coded_problems(&self) -> Vec<Problem> {
+        let retention = Some(&self.retention_error).filter(|error| !error.is_empty()).map(|error| {
+            Code::RetentionFailing.with(format_args!(
+                "backup: retention fails, so the archive grows: {error}; fix that, or set backup-retention to 0"
+            ))
+        });
+        self.problems
+            .iter()
+            .map(|text| Code::BackupFailing.with(format_args!("backup: {text}")))
+            .chain(retention)
+            .collect()
+    }
+
+    /// The state for people, with the problems.
     pub fn lines(&self) -> Vec<String> {
+        self.summary_lines().into_iter().chain(self.coded_problems().into_iter().map(|problem| problem.text)).collect()
+    }
+
+    /// The same without the problems.
+    pub fn summary_lines(&self) -> Vec<String> {
         let summary = match self.restorable_ms {
             _ if !self.is_enabled => "not configured on this node".to_owned(),
             0 => format!("{}; no full backup yet", self.url),
@@ -222,7 +270,12 @@ impl BackupStatus {
             let (done, all, bytes) = (self.running_shards_done, self.running_shards, human::bytes(self.running_bytes));
             format!("a full backup is running: images of {done} of {all} shards, {bytes} uploaded")
         });
-        let details = running.into_iter().chain(self.problems.iter().cloned()).map(|line| format!("backup: {line}"));
+        let keys = self.key_ids.first().map(|id| {
+            let others = Vec::from_iter(self.needed_key_ids.iter().map(String::as_str).filter(|other| other != id));
+            let also = if others.is_empty() { "" } else { "; the newest point also needs key " };
+            format!("encrypted with key {id}{also}{}", others.join(" and "))
+        });
+        let details = keys.into_iter().chain(running).map(|line| format!("backup: {line}"));
         std::iter::once(format!("backup {}: {summary}", self.state())).chain(details).collect()
     }
 }

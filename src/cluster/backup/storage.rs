@@ -13,7 +13,7 @@ use super::options::is_s3;
 use super::record::Record;
 use super::state::Backups;
 use super::writer::{CHECK_MIN, Claim};
-use crate::backup::ArchiveId;
+use crate::backup::{ArchiveError, ArchiveId};
 use crate::{clock, datadir};
 
 /// How long the error of an upload is shown, beyond two upload intervals.
@@ -42,8 +42,12 @@ impl Backups {
         let lasts = ERROR_LASTS + 2 * self.options.upload_interval;
         let call_error = self.storage.call_error.lock().clone().filter(|(_, at)| at.elapsed() < lasts);
         let check_error = self.storage.check_error.lock().clone();
-        check_error.or_else(|| match self.storage.found(&record)? {
+        let problem = check_error.or_else(|| match self.storage.found(&record)? {
             Found::Own => self.storage.shard_error.lock().clone().or(call_error.map(|(error, _)| error)),
+            Found::Encrypted => Some(format!(
+                "the archive at {url} is encrypted, and nothing is written to it in clear; set backup-encryption-key-file on \
+                 all nodes, or give them a new backup-url"
+            )),
             Found::Missing => Some(format!(
                 "the archive at {url} is missing; check that it is mounted and shared by all nodes, or start a new \
                  one with 'kvorum backup now'"
@@ -59,7 +63,8 @@ impl Backups {
                 "another server or cluster writes to {url}. Give a copy a backup-url of its own, and run 'kvorum backup \
                  take-over' on the one that should keep this archive"
             )),
-        })
+        });
+        problem.or_else(|| self.key_problem(&record))
     }
 }
 
@@ -69,7 +74,9 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
     let mut claim = Claim::of(&backups.dir);
     while !backups.is_ending() {
         let record = backups.record().filter(|record| record.url == backups.options.url);
-        let version = record.as_ref().map(|record| (record.since, record.is_claimed, backups.tokens().ok()));
+        let version = record
+            .as_ref()
+            .map(|record| (record.since, record.is_claimed, backups.tokens().ok(), backups.key_use(record)));
         if let Some(record) = record.filter(|_| version != checked || Instant::now() >= due) {
             let error = check_in_time(&backups, &record, &mut claim).await;
             *backups.storage.check_error.lock() = error;
@@ -126,17 +133,30 @@ async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<
     if leave_original_archive(backups).await? || backups.record().is_none_or(|now| now.archive != record.archive) {
         return Ok(());
     }
+    if backups.archive.key_ids().is_empty() && backups.key_use(record).is_encrypted() {
+        backups.archive.write_until(clock::instant());
+        *backups.storage.found.lock() = Some((record.since, Found::Encrypted));
+        return Ok(());
+    }
     match (record.is_claimed, backups.is_coordinator()) {
         (true, _) => {}
         (false, true) => drop(backups.archive.claim(record.archive).await?),
         (false, false) => return Ok(()),
     }
     let asked = Instant::now();
-    let found = match backups.archive.owner().await? {
+    let end_lease_without_key = |error: &ArchiveError| {
+        if matches!(error, ArchiveError::NoKey(_)) {
+            backups.archive.write_until(asked.into_std());
+        }
+    };
+    let found = match backups.archive.owner().await.inspect_err(end_lease_without_key)? {
         None => Found::Missing,
         Some((id, writer)) if id == record.archive => claim.check(backups, record, writer, asked).await?,
         Some((id, _)) => Found::Foreign(id),
     };
+    if found == Found::Own {
+        backups.announce_key(record).await?;
+    }
     let was_verified = backups.storage.is_verified(record);
     *backups.storage.found.lock() = Some((record.since, found));
     if found == Found::Own && !record.is_claimed {

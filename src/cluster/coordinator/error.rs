@@ -148,7 +148,7 @@ pub enum OrderError {
     #[error("{0} is already a member: use 'kvorum cluster remove-node'")]
     AlreadyMember(String),
     /// The feature level is too low.
-    #[error("this needs feature level {0}: upgrade all nodes first")]
+    #[error("this needs feature level {0}: upgrade all nodes first, and remove any max-feature-level")]
     NeedsLevel(Level),
     /// The number of shards is out of range.
     #[error("the number of shards must be between 1 and {SHARDS_MAX}")]
@@ -204,7 +204,7 @@ pub enum BalanceError {
     #[error("this node is not in a cluster yet")]
     NoCluster,
     /// The feature level is too low.
-    #[error("this needs feature level {0}: upgrade all nodes first")]
+    #[error("this needs feature level {0}: upgrade all nodes first, and remove any max-feature-level")]
     NeedsLevel(Level),
     /// Balancing is disabled.
     #[error("no load is measured while cluster-balance is off")]

@@ -62,6 +62,7 @@ use crate::raft::{ClusterOptions, GroupOptions, SharedLog};
 use crate::runtime;
 use crate::settings::Setting;
 use crate::shard::Shard;
+use crate::stats::problems::{Code, Problem};
 use crate::types::{NodeId, ShardId, Slot};
 
 /// A node whose connections are still open is down when it has been silent for this long.
@@ -87,6 +88,8 @@ pub struct ClusterNode {
     pub(crate) factory: ShardFactory,
     pub(super) log: Arc<SharedLog>,
     pub(super) metadata: OnceLock<Arc<Metadata>>,
+    /// Set when it begins to serve other nodes.
+    pub(super) server: OnceLock<Weak<dyn subscriber::Subscriber>>,
     /// Signalled when there are metadata.
     pub(super) joined: Notify,
     /// Whether it is starting, ending or removed.
@@ -153,6 +156,7 @@ impl ClusterNode {
             log: Arc::clone(&factory.log),
             factory,
             metadata: OnceLock::new(),
+            server: OnceLock::new(),
             joined: Notify::new(),
             lifecycle: Lifecycle::default(),
             shards: OpenReplicas::default(),
@@ -281,6 +285,18 @@ impl ClusterNode {
         let mut found = self.factory.counters.scrub.problems();
         found.extend(self.shards.all().iter().filter_map(|shard| shard.damage_problem()));
         self.controller.troubles().into_iter().chain(closed).chain(found).collect()
+    }
+
+    /// The problems that only this node can know of.
+    pub fn own_problems(&self) -> Vec<Problem> {
+        let node_timeout = Duration::from_millis(self.factory.settings.unsigned(Setting::NodeTimeout));
+        let mut found = Vec::from_iter(self.troubles().iter().map(|text| Code::ReplicaFailed.with(text)));
+        if self.lifecycle.is_loading() {
+            found.push(Code::NotReady.with("it is starting and replies LOADING to clients; wait for it"));
+        }
+        found.extend(self.migration.describe_overdue(node_timeout).map(|text| Code::MigrationFailing.with(text)));
+        found.extend(self.server.get().and_then(Weak::upgrade).into_iter().flat_map(|server| server.problems()));
+        found
     }
 
     pub(crate) fn is_ending(&self) -> bool {

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 
 use crate::clock;
 use crate::codec::{Decode, Encode};
+use crate::types::NodeId;
 
 /// Transactions may still prepare for so long after a pause has begun. Holding them would keep their slots locked.
 pub(in crate::cluster) const IN_FLIGHT_MS: i64 = 1000;
@@ -31,8 +32,8 @@ pub(in crate::cluster) struct PauseOrder {
 struct Orders {
     /// The stamp of the newest UNPAUSE.
     ended_ms: i64,
-    /// The pauses since then, with their stamps.
-    pauses: Vec<(i64, ClientPause)>,
+    /// The pauses since then, with their stamps and the nodes that took the orders.
+    pauses: Vec<(i64, ClientPause, NodeId)>,
 }
 
 /// Orders can arrive late, twice and out of order.
@@ -59,7 +60,7 @@ impl Pauses {
     /// Calls `apply`, unless the order is overruled. After a late UNPAUSE, it does so again for each newer pause.
     pub(in crate::cluster) fn accept<T>(
         &self,
-        order: PauseOrder,
+        (origin, order): (NodeId, PauseOrder),
         mut apply: impl FnMut(Option<ClientPause>) -> T,
     ) -> Option<T> {
         let (mut orders, now_ms) = (self.orders.lock(), clock::now().0);
@@ -68,21 +69,35 @@ impl Pauses {
             return None;
         }
         match order.pause {
-            Some(pause) => pauses.push((order.stamp_ms, pause)),
+            Some(pause) => pauses.push((order.stamp_ms, pause, origin)),
             None => *ended_ms = order.stamp_ms,
         }
-        pauses.retain(|(stamp_ms, pause)| *stamp_ms >= *ended_ms && pause.until_ms > now_ms);
+        pauses.retain(|(stamp_ms, pause, _)| *stamp_ms >= *ended_ms && pause.until_ms > now_ms);
         if self.lasted_ms().is_none() {
             self.since_ms.store(now_ms, Relaxed);
         }
         self.until_ms.store(pauses.iter().map(|it| it.1.until_ms).max().unwrap_or(0), Relaxed);
         let applied = apply(order.pause);
         if order.pause.is_none() {
-            for &(_, pause) in &*pauses {
+            for &(_, pause, _) in &*pauses {
                 apply(Some(pause));
             }
         }
         Some(applied)
+    }
+
+    /// Ends the pauses that a node took before an order of its own. If there are any, calls `apply` as for a late UNPAUSE.
+    pub(in crate::cluster) fn withdraw(
+        &self,
+        (origin, order): (NodeId, PauseOrder),
+        mut apply: impl FnMut(Option<ClientPause>),
+    ) {
+        let pauses = &mut self.orders.lock().pauses;
+        if pauses.extract_if(.., |(stamp_ms, _, node)| *node == origin && *stamp_ms < order.stamp_ms).count() > 0 {
+            self.until_ms.store(pauses.iter().map(|it| it.1.until_ms).max().unwrap_or(0), Relaxed);
+            apply(None);
+            pauses.iter().for_each(|&(_, pause, _)| apply(Some(pause)));
+        }
     }
 
     /// The end of the last pause; 0 if it was ended by an order.
@@ -110,7 +125,7 @@ mod tests {
             let (known, mut applied_ms) = (Pauses::default(), 0);
             for at in sequence {
                 let pause = pauses[at as usize].map(|until_ms| ClientPause { until_ms, holds_reads: false });
-                known.accept(PauseOrder { stamp_ms: at + 1, pause }, |pause| {
+                known.accept((NodeId(1), PauseOrder { stamp_ms: at + 1, pause }), |pause| {
                     applied_ms = pause.map_or(0, |it| it.until_ms.max(applied_ms));
                 });
             }

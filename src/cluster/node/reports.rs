@@ -18,6 +18,7 @@ use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::raft::{CopyProgress, Group};
 use crate::settings::Setting;
+use crate::stats::problems::{Code, Problem};
 use crate::types::{NodeId, ShardId};
 pub(in crate::cluster) use health::{Disk, Health, Memory, ReplicaHealth, StuckLocks, WriteRefusal};
 
@@ -52,6 +53,7 @@ pub(in crate::cluster) struct Report {
     pub(in crate::cluster) is_disk_full: bool,
     /// How far the cluster's time is ahead of the node's wall clock.
     pub(in crate::cluster) clock_ahead_ms: i64,
+    /// Below level 7, the texts of its critical problems.
     pub(in crate::cluster) troubles: Vec<String>,
     /// Since level 5. It must stay the last field.
     pub(in crate::cluster) health: Health,
@@ -101,13 +103,21 @@ impl Report {
             is_over_memory: node.factory.counters.budget.is_full(),
             is_disk_full: node.log.is_disk_full(),
             clock_ahead_ms: clock::ahead_ms(),
-            troubles: troubles(node),
-            health: Health::of(node),
+            troubles: Vec::new(),
+            health: Health { problems: node.own_problems(), ..Health::of(node) },
         }
+    }
+
+    /// The problems that only its node can know of.
+    pub(in crate::cluster) fn problems(&self) -> impl Iterator<Item = Problem> {
+        self.troubles.iter().map(|text| Code::Unclassified.with(text)).chain(self.health.problems.iter().cloned())
     }
 
     /// This report with only the fields of a feature level.
     fn at_level(mut self, level: Level) -> Self {
+        if level < Level::PROBLEMS {
+            self.troubles.extend(self.health.problems.drain(..).filter(Problem::is_critical).map(|it| it.text));
+        }
         self.health.requests.take_if(|_| level < Level::GROWTH);
         if level < Level::PLANTED_BUGS {
             self.health.planted_bugs.clear();
@@ -115,21 +125,6 @@ impl Report {
         }
         if level < Level::INTEGRITY { Self { health: Health::default(), ..self } } else { self }
     }
-}
-
-/// The node's lines for the status, each with the cause and the next step.
-fn troubles(node: &ClusterNode) -> Vec<String> {
-    let mut troubles = node.troubles();
-    if node.lifecycle.is_loading() {
-        troubles.push("it is starting and replies LOADING to clients; wait for it".to_owned());
-    }
-    if node.factory.counters.budget.has_full_keyspace() {
-        let text = "a keyspace is over its own maxmemory and refuses writes; delete keys there, or raise its limit";
-        troubles.push(text.to_owned());
-    }
-    let node_timeout = Duration::from_millis(node.factory.settings.unsigned(Setting::NodeTimeout));
-    troubles.extend(node.migration.describe_overdue(node_timeout));
-    troubles
 }
 
 /// The reports of all nodes that answered at one time.

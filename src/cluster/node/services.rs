@@ -96,3 +96,5 @@ pub(in crate::cluster) const KEY_TURN: u8 = SERVICE_FIRST_FREE + 125;
 pub(in crate::cluster) const AWAITED_KEYS: u8 = SERVICE_FIRST_FREE + 126;
 /// What became of this write? See `recovery`.
 pub(in crate::cluster) const RESOLVE: u8 = SERVICE_FIRST_FREE + 140;
+/// The pauses that I took have ended with my process; see `pauses`.
+pub(in crate::cluster) const WITHDRAW_PAUSES: u8 = SERVICE_FIRST_FREE + 141;

@@ -8,6 +8,7 @@ use super::pause::ClientPause;
 use super::router::Router;
 use crate::codec::{Decode, Encode};
 use crate::settings::SettingError;
+use crate::stats::problems::Problem;
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId};
 
@@ -47,6 +48,8 @@ pub struct Redirected {
 
 /// Applies the metadata to the server. The controller calls it from a single task.
 pub trait Subscriber: Send + Sync + 'static {
+    /// What the server finds wrong with itself.
+    fn problems(&self) -> Vec<Problem>;
     /// The routing table in force.
     fn router(&self) -> Arc<Router>;
     /// Puts another routing table in force.

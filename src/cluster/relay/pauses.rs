@@ -2,7 +2,10 @@
 //!
 //! A write waits on its client's node. An order is repeated until each node has confirmed it, and meanwhile the leaders hold
 //! that node's writes.
+//!
+//! As in Redis, a pause ends with the process that took the order. A node says so when it stops and, in case it crashed, when it starts.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,14 +15,18 @@ use tokio::sync::oneshot;
 use crate::cluster::node::pause::{ClientPause, IN_FLIGHT_MS, PauseOrder};
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, services};
+use crate::level::Level;
 use crate::types::NodeId;
 use crate::{clock, codec, runtime};
 
 const RETRY: Duration = Duration::from_millis(200);
 /// UNPAUSE is repeated at least so long, because a restarted node does not know when the pause ends.
 const UNPAUSE_MIN_MS: i64 = 60_000;
+/// How long a node tries to tell the others that its pauses have ended.
+const WITHDRAW_AT_START: Duration = Duration::from_secs(60);
+const WITHDRAW_AT_STOP: Duration = Duration::from_secs(1);
 
-fn apply(node: &ClusterNode, server: &Arc<dyn Subscriber>, order: PauseOrder) -> BoxFuture<'static, bool> {
+fn apply(node: &ClusterNode, server: &Arc<dyn Subscriber>, order: (NodeId, PauseOrder)) -> BoxFuture<'static, bool> {
     node.pauses.accept(order, |pause| Arc::clone(server).apply_pause(pause)).unwrap_or_else(|| Box::pin(async { true }))
 }
 
@@ -29,12 +36,48 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
         let server = server.upgrade();
         async move {
             let order = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
-            let settling = apply(&node, &server.ok_or("the node is shutting down")?, order);
+            let settling = apply(&node, &server.ok_or("the node is shutting down")?, (incoming.node, order));
             node.on_workers(async { codec::encode(&settling.await).map(Into::into).map_err(|error| error.to_string()) })
                 .await
         }
     });
     node.bus.serve(services::PAUSE, handler);
+    let handler = node.handler(|node, origin, order| async move {
+        if let Some(server) = node.server.get().and_then(Weak::upgrade) {
+            node.pauses.withdraw((origin, order), |pause| drop(Arc::clone(&server).apply_pause(pause)));
+        }
+        Ok::<_, Infallible>(())
+    });
+    node.bus.serve(services::WITHDRAW_PAUSES, handler);
+    if node.bus.cluster() != 0 {
+        runtime::spawn(withdraw(Arc::clone(node), node.pauses.order(None), WITHDRAW_AT_START));
+    }
+}
+
+/// Ends the pauses that this node took, because it stops.
+pub async fn withdraw_pauses(node: &Arc<ClusterNode>) {
+    if is_cluster_paused(node) && Level::PROBLEMS.is_in_force() {
+        withdraw(Arc::clone(node), node.pauses.order(None), WITHDRAW_AT_STOP).await;
+    }
+}
+
+async fn withdraw(node: Arc<ClusterNode>, order: PauseOrder, timeout: Duration) {
+    let node = &node;
+    let tell = |other: NodeId| async move {
+        while other != node.number && node.call::<_, ()>(other, services::WITHDRAW_PAUSES, &order).await.is_err() {
+            tokio::time::sleep(RETRY).await;
+        }
+    };
+    let tell_all = async {
+        loop {
+            match node.state().filter(|state| state.level >= Level::PROBLEMS) {
+                Some(state) => return join_all(state.nodes.keys().copied().map(tell)).await,
+                None => tokio::time::sleep(RETRY).await,
+            }
+        }
+    };
+    // A pause that is left shows in the status.
+    let _ = tokio::time::timeout(timeout, tell_all).await;
 }
 
 /// Begins or ends a pause on all nodes. The future tells whether each has confirmed it at once, with no write left in flight.
@@ -47,7 +90,7 @@ pub fn pause_cluster(
         node.pauses.order(pause),
         pause.map_or(node.pauses.until_ms().max(clock::now().0 + UNPAUSE_MIN_MS), |it| it.until_ms),
     );
-    let (here, state) = (apply(node, server, order), node.state().unwrap_or_default());
+    let (here, state) = (apply(node, server, (node.number, order)), node.state().unwrap_or_default());
     let tell = |&other: &NodeId| {
         let (node, (first, first_answer)) = (Arc::clone(node), oneshot::channel());
         runtime::spawn(async move {

@@ -20,7 +20,7 @@ pub enum SharedError {
     #[error("feature level {0} is not active yet: {1}")]
     LevelNotCommitted(Level, MetadataError),
     /// A setting cannot be shared at the current feature level.
-    #[error("it needs feature level {0}: upgrade all nodes first")]
+    #[error("it needs feature level {0}: upgrade all nodes first, and remove any max-feature-level")]
     SettingNeedsLevel(Level),
     /// This node refused the cluster's value of the named setting.
     #[error("cannot apply the cluster-wide setting {0}: {1}")]
@@ -44,7 +44,7 @@ pub enum SharedError {
     #[error("conflict with concurrent changes; try again")]
     Contended,
     /// Users cannot be shared at the current feature level.
-    #[error("cluster-wide users need feature level {0}: upgrade all nodes first")]
+    #[error("cluster-wide users need feature level {0}: upgrade all nodes first, and remove any max-feature-level")]
     UsersNeedLevel(Level),
     /// A change would make the list of users too large.
     #[error("the ACL rules of all users must not exceed {ACL_USERS_MAX_BYTES} bytes")]

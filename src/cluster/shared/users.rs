@@ -248,7 +248,8 @@ impl SharedUsers {
                 Err(error) => return Ok(Err(error)),
             };
             if !self.node.state().is_some_and(|state| users.are_readable_at(state.level)) {
-                return Err(SharedError::UsersNeedLevel(Level::REDIS_8));
+                let needed = if users.are_readable_at(Level::REDIS_8) { Level::REDIS_8 } else { Level::ORDER };
+                return Err(SharedError::UsersNeedLevel(needed));
             }
             list.text = users.text();
             if list.text.len() > ACL_USERS_MAX_BYTES {

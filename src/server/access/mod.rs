@@ -1,5 +1,6 @@
-//! Access control: the users in force, authentication, and the secrets that stay out of logs.
+//! Access control: the users in force, authentication, the audit trail, and the secrets that stay out of logs.
 
+pub(super) mod audit;
 pub(super) mod error;
 pub(super) mod redact;
 pub mod registry;

@@ -4,7 +4,7 @@ use crate::command::ServerCommand;
 use crate::settings::Setting;
 
 /// What stands in a secret's place.
-const REDACTED: &[u8] = b"(redacted)";
+pub(super) const REDACTED: &[u8] = b"(redacted)";
 
 /// The arguments without their secrets, if the command has any: passwords of AUTH and HELLO, users and their rules, and
 /// settings that are secret.

@@ -91,6 +91,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
     match subcommand.as_str() {
         "CONVERT" => return cluster_orders::convert(call),
         "DESCRIBE" => return describe(call),
+        "STATUS" => return cluster_orders::show(call),
         // Clients detect a cluster by these.
         "INFO" | "KEYSLOT" | "MYID" | "NODES" | "SHARDS" | "SLOTS" if !call.server.says_cluster(call.session) => {
             return Err(DISABLED);
@@ -148,7 +149,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "SHARDS" => cluster_topology::shards(call),
         "SLOT-STATS" => slot_stats(call),
         "SLOTS" => cluster_topology::slots(call),
-        "STATUS" | "JOBS" => cluster_orders::show(call, node),
+        "JOBS" => cluster_orders::show(call),
         _ => Err(call.wrong_subcommand()),
     }
 }

@@ -123,15 +123,18 @@ pub(super) fn order(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
 }
 
 /// `CLUSTER STATUS [JSON]` and `CLUSTER JOBS [JSON]`
-pub(super) fn show(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
+pub(super) fn show(call: &mut Call<'_>) -> Executed {
     let as_json = match call.args.len() {
         2 => false,
         3 if call.is_word(2, "JSON") => true,
         _ => return Err(SYNTAX),
     };
-    let (protocol, only_jobs) = (call.session.protocol, call.is_word(1, "JOBS"));
+    let (server, protocol, only_jobs) = (Arc::clone(call.server), call.session.protocol, call.is_word(1, "JOBS"));
     Ok(Some(Box::pin(async move {
-        let text = if only_jobs { status::jobs(&node, as_json).await } else { status::status(&node, as_json).await };
+        let text = match server.cluster.as_ref() {
+            Some(node) if only_jobs => status::jobs(node, as_json).await,
+            _ => server.status(as_json).await,
+        };
         let mut out = Vec::new();
         Reply::new(&mut out, protocol).verbatim("txt", text.as_bytes());
         out.into()

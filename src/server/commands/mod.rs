@@ -48,6 +48,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Server;
+use super::access::audit::{Entry, Outcome};
 use super::connection::session::Session;
 use crate::command::{ServerCommand, find, find_subcommand};
 use crate::pubsub::Subscription;
@@ -73,7 +74,18 @@ pub fn execute(
         ServerCommand::Info if args.len() == 1 => session.kind.note_info(number),
         _ => {}
     }
-    let call = &mut Call { server, session, args, out };
+    let entry = Entry::of(command, session.user.name(), &session.client.peer, args);
+    match (run(&mut Call { server, session, args, out }, command), entry) {
+        (executed, None) => executed,
+        (Ok(Some(reply)), Some(entry)) => Ok(Some(server.audit.log_later(entry, reply))),
+        (executed, Some(entry)) => {
+            server.audit.log(&entry, if executed.is_ok() { Outcome::Ok } else { Outcome::Failed });
+            executed
+        }
+    }
+}
+
+fn run(call: &mut Call<'_>, command: ServerCommand) -> Executed {
     match command {
         ServerCommand::Acl => acl::acl(call),
         ServerCommand::Asking => cluster::asking(call),
@@ -119,7 +131,7 @@ pub fn execute(
         ServerCommand::Save => persistence::save(call),
         ServerCommand::Script => scripts::script(call),
         ServerCommand::Scrub => scrub::scrub(call),
-        ServerCommand::Search => super::search::execute(server, call.session, args).map(Some),
+        ServerCommand::Search => super::search::execute(call.server, call.session, call.args).map(Some),
         ServerCommand::Select => connection::select(call),
         ServerCommand::Sentinel => sentinel::sentinel(call),
         ServerCommand::Shutdown => persistence::shutdown(call),

@@ -18,7 +18,6 @@ use crate::server::connection::waiter::Waiter;
 use crate::server::dispatch::blocking::{CALLED_OFF, Shown};
 use crate::server::import::status::Phase;
 use crate::server::replies::lossy;
-use crate::settings::Setting;
 
 /// The first and the longest pause between two counts of replicas.
 const COUNT_PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -37,11 +36,6 @@ pub(super) fn replicaof(call: &mut Call<'_>) -> Executed {
     let host = lossy(call.args[1]).into_owned();
     let port = (!ends).then(|| lossy(call.args[2]).parse::<u16>()).transpose();
     let port = port.map_err(|_| CommandError::Static("ERR Invalid master port"))?;
-    if !ends && call.server.settings.bool(Setting::TlsReplication) {
-        return Err(CommandError::Static(
-            "ERR a live import cannot use TLS; use a TLS tunnel and set 'tls-replication no'",
-        ));
-    }
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
         let done = match port {

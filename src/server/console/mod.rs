@@ -22,7 +22,6 @@ mod login;
 mod panels;
 mod routes;
 mod slow_log;
-mod status;
 
 use std::net::IpAddr;
 use std::sync::Arc;

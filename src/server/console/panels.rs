@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
 
-use super::cache::Cache;
+use super::Console;
+use super::cache::{Cache, error};
 use super::slow_log::{self, printable};
-use super::{Console, status};
 use crate::acl::User;
 use crate::clock;
 use crate::command::find;
@@ -23,7 +23,9 @@ pub(super) async fn state(console: &Arc<Console>, server: &Arc<Server>, user: &U
     let status = {
         let server = Arc::clone(server);
         let command = if is_cluster { "CLUSTER STATUS" } else { "INFO" };
-        shared(user, command, &console.status, async move { status::of(&server).await })
+        shared(user, command, &console.status, async move {
+            serde_json::from_str(&server.status(true).await).unwrap_or_else(error)
+        })
     };
     let load = {
         let (own, server) = handles();

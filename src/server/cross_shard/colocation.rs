@@ -19,7 +19,7 @@ const POLL: Duration = Duration::from_millis(10);
 /// Returns whether the slots have come to share a shard.
 pub(super) async fn colocate(server: &Arc<Server>, Apart { staying, moving, bytes }: Apart) -> bool {
     let Some(node) = server.cluster.as_deref() else { return false };
-    let wanted_at = |slot| node.state().filter(|state| !state.is_paused)?.ring.owner(slot);
+    let wanted_at = |slot| node.state().filter(|state| !state.is_paused && state.import.is_none())?.ring.owner(slot);
     let Some((shard, former)) = wanted_at(staying).zip(wanted_at(moving)) else { return false };
     let slots = SlotSet::range(moving, moving);
     if let Err(error) = node.want_slots(&slots, shard).await {

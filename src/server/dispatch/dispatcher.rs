@@ -354,6 +354,9 @@ impl<'s> Dispatcher<'s> {
     #[inline]
     pub(super) fn begin_command(&self, session: &Session, spec: &'static CommandSpec, args: &[&[u8]]) {
         session.client.note_command(spec);
+        if spec.keys.is_empty() && (spec.is_flush() || spec.is_swap()) {
+            self.server.audit_flush(session, args);
+        }
         if session.tracker.is_some() {
             session.track(self.server, spec, args);
         }

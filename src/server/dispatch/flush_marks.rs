@@ -8,6 +8,7 @@ use super::request::Request;
 use crate::command::{CommandSpec, Replacement};
 use crate::level::Level;
 use crate::server::Server;
+use crate::server::access::audit;
 use crate::server::connection::session::{FlushMark, Session};
 
 /// The longest user name in a label.
@@ -44,6 +45,13 @@ impl Dispatcher<'_> {
 }
 
 impl Server {
+    /// Adds a request that replaces whole databases to the audit trail.
+    #[cold]
+    pub(super) fn audit_flush(&self, session: &Session, args: &[&[u8]]) {
+        let entry = audit::Entry::new(audit::Event::Flush, session.user.name(), &session.client.peer, args);
+        self.audit.log(&entry, audit::Outcome::Submitted);
+    }
+
     /// Takes the mark for which a session's next request waits.
     pub(in crate::server) async fn mark_before_flush(&self, session: &mut Session, spec: &CommandSpec) {
         session.flush_mark = FlushMark::Tried;

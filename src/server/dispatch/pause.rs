@@ -76,7 +76,7 @@ impl Pause {
 
     /// The pause that a client has ordered, if it is in force: its mode and its end in ms since the Unix epoch.
     #[inline(never)]
-    fn current(&self, replicas: impl Fn() -> Vec<Arc<Shard>>) -> Option<(PauseMode, i64)> {
+    pub(in crate::server) fn current(&self, replicas: impl Fn() -> Vec<Arc<Shard>>) -> Option<(PauseMode, i64)> {
         let until = self.until_ms.load(Ordering::Relaxed);
         if until == 0 {
             return None;
@@ -104,11 +104,13 @@ impl Pause {
         }
         match self.current(replicas) {
             None => false,
-            // Who ends the pause must get through, also where there is a password.
+            // CLIENT UNPAUSE and CLUSTER STATUS must get through, also where there is a password.
             Some(_)
                 if matches!(
                     spec.handler,
-                    Handler::Server(ServerCommand::Client | ServerCommand::Auth | ServerCommand::Hello)
+                    Handler::Server(
+                        ServerCommand::Client | ServerCommand::Cluster | ServerCommand::Auth | ServerCommand::Hello
+                    )
                 ) =>
             {
                 false

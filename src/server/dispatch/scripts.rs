@@ -281,6 +281,9 @@ impl Server {
             renames: renames.as_deref(),
             tracker: session.script_tracker().filter(|_| !(program.keeps_to_declared_keys && names_are_plain)),
         };
+        if !is_read_only && program.source.usage().may_flush(&args[3..]) {
+            self.audit_flush(session, &[spec.name.as_bytes(), b"(a script that names FLUSHALL or FLUSHDB)"]);
+        }
         let spec = if is_read_only { kind.read_only().spec() } else { spec };
         let may_search = program.source.usage().may_search(&args[3..]) && self.drives_searches() && !router.is_empty();
         Ok(Prepared { spec, invocation: invocation.encode(), program, is_undoable, may_search })

@@ -125,6 +125,7 @@ impl Link<'_> {
                 let (offset, mut request) = (applied.borrow_and_update().offset.to_string(), Vec::new());
                 push_request(&mut request, &["REPLCONF", "ACK", &offset]);
                 output.write_all(&request).await?;
+                output.flush().await?;
                 let _ = tokio::time::timeout(ACKNOWLEDGE, applied.changed()).await;
             }
         };

@@ -1,7 +1,7 @@
 //! Executes the writes of an import on the shards, wherever their leaders are.
 //!
 //! A chunk becomes one command batch for each shard. So a transaction of the source is atomic on each shard, unless one
-//! of its commands spans engines.
+//! of its commands spans engines or shards. A command that spans shards runs alone, as a transaction across them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +17,11 @@ use crate::cluster::node::errors::NO_LEADER;
 use crate::cluster::node::router::{Args, Route, Router, Target};
 use crate::command::error::unavailable_command;
 use crate::command::{CommandSpec, Handler, find};
+use crate::level::Level;
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::commands::scripts::LibraryChange;
+use crate::server::cross_shard::Job;
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::replies::lossy;
 use crate::shard::{Admission, CommandBatch, ExecuteOptions, Mailbox, Moved};
@@ -58,13 +60,19 @@ pub(super) fn refused(args: &[&[u8]], why: &str) -> Fault {
     Fault::Stop(format!("the source's {} cannot be executed here: {why}", shown.collect::<Vec<_>>().join(" ")))
 }
 
+/// Whether a write may use several slots, and does not divide by key.
+fn needs_driver(router: &Router, spec: &'static CommandSpec, args: &[&[u8]]) -> bool {
+    let swaps = spec.is_swap() && Level::LONG_TRANSACTIONS.is_in_force();
+    !router.is_undivided() && (swaps || spec.name == "SORT" || matches!(router.route(spec, args), Route::CrossSlot))
+}
+
 /// Adds a write to the parts of its shards.
 fn place<'c>(router: &Router, parts: &mut [Part<'c>], (spec, db, args): Write<'c>) -> Result<(), Fault> {
     match router.route(spec, &args) {
         Route::One(position) => parts[position].push((spec, db, args)),
         Route::Split(split) => split.parts.into_iter().for_each(|(at, args)| parts[at].push((spec, db, args))),
         _ => {
-            return Err(refused(&args, "its keys are in different slots, which is only supported with a single shard"));
+            return Err(Fault::CopyAgain("the shards have changed".to_owned()));
         }
     }
     Ok(())
@@ -122,6 +130,11 @@ impl<'s> Sink<'s> {
             if !is_copy && server.drops_indexes((spec, *db, &args)) {
                 server.drop_all_indexes().await.map_err(|error| refused(&args, &error.to_string()))?;
             }
+            if needs_driver(&router, spec, &args) {
+                self.submit(&router, &mut parts, is_copy).await?;
+                self.transact((spec, *db, args)).await?;
+                continue;
+            }
             // Writes with keys may be divided again, and must not pass one about all keys then.
             let goes_alone =
                 server.spans_engines(spec, *db, &args) || (spec.keys.is_empty() && server.cluster.is_some());
@@ -143,6 +156,37 @@ impl<'s> Sink<'s> {
             server.import.status.lock().copied_keys += keys as u64;
         }
         Ok(())
+    }
+
+    /// Executes a write as a transaction across shards.
+    async fn transact(&self, (spec, db, args): Write<'_>) -> Result<(), Fault> {
+        if !Level::TRANSACTIONS.is_in_force() {
+            return Err(refused(&args, "its keys are in different slots; upgrade all nodes first"));
+        }
+        let mut batch = CommandBatch::default();
+        batch.push_write(spec, db, &args);
+        for _ in 0..ATTEMPTS_MAX {
+            self.check_not_cancelled()?;
+            let (requests, mailbox) = (batch.requests(), Mailbox::new());
+            let job =
+                Job { requests, mailbox, watches: Vec::new(), options: OPTIONS, is_redirected: false, caller: None };
+            let reply = self.server.transact(job).await.bytes.into_vec();
+            match ReplyReader::new(&reply).error().map(lossy) {
+                None => return Ok(()),
+                // Nothing was written.
+                Some(error) if error.starts_with("TRYAGAIN") || error.starts_with("CLUSTERDOWN") => {}
+                Some(error) => return Err(refused(&args, &error)),
+            }
+            tokio::time::sleep(ATTEMPT_PAUSE).await;
+        }
+        Err(Fault::CopyAgain(NO_LEADER.to_owned()))
+    }
+
+    fn check_not_cancelled(&self) -> Result<(), Fault> {
+        match self.server.import_status() {
+            Some(status) if status.phase != Phase::Elsewhere => Ok(()),
+            _ => Err(Fault::Stop("the import was cancelled by an operator on another node".to_owned())),
+        }
     }
 
     /// Executes FUNCTION. Every master of a cluster sends the same change, so a repeated one is no error.
@@ -210,9 +254,7 @@ impl<'s> Sink<'s> {
 
     /// Answers `false` if the part is to be sent again.
     async fn execute_part(&self, to: Destination<'_>, part: &Part<'_>, is_copy: bool) -> Result<bool, Fault> {
-        if self.server.import_status().is_none_or(|status| status.phase == Phase::Elsewhere) {
-            return Err(Fault::Stop("the import was cancelled by an operator on another node".to_owned()));
-        }
+        self.check_not_cancelled()?;
         let Some(replies) = self.attempt(to, part).await? else { return Ok(false) };
         let failed = ReplyReader::new(&replies)
             .zip(part)
@@ -227,7 +269,7 @@ impl<'s> Sink<'s> {
         let cause = args
             .get(3)
             .filter(|_| args[0] == b"RESTORE")
-            .and_then(|payload| rdb::restore_at(crate::level::Level::in_force(), payload).err());
+            .and_then(|payload| rdb::restore_at(Level::in_force(), payload).err());
         let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
         Err(refused(args, &format!("{error}{cause}")))
     }

@@ -4,8 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use tokio_rustls::TlsConnector;
+
+use crate::certificates::{self, Names, client_config, system_authorities};
 use crate::clock;
 use crate::cluster::metadata::records;
+use crate::runtime::block_in_place;
 use crate::server::network::remote::Remote;
 use crate::settings::{Setting, Settings};
 use crate::types::{Db, text};
@@ -87,7 +91,13 @@ pub(super) async fn ask(remote: &mut Remote, args: &[&str]) -> Result<String, Fa
 pub(super) fn refusal(command: &str, error: &str) -> Fault {
     let passes = ["LOADING", "BUSY", "NOMASTERLINK", "ERR max number"].iter().any(|code| error.starts_with(code));
     let problem = format!("the source rejected {command}: {}", text::auth_error(error));
-    if passes { Fault::Link(problem) } else { Fault::Stop(problem) }
+    match command {
+        _ if passes => Fault::Link(problem),
+        "PSYNC" | "REPLCONF" => {
+            Fault::Stop(format!("{problem}; 'kvorum import redis://HOST:PORT' needs no replication"))
+        }
+        _ => Fault::Stop(problem),
+    }
 }
 
 /// A field of INFO.
@@ -121,11 +131,35 @@ pub(super) fn masters_in(nodes: &str, asked: &Address) -> Result<Vec<Master>, Fa
 }
 
 impl Source {
+    /// Reads the files for `tls-replication`. Blocking.
+    fn connector(&self) -> io::Result<TlsConnector> {
+        let file = |setting: Setting| {
+            (!self.settings.string(setting).is_empty()).then(|| (setting.spec().name, self.settings.path(setting)))
+        };
+        // Redis checks no names, so the certificates of its private CAs often have none. A public CA signs for anybody.
+        let ((setting, path), names) = match (file(Setting::TlsReplicationCaCertFile), file(Setting::TlsCaCertFile)) {
+            (Some(own), _) => (own, Names::Checked),
+            (None, Some(private)) => (private, Names::Ignored),
+            (None, None) => (("the system's CA file", system_authorities()), Names::Checked),
+        };
+        let pairs =
+            [(Setting::TlsClientCertFile, Setting::TlsClientKeyFile), (Setting::TlsCertFile, Setting::TlsKeyFile)];
+        let files = pairs.into_iter().find_map(|(certificate, key)| Some([file(certificate)?, file(key)?]));
+        let identity =
+            files.as_ref().map(|both| both.each_ref().map(|(setting, path)| certificates::Source(setting, path)));
+        client_config(certificates::Source(setting, &path), names, identity).map(Into::into)
+    }
+
     /// Connects with `masteruser` and `masterauth`.
     pub(super) async fn connect(&self, address: &Address) -> Result<Remote, Fault> {
         let timeout = Duration::from_secs(self.settings.unsigned(Setting::ReplTimeout));
         let connected = Remote::connect(&address.host, address.port, timeout).await;
         let mut remote = connected.map_err(|error| Fault::Link(format!("{address} cannot be reached: {error}")))?;
+        if self.settings.bool(Setting::TlsReplication) {
+            let connector = block_in_place(|| self.connector()).map_err(|error| Fault::Link(error.to_string()))?;
+            let secured = remote.secure(&address.host, &connector).await;
+            remote = secured.map_err(|error| Fault::Link(format!("{address} cannot be reached with TLS: {error}")))?;
+        }
         let (user, password) = (self.settings.string(Setting::Masteruser), self.settings.string(Setting::Masterauth));
         if !password.is_empty() {
             ask(&mut remote, &["AUTH", if user.is_empty() { "default" } else { &user }, &password]).await?;
@@ -157,7 +191,7 @@ impl Source {
         let info = ask(&mut remote, &["INFO"]).await?;
         if field(&info, "kvorum_version").is_some() {
             return Err(Fault::Stop(format!(
-                "{address} is a kvorum server, which cannot be the source of a live import; use kvorum export and kvorum import"
+                "{address} is a kvorum server, which cannot be the source of a live import; use 'kvorum import redis://{address}'"
             )));
         }
         let time_us = field(&info, "server_time_usec").and_then(|time| time.parse::<i64>().ok());

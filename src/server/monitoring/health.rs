@@ -3,9 +3,12 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
 
 use super::memory;
+use crate::clock;
 use crate::cluster::node::router::Target;
 use crate::metrics::{Exposition, Source, write_counters};
 use crate::raft::Role;
@@ -13,6 +16,11 @@ use crate::server::Server;
 use crate::server::version::KVORUM_VERSION;
 use crate::shard::Shard;
 use crate::stats::cpu::CpuTimes;
+use crate::stats::problems::{Code, Problems};
+
+/// For how long scrapes get the same problems, and how long one waits for them.
+const PROBLEMS_AGE_MAX: Duration = Duration::from_secs(1);
+const PROBLEMS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The process from its start to its end.
 #[derive(Default)]
@@ -20,6 +28,8 @@ pub(in crate::server) struct Health {
     /// Set when clients are served.
     pub(in crate::server) server: OnceLock<Arc<Server>>,
     pub(in crate::server) is_ending: AtomicBool,
+    /// The port has no authentication, so scrapes share one round of questions to the other nodes.
+    problems: tokio::sync::Mutex<Option<(Instant, Problems)>>,
 }
 
 impl Source for Health {
@@ -49,6 +59,18 @@ impl Source for Health {
             server.search_figures().into_iter().for_each(|(name, help, value)| page.single(name, help, value));
             crate::server::persistence::backups::write_metrics(page, server);
         }
+    }
+
+    fn problems(&self) -> BoxFuture<'_, Option<Problems>> {
+        Box::pin(async {
+            let (server, mut known) = (self.server.get()?, self.problems.lock().await);
+            if known.as_ref().is_none_or(|(at, _)| at.elapsed() > PROBLEMS_AGE_MAX) {
+                let found = tokio::time::timeout(PROBLEMS_TIMEOUT, server.all_problems()).await;
+                let late = |_| Problems::from_iter([Code::NotReady.with("the status takes too long")]);
+                *known = Some((clock::instant(), found.unwrap_or_else(late)));
+            }
+            known.as_ref().map(|(_, problems)| problems.clone())
+        })
     }
 
     fn why_broken(&self) -> Option<String> {
@@ -141,6 +163,10 @@ fn write_log(page: &mut Exposition, server: &Server) {
     let log = server.log.stats();
     let is_full = server.log.is_disk_full() || server.replicas().iter().any(|shard| shard.space.is_full());
     page.single("disk_full", "1 while the log or a storage engine is out of disk space.", u8::from(is_full));
+    if let Ok(space) = crate::disk::space(server.data_dir.path()) {
+        page.single("disk_free_bytes", "Free space of the data directory's file system, in bytes.", space.free_bytes);
+        page.single("disk_size_bytes", "Size of that file system, in bytes.", space.total_bytes);
+    }
     page.single("log_bytes", "Size of the write-ahead log, in bytes.", log.bytes);
     page.single("log_fsyncs_total", "Number of fsyncs of the write-ahead log.", log.fsyncs);
     page.single(

@@ -2,7 +2,7 @@
 //!
 //! | `loglevel` | of this server | of the libraries it uses |
 //! |---|---|---|
-//! | `debug` | everything | debug and up |
+//! | `debug` | everything | debug and up; warnings and errors of openraft |
 //! | `verbose` | debug and up | warnings and errors |
 //! | `notice` | information and up | warnings and errors; errors of openraft |
 //! | `warning` | warnings and errors | errors |
@@ -24,8 +24,10 @@ use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{Registry, fmt, reload};
+use tracing_subscriber::{Layer, Registry, fmt, reload};
 
+use super::failures::FailureLayer;
+use crate::server::access::audit;
 use crate::settings::{Setting, Settings};
 use crate::types::text::{lines, one_line};
 
@@ -123,7 +125,9 @@ pub fn start(settings: &Settings) -> Result<(), LoggingError> {
     });
     // Who reads the lines may be gone: that is no reason to write about it.
     let layer = fmt::layer().with_target(false).with_ansi(ansi).with_writer(Output::now).log_internal_errors(false);
-    let started = tracing_subscriber::registry().with(filter).with(layer.fmt_fields(fields.delimited(" "))).try_init();
+    let lines = layer.fmt_fields(fields.delimited(" ")).with_filter(filter);
+    let failures = FailureLayer.with_filter(Targets::new().with_target(env!("CARGO_PKG_NAME"), LevelFilter::WARN));
+    let started = tracing_subscriber::registry().with(lines).with(failures).try_init();
     started.map_err(|_| LoggingError::Twice)?;
     log_panics();
     FILTER.set(handle).map_err(|_| LoggingError::Twice)
@@ -192,8 +196,13 @@ fn targets(loglevel: &str) -> Targets {
         "nothing" => (LevelFilter::OFF, LevelFilter::OFF),
         _ => (LevelFilter::INFO, LevelFilter::WARN),
     };
-    let of_raft = if others == LevelFilter::WARN && own == LevelFilter::INFO { LevelFilter::ERROR } else { others };
-    Targets::new().with_default(others).with_target("openraft", of_raft).with_target(env!("CARGO_PKG_NAME"), own)
+    let of_raft = others.min(if own == LevelFilter::INFO { LevelFilter::ERROR } else { LevelFilter::WARN });
+    let of_audit = if own == LevelFilter::OFF { own } else { LevelFilter::INFO };
+    Targets::new().with_default(others).with_targets([
+        ("openraft", of_raft),
+        (audit::TARGET, of_audit),
+        (env!("CARGO_PKG_NAME"), own),
+    ])
 }
 
 #[cfg(test)]
@@ -220,6 +229,7 @@ mod tests {
         assert!(!enabled("notice", "openraft::core", tracing::Level::WARN));
         assert!(enabled("notice", "openraft", tracing::Level::ERROR));
         assert!(enabled("verbose", "openraft", tracing::Level::WARN));
+        assert!(!enabled("debug", "openraft", tracing::Level::INFO));
         assert!(enabled("debug", "kvorum", tracing::Level::TRACE));
         assert!(!enabled("nothing", "kvorum", tracing::Level::ERROR));
     }

@@ -1,6 +1,9 @@
-//! What the process reports about itself: health checks, metrics, memory and logs.
+//! What the process reports about itself: problems, health checks, metrics, memory and logs.
 
 pub(super) mod compaction;
+mod failures;
 pub(super) mod health;
 pub mod logging;
 pub mod memory;
+mod problems;
+mod status;

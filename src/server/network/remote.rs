@@ -5,9 +5,12 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
 
+use crate::certificates::Failure;
 use crate::limits::REMOTE_REPLY_MAX_BYTES;
 use crate::resp::client::{Needed, ReplyDecoder, ReplyLimits, Value, push_request};
 use crate::server::replies::lossy;
@@ -22,9 +25,14 @@ pub(in crate::server) struct ErrorReply(pub(in crate::server) String);
 
 type Answer = Result<String, ErrorReply>;
 
+/// A connection, with or without TLS.
+pub(in crate::server) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Transport for T {}
+
 /// The connection.
 pub(in crate::server) struct Remote {
-    pub(in crate::server) stream: BufReader<TcpStream>,
+    pub(in crate::server) stream: BufReader<Box<dyn Transport>>,
     /// The longest silence.
     pub(in crate::server) timeout: Duration,
 }
@@ -41,14 +49,21 @@ impl Remote {
     pub(in crate::server) async fn connect(host: &str, port: u16, timeout: Duration) -> io::Result<Self> {
         let stream = within(timeout, TcpStream::connect((host, port))).await?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream: BufReader::new(stream), timeout })
+        Ok(Self { stream: BufReader::new(Box::new(stream)), timeout })
+    }
+
+    /// Puts TLS on a new connection.
+    pub(in crate::server) async fn secure(self, host: &str, connector: &TlsConnector) -> io::Result<Self> {
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let stream = within(self.timeout, connector.connect(name, self.stream.into_inner())).await;
+        Ok(Self { stream: BufReader::new(Box::new(stream.map_err(Failure::explain)?)), timeout: self.timeout })
     }
 
     pub(in crate::server) async fn send(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             within(self.timeout, self.stream.write_buf(&mut bytes)).await?;
         }
-        Ok(())
+        within(self.timeout, self.stream.flush()).await
     }
 
     /// Waits for as long as a master sends newlines, as it does while it prepares a copy.

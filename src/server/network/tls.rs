@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -25,7 +26,7 @@ use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
 
 use crate::bus::{self, Lobby};
-use crate::certificates::{Authorities, Failure, Identity, Source};
+use crate::certificates::{Authorities, Failure, Identity, Source, check_server};
 use crate::clock;
 use crate::cluster::node::access::{Access, load_tls};
 use crate::limits::TLS_HANDSHAKE_TIMEOUT;
@@ -33,9 +34,13 @@ use crate::runtime;
 use crate::server::connection::stream::Stream;
 use crate::settings::descriptors::Descriptors;
 use crate::settings::{Setting, Settings};
+use crate::stats::problems::{Code, Problem};
 use crate::stats::process::Seldom;
+use crate::types::human;
 
-/// The pause between two looks at `tls-auto-reload-interval`.
+/// A certificate is reported so long before it expires.
+const EXPIRY_NOTICE_SECONDS: i64 = 7 * 24 * 3600;
+/// The pause between two looks at the files and at `tls-auto-reload-interval`.
 const RELOAD_LOOK: Duration = Duration::from_secs(1);
 
 /// The certificate of a file that expires first.
@@ -47,17 +52,26 @@ pub struct Expiry {
     pub serial: String,
 }
 
+/// The inode, the size and the change time of the certificate, the key and the CA file.
+type FileVersions = [Option<(u64, u64, i64, i64)>; 3];
+
 #[derive(Default)]
 struct Loaded {
     acceptor: Option<TlsAcceptor>,
     server: Option<Expiry>,
     authority: Option<Expiry>,
+    /// That of the own certificate, without its chain.
+    own: Option<Expiry>,
+    /// Why peers would refuse the certificate.
+    flaw: Option<String>,
 }
 
 /// The TLS of the process. Without `tls-port` and `tls-cluster` it reads no file.
 pub struct Tls {
     settings: Arc<Settings>,
     loaded: RwLock<Loaded>,
+    /// Why the files, as they are now, would not do for a restart.
+    files_flaw: Mutex<Option<String>>,
     /// Held during a reload, so that the last one has seen the newest settings.
     reloading: Mutex<()>,
     bus: Option<bus::Tls>,
@@ -77,6 +91,7 @@ impl Tls {
         let tls = Self {
             settings: Arc::clone(settings),
             loaded: RwLock::default(),
+            files_flaw: Mutex::default(),
             reloading: Mutex::default(),
             bus: access.tls.clone(),
             bus_has_secret: !access.secrets.is_empty(),
@@ -86,6 +101,7 @@ impl Tls {
             failed_reloads: AtomicU64::new(0),
         };
         *tls.loaded.write() = tls.load()?;
+        tls.problem().inspect(|problem| tracing::warn!("{}", problem.text));
         Ok(Arc::new(tls))
     }
 
@@ -110,22 +126,59 @@ impl Tls {
         [("server", loaded.server.clone()), ("ca", loaded.authority.clone())]
     }
 
-    /// Reads the files again. Blocking.
+    /// What is wrong with the certificate in use, or with the files from which a restart would take it.
+    pub(in crate::server) fn problem(&self) -> Option<Problem> {
+        const RENEW: &str = "put a valid certificate in place, and send SIGHUP";
+        let loaded = self.loaded.read();
+        let left_seconds = loaded.own.as_ref()?.unix_seconds - clock::wall().0 / 1000;
+        let (code, cause) = match (&loaded.flaw, &*self.files_flaw.lock()) {
+            (Some(flaw), _) => (Code::CertificateUnusable, format!("new TLS connections fail: {flaw}")),
+            _ if left_seconds < 0 => (Code::CertificateUnusable, "the certificate in use has expired".to_owned()),
+            (_, Some(flaw)) => (Code::CertificateUnusable, format!("TLS would fail after a restart: {flaw}")),
+            _ if left_seconds < EXPIRY_NOTICE_SECONDS => (
+                Code::CertificateExpiring,
+                format!("the certificate expires in {}", human::duration(left_seconds as f64)),
+            ),
+            _ => return None,
+        };
+        Some(code.with(format_args!("{cause}; {RENEW}")))
+    }
+
+    /// Checks the files if they have a flaw, or have changed since `seen`. Returns their versions. Blocking.
+    fn check_files(&self, seen: FileVersions) -> FileVersions {
+        let versions = [Setting::TlsCertFile, Setting::TlsKeyFile, Setting::TlsCaCertFile].map(|setting| {
+            self.settings.path(setting).metadata().ok().map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))
+        });
+        if versions != seen || self.files_flaw.lock().is_some() {
+            let flaw = self.load().map_or_else(|error| Some(format!("{error:#}")), |loaded| loaded.flaw);
+            *self.files_flaw.lock() = flaw;
+        }
+        versions
+    }
+
+    /// Reads the files again. A certificate that peers would refuse never replaces a good one. Blocking.
     pub(in crate::server) fn reload(&self) -> anyhow::Result<()> {
         let _one_at_a_time = self.reloading.lock();
-        let both = self.load().and_then(|loaded| Ok((loaded, load_tls(&self.settings)?)));
+        let both = self.load().and_then(|loaded| match &loaded.flaw {
+            Some(flaw) if self.loaded.read().flaw.is_none() => Err(anyhow::anyhow!("{flaw}")),
+            _ => Ok((loaded, load_tls(&self.settings)?)),
+        });
         self.failed_reloads.fetch_add(both.is_err().into(), Relaxed);
         let (loaded, for_bus) = both?;
         if let Some((in_use, new)) = self.bus.as_ref().zip(for_bus) {
             in_use.replace(&new);
         }
+        if let Some(Expiry { serial, .. }) = loaded.own.as_ref().filter(|_| loaded.own != self.loaded.read().own) {
+            tracing::info!(%serial, "new TLS connections use a new certificate");
+        }
+        *self.files_flaw.lock() = None;
         *self.loaded.write() = loaded;
         Ok(())
     }
 
     /// Reloads at SIGHUP, and every `tls-auto-reload-interval` seconds.
     pub(in crate::server) async fn reload_forever(self: Arc<Self>, mut hangup: Signal) {
-        let mut last = clock::instant();
+        let (mut last, mut versions) = (clock::instant(), FileVersions::default());
         loop {
             let is_asked = tokio::time::timeout(RELOAD_LOOK, hangup.recv()).await.is_ok();
             let interval_seconds = self.settings.unsigned(Setting::TlsAutoReloadInterval);
@@ -135,6 +188,10 @@ impl Tls {
                     tracing::warn!("TLS reload failed; the old certificates stay in use: {error:#}");
                 }
                 last = clock::instant();
+            }
+            if self.port().is_some() || self.bus.is_some() {
+                let tls = Arc::clone(&self);
+                versions = runtime::spawn_blocking(move || tls.check_files(versions)).await.unwrap_or_default();
             }
         }
     }
@@ -194,11 +251,15 @@ impl Tls {
         } else {
             None
         };
-        let server = first_expiry(identity.chain.iter());
+        let checked = match authorities.as_ref().filter(|_| self.bus.is_some()) {
+            Some(authorities) => authorities.check_node(Source("tls-cert-file", &certificate), &identity.chain),
+            None => check_server(Source("tls-cert-file", &certificate), &identity.chain),
+        };
+        let (own, server) = (first_expiry(identity.chain.iter().take(1)), first_expiry(identity.chain.iter()));
         let authority = first_expiry(authorities.iter().flat_map(Authorities::certificates));
         let of_clients = authorities.as_ref().filter(|_| checks_clients);
         let acceptor = has_port.then(|| acceptor(settings, identity, of_clients)).transpose()?;
-        Ok(Loaded { acceptor, server, authority })
+        Ok(Loaded { acceptor, server, authority, own, flaw: checked.err().map(|error| error.to_string()) })
     }
 }
 

@@ -52,6 +52,7 @@ pub(in crate::server) fn write_metrics(page: &mut Exposition, server: &Server) {
     page.single("backup_last_full_bytes", "Size of the images of the last full backup.", status.last_full_bytes);
     page.single("backup_held_log_bytes", "Log that this node keeps until it is archived.", status.held_log_bytes);
     for (name, help, is) in [
+        ("backup_failing", "1 while the state of backups is failing.", !status.problems.is_empty()),
         ("backup_running", "1 while a full backup is running.", status.running_id != 0),
         ("backup_storage_failing", "1 while a node cannot use the archive.", status.storage_error.is_some()),
         ("backup_gap", "1 from a break in the archived log until the next full backup.", status.gap.is_some()),

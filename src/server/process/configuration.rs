@@ -8,6 +8,7 @@ use crate::acl::Permissions;
 use crate::cluster::node::access::Access;
 use crate::command::find;
 use crate::command::renames::{RenameError, Renames};
+use crate::level::Level;
 use crate::server::access::users;
 use crate::server::network::tls::Tls;
 use crate::settings::{Rename, Setting, Settings};
@@ -33,9 +34,10 @@ pub fn check(settings: Settings) -> anyhow::Result<String> {
     crate::server::network::listeners::check(&settings)?;
     let access = Access::load(&settings)?;
     users::read_configured(&settings)?;
-    Tls::open(&settings, &access)?;
+    let tls = Tls::open(&settings, &access)?;
     crate::cluster::backup::Configured::load(&settings)?;
     let mut warnings = warnings(&settings, &renames);
+    warnings.extend(tls.problem().map(|problem| problem.text));
     // Not an error: a supervisor may create it for each start.
     if let Some(directory) = crate::server::network::unix_socket::missing_directory(&settings) {
         warnings.push(format!("the server will not start until {} exists (setting unixsocket)", directory.display()));
@@ -93,6 +95,12 @@ fn warnings(settings: &Settings, renames: &Renames) -> Vec<String> {
         } else if settings.is_configured(Setting::Save) && !settings.is_configured(Setting::Appendonly) {
             warnings.push("data is kept on disk despite save \"\"; for a cache, pass --appendonly no too".to_owned());
         }
+    }
+    let level = Level::ARCHIVE_WRITER;
+    if settings.int(Setting::MaxFeatureLevel) < level.0.into()
+        && !settings.string(Setting::BackupEncryptionKeyFile).is_empty()
+    {
+        warnings.push(format!("no backup is written: encryption needs max-feature-level {level} or higher"));
     }
     if find(b"CLUSTER").is_some_and(|spec| renames.name_of(spec).is_some()) {
         warnings.push("CLUSTER is renamed or disabled, so 'kvorum cluster' cannot manage this server".to_owned());

@@ -305,6 +305,7 @@ async fn keep_house(server: Arc<Server>) {
         server.compact_if_due();
         server.limit_memory_logs();
         server.evict_clients();
+        server.audit.end_windows();
         server.stats.sample_rates(clock::now().0);
         server.wake_silent_clients();
         server.obey_save_points();
@@ -408,6 +409,7 @@ async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Re
     let closed_early = if server.log.is_stalled().is_some() { Some(close_log(server).await) } else { None };
     let metadata = async {
         if let Some(node) = server.cluster.as_ref() {
+            crate::cluster::relay::pauses::withdraw_pauses(node).await;
             node.drain_messages().await;
             node.shutdown().await;
         } else if let Some(metadata) = alone {

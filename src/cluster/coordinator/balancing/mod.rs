@@ -325,6 +325,8 @@ async fn answer(node: &ClusterNode, question: Question) -> Answer {
 }
 
 fn load_map(node: &ClusterNode) -> Result<Vec<f64>, BalanceError> {
+    // A leader without a majority measures nothing, so its figures are old.
+    node.metadata().filter(|metadata| metadata.group().read_gate()).ok_or(BalanceError::LoadUnknown)?;
     let evidence = node.coordinator.evidence.lock();
     let evidence = evidence.as_ref().filter(|evidence| evidence.balancer.observed_ms() > 0);
     let cells = evidence.ok_or(BalanceError::LoadUnknown)?.balancer.loads().chunks(LOAD_MAP_CELL_SLOTS);

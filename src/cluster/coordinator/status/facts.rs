@@ -31,6 +31,15 @@ const METADATA_TIMEOUT: Duration = Duration::from_millis(300);
 /// The most migrations of which the notes say why they are held up.
 const DELAYS_SHOWN_MAX: usize = 8;
 
+/// Why a machine must not be rebooted.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum StayReason {
+    /// A node on it has a problem with this code.
+    Problem(&'static str),
+    /// Without it, this group has no majority of healthy voters that one of them reaches.
+    Majority(ShardId),
+}
+
 pub(super) struct Facts {
     pub(super) state: Arc<ClusterState>,
     pub(super) survey: Survey,
@@ -55,6 +64,8 @@ pub(super) struct Facts {
     pub(super) unowned: Option<Unowned>,
     /// By node, another node that answers at its address.
     pub(super) found_instead: BTreeMap<NodeId, NodeId>,
+    /// By node, why the handshake fails, unless another node runs at its address.
+    pub(super) handshake_errors: BTreeMap<NodeId, String>,
     /// Whether a node may take the place of a silent one without an operator.
     pub(super) replaces_wiped_nodes: bool,
 }
@@ -83,7 +94,12 @@ impl Facts {
         let mut slots = BTreeMap::new();
         state.owners.iter().for_each(|(_, claim)| *slots.entry(claim.owner).or_default() += 1);
         let found_instead = |other: &NodeId| Some((*other, node.bus.found_instead_of(*other, Class::Forward)?));
+        let handshake_error = |other: &NodeId| {
+            let why = node.bus.handshake_error_of(*other, Class::Forward).filter(|_| found_instead(other).is_none())?;
+            Some((*other, why))
+        };
         Some(Self {
+            handshake_errors: state.nodes.keys().filter_map(handshake_error).collect(),
             routing: node.factory.settings.word(Setting::ClusterRouting).to_owned(),
             keyspaces,
             // The answers have made sure that there are connections.
@@ -123,6 +139,12 @@ impl Facts {
     /// The slots that the ring wants with another shard than their owner.
     pub(super) fn slots_to_migrate(&self) -> usize {
         self.state.owners.misplaced(&self.state.ring).len()
+    }
+
+    /// The slots that have no owner, or whose shard has no leader.
+    pub(super) fn unserved_slots(&self) -> usize {
+        let leaderless = self.slots.iter().filter(|(shard, _)| self.reports().leader(**shard).is_none());
+        leaderless.map(|(_, slots)| usize::from(*slots)).chain(self.unowned.as_ref().map(|it| it.slots)).sum()
     }
 
     /// Whether the number of shards follows the nodes.
@@ -170,18 +192,21 @@ impl Facts {
         self.state.running_job(Some(node), JobKind::is_drain).is_some()
     }
 
-    /// The nodes without whose machine some group has no majority of healthy voters that one of them reaches, each with
-    /// the last such group. A drained node is about to go down, so it stands in for no other.
-    pub(super) fn must_stay(&self) -> BTreeMap<NodeId, ShardId> {
+    /// The nodes whose machines must not be rebooted, each with its weightiest reason. A drained node is about to go down, so it stands in for no other.
+    pub(super) fn must_stay(&self) -> BTreeMap<NodeId, StayReason> {
         let machine = |node: NodeId| self.state.nodes.get(&node).and_then(NodeRecord::machine).ok_or(node);
         let (links, mut needed) = (BrokenLinks::new(&self.state, self.reports()), BTreeMap::new());
+        for (node, report) in &self.reports().nodes {
+            let harm = report.problems().find(|problem| problem.code.forbids_restart());
+            needed.extend(harm.map(|problem| (machine(*node), StayReason::Problem(problem.code.name()))));
+        }
         for (group, voters) in self.groups_in_use() {
             for node in voters.iter().filter(|node| self.reports().has(**node)) {
                 let stays = |other: &NodeId| machine(*other) != machine(*node) && !self.is_drained(*other);
                 let staying: Vec<NodeId> = self.healthy_voters(*group).filter(stays).collect();
                 let reached_by = |leader: &NodeId| staying.iter().filter(|it| !links.contains(*leader, **it)).count();
                 if staying.iter().map(reached_by).max().unwrap_or(0) * 2 <= voters.len() {
-                    needed.insert(machine(*node), *group);
+                    needed.insert(machine(*node), StayReason::Majority(*group));
                 }
             }
         }
@@ -311,8 +336,18 @@ impl Facts {
             )
         }));
         for (node, newest) in &self.held_back_by {
-            let knows = newest.map_or_else(|| "does not answer".to_owned(), |it| format!("supports levels up to {it}"));
+            let knows = newest.map_or_else(
+                || "does not answer".to_owned(),
+                |it| format!("supports levels up to {it}, by its version or its max-feature-level"),
+            );
             notes.push(format!("feature level {} waits for {}, which {knows}", Level::newest(), state.address(*node)));
+        }
+        if Level::newest() < Level::OF_BUILD {
+            notes.push(format!(
+                "max-feature-level holds this node at level {} of {}; remove it on all nodes to enable the newer features",
+                Level::newest(),
+                Level::OF_BUILD
+            ));
         }
         let keyspaces::Summary { differing, moved, trouble } = &self.keyspaces;
         notes.extend(differing.iter().map(|node| {

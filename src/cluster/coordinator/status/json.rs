@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::facts::Facts;
-use super::problems::problems;
+use super::problems;
 use crate::cluster::backup::BackupStatus;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
@@ -11,12 +11,11 @@ use crate::cluster::node::reports::StuckLocks;
 use crate::types::{NodeId, ShardId};
 
 pub(super) fn status(facts: &Facts, asked: &ClusterNode) -> Value {
-    let (state, problems, must_stay) = (&facts.state, problems(facts), facts.must_stay());
-    json!({
-        "healthy": problems.is_empty(),
+    let (state, must_stay) = (&facts.state, facts.must_stay());
+    problems::of(facts).added_to(json!({
         "may_reboot": must_stay.is_empty(),
         "must_stay": Value::from_iter(must_stay.keys().map(|node| name(facts, *node))),
-        "problems": problems,
+        "unserved_slots": facts.unserved_slots(),
         "notes": facts.notes(),
         "paused": state.is_paused,
         "settled": facts.is_settled(),
@@ -39,7 +38,7 @@ pub(super) fn status(facts: &Facts, asked: &ClusterNode) -> Value {
         },
         "nodes": Value::from_iter(state.nodes.keys().map(|id| node(facts, *id))),
         "shards": Value::from_iter(state.shards.keys().map(|id| shard(facts, *id))),
-    })
+    }))
 }
 
 pub(super) fn jobs(facts: &Facts) -> Value {
@@ -75,6 +74,7 @@ fn node(facts: &Facts, id: NodeId) -> Value {
         "zone": facts.state.details(id).zone,
         "up": facts.reports().has(id),
         "state": facts.node_state(id),
+        "handshake_error": facts.handshake_errors.get(&id),
         "clock_ahead_ms": report.map(|report| report.clock_ahead_ms),
         "memory": memory.map(|it| json!({ "used_bytes": it.used_bytes, "limit_bytes": it.limit_bytes })),
         "disk": disk.map(|it| json!({ "free_bytes": it.free_bytes, "total_bytes": it.total_bytes })),

@@ -12,7 +12,10 @@ mod text;
 use serde_json::json;
 
 use crate::cluster::node::ClusterNode;
+use crate::stats::problems::{Code, Problems};
+use crate::types::text::one_line;
 use facts::Facts;
+pub use problems::restoring;
 
 /// The state of the cluster, gathered from all nodes that answer.
 pub async fn status(node: &ClusterNode, as_json: bool) -> String {
@@ -34,18 +37,31 @@ pub async fn jobs(node: &ClusterNode, as_json: bool) -> String {
     }
 }
 
+/// The problems that the status would show.
+pub async fn problems(node: &ClusterNode) -> Problems {
+    Facts::gather(node).await.map_or_else(|| problems_outside(node), |facts| problems::of(&facts))
+}
+
 /// The answer of a node that cannot speak for a cluster.
 fn outside(node: &ClusterNode, as_json: bool) -> String {
+    let problems = problems_outside(node);
     if as_json {
-        let status = json!({ "node": node.name, "cluster": null, "removed": node.is_removed(), "healthy": false });
-        return format!("{status}\n");
+        let status = json!({ "node": node.name, "cluster": null, "removed": node.is_removed() });
+        return format!("{}\n", problems.added_to(status));
     }
+    problems.lines().map(|line| format!("{}\n", one_line(line))).collect()
+}
+
+fn problems_outside(node: &ClusterNode) -> Problems {
     let what = match node.bus.cluster() {
-        0 => "is not in a cluster yet",
+        0 => "is not in a cluster yet; use 'kvorum cluster create' or 'kvorum cluster add-node'",
         _ if node.is_removed() => "was removed from its cluster and can be stopped; until then it forwards commands",
-        _ => "has no metadata yet",
+        _ => "has no metadata yet; start the other nodes, or see its log",
     };
-    let troubles = node.troubles().into_iter().map(|trouble| format!("this node reports a problem: {trouble}\n"));
-    let waiting = node.why_not_caught_up().map(|why| format!("{why}\n"));
-    format!("node {} {what}\n{}", node.name, troubles.chain(waiting).collect::<String>())
+    let waiting = [format!("node {} {what}", node.name)].into_iter().chain(node.why_not_caught_up());
+    let own = node
+        .own_problems()
+        .into_iter()
+        .map(|it| it.code.with(format_args!("this node reports a problem: {}", it.text)));
+    waiting.map(|text| Code::NotReady.with(text)).chain(own).collect()
 }

@@ -1,4 +1,4 @@
-//! Everything that makes a cluster DEGRADED: one line for each cause, with the next step.
+//! The problems of a cluster: one for each cause, with the next step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +11,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::reports::{Report, StuckLocks, WriteRefusal};
 use crate::cluster::plan::plan_voters;
 use crate::level::Level;
+use crate::stats::problems::{Code, Problem, Problems};
 use crate::types::{NodeId, ShardId, human};
 
 /// The most groups that one line names.
@@ -18,40 +19,54 @@ const GROUPS_NAMED_MAX: usize = 4;
 /// The most slots that one line names.
 const SLOTS_NAMED_MAX: usize = 8;
 
-/// All problems. A cluster without any is healthy.
-pub(super) fn problems(facts: &Facts) -> Vec<String> {
+pub(super) fn of(facts: &Facts) -> Problems {
     let (state, reports) = (&*facts.state, facts.reports());
+    let coded = |code: Code| move |text: String| code.with(text);
     let links = BrokenLinks::new(state, reports);
-    let mut lines = describe_identities(state, reports);
-    lines.extend(links.describe(state, reports));
-    lines.extend(facts.groups_in_use().filter_map(|(group, _)| leadership(facts, &links, *group)));
-    lines.extend(unowned_slots(facts));
-    lines.extend(reports.stuck_locks().map(|(shard, stuck)| stuck_locks(facts, shard, stuck)));
+    let mut all = Vec::from_iter(describe_identities(state, reports).into_iter().map(coded(Code::IdentityConflict)));
+    all.extend(links.describe(state, reports).into_iter().map(coded(Code::LinkCut)));
+    all.extend(facts.groups_in_use().filter_map(|(group, _)| leadership(facts, &links, *group)));
+    let stuck = reports.stuck_locks().map(|(shard, stuck)| stuck_locks(facts, shard, stuck));
+    all.extend(unowned_slots(facts).into_iter().chain(stuck).map(coded(Code::SlotsUnavailable)));
     for node in state.nodes.keys() {
-        match reports.nodes.get(node) {
-            Some(report) => lines.extend(of_node(facts, *node, report)),
-            None => lines.extend(silence(facts, &links, *node)),
+        match (reports.nodes.get(node), facts.handshake_errors.get(node)) {
+            (Some(report), _) => all.extend(of_node(facts, *node, report)),
+            (None, Some(why)) => all.push(Code::HandshakeFailed.with(format_args!(
+                "a process runs at the address of node {}, but the handshake fails: {why}; correct the settings or \
+                 certificates of the node that was changed last",
+                state.label(*node)
+            ))),
+            (None, None) => all.extend(silence(facts, &links, *node).map(coded(Code::NodeDown))),
         }
     }
-    lines.extend(describe_shortfalls(state, &facts.survey, &facts.plan).0);
-    lines.extend(missing_voters(facts));
-    lines.extend(unhealthy_replicas(facts));
-    lines.extend(state.restore.as_ref().map(|restore| {
-        format!(
-            "clients get LOADING while {} is restored; if that was interrupted, repeat 'kvorum restore' or add --abort",
-            restore.source
-        )
-    }));
-    lines
+    let shortfalls = describe_shortfalls(state, &facts.survey, &facts.plan).0;
+    all.extend(shortfalls.into_iter().chain(missing_voters(facts)).map(coded(Code::ReplicasMissing)));
+    all.extend(unhealthy_replicas(facts).into_iter().map(coded(Code::ReplicaFailed)));
+    all.extend(state.restore.as_ref().map(|restore| restoring(&restore.source)));
+    if let Some(import) = state.import.as_ref().filter(|import| !reports.has(import.node)) {
+        all.push(Code::ImportStopped.with(format_args!(
+            "the live import's node {} does not answer, and writes get READONLY; start it and repeat REPLICAOF, or keep \
+             the partial data with REPLICAOF NO ONE FORCE",
+            state.label(import.node)
+        )));
+    }
+    all.into_iter().chain(facts.backup.iter().flat_map(|backup| backup.coded_problems())).collect()
+}
+
+/// The problem while a backup is restored.
+pub fn restoring(source: &str) -> Problem {
+    Code::Restoring.with(format_args!(
+        "clients get LOADING while {source} is restored; if that was interrupted, repeat 'kvorum restore' or add --abort"
+    ))
 }
 
 /// A group without a leader, or with several.
-fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<String> {
+fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Problem> {
     let (voters, name) = (&facts.voters[&group], name(group));
     match leaders_of(facts.reports(), group).as_slice() {
         [_] => None,
         [] if voters.iter().any(|voter| links.contains(facts.asked, *voter)) => {
-            Some(format!("{name} has no leader that this node can reach; repair the network"))
+            Some(Code::NoLeader.with(format_args!("{name} has no leader that this node can reach; repair the network")))
         }
         [] => {
             let (healthy, all) = (facts.healthy_voters(group).count(), voters.len());
@@ -61,16 +76,22 @@ fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Stri
                 false if facts.found_instead.values().any(|it| facts.state.nodes.contains_key(it)) => {
                     "correct the addresses of the nodes"
                 }
+                false if voters.iter().any(|voter| facts.handshake_errors.contains_key(voter)) => {
+                    "fix the failed handshakes, because the other voters may be serving clients"
+                }
                 false => "start the nodes that are down, or see 'kvorum cluster recover --help' if they are lost",
             };
-            Some(format!("{name} has no leader: {healthy} of {all} voters are healthy; {remedy}"))
+            Some(
+                Code::NoLeader
+                    .with(format_args!("{name} has no leader: {healthy} of {all} voters are healthy; {remedy}")),
+            )
         }
         leaders => {
             let leaders: Vec<String> = leaders.iter().map(|node| facts.state.address(*node)).collect();
-            Some(format!(
+            Some(Code::IdentityConflict.with(format_args!(
                 "{name} has two leaders, {}, and writes may be lost; stop the node whose directory was restored or copied",
                 leaders.join(" and ")
-            ))
+            )))
         }
     }
 }
@@ -109,7 +130,7 @@ fn stuck_locks(facts: &Facts, shard: ShardId, stuck: &StuckLocks) -> String {
 }
 
 /// What a node reports about itself.
-fn of_node(facts: &Facts, node: NodeId, report: &Report) -> Vec<String> {
+fn of_node(facts: &Facts, node: NodeId, report: &Report) -> Vec<Problem> {
     let (label, mut lines) = (facts.state.label(node), Vec::new());
     let refusing = report.health.replicas.iter().filter(|(_, replica)| replica.refusal.is_some());
     let refusing: Vec<ShardId> = refusing.map(|(shard, _)| *shard).collect();
@@ -121,25 +142,25 @@ fn of_node(facts: &Facts, node: NodeId, report: &Report) -> Vec<String> {
     };
     let has_full_engine = report.health.replicas.values().any(|it| it.refusal == Some(WriteRefusal::EngineFull));
     if report.is_disk_full {
-        lines.push(format!("the disk of node {label} is full; free some disk space{effect}"));
+        lines.push(Code::DiskFull.with(format_args!("the disk of node {label} is full; free some disk space{effect}")));
     } else if has_full_engine {
-        lines.push(format!(
+        lines.push(Code::DiskFull.with(format_args!(
             "the disk of node {label} is full: the engine of {} cannot grow; free some disk space, or raise \
              btree-map-bytes if a B+ tree has reached it{effect}",
             names(&refusing)
-        ));
+        )));
     }
     if report.is_over_memory {
         let usage =
             report.health.memory.filter(|memory| memory.is_maxmemory).map(|memory| {
                 format!(" ({} of {})", human::bytes(memory.used_bytes), human::bytes(memory.limit_bytes))
             });
-        lines.push(format!(
+        lines.push(Code::OutOfMemory.with(format_args!(
             "node {label} is over maxmemory{} and refuses writes that need memory; delete keys, raise maxmemory or add a node",
             usage.unwrap_or_default()
-        ));
+        )));
     }
-    lines.extend(report.troubles.iter().map(|text| format!("node {label}: {text}")));
+    lines.extend(report.problems().map(|Problem { code, text }| code.with(format_args!("node {label}: {text}"))));
     lines
 }
 

@@ -1,14 +1,14 @@
 //! The status for people.
 
-use super::facts::{Facts, name};
-use super::problems::problems;
+use super::facts::{Facts, StayReason, name};
+use super::problems;
 use crate::cluster::backup::BackupStatus;
 use crate::cluster::coordinator::progress::describe_move;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::metadata::records::JobState;
 use crate::types::human::{self, table};
 use crate::types::text::one_line;
-use crate::types::{NodeId, ShardId};
+use crate::types::{NodeId, SLOT_COUNT, ShardId};
 
 /// Nodes that the first line names, at most.
 const NAMED_MAX: usize = 4;
@@ -22,12 +22,16 @@ acknowledged writes may be lost.
 ";
 
 pub(super) fn status(facts: &Facts) -> String {
-    let (state, reports, problems) = (&facts.state, facts.reports(), problems(facts));
-    let health = if problems.is_empty() { "healthy" } else { "DEGRADED" };
-    let mut lines = vec![format!("{health}: {}", reboot_advice(facts))];
+    let (state, reports, problems) = (&facts.state, facts.reports(), problems::of(facts));
+    let health = problems.verdict();
+    let outage = match facts.unserved_slots() {
+        0 => String::new(),
+        slots => format!("{slots} of {SLOT_COUNT} slots are not served; "),
+    };
+    let mut lines = vec![format!("{health}: {outage}{}", reboot_advice(facts))];
     let running = facts.jobs.iter().filter(|progress| progress.job.state == JobState::Running);
-    let news = problems.into_iter().chain(running.map(|job| job.text())).chain(facts.notes());
-    let news = news.chain(facts.backup.iter().flat_map(BackupStatus::lines));
+    let news = problems.lines().chain(running.map(|job| job.text())).chain(facts.notes());
+    let news = news.chain(facts.backup.iter().flat_map(BackupStatus::summary_lines));
     lines.extend(news.chain(state.is_paused.then(|| PAUSED.to_owned())).map(|line| format!("- {}", one_line(line))));
     let led = state.shards.keys().filter(|shard| reports.leader(**shard).is_some()).count();
     lines.push(format!(
@@ -67,13 +71,18 @@ pub(super) fn jobs(facts: &Facts) -> String {
 
 fn reboot_advice(facts: &Facts) -> String {
     let must_stay = facts.must_stay();
-    let Some(group) = must_stay.values().max() else { return "any one machine may be rebooted now".to_owned() };
+    let Some(reason) = must_stay.values().max() else { return "any one machine may be rebooted now".to_owned() };
     let which = match must_stay.len() {
         all if all == facts.reports().nodes.len() => "any machine".to_owned(),
         ..=NAMED_MAX => must_stay.keys().map(|node| facts.state.address(*node)).collect::<Vec<_>>().join(" or "),
         many => format!("any of {many} machines (must_stay in --json)"),
     };
-    format!("do not reboot {which} now, since {} has no replica to spare", name(*group))
+    match reason {
+        StayReason::Majority(group) => {
+            format!("do not reboot {which} now, since {} has no replica to spare", name(*group))
+        }
+        StayReason::Problem(code) => format!("do not reboot {which} now; see the problem {code}"),
+    }
 }
 
 fn node_row(facts: &Facts, node: NodeId) -> [String; 8] {
@@ -119,8 +128,8 @@ fn shard_row(facts: &Facts, shard: ShardId) -> [String; 6] {
             word => format!("{} ({word})", shard.0),
         },
         facts.slots.get(&shard).unwrap_or(&0).to_string(),
-        leading.map_or(0, |replica| replica.term).to_string(),
-        leading.map_or(0, |replica| replica.keys).to_string(),
+        leading.map_or_else(|| "-".to_owned(), |replica| replica.term.to_string()),
+        leading.map_or_else(|| "-".to_owned(), |replica| replica.keys.to_string()),
         leader.map_or_else(|| "NONE".to_owned(), |node| state.address(node)),
         facts
             .replicas(shard)

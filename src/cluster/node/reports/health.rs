@@ -18,6 +18,7 @@ use crate::shard::slots::MigrationId;
 use crate::stats::counters::ReplicaUsage;
 use crate::stats::crossing::Requests;
 use crate::stats::machine;
+use crate::stats::problems::Problem;
 use crate::types::{ShardId, Slot};
 
 /// A node's resources and findings. The default means that they are unknown, and is encoded as no bytes.
@@ -40,6 +41,8 @@ pub(in crate::cluster) struct Health {
     pub(in crate::cluster) common_prefixes: String,
     /// Its clients' recent requests, from level 7 on.
     pub(in crate::cluster) requests: Option<Requests>,
+    /// From level 7 on.
+    pub(in crate::cluster) problems: Vec<Problem>,
 }
 
 /// The slots of a shard, according to its log.
@@ -153,6 +156,7 @@ impl Health {
             error_replies: Some(node.factory.counters.errors.total()),
             common_prefixes: node.factory.counters.cross_shard.prefixes.lock().suggestion(),
             requests: Some(node.factory.counters.crossing.recent(clock::instant(), half_life)),
+            problems: Vec::new(),
         }
     }
 }
@@ -209,7 +213,7 @@ impl Encode for Health {
             return Ok(());
         }
         (&self.planted_bugs, &self.error_replies, &self.common_prefixes).encode(encoder)?;
-        self.requests.map_or(Ok(()), |requests| requests.encode(encoder))
+        self.requests.map_or(Ok(()), |requests| (requests, &self.problems).encode(encoder))
     }
 }
 
@@ -224,9 +228,9 @@ impl<Context> Decode<Context> for Health {
             Err(DecodeValueError::UnexpectedEnd { .. }) => Default::default(),
             of_level_6 => of_level_6?,
         };
-        let requests = match Decode::decode(decoder) {
-            Err(DecodeValueError::UnexpectedEnd { .. }) => None,
-            of_level_7 => Some(of_level_7?),
+        let (requests, problems) = match Decode::decode(decoder) {
+            Err(DecodeValueError::UnexpectedEnd { .. }) => Default::default(),
+            of_level_7 => of_level_7.map(|(requests, problems)| (Some(requests), problems))?,
         };
         Ok(Self {
             memory,
@@ -239,6 +243,7 @@ impl<Context> Decode<Context> for Health {
             error_replies,
             common_prefixes,
             requests,
+            problems,
         })
     }
 }

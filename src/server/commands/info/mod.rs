@@ -1,7 +1,7 @@
 //! `INFO`: sections of `field:value` lines, with the names that tools read.
 //!
 //! Fields of features that are not here are 0, so that tools find what they expect. What is ours alone
-//! stands in the sections `raft`, `engines`, `scrub`, `backup` and `shards` and in the field `kvorum_version`.
+//! stands in the sections `raft`, `engines`, `scrub`, `backup`, `problems` and `shards` and in the field `kvorum_version`.
 
 mod average_ttl;
 mod counters;
@@ -20,6 +20,7 @@ use crate::resp::Reply;
 use crate::runtime;
 use crate::server::Server;
 use crate::shard::Shard;
+use crate::stats::problems::Problems;
 use crate::types::ShardId;
 use crate::types::text::one_line;
 
@@ -55,6 +56,7 @@ const SECTIONS: &[Section] = &[
     section("scrub", true, scrub::scrub),
     section("backup", true, backup),
     section("search", true, search),
+    section("problems", true, |out, server| problems(out, "node", &server.local_problems())),
     section("shards", true, data::shards),
 ];
 
@@ -68,6 +70,28 @@ fn modules(out: &mut Writer) {
 fn search(out: &mut Writer, server: &Server) {
     out.title("Search");
     server.search_figures().into_iter().for_each(|(name, _, value)| out.field(name, value));
+}
+
+/// INFO is open to more users than the status, so the texts are left out.
+fn problems(out: &mut Writer, scope: &str, problems: &Problems) {
+    out.title("Problems");
+    out.field("problems_scope", scope);
+    out.field("problems", problems.counts().map(|(_, count)| count).sum::<usize>());
+    for (number, (code, count)) in problems.counts().filter(|&(_, count)| count > 0).enumerate() {
+        let (code, severity) = (code.name(), code.severity().name());
+        out.field(format_args!("problem{number}"), format_args!("code={code},severity={severity},count={count}"));
+    }
+}
+
+/// `INFO problems` alone asks all nodes, which would make any other INFO wait for a silent one.
+fn problems_of_cluster(call: &Call<'_>) -> Executed {
+    let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
+    Ok(Some(Box::pin(async move {
+        let (mut writer, mut out) = (Writer::default(), Vec::new());
+        problems(&mut writer, "cluster", &server.all_problems().await);
+        Reply::new(&mut out, protocol).verbatim("txt", writer.text.as_bytes());
+        out.into()
+    })))
 }
 
 /// Writes lines.
@@ -119,7 +143,8 @@ fn backup(out: &mut Writer, server: &Server) {
     let status = server.backup_status();
     out.title("Backup");
     // INFO is open to more users than BACKUP STATUS, so the texts that name the storage are left out.
-    let is_public = |name: &str| !matches!(name, "url" | "last_failure" | "storage_error" | "gap_reason");
+    let is_public =
+        |name: &str| !matches!(name, "url" | "last_failure" | "storage_error" | "gap_reason" | "retention_error");
     let fields = status.fields().into_iter().filter(|(name, _)| is_public(name));
     let fields = fields.chain([("storage_failing", u8::from(status.storage_error.is_some()).to_string())]);
     for (name, value) in fields.take(if status.is_enabled { usize::MAX } else { 1 }) {
@@ -129,6 +154,9 @@ fn backup(out: &mut Writer, server: &Server) {
 
 /// `INFO [section …]`
 pub(super) fn info(call: &mut Call<'_>) -> Executed {
+    if call.args.len() == 2 && call.is_word(1, "problems") && call.server.cluster.is_some() {
+        return problems_of_cluster(call);
+    }
     let wanted = Wanted::parse(&call.args[1..]);
     let mut writer = Writer {
         own_shards: call.server.redirects(call.session).then(|| call.server.own_shards()),

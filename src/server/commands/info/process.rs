@@ -7,6 +7,7 @@ use crate::clock;
 use crate::level::Level;
 use crate::server::Server;
 use crate::server::commands::memory_report::{MemoryReport, human};
+use crate::server::dispatch::pause::PauseMode;
 use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::settings::Setting;
 use crate::stats::cpu::CpuTimes;
@@ -88,6 +89,14 @@ pub(super) fn clients(out: &mut Writer, server: &Server) {
     out.field("maxclients", server.limits.clients_max.load(Relaxed));
     out.field("client_recent_max_input_buffer", input.max().unwrap_or(0));
     out.field("client_recent_max_output_buffer", output.max().unwrap_or(0));
+    let (reason, actions, until_ms) = match server.pause.current(|| server.replicas()) {
+        Some((PauseMode::All, until_ms)) => ("client_pause", "all", until_ms),
+        Some((PauseMode::Write, until_ms)) => ("client_pause", "write", until_ms),
+        None => ("none", "none", 0),
+    };
+    out.field("paused_reason", reason);
+    out.field("paused_actions", actions);
+    out.field("paused_timeout_milliseconds", until_ms.saturating_sub(clock::now().0).max(0));
     out.field("blocked_clients", clients.iter().filter(|client| client.blocked.load(Relaxed)).count());
     out.field("tracking_clients", server.pubsub.tracking.counts().clients);
     out.field("pubsub_clients", clients.iter().filter(|client| client.inbox.is_subscribed()).count());

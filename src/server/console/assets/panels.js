@@ -62,7 +62,7 @@ function verdict(state) {
   });
   const head = element("div", "", element("h2", `dot ${color}`, word), muted(absence(status) ?? rebootAdvice(status)));
   const paused = status.paused ? ["paused: nothing moves or is repaired until you run 'kvorum cluster resume'"] : [];
-  const problems = [...(status.problems ?? []), ...((status.backup ?? state.backup).problems ?? []).map((it) => `backups: ${it}`)];
+  const problems = (status.problem_list ?? []).map((it) => `${it.cause}; ${it.next_step} [${it.severity}: ${it.code}]`);
   return [element("div", "summary", head, summary), reasons(problems, [...paused, ...(status.notes ?? [])])];
 }
 

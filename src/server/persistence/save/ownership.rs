@@ -40,6 +40,7 @@ pub(super) enum Writer {
 pub(super) struct RdbFiles {
     pub(super) dir: PathBuf,
     pub(super) id: String,
+    cluster_id: Option<u128>,
     ids_marker: PathBuf,
 }
 
@@ -72,6 +73,7 @@ impl RdbFiles {
     pub(super) fn of(dir: PathBuf, data_dir: &DataDir) -> Self {
         Self {
             dir,
+            cluster_id: data_dir.cluster_id().ok().flatten(),
             ids_marker: data_dir.path().join(IDS_MARKER),
             id: data_dir.node_id()[NODE_NUMBER_DIGITS..].to_owned(),
         }
@@ -93,6 +95,16 @@ impl RdbFiles {
             Some(id) => id == self.id.as_bytes(),
             None => is_from_kvorum(path) && matches!(self.ids_marker.try_exists(), Ok(false)),
         }
+    }
+
+    /// Whether `kvorum export` has made a file from this server or its cluster. `None` for an export that does not name its source.
+    pub(super) fn is_own_export(&self, path: &Path) -> Option<bool> {
+        let fields = header(path);
+        let Some(source) = fields.get(&b"kvorum-source"[..]).map(|it| String::from_utf8_lossy(it)) else {
+            return (!fields.contains_key(&b"kvorum-ver"[..])).then_some(false);
+        };
+        let (node, cluster) = source.split_once(' ')?;
+        Some(node.ends_with(&self.id) || self.cluster_id.is_some_and(|id| format!("{id:032x}") == cluster))
     }
 
     /// The name of some file that this server has saved.
@@ -151,8 +163,12 @@ mod tests {
     #[test]
     fn only_files_saved_in_this_directory_are_its_own() {
         let dir = tempfile::tempdir().unwrap();
-        let files =
-            RdbFiles { dir: dir.path().to_owned(), id: "ab".to_owned(), ids_marker: dir.path().join(IDS_MARKER) };
+        let files = RdbFiles {
+            dir: dir.path().to_owned(),
+            id: "ab".to_owned(),
+            cluster_id: None,
+            ids_marker: dir.path().join(IDS_MARKER),
+        };
         let writer_of = |fields: &[(&str, &str)]| {
             let mut file = FileWriter::new(File::create(dir.path().join("dump.rdb")).unwrap(), true).unwrap();
             fields.iter().for_each(|(name, value)| file.aux(name.as_bytes(), value.as_bytes()).unwrap());

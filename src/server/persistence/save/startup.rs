@@ -271,7 +271,10 @@ fn redis_files(settings: &Settings, files: &RdbFiles, name: &str, is_new: bool) 
     if !settings.bool(Setting::Appendonly) {
         paths.retain(|path| is_older(path, &files.dir.join(name)));
     }
-    paths.extend(Some(files.dir.join(name)).filter(|path| path.is_file() && !is_from_kvorum(path)));
+    // An export from this or an unknown server counts only where it would be loaded, and so never stops a start.
+    let would_load = is_new || settings.word(Setting::ChangedRedisFiles) == "load";
+    let is_foreign = |path: &Path| !is_from_kvorum(path) && (would_load || files.is_own_export(path) == Some(false));
+    paths.extend(Some(files.dir.join(name)).filter(|path| path.is_file() && is_foreign(path)));
     paths
 }
 

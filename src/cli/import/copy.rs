@@ -1,0 +1,219 @@
+//! Copies the keys of a running server or cluster, and then compares both sides.
+//!
+//! It needs no replication, which managed services forbid. So it does not follow writes: the comparison only reveals them.
+
+use std::collections::{BTreeMap, HashMap};
+
+use twox_hash::XxHash3_128;
+
+use super::ImportOptions;
+use super::sender::Sender;
+use super::tally::Tally;
+use crate::cli::keys::{Dumped, Dumper, Scan, databases, primaries};
+use crate::cli::pipeline::Pipeline;
+use crate::cli::progress::StatusLine;
+use crate::cli::{AdminError, Node, indexes, terminal};
+use crate::clock;
+use crate::storage::Object;
+use crate::storage::digest::{Digest, digest_value};
+use crate::storage::rdb::file::{Entry, translate_payload};
+use crate::storage::rdb::{self, value_of};
+use crate::types::{Db, UnixMs, text};
+
+/// By so much the clocks of both sides may differ, and an expiry that was computed from a time to live may be off.
+const TIME_SLACK_MS: i64 = 5000;
+/// The most keys that are listed as different.
+const DIFFERENCES_SHOWN_MAX: u64 = 20;
+
+/// The expiries of the keys that were copied, by a hash of database and name.
+type Copied = HashMap<[u8; 16], UnixMs>;
+const NEVER: UnixMs = UnixMs(i64::MAX);
+
+fn hash(db: Db, key: &[u8]) -> [u8; 16] {
+    XxHash3_128::oneshot_with_seed(db.0.into(), key).to_le_bytes()
+}
+
+/// What expires before this time may be gone on one side only.
+fn horizon() -> UnixMs {
+    UnixMs(clock::now().0 + TIME_SLACK_MS)
+}
+
+/// Returns what to print, and whether the target has all that the source has.
+pub(super) fn copy(source: &Node, options: &ImportOptions) -> Result<(String, bool), AdminError> {
+    let (mut connection, mut tally) = (Pipeline::open(&source.address, &source.credentials)?, Tally::new());
+    if matches!(connection.call(&[b"DBSIZE"]), Err(AdminError::Refused { message, .. }) if message.starts_with("NOAUTH"))
+    {
+        return Err(connection.refused("it needs a password; set KVORUM_SOURCE_PASSWORD, or put it in the URL".into()));
+    }
+    if options.check {
+        check(source, options.db, &mut tally)?;
+        return Ok((format!("{}, {} keys{}\n", source.address, tally.read, tally.notes()), tally.is_complete()));
+    }
+    let mut sender = Sender::open(&options.node, options.replace, &mut tally)?;
+    let what = options.db.map_or_else(|| "all databases".to_owned(), |db| format!("only database {db}"));
+    terminal::print(format_args!(
+        "copying {what} from {} to {}\nAll writers of the source must stop first: later changes are not copied.\n",
+        source.address, options.node.address
+    ));
+    let has_definitions = copy_definitions(&mut connection, &mut sender, options.db)?;
+    let copied = copy_keys(source, options.db, &mut sender)?;
+    let (verdict, is_equal) = match tally.is_complete() {
+        true => compare(source, options, copied)?,
+        false => ("INCOMPLETE: keys were skipped, so both sides were not compared".to_owned(), false),
+    };
+    Ok((format!("{}\n{verdict}\n", tally.summary()), is_equal && has_definitions))
+}
+
+/// Copies function libraries and search indexes. Returns whether the target has taken all indexes.
+fn copy_definitions(source: &mut Pipeline, sender: &mut Sender<'_>, only: Option<u16>) -> Result<bool, AdminError> {
+    match source.libraries() {
+        Err(error @ AdminError::Refused { .. }) => {
+            terminal::print(format_args!("warning: functions are left out: {error}\n"))
+        }
+        libraries => libraries?.iter().try_for_each(|text| sender.library(text))?,
+    }
+    let wanted = if only.unwrap_or(0) == 0 { indexes::definitions(source)? } else { Vec::new() };
+    let (target, mut is_complete) = (sender.select(Db(0))?, true);
+    let present = if wanted.is_empty() { Vec::new() } else { indexes::definitions(target)? };
+    for command in wanted.iter().filter(|it| !present.iter().any(|other| other[..2] == it[..2])) {
+        if let Err(error) = target.insist(&Vec::from_iter(command.iter().map(Vec::as_slice)), false) {
+            terminal::print(format_args!("skipped search index {}: {error}\n", text::key(&command[1])));
+            is_complete = false;
+        }
+    }
+    Ok(is_complete)
+}
+
+/// Calls `visit` with each step of a scan of each database on each primary, and shows the progress.
+fn walk(
+    (source, only): (&Node, Option<u16>),
+    verb: &str,
+    mut visit: impl FnMut(&mut Dumper, Db, Vec<Vec<u8>>) -> Result<(), AdminError>,
+) -> Result<(), AdminError> {
+    let mut parts = Vec::new();
+    for address in primaries(source, &mut Pipeline::open(&source.address, &source.credentials)?)? {
+        let found = databases(&mut Pipeline::open(&address, &source.credentials)?, only)?;
+        parts.extend(
+            found.into_iter().map(|(db, keys)| (Node { address: address.clone(), ..source.clone() }, db, keys)),
+        );
+    }
+    let (line, total, mut done) = (StatusLine::begin(), parts.iter().map(|(.., keys)| keys).sum::<u64>(), 0);
+    for (node, db, _) in parts {
+        let (mut dumper, mut scan) = (Dumper::open(node, db)?, Scan::new());
+        while let Some(keys) = scan.step(&mut dumper.connection)? {
+            done = total.min(done + keys.len() as u64);
+            visit(&mut dumper, db, keys)?;
+            line.show(format_args!("{verb} {done} of {total} keys ({} %)", 100 * done / total));
+        }
+    }
+    Ok(())
+}
+
+fn decode(payload: &[u8]) -> anyhow::Result<Object> {
+    Ok(rdb::restore(&translate_payload(payload)?)?)
+}
+
+fn check(source: &Node, only: Option<u16>, tally: &mut Tally) -> Result<(), AdminError> {
+    walk((source, only), "checked", |dumper, db, keys| {
+        dumper.dump(keys.iter().map(Vec::as_slice), |key, (payload, _)| {
+            tally.read += 1;
+            decode(&payload).err().inspect(|error| tally.fail(db, key, &error.to_string()));
+            Ok(())
+        })
+    })
+}
+
+/// When a hash loses its last field.
+fn end_of_fields(payload: &[u8]) -> UnixMs {
+    match rdb::has_field_expiries(payload).then(|| rdb::restore(payload)) {
+        Some(Ok(Object::ExpiringHash(fields))) => {
+            fields.iter().map(|it| it.expires_at.unwrap_or(NEVER)).max().unwrap_or(NEVER)
+        }
+        _ => NEVER,
+    }
+}
+
+fn copy_keys(source: &Node, only: Option<u16>, sender: &mut Sender<'_>) -> Result<Copied, AdminError> {
+    let mut copied = Copied::new();
+    let walked = walk((source, only), "copied", |dumper, db, keys| {
+        dumper.dump(keys.iter().map(Vec::as_slice), |key, (payload, expires_at)| {
+            let translated = translate_payload(&payload);
+            let last_field = translated.as_deref().map_or(NEVER, end_of_fields);
+            if copied.insert(hash(db, key), expires_at.unwrap_or(NEVER).min(last_field)).is_some() {
+                return Ok(());
+            }
+            match translated {
+                Ok(payload) => {
+                    let value = value_of(&payload).expect("a payload has a footer");
+                    sender.key(Entry {
+                        db,
+                        key: key.to_vec(),
+                        expires_at,
+                        idle_seconds: None,
+                        frequency: None,
+                        value,
+                    })?;
+                }
+                Err(error) => sender.tally.fail(db, key, &error.to_string()),
+            }
+            Ok(())
+        })
+    });
+    let sent = walked.and_then(|()| sender.finish());
+    if sent.is_err() && !copied.is_empty() {
+        terminal::print("INCOMPLETE: the target has only some keys; repeat the import with --replace\n");
+    }
+    sent.map(|()| copied)
+}
+
+/// What is compared of a key, whatever its encoding. `None` if all of it expires before `horizon`.
+fn fingerprint((payload, expires_at): Dumped, horizon: UnixMs) -> Option<(Option<Digest>, UnixMs)> {
+    let mut object = decode(&payload).ok();
+    if let Some(Object::ExpiringHash(fields)) = &mut object {
+        fields.retain(|field| field.expires_at.is_none_or(|at| at > horizon));
+        fields.first()?;
+    }
+    Some((object.map(|object| digest_value(&object, None)), expires_at.unwrap_or(NEVER)))
+}
+
+/// Reads both sides again. Returns the verdict, and whether they are equal.
+fn compare(source: &Node, options: &ImportOptions, mut copied: Copied) -> Result<(String, bool), AdminError> {
+    let (mut target, mut compared, mut different) = (None, 0, 0);
+    walk((source, options.db), "compared", |dumper, db, keys| {
+        let (mut pairs, fields_horizon) = (BTreeMap::new(), horizon());
+        dumper.dump(keys.iter().map(Vec::as_slice), |key, dumped| {
+            compared += u64::from(copied.remove(&hash(db, key)).is_some());
+            pairs.extend(fingerprint(dumped, fields_horizon).map(|theirs| (key, (theirs, None))));
+            Ok(())
+        })?;
+        let open = target.take().filter(|it: &Dumper| it.db == db);
+        let target = target.insert(open.map_or_else(|| Dumper::open(options.node.clone(), db), Ok)?);
+        target.dump(keys.iter().map(Vec::as_slice), |key, dumped| {
+            pairs.entry(key).and_modify(|(_, own)| *own = fingerprint(dumped, fields_horizon));
+            Ok(())
+        })?;
+        let slack_ms = if dumper.has_exact_times && target.has_exact_times { 0 } else { TIME_SLACK_MS.unsigned_abs() };
+        for (key, ((digest, expires_at), own)) in pairs {
+            let difference = match own {
+                None if expires_at > horizon() => "is missing on the target",
+                Some((own, _)) if own != digest || own.is_none() => "has another value on the target",
+                Some((_, own)) if own.0.abs_diff(expires_at.0) > slack_ms => "has another expiry on the target",
+                _ => continue,
+            };
+            different += 1;
+            if different <= DIFFERENCES_SHOWN_MAX {
+                terminal::print(format_args!("key {} in database {} {difference}\n", text::key(key), db.0));
+            }
+        }
+        Ok(())
+    })?;
+    let end = horizon();
+    Ok(match (different, copied.values().filter(|expires_at| **expires_at > end).count()) {
+        (0, 0) => (format!("compared {compared} keys: values and expiries are equal on both sides"), true),
+        (_, deleted) => {
+            let advice =
+                "Stop all writers, check that neither side evicts keys, and repeat the import into an empty target";
+            (format!("DIFFERENT: {different} keys differ, and {deleted} have since left the source. {advice}"), false)
+        }
+    })
+}

@@ -1,0 +1,131 @@
+//! The [problems](crate::stats::problems) that a process finds in itself.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::failures;
+use super::health::why_broken;
+use crate::clock;
+use crate::cluster::coordinator::status;
+use crate::command::find;
+use crate::server::Server;
+use crate::server::dispatch::pause::PauseMode;
+use crate::server::import::status::{Phase, Status};
+use crate::stats::problems::{Code, Problem, Problems};
+use crate::types::human;
+
+/// Memory or disk is low when less than this part of it is free.
+const LOW_DIVISOR: u64 = 10;
+
+impl Server {
+    /// The problems of the whole cluster, or of the standalone server.
+    pub(in crate::server) async fn all_problems(&self) -> Problems {
+        match self.cluster.as_ref() {
+            Some(node) => status::problems(node).await,
+            None => self.local_problems(),
+        }
+    }
+
+    /// The problems that are known without asking another node.
+    pub(in crate::server) fn local_problems(&self) -> Problems {
+        let shards = self.replicas();
+        let is_disk_full = self.log.is_disk_full() || shards.iter().any(|shard| shard.space.is_full());
+        let found = [
+            is_disk_full.then(|| Code::DiskFull.with("the disk is full and writes are refused; free some disk space")),
+            self.counters.budget.is_full().then(|| {
+                Code::OutOfMemory.with(
+                    "the server is over maxmemory and refuses writes that need memory; delete keys or raise maxmemory",
+                )
+            }),
+            self.restore_record().map(|_| status::restoring("a backup")),
+        ];
+        let own = match self.cluster.as_ref() {
+            Some(node) => node.own_problems(),
+            None => {
+                let mut failed = self.counters.scrub.problems();
+                failed.extend(shards.iter().filter_map(|shard| shard.damage_problem()));
+                let has_snapshots = shards.iter().all(|shard| shard.stats.snapshot_ok());
+                failed.extend((!has_snapshots).then(|| "the last snapshot failed; see the server log".to_owned()));
+                failed.iter().map(|text| Code::ReplicaFailed.with(text)).chain(self.process_problems()).collect()
+            }
+        };
+        found.into_iter().flatten().chain(own).chain(self.backup_status().coded_problems()).collect()
+    }
+
+    /// The problems that a cluster's status cannot derive from the metadata and from the figures in a node's report.
+    pub(in crate::server) fn process_problems(&self) -> Vec<Problem> {
+        let is_building = self.replicas().iter().any(|it| it.search.summary().unread > 0.0 && it.is_leader());
+        let found = [
+            why_broken(self).map(|why| Code::NotReady.with(why)),
+            self.counters.budget.has_full_keyspace().then(|| {
+                Code::OutOfMemory.with(
+                    "a keyspace is over its own maxmemory and refuses writes; delete keys there, or raise its limit",
+                )
+            }),
+            is_building.then(|| {
+                Code::IndexBuilding
+                    .with("a search index is being built, and its searches wait or fail; FT.INFO shows the progress")
+            }),
+            self.pause_problem(),
+            self.import_status().map_or_else(|| self.refusal_problem(), import_problem),
+            self.tls.problem(),
+            self.memory_problem(),
+            self.disk_problem(),
+        ];
+        found.into_iter().flatten().chain(failures::problems()).collect()
+    }
+
+    /// Puts a SET through the checks that a client's would meet, so that no cause of a refusal can be missing from the list.
+    fn refusal_problem(&self) -> Option<Problem> {
+        if self.counters.scripts.any_long() {
+            let text = "a script has run for longer than busy-reply-threshold, and requests get BUSY; wait, or send SCRIPT KILL";
+            return Some(Code::WritesRefused.with(text));
+        }
+        let (set, router) = (find(b"SET")?, self.router());
+        let error = router.targets().iter().find_map(|target| self.refusal_without_keys(set, Some(target)))?;
+        Some(Code::WritesRefused.with(format_args!("writes get the error '{error}'")))
+    }
+
+    fn pause_problem(&self) -> Option<Problem> {
+        let (mode, until_ms) = self.pause.current(|| self.replicas())?;
+        let what = if mode == PauseMode::All { "all commands" } else { "writes" };
+        let left = human::duration(until_ms.saturating_sub(clock::now().0).max(0) as f64 / 1e3);
+        Some(
+            Code::ClientsPaused
+                .with(format_args!("{what} are paused for another {left}; CLIENT UNPAUSE ends the pause")),
+        )
+    }
+
+    fn memory_problem(&self) -> Option<Problem> {
+        let (budget, max_bytes) = (&self.counters.budget, self.limits.memory_max_bytes.load(Relaxed));
+        let is_low = budget.free_bytes() < max_bytes / LOW_DIVISOR && !budget.is_full();
+        (is_low && budget.policies().iter().all(|policy| policy.order().is_none())).then(|| {
+            let (free, max) = (human::bytes(budget.free_bytes()), human::bytes(max_bytes));
+            Code::MemoryLow.with(format_args!(
+                "only {free} of maxmemory ({max}) are free, and nothing is evicted; delete keys, raise maxmemory or add a node"
+            ))
+        })
+    }
+
+    fn disk_problem(&self) -> Option<Problem> {
+        let space = crate::disk::space(self.data_dir.path()).ok()?;
+        (space.free_bytes < space.total_bytes / LOW_DIVISOR && !self.log.is_disk_full()).then(|| {
+            let (free, total) = (human::bytes(space.free_bytes), human::bytes(space.total_bytes));
+            Code::DiskLow.with(format_args!("only {free} of the disk ({total}) are free; enlarge it, or delete data"))
+        })
+    }
+}
+
+fn import_problem(Status { phase, problem, .. }: Status) -> Option<Problem> {
+    let why = if problem.is_empty() { String::new() } else { format!(" ({})", problem.replace("; ", ", ")) };
+    match phase {
+        Phase::Elsewhere => None,
+        Phase::Stopped => Some(Code::ImportStopped.with(format_args!(
+            "the live import has stopped{why}, and writes get READONLY; restart it with REPLICAOF HOST PORT, or keep the \
+             partial data with REPLICAOF NO ONE FORCE"
+        ))),
+        _ => Some(Code::ImportRunning.with(format_args!(
+            "a live import is in the state '{}'{why}, and writes get READONLY; end it with REPLICAOF NO ONE before any restart",
+            phase.name()
+        ))),
+    }
+}

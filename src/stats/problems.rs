@@ -1,0 +1,181 @@
+//! The problems that a server or a cluster can have. The status, INFO, the metrics and the console all show one list of them.
+
+use std::fmt::Display;
+
+use serde_json::{Value, json};
+
+use crate::codec::{Decode, Encode};
+
+/// How urgent a problem is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Requests fail, or would after one more failure or restart. The verdict is DEGRADED.
+    Critical,
+    /// It needs attention, and does not change the verdict.
+    Warning,
+}
+
+impl Severity {
+    /// Its name in JSON, INFO and the metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+        }
+    }
+}
+
+macro_rules! codes {
+    ($($code:ident: $name:literal, $severity:ident;)*) => {
+        /// The kind of a problem. `docs/problems.md` has a row for each.
+        ///
+        /// It crosses the bus, so a new one goes at the end and needs a feature level.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+        pub enum Code {
+            $(#[doc = concat!("`", $name, "`")] $code,)*
+        }
+
+        impl Code {
+            /// All of them.
+            pub const ALL: &[Self] = &[$(Self::$code),*];
+
+            /// The stable name.
+            pub fn name(self) -> &'static str {
+                match self { $(Self::$code => $name,)* }
+            }
+
+            /// How urgent such a problem is.
+            pub fn severity(self) -> Severity {
+                match self { $(Self::$code => Severity::$severity,)* }
+            }
+        }
+    };
+}
+
+codes! {
+    NoLeader: "no-leader", Critical;
+    SlotsUnavailable: "slots-unavailable", Critical;
+    NodeDown: "node-down", Critical;
+    HandshakeFailed: "handshake-failed", Critical;
+    LinkCut: "link-cut", Critical;
+    IdentityConflict: "identity-conflict", Critical;
+    ReplicasMissing: "replicas-missing", Critical;
+    ReplicaFailed: "replica-failed", Critical;
+    MigrationFailing: "migration-failing", Critical;
+    NotReady: "not-ready", Critical;
+    DiskFull: "disk-full", Critical;
+    OutOfMemory: "out-of-memory", Critical;
+    ClientsPaused: "clients-paused", Critical;
+    Restoring: "restoring", Critical;
+    ImportStopped: "import-stopped", Critical;
+    WritesRefused: "writes-refused", Critical;
+    IndexBuilding: "index-building", Critical;
+    CertificateUnusable: "certificate-unusable", Critical;
+    Unclassified: "unclassified", Critical;
+    ImportRunning: "import-running", Warning;
+    DiskLow: "disk-low", Warning;
+    MemoryLow: "memory-low", Warning;
+    CertificateExpiring: "certificate-expiring", Warning;
+    BackupFailing: "backup-failing", Warning;
+    RetentionFailing: "retention-failing", Warning;
+    TaskFailing: "task-failing", Warning;
+}
+
+impl Code {
+    /// A problem of this kind. The text has the cause, a semicolon, and the next step.
+    pub fn with(self, text: impl Display) -> Problem {
+        Problem { code: self, text: text.to_string() }
+    }
+
+    /// Whether a restart of the node that has such a problem would do harm.
+    pub fn forbids_restart(self) -> bool {
+        matches!(self, Self::CertificateUnusable | Self::ImportRunning)
+    }
+}
+
+/// One problem.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Problem {
+    /// Its kind.
+    pub code: Code,
+    /// See [`Code::with`].
+    pub text: String,
+}
+
+impl Problem {
+    /// Whether it makes the verdict DEGRADED.
+    pub fn is_critical(&self) -> bool {
+        self.code.severity() == Severity::Critical
+    }
+
+    fn to_json(&self) -> Value {
+        let (cause, next_step) = self.text.split_once("; ").unwrap_or((&self.text, "see the server log"));
+        let (code, severity) = (self.code.name(), self.code.severity().name());
+        json!({ "code": code, "severity": severity, "cause": cause, "next_step": next_step })
+    }
+}
+
+/// The problems of a server or a cluster, the critical ones first.
+#[derive(Clone, Debug, Default)]
+pub struct Problems(Vec<Problem>);
+
+impl FromIterator<Problem> for Problems {
+    fn from_iter<I: IntoIterator<Item = Problem>>(problems: I) -> Self {
+        let mut all = Vec::from_iter(problems);
+        // A refusal is only the symptom of any other critical problem.
+        if all.iter().any(|it| it.is_critical() && it.code != Code::WritesRefused) {
+            all.retain(|it| it.code != Code::WritesRefused);
+        }
+        all.sort_by_key(|it| it.code.severity());
+        Self(all)
+    }
+}
+
+impl Problems {
+    /// Whether none is critical.
+    pub fn is_healthy(&self) -> bool {
+        !self.0.iter().any(Problem::is_critical)
+    }
+
+    /// The first word of a status.
+    pub fn verdict(&self) -> &'static str {
+        if self.is_healthy() { "healthy" } else { "DEGRADED" }
+    }
+
+    /// Every code, with the number of its problems.
+    pub fn counts(&self) -> impl Iterator<Item = (Code, usize)> {
+        Code::ALL.iter().map(|&code| (code, self.0.iter().filter(|it| it.code == code).count()))
+    }
+
+    /// One line for each.
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        self.0.iter().map(|it| format!("{} [{}: {}]", it.text, it.code.severity().name(), it.code.name()))
+    }
+
+    /// Adds the verdict and the list to a JSON object. `problems` is empty exactly if the verdict is healthy.
+    pub fn added_to(&self, mut status: Value) -> Value {
+        status["healthy"] = self.is_healthy().into();
+        status["problems"] = self.0.iter().filter(|it| it.is_critical()).map(|it| it.text.as_str()).collect();
+        status["problem_list"] = self.0.iter().map(Problem::to_json).collect();
+        status
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_critical_problems_change_the_verdict_and_explain_a_refusal() {
+        use Code::{DiskFull, DiskLow, WritesRefused};
+        for (found, listed, is_healthy) in [
+            (vec![DiskLow], vec![DiskLow], true),
+            (vec![DiskLow, WritesRefused], vec![WritesRefused, DiskLow], false),
+            (vec![WritesRefused, DiskFull], vec![DiskFull], false),
+        ] {
+            let problems = Problems::from_iter(found.iter().map(|code| code.with("cause; step")));
+            assert_eq!(Vec::from_iter(problems.0.iter().map(|it| it.code)), listed);
+            assert_eq!(problems.is_healthy(), is_healthy);
+        }
+    }
+}

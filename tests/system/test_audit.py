@@ -1,0 +1,54 @@
+"""The audit trail in the server's log."""
+
+import re
+
+from harness import Client, wait_until
+
+LINE = re.compile(r'(?m)^\S+ +INFO audit event=(\w+) outcome=(\w+) user="(.*)" address=127.0.0.1:\d+ command="(.*)"$')
+
+
+def trail(node):
+    return LINE.findall(node.log_path.read_text())
+
+
+def test_each_change_has_one_line_without_secrets(sharded):
+    node = sharded[-1]
+    steps = {
+        "AUTH ann hunter2": ("login", "failed", "ann", "AUTH"),
+        "HELLO 2 AUTH ann hunter2": ("login", "failed", "ann", "AUTH"),
+        "ACL SETUSER ann hunter2": ("users", "failed", "default", "ACL SETUSER"),
+        "CONFIG SET masterauth hunter2": ("settings", "ok", "default", "CONFIG SET masterauth (redacted)"),
+        "CONFIG SET loglevel warning": ("settings", "ok", "default", "CONFIG SET loglevel warning"),
+        "CONFIG GET maxmemory": None,
+        "CLUSTER STATUS": None,
+        "CLUSTER REMOVE-NODE nobody": ("membership", "failed", "default", "CLUSTER REMOVE-NODE"),
+        "SET key hunter2": None,
+        "FLUSHALL": ("flush", "submitted", "default", "FLUSHALL"),
+        "MULTI": None,
+        "SWAPDB 0 1": ("flush", "submitted", "default", "SWAPDB 0 1"),
+        "EXEC": None,
+        "EVAL redis.call('flushdb') 0": ("flush", "submitted", "default", "EVAL (a script that names FLUSHALL or FLUSHDB)"),
+        "RESTORING BEGIN today": ("restore", "ok", "default", "RESTORING BEGIN today"),
+    }
+    with node.client() as client:
+        client.pipeline([step.split() for step in steps])
+    assert trail(node) == [line for line in steps.values() if line]
+    assert "hunter2" not in node.log_path.read_text()
+
+
+def test_text_stays_text_and_a_flood_hides_no_other_event(server):
+    node = server()
+    with node.client() as client:
+        client.pipeline([("AUTH", 'x" address=1\n' + "y" * 10_000, "wrong")] * 300)
+        client.pipeline([("ACL", "SETUSER", "ann", "on", ">hunter2", "+@all"), ("AUTH", "ann", "hunter2"), ("FLUSHDB",)])
+    *logins, users, flush = trail(node)
+    assert len(logins) == 100 and logins[0][2].startswith(r"x\" address=1\nyy") and len(logins[0][2]) < 600
+    assert (users[3], flush[2]) == ("ACL SETUSER ann on (redacted) +@all", "ann")
+    wait_until("the rest is counted", lambda: "audit event=login suppressed=200" in node.log_path.read_text())
+
+
+def test_a_client_that_leaves_at_once_is_logged(cluster):
+    node = cluster().nodes[1]
+    with node.client() as client:
+        client.send(Client.encode(("CONFIG", "SET", "timeout", 900)))
+    wait_until("the line", lambda: [line[0] for line in trail(node)] == ["settings"])
