@@ -7,8 +7,6 @@ import pytest
 from harness import ROOT, Client, wait_until
 from peers import container_tool
 
-pytestmark = pytest.mark.slow
-
 SECRETS = {"KVORUM_PASSWORD": 'a "hard" password; \\ #', "KVORUM_CLUSTER_SECRET": "0123456789abcdef"}
 
 
@@ -45,12 +43,13 @@ def call(container, *args):
         return client.call(*args)
 
 
-def test_secrets_are_required(host):
-    done = config(host.directory, {})
+def test_secrets_are_required(tmp_path):
+    done = config(tmp_path, {})
     assert done.returncode != 0
     assert "set it to" in done.stderr
 
 
+@pytest.mark.slow
 def test_three_services_form_a_cluster(host):
     services = json.loads(config(host.directory, SECRETS).stdout)["services"]
     assert services["node-1"]["build"]["context"] == str(ROOT)
