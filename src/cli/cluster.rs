@@ -42,7 +42,7 @@ pub(super) enum ClusterCommand {
     Change(Change, Mode),
     Balance { is_dry_run: bool },
     Cancel(u64),
-    Recover { addresses: Vec<String>, accepts_loss: bool },
+    Recover { addresses: Vec<String>, accepts_loss: bool, force: bool },
     Unset(String),
     Pause,
     Resume,
@@ -99,7 +99,9 @@ impl ClusterOptions {
                 Ok((self.call(args, ANSWER_TIMEOUT)?.text(), EXIT_OK))
             }
             ClusterCommand::Cancel(job) => order(&["CANCEL", &job.to_string()], &format!("job {job} cancelled")),
-            ClusterCommand::Recover { addresses, accepts_loss } => self.recover(addresses, *accepts_loss),
+            ClusterCommand::Recover { addresses, accepts_loss, force } => {
+                self.recover(addresses, *accepts_loss, *force)
+            }
             ClusterCommand::Unset(name) => order(&["UNSET", name], &format!("each node uses its own {name}")),
             ClusterCommand::Pause => {
                 order(&["PAUSE"], "paused: moves in progress will finish, and no new ones will start")

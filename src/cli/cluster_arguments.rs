@@ -117,6 +117,10 @@ pub(super) fn cluster_command() -> Command {
                 .arg(flag(
                     "accept-data-loss",
                     "Confirm that the nodes that are down will never return; without this, only the plan is shown",
+                ))
+                .arg(flag(
+                    "force",
+                    "Confirm that a server at a lost node's address that refuses the login is unrelated",
                 )),
             asking(
                 "unset",
@@ -152,7 +156,11 @@ pub(super) fn cluster_options(matches: &ArgMatches) -> ClusterOptions {
         "shards" => change(Change::Shards(shards())),
         "balance" => ClusterCommand::Balance { is_dry_run: is("dry-run") },
         "cancel" => ClusterCommand::Cancel(matches.get_one("JOB").copied().expect("it is required")),
-        "recover" => ClusterCommand::Recover { addresses: words("ADDRESS"), accepts_loss: is("accept-data-loss") },
+        "recover" => ClusterCommand::Recover {
+            addresses: words("ADDRESS"),
+            accepts_loss: is("accept-data-loss"),
+            force: is("force"),
+        },
         "unset" => ClusterCommand::Unset(word("SETTING")),
         "pause" => ClusterCommand::Pause,
         "resume" => ClusterCommand::Resume,

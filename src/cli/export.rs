@@ -86,7 +86,15 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
         return Err(AdminError::Refused { address: options.node.address.clone(), message: message.to_owned() });
     }
     let redis_dir = options.is_redis_dir.then(|| RedisDir::new(&options.file, &mut node, options.force)).transpose()?;
-    let databases = databases(&mut node, options.db)?;
+    let databases = match databases(&mut node, options.db) {
+        // A script may ask for every database that a server could have.
+        Err(AdminError::Refused { message, .. })
+            if message.contains("out of range") || message.contains("in cluster mode") =>
+        {
+            Vec::new()
+        }
+        found => found?,
+    };
     let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
     let mut progress = Progress::begin(Some(total), Unit::Keys);
     if is_piped {

@@ -15,6 +15,7 @@ def test_each_change_has_one_line_without_secrets(sharded):
     node = sharded[-1]
     steps = {
         "AUTH ann hunter2": ("login", "failed", "ann", "AUTH"),
+        "AUTH hunter2 default": ("login", "failed", "(redacted)", "AUTH"),
         "HELLO 2 AUTH ann hunter2": ("login", "failed", "ann", "AUTH"),
         "ACL SETUSER ann hunter2": ("users", "failed", "default", "ACL SETUSER"),
         "CONFIG SET masterauth hunter2": ("settings", "ok", "default", "CONFIG SET masterauth (redacted)"),

@@ -207,3 +207,9 @@ def test_busy_queues_are_imported_into_six_shards(server, cluster, tmp_path):
     follow(target, source.port)
     switch_over(target)
     assert contents(target) == contents(source)
+
+
+def test_an_export_of_a_missing_database_is_empty(server, tmp_path):
+    node = server({"databases": 2})
+    node.call("SET", "key", "value")
+    assert " 0 keys" in kvorum("export", tmp_path / "out.rdb", "--node", node.address, "--db", 5)

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import urllib.request
 
 import pytest
@@ -80,9 +81,9 @@ def test_an_outage_is_in_the_first_line(cluster):
     assert text.startswith("DEGRADED: 16384 of 16384 slots are not served") and re.search(r"16384 +- +- +NONE", text)
 
 
-def recover(asked, server):
+def recover(asked, server, flags=("--accept-data-loss",)):
     new = [server(asked.settings | {"cluster-port": free_port()}) for _ in range(2)]
-    said = kvorum("cluster", "recover", *(it.address for it in new), "--node", asked.address, "--accept-data-loss", code=1)
+    said = kvorum("cluster", "recover", *(it.address for it in new), "--node", asked.address, *flags, code=1)
     assert all(status(it)["cluster"] is None for it in new)
     return said
 
@@ -103,7 +104,25 @@ def test_recover_asks_the_members_that_a_node_cannot_reach(cluster, server, requ
     network, (asked, *others) = start_behind_proxies(made, request), made.nodes
     network.refuse([pair for other in others for pair in [(asked, other), (other, asked)]])
     wait_for_problem(asked, "no-leader")
-    assert "is running and answers" in recover(asked, server)
+    assert "is running and answers" in recover(asked, server, ["--accept-data-loss", "--force"])
+
+
+def test_an_unrelated_server_at_a_lost_address_does_not_prevent_recovery(cluster, server):
+    asked, *lost = cluster(settings={"cluster-secret": "a" * 32}).nodes
+    for node in lost:
+        node.kill()
+    shutil.rmtree(lost[0].directory)
+    lost[0].directory.mkdir()
+    lost[0].settings["cluster-secret"] = "b" * 32
+    lost[0].start()
+    wait_for_problem(asked, "handshake-failed")
+    wait_for_problem(asked, "no-leader")
+    assert "takes the place" in recover(asked, server, [])
+    lost[0].kill()
+    lost[0].settings["requirepass"] = "other"
+    lost[0].start()
+    assert "add --force" in recover(asked, server, [])
+    assert "takes the place" in recover(asked, server, ["--force"])
 
 
 def test_a_held_level_is_explained_and_keeps_the_way_back_open(cluster):

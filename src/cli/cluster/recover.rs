@@ -81,7 +81,12 @@ fn plan<'p>(status: &'p Value, newcomers: &'p [Described<'p>]) -> Result<Vec<(&'
 }
 
 impl ClusterOptions {
-    pub(super) fn recover(&self, addresses: &[String], accepts_loss: bool) -> Result<(String, u8), AdminError> {
+    pub(super) fn recover(
+        &self,
+        addresses: &[String],
+        accepts_loss: bool,
+        force: bool,
+    ) -> Result<(String, u8), AdminError> {
         let refused = |message: String| AdminError::Refused { address: self.node.clone(), message };
         let (status, newcomers) = (self.status()?, describe_all(addresses, &self.credentials)?);
         if has_all_leaders(&status) {
@@ -90,10 +95,10 @@ impl ClusterOptions {
             }
             return Err(refused("no majority is lost; replace a dead node with 'kvorum cluster replace'".to_owned()));
         }
-        if let Some(why) = items(&status["nodes"]).find_map(|node| self.sign_of_life(node, &newcomers)) {
+        if let Some(why) = items(&status["nodes"]).find_map(|node| self.sign_of_life(node, &newcomers, force)) {
             return Err(refused(format!(
                 "{why}. A recovery would make two clusters that both accept writes. Restore the connection between the \
-                 nodes, or stop that process for good"
+                 nodes, or stop that process for good. If it is an unrelated server that has taken the address, add --force"
             )));
         }
         let (pairs, mut text) = (plan(&status, &newcomers).map_err(refused)?, String::new());
@@ -139,28 +144,31 @@ impl ClusterOptions {
         Ok((self.show("STATUS", false)?, if has_recovered { EXIT_OK } else { EXIT_UNHEALTHY }))
     }
 
-    /// Why a member that counts as lost may be running. The node that was asked may only be unable to reach it.
-    fn sign_of_life(&self, node: &Value, newcomers: &[Described<'_>]) -> Option<String> {
+    /// Why a member that counts as lost may be running. The node that was asked may only be unable to reach it. With
+    /// `force`, a process that does not say who it is counts as another one.
+    fn sign_of_life(&self, node: &Value, newcomers: &[Described<'_>], force: bool) -> Option<String> {
         let addresses = ["plain_address", "tls_address", "address"].iter().filter_map(|field| node[field].as_str());
         let is_newcomer =
             |address: &str| newcomers.iter().any(|new| new.address == address || node["id"] == new.record[0]);
         if node["up"] == true || addresses.clone().any(is_newcomer) {
             return None;
         }
-        let answers = |address: &str| match self.at(address).call(&["DESCRIBE"], PROBE_TIMEOUT) {
-            Ok(reply) => reply.text().contains(&word(&node["id"])),
-            // It has another password or certificate, so it cannot say who it is.
+        let ask = |address| self.at(address).call(&["DESCRIBE"], PROBE_TIMEOUT);
+        let answers = Vec::from_iter(BTreeSet::from_iter(addresses).into_iter().map(ask));
+        // It has another password or certificate.
+        let is_refusal = |answer: &Result<_, AdminError>| match answer {
             Err(AdminError::Io { source, .. }) => source.kind() == ErrorKind::InvalidData,
-            Err(error) => matches!(error, AdminError::Refused { .. }),
+            other => matches!(other, Err(AdminError::Refused { .. })),
         };
-        let address = word(&node["address"]);
-        match node["handshake_error"].as_str() {
-            Some(why) => Some(format!("node {address} is running, but its handshake fails ({why})")),
-            None => BTreeSet::from_iter(addresses)
-                .into_iter()
-                .any(answers)
-                .then(|| format!("node {address} is running and answers")),
-        }
+        let (address, handshake_error) = (word(&node["address"]), node["handshake_error"].as_str());
+        let is_running = match answers.iter().flatten().next() {
+            Some(_) => answers.iter().flatten().any(|reply| reply.text().contains(&word(&node["id"]))),
+            None => !force && (handshake_error.is_some() || answers.iter().any(is_refusal)),
+        };
+        is_running.then(|| match handshake_error {
+            Some(why) => format!("node {address} is running, but its handshake fails ({why})"),
+            None => format!("node {address} is running and answers"),
+        })
     }
 
     fn at(&self, address: &str) -> Self {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::redact::{REDACTED, redacted};
+use crate::acl::Users;
 use crate::clock;
 use crate::command::{Flags, ServerCommand, find, find_subcommand};
 use crate::server::replies::Pending;
@@ -77,6 +78,17 @@ impl Entry {
     pub(in crate::server) fn new(event: Event, user: &[u8], address: impl Display, args: &[&[u8]]) -> Self {
         let who = format!("user={} address={address}", quoted(&[user]));
         Self { event, who, command: quoted(args), name: quoted(&args[..args.len().min(2)]) }
+    }
+
+    /// The entry for a failed login. If only the password is a user's name, the two were swapped.
+    pub(in crate::server) fn of_login(
+        users: &Users,
+        [name, password]: [&[u8]; 2],
+        address: impl Display,
+        way: &[u8],
+    ) -> Self {
+        let is_swapped = users.get(name).is_none() && users.get(password).is_some();
+        Self::new(Event::Login, if is_swapped { REDACTED } else { name }, address, &[way])
     }
 
     /// The entry for a command of the server, if that is audited.

@@ -21,7 +21,7 @@ use crate::acl::{Context, Denial, Reason, User, Users};
 use crate::clock;
 use crate::limits::{CONSOLE_LOGIN_MS, HTTP_REQUEST_MAX_BYTES};
 use crate::server::Server;
-use crate::server::access::audit::{Entry, Event, Outcome};
+use crate::server::access::audit::{Entry, Outcome};
 
 /// Signs tokens with a key that ends with the process.
 pub(super) struct Tokens(hmac::Key);
@@ -47,7 +47,8 @@ impl Tokens {
             _ => {
                 let (client, denial) = (format!("addr={peer} name=web-console"), Denial::new(Reason::Auth, b"AUTH"));
                 server.log_denial_of(&client, name.as_bytes(), &denial, Context::TopLevel);
-                server.audit.log(&Entry::new(Event::Login, name.as_bytes(), peer, &[b"console"]), Outcome::Failed);
+                let tried = [name.as_bytes(), password.as_bytes()];
+                server.audit.log(&Entry::of_login(&server.acl.users(), tried, peer, b"console"), Outcome::Failed);
                 Err(Refusal::WrongPassword)
             }
         }
