@@ -35,6 +35,8 @@ pub struct KeyNeed {
     pub fulls: usize,
     /// Marks that are exempt from retention.
     pub kept: usize,
+    /// Parts of the log, with its marks and metadata.
+    pub has_log: bool,
 }
 
 /// An overview of a chain.
@@ -99,7 +101,7 @@ impl Archive {
         Ok(Catalog { id, chains: chains.into_iter().map(|(_, chain)| chain).collect(), locked })
     }
 
-    /// By key ID, the manifests and images that need the key. The log has too many objects to look at each.
+    /// By key ID, what needs the key.
     pub async fn needed_keys(&self, catalog: &Catalog) -> Result<BTreeMap<String, KeyNeed>> {
         let mut needs = BTreeMap::<String, KeyNeed>::new();
         let mut owners = vec![(Name::Id, None)];
@@ -116,9 +118,8 @@ impl Archive {
                 it.images.iter().map(move |(&shard, &index)| Name::Image(ImageRef { chain, shard, index }))
             });
             let mut ids = BTreeSet::new();
-            for found in join_all(images.chain([owner]).map(|name| self.store.key_id_of(name))).await {
-                // Retention may delete an object meanwhile.
-                ids.extend(found.or_else(|error| if error.is_damage() { Ok(None) } else { Err(error) })?);
+            for found in join_all(images.chain([owner]).map(|name| self.key_of(name))).await {
+                ids.extend(found?);
             }
             for id in ids {
                 let need = needs.entry(id).or_default();
@@ -127,7 +128,36 @@ impl Archive {
                 need.kept += usize::from(matches!(owner, Name::Kept(..)));
             }
         }
+        for chain in catalog.chains.iter().filter(|_| !self.key_ids().is_empty()) {
+            for id in self.keys_of_log(chain.id).await? {
+                needs.entry(id).or_default().has_log = true;
+            }
+        }
         Ok(needs)
+    }
+
+    /// The log has too many objects to read each. Those of a kind sort by age, so a bisection finds the rotations, unless one was undone.
+    async fn keys_of_log(&self, chain: ChainId) -> Result<BTreeSet<String>> {
+        let mut names = Vec::from_iter(self.store.list(chain.to_string(), 0).await?.iter().map(|object| object.name));
+        names.retain(|name| !matches!(name, Name::Manifest(..) | Name::Image(_) | Name::Kept(..)));
+        let mut ranges = Vec::from_iter(names.chunk_by(|one, next| match (one, next) {
+            (Name::Segment(one), Name::Segment(next)) => one.shard == next.shard,
+            _ => std::mem::discriminant(one) == std::mem::discriminant(next),
+        }));
+        let mut ids = BTreeSet::new();
+        while let Some(range) = ranges.pop() {
+            let (first, last) = tokio::try_join!(self.key_of(range[0]), self.key_of(range[range.len() - 1]))?;
+            if first != last && range.len() > 2 {
+                ranges.extend([&range[..=range.len() / 2], &range[range.len() / 2..]]);
+            }
+            ids.extend(first.into_iter().chain(last));
+        }
+        Ok(ids)
+    }
+
+    async fn key_of(&self, name: Name) -> Result<Option<String>> {
+        // Retention may delete an object meanwhile.
+        self.store.key_id_of(name).await.or_else(|error| if error.is_damage() { Ok(None) } else { Err(error) })
     }
 
     /// Reads the overview. It trusts the names of images and segments; [`Archive::verify`] reads them.

@@ -65,6 +65,17 @@ def test_the_newest_point_restores_after_the_old_key_is_removed(server, archive,
         assert target.call("GET", "key") == value
 
 
+def test_a_key_that_only_the_middle_of_the_log_needs_is_listed(server, archive):
+    node, between = server(archive.settings, start=False), "c" * 64
+    restart(node, OLD)
+    save(archive, node, "first")
+    restart(node, between, OLD)
+    save(archive, node, "second", 0)
+    options = restart(node, NEW, between, OLD)
+    save(archive, node, "third", 1)
+    assert "(number 2 in the key file): needed for parts of the log" in kvorum("backup", "list", archive.url, *options)
+
+
 def test_backups_expire_without_their_key_but_kept_marks_do_not(server, archive):
     node, target = server(archive.settings, start=False), server()
     restart(node, OLD)

@@ -31,8 +31,8 @@ pub(super) fn list(storage: &Storage, json: bool) -> anyhow::Result<String> {
         return Ok(as_text(archive.url(), &catalog, keys.map(|(id, number, need)| describe_key(id, number, need))));
     }
     let mut listed = as_json(archive.url(), &catalog);
-    listed["keys"] = Value::from_iter(keys.map(|(id, number, KeyNeed { is_current, fulls, kept })| {
-        json!({ "id": id, "number": number, "current": is_current, "full_backups": fulls, "kept_marks": kept })
+    listed["keys"] = Value::from_iter(keys.map(|(id, number, KeyNeed { is_current, fulls, kept, has_log })| {
+        json!({ "id": id, "number": number, "current": is_current, "full_backups": fulls, "kept_marks": kept, "log": has_log })
     }));
     Ok(format!("{listed}\n"))
 }
@@ -44,11 +44,10 @@ fn describe_key(id: &str, number: Option<usize>, need: &KeyNeed) -> String {
         need.is_current.then(|| "new backups".to_owned()),
         (need.fulls > 0).then(|| format!("{} full backups", need.fulls)),
         (need.kept > 0).then(|| format!("{} kept marks", need.kept)),
+        need.has_log.then(|| "parts of the log".to_owned()),
     ];
     match Vec::from_iter(uses.into_iter().flatten()).join(", ").as_str() {
-        "" => format!(
-            "key {id} ({place}): no image needs it, but the log may; keep it until 'kvorum backup verify' passes without it"
-        ),
+        "" => format!("key {id} ({place}): no use found; keep it until 'kvorum backup verify' passes without it"),
         uses => format!("key {id} ({place}): needed for {uses}"),
     }
 }
