@@ -71,7 +71,7 @@ READS = {
 }
 
 
-def contents(node, databases=16):
+def contents(node, databases=16, pattern="*"):
     """Each key's value and expiry, by database and key. The node has to be a proxy for all shards."""
     found = {}
     with node.client() as client:
@@ -80,6 +80,6 @@ def contents(node, databases=16):
                 client.call("SELECT", db)
             except ReplyError:
                 break
-            for key in client.call("KEYS", "*"):
+            for key in client.call("KEYS", pattern):
                 found[db, key] = READS[client.call("TYPE", key)](client, key), client.call("PEXPIRETIME", key)
     return found

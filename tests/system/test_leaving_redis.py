@@ -71,7 +71,10 @@ def test_a_copy_needs_neither_replication_nor_a_plain_port(server, tls, kind):
     said = copy(url, target, *files)
     print(said)
     assert "must stop first" in said and f"compared {KEYS + 70} keys" in said and "word" not in said
-    assert contents(target) == contents(source) and target.call("FCALL", "seven", 0) == 7
+    # The command has compared all keys. Of a large copy, this reads one in 50 again, with all the long values.
+    sample = "*" if KEYS <= 100_000 else "*0[01]"
+    assert contents(target, pattern=sample) == contents(source, pattern=sample) and target.call("DBSIZE") == KEYS
+    assert target.call("FCALL", "seven", 0) == 7
     assert "70 already existed" in copy(url + "/5", target, *files, code=1)
     assert "70 keys" in copy(url + "/5", target, *files, "--check")
 

@@ -96,9 +96,11 @@ impl ClusterOptions {
             return Err(refused("no majority is lost; replace a dead node with 'kvorum cluster replace'".to_owned()));
         }
         if let Some(why) = items(&status["nodes"]).find_map(|node| self.sign_of_life(node, &newcomers, force)) {
+            let advice =
+                if force { "" } else { ". If it is an unrelated server that has taken the address, add --force" };
             return Err(refused(format!(
                 "{why}. A recovery would make two clusters that both accept writes. Restore the connection between the \
-                 nodes, or stop that process for good. If it is an unrelated server that has taken the address, add --force"
+                 nodes, or stop that process for good{advice}"
             )));
         }
         let (pairs, mut text) = (plan(&status, &newcomers).map_err(refused)?, String::new());

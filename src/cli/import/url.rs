@@ -7,17 +7,19 @@ use crate::cli::{Credentials, Node};
 
 const DEFAULT_PORT: u16 = 6379;
 
-/// Whether an operand is such a URL, and not a path.
+/// Whether an operand is a URL, and not a path. One with a mistyped scheme may have a password too.
 pub(in crate::cli) fn is_url(operand: &[u8]) -> bool {
-    let starts_with =
-        |scheme: &str| operand.get(..scheme.len()).is_some_and(|it| it.eq_ignore_ascii_case(scheme.as_bytes()));
-    ["redis://", "rediss://", "valkey://", "valkeys://"].into_iter().any(starts_with)
+    let scheme = operand.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-".contains(byte)).count();
+    scheme > 0 && operand[scheme..].starts_with(b"://")
 }
 
 /// The server and the database that a URL names. It overrides the `given` credentials. No error quotes the URL.
 pub(in crate::cli) fn parse(text: &str, given: Credentials) -> Result<(Node, Option<u16>), &'static str> {
     const FORM: &str = "the URL must be redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB], with '/', '?', '#' and '%' in the password percent-encoded";
     let url = Url::parse(text).ok().filter(|url| url.query().is_none() && url.fragment().is_none()).ok_or(FORM)?;
+    if !matches!(url.scheme(), "redis" | "rediss" | "valkey" | "valkeys") {
+        return Err(FORM);
+    }
     let address = format!("{}:{}", url.host_str().ok_or(FORM)?, url.port().unwrap_or(DEFAULT_PORT));
     let db =
         Some(url.path().trim_matches('/')).filter(|db| !db.is_empty()).map(str::parse).transpose().map_err(|_| FORM)?;
@@ -51,8 +53,15 @@ mod tests {
             let (Node { address, credentials: it }, db) = parse(text, Credentials::default()).unwrap();
             assert_eq!((address.as_str(), it.user.as_deref(), it.password.as_deref(), it.uses_tls, db), expected);
         }
-        for bad in ["redis://", "redis://host:x", "redis://host/x", "redis://me:1/2@host", "redis://me:1#2@host"] {
-            assert!(parse(bad, Credentials::default()).is_err(), "{bad}");
+        for bad in [
+            "redis+tls://:a@host",
+            "redis://",
+            "redis://host:x",
+            "redis://host/x",
+            "redis://me:1/2@host",
+            "redis://me:1#2@host",
+        ] {
+            assert!(is_url(bad.as_bytes()) && parse(bad, Credentials::default()).is_err(), "{bad}");
         }
     }
 }
