@@ -1,13 +1,15 @@
 //! The engine's part of eviction: the bytes of classes of keys, and samples of them.
 //!
-//! Sampling is systematic: it takes every n-th wanted key in the order of slots, from a random start. The census says how many
-//! wanted keys a slot has. So a few volatile keys among millions cost the look at their own slots only.
+//! Sampling is systematic: it takes evenly spaced runs of wanted keys in the order of slots, from a random start. The census says how
+//! many wanted keys a slot has. So a few volatile keys among millions cost the look at their own slots only.
+
+use std::iter::successors;
 
 use super::census::{Counts, GROUP, GROUPS, Mark, PrefixList};
 use super::database::Database;
 use super::expiry::DUE_BYTES;
 use super::record::Record;
-use super::{HashEngine, access};
+use super::{HashEngine, access, cpu};
 use crate::limits::EVICTION_LOOKS_MAX;
 use crate::storage::Address;
 use crate::types::eviction::{Amount, Order};
@@ -16,6 +18,9 @@ use crate::types::{Db, Slot, UnixMs};
 
 /// A prime above the length of any table. Steps of this width meet each position once, and not in the order of age.
 const SCATTER: u64 = 1_000_000_000_000_000_003;
+
+/// A sample has at least so many runs. With fewer, one hash tag could fill it; with more, it would visit every slot.
+const RUNS: u64 = 64;
 
 /// Keys of a database that have the same longest metered prefix, and all or none of which expire.
 #[derive(Clone, Copy)]
@@ -98,11 +103,29 @@ impl HashEngine {
         mut rng: Rng,
     ) -> Vec<Sample<'_>> {
         let stride = stride.max(1);
-        let mut sampler = Sampler { order, stride, skip: rng.below(stride), now, rng, samples: Vec::new() };
+        let (mut databases, mut keys) = (Vec::new(), 0);
         for (db, database) in self.numbered() {
-            let classes =
-                database.census().meanings().map(|(prefix, is_volatile)| KeyClass { db, prefix, is_volatile });
-            sampler.walk(db, database, &classes.map(&is_wanted).collect::<Vec<_>>());
+            let census = database.census();
+            let wanted = Vec::from_iter(
+                census.meanings().map(|(prefix, is_volatile)| is_wanted(KeyClass { db, prefix, is_volatile })),
+            );
+            let keys_of = |class: usize| {
+                if class == 0 { database.len() - census.counted.keys } else { census.classes[class].amount.keys }
+            };
+            keys += (0..wanted.len()).filter(|&class| wanted[class]).map(keys_of).sum::<u64>();
+            databases.push((db, database, wanted));
+        }
+        let run = (keys / stride / RUNS).max(1);
+        let comb = Comb { run, gap: run * (stride - 1), left: 0, skip: rng.below(run * (stride - 1) + 1) };
+        let mut sampler = Sampler {
+            order,
+            comb,
+            now,
+            rng,
+            samples: Vec::with_capacity(((keys / stride + run) as usize).min(EVICTION_LOOKS_MAX)),
+        };
+        for (db, database, wanted) in databases {
+            sampler.walk(db, database, &wanted);
         }
         sampler.samples
     }
@@ -129,11 +152,34 @@ fn index_bytes(is_volatile: bool) -> u64 {
     if is_volatile { DUE_BYTES as u64 } else { 0 }
 }
 
+/// Takes `run` keys, leaves out `gap`, and so on.
+struct Comb {
+    run: u64,
+    gap: u64,
+    /// The rest of the current run, and of the gap behind it.
+    left: u64,
+    skip: u64,
+}
+
+impl Comb {
+    /// Moves over some keys, and returns how many of them it takes.
+    fn pass(&mut self, mut keys: u64) -> u64 {
+        let mut taken = 0;
+        loop {
+            let more = self.left.min(keys);
+            (taken, keys, self.left) = (taken + more, keys - more, self.left - more);
+            if keys <= self.skip {
+                self.skip -= keys;
+                return taken;
+            }
+            (keys, self.left, self.skip) = (keys - self.skip, self.run, self.gap);
+        }
+    }
+}
+
 struct Sampler<'a> {
     order: Order,
-    stride: u64,
-    /// Wanted keys that are passed before the next sample.
-    skip: u64,
+    comb: Comb,
     now: UnixMs,
     rng: Rng,
     samples: Vec<Sample<'a>>,
@@ -149,26 +195,38 @@ impl<'a> Sampler<'a> {
         let others: Vec<&Counts> = others.map(|(counts, _)| counts).collect();
         let wanted_of = |all: u32, others: u32| u64::from(if wanted[0] { all - others } else { others });
         let (first_group, mut looks) = (self.rng.below(GROUPS as u64) as usize, 0);
+        let mut visits = Vec::new();
         for group in (first_group..GROUPS).chain(0..first_group) {
             let keys = wanted_of(database.keys_in_group(group), others.iter().map(|it| it.by_group[group]).sum());
-            if keys <= self.skip {
-                self.skip -= keys;
+            if keys == 0 || (self.comb.left == 0 && keys <= self.comb.skip) {
+                self.comb.pass(keys);
                 continue;
             }
-            for slot in group * GROUP..(group + 1) * GROUP {
+            // Each pass prefetches for the next, so that the cache misses of a group's samples overlap.
+            let tables = (group * GROUP..(group + 1) * GROUP).filter_map(|slot| {
                 let number = Slot(slot as u16);
-                let Some(table) = database.slot(number).filter(|_| !database.hides(number)) else { continue };
+                Some((slot, database.slot(number).filter(|_| !database.hides(number))?))
+            });
+            tables.clone().for_each(|(_, table)| cpu::prefetch(table.table.entries()));
+            for (slot, table) in tables {
                 let entries = table.table.entries();
                 let keys = wanted_of(entries.len() as u32, others.iter().map(|it| it.by_slot[slot]).sum());
-                let mut due = keys.saturating_sub(self.skip).div_ceil(self.stride);
-                self.skip = self.skip + due * self.stride - keys;
-                let length = entries.len() as u64;
-                let mut positions = (due > 0).then(|| scattered(length, &mut self.rng)).into_iter().flatten();
+                let due = self.comb.pass(keys) as usize;
+                if due > 0 {
+                    let positions = scattered(entries.len(), &mut self.rng);
+                    positions.clone().take(due).for_each(|position| entries.prefetch(position));
+                    visits.push((table, positions, due));
+                }
+            }
+            for (table, positions, due) in &visits {
+                positions.clone().take(*due).for_each(|position| table.table.entries()[position].prefetch());
+            }
+            for (table, mut positions, mut due) in visits.drain(..) {
                 while due > 0
                     && let Some(position) = positions.next()
                 {
                     looks += 1;
-                    let blob = &entries[position];
+                    let blob = &table.table.entries()[position];
                     let record = Record::of(blob);
                     let (key, is_volatile) = (record.key(), record.expires_at().is_some());
                     if wanted[census.class_of(key, is_volatile)] {
@@ -198,9 +256,9 @@ impl<'a> Sampler<'a> {
 }
 
 /// All positions below `length`, in an order that has nothing to do with the age of their records.
-fn scattered(length: u64, rng: &mut Rng) -> impl Iterator<Item = usize> + use<> {
-    let (start, step) = (rng.below(length), SCATTER % length);
-    (0..length).map(move |count| ((start + count * step) % length) as usize)
+fn scattered(length: usize, rng: &mut Rng) -> impl Iterator<Item = usize> + Clone + use<> {
+    let (start, step) = (rng.below(length as u64) as usize, (SCATTER % length as u64) as usize);
+    successors(Some(start), move |at| Some((at + step).checked_sub(length).unwrap_or(at + step))).take(length)
 }
 
 #[cfg(test)]
@@ -218,6 +276,23 @@ mod tests {
             assert_eq!(known.unwrap_or_default(), before);
         });
         amounts.retain(|_, amount| *amount != Amount::default());
+    }
+
+    #[test]
+    fn runs_give_each_key_the_same_chance() {
+        let mut engine = HashEngine::new(EncodingSettings::default());
+        for number in 0..20_000 {
+            let key = if number % 4 == 0 { format!("{{tag}}{number}") } else { number.to_string() };
+            engine.set_string(Address::new(Db(0), key.as_bytes()), b"v", Expiry::Clear, NOW).unwrap();
+        }
+        let mut seen = std::collections::BTreeSet::new();
+        for seed in 0..60 {
+            let samples = engine.sample(|_| true, (Order::Lru, 10), NOW, Rng::new(seed));
+            let tagged = samples.iter().filter(|sample| sample.key.starts_with(b"{")).count();
+            assert!(samples.len().abs_diff(2000) <= 32 && tagged.abs_diff(500) <= 40, "{} {tagged}", samples.len());
+            seen.extend(samples.iter().map(|sample| sample.key));
+        }
+        assert!(seen.len() > 19_500, "{}", seen.len());
     }
 
     #[test]
