@@ -1,6 +1,5 @@
 //! The metrics of commands and of their waits.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::exposition::Exposition;
@@ -10,14 +9,15 @@ use crate::stats::waits::Wait;
 
 /// Writes the counters that all shards share. A command appears once a client has sent it.
 pub fn write_counters(page: &mut Exposition, counters: &Counters) {
-    let used: Vec<_> =
-        counters.named().filter(|(_, stats)| stats.calls.load(Relaxed) + stats.rejected.load(Relaxed) > 0).collect();
-    let mut by_command = |name, help, counter: fn(&CommandStats) -> &AtomicU64| {
-        page.labelled(name, help, "command", used.iter().map(|(name, stats)| (name, counter(stats).load(Relaxed))));
+    let used: Vec<_> = counters.named().filter(|(_, stats)| stats.calls() + stats.rejected.load(Relaxed) > 0).collect();
+    let mut by_command = |name, help, counter: fn(&CommandStats) -> u64| {
+        page.labelled(name, help, "command", used.iter().map(|(name, stats)| (name, counter(stats))));
     };
-    by_command("commands_total", "Commands executed by this node for clients.", |stats| &stats.calls);
-    by_command("commands_failed_total", "Executed commands that returned an error.", |stats| &stats.failed);
-    by_command("commands_rejected_total", "Commands rejected before execution.", |stats| &stats.rejected);
+    by_command("commands_total", "Commands executed by this node for clients.", CommandStats::calls);
+    by_command("commands_failed_total", "Executed commands that returned an error.", |stats| {
+        stats.failed.load(Relaxed)
+    });
+    by_command("commands_rejected_total", "Commands rejected before execution.", |stats| stats.rejected.load(Relaxed));
     let tracked = used.into_iter().filter(|_| counters.tracks_latency());
     page.histograms("command_duration_seconds", "Command execution time, in seconds.", "command", tracked);
     let waits = Wait::ALL.map(|wait| (wait.name(), counters.waits_for(wait)));
@@ -31,8 +31,8 @@ pub fn write_counters(page: &mut Exposition, counters: &Counters) {
     let is_code = |code: &str| code.bytes().all(|byte| byte.is_ascii_uppercase());
     let errors = counters.errors.by_code().into_iter().filter(|(code, _)| is_code(code));
     page.labelled("errors_total", "Error replies, by error code.", "code", errors);
-    page.single("keyspace_hits_total", "Successful key lookups.", counters.hits.load(Relaxed));
-    page.single("keyspace_misses_total", "Lookups of keys that do not exist.", counters.misses.load(Relaxed));
+    page.single("keyspace_hits_total", "Successful key lookups.", counters.hits.sum());
+    page.single("keyspace_misses_total", "Lookups of keys that do not exist.", counters.misses.sum());
     page.single("expired_keys_total", "Keys that expired.", counters.expired.load(Relaxed));
     page.single("evicted_keys_total", "Keys that were evicted.", counters.budget.evicted_keys.load(Relaxed));
 }

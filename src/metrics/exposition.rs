@@ -1,7 +1,6 @@
 //! Prometheus's text format, version 0.0.4.
 
 use std::fmt::{Display, Write as _};
-use std::sync::atomic::Ordering::Relaxed;
 
 use crate::stats::counters::{BUCKETS, CommandStats, bucket_bound};
 use crate::stats::problems::Problems;
@@ -65,7 +64,7 @@ impl Exposition {
             }
             let count: u64 = counts.iter().sum();
             self.line(format_args!("kvorum_{name}_bucket{{{label},le=\"+Inf\"}} {count}"));
-            self.line(format_args!("kvorum_{name}_sum{{{label}}} {}", stats.nanos.load(Relaxed) as f64 / 1e9));
+            self.line(format_args!("kvorum_{name}_sum{{{label}}} {}", stats.nanos() as f64 / 1e9));
             self.line(format_args!("kvorum_{name}_count{{{label}}} {count}"));
         }
     }

@@ -1,6 +1,7 @@
 //! Counters of a shard, and those that all shards of a process share.
 
 use std::cell::Cell;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use super::budget::Budget;
@@ -11,6 +12,7 @@ use super::load::LoadSampler;
 use super::migrations::MigrationStats;
 use super::planted::PlantedBugs;
 use super::slowlog::{Origin, SlowLog};
+use super::striped::{STRIPES, StripedCounter, own_stripe};
 use super::traffic::Traffic;
 use super::waits::{Wait, Waited};
 use crate::command::{CommandOutcome, CommandSpec, table};
@@ -23,37 +25,66 @@ const SNAPSHOT_RETRY_MS: i64 = 5_000;
 /// What happened to one command.
 #[derive(Default)]
 pub struct CommandStats {
-    /// Times it was executed.
-    pub calls: AtomicU64,
-    /// Time spent in it, in nanoseconds.
-    pub nanos: AtomicU64,
     /// Times it was refused before it was executed.
     pub rejected: AtomicU64,
     /// Times it answered an error.
     pub failed: AtomicU64,
-    /// Executions by duration; see [`bucket_of`].
-    pub durations: [AtomicU64; BUCKETS],
+    /// Each thread counts apart, from its first execution on.
+    stripes: [OnceLock<Box<Executions>>; STRIPES],
+}
+
+#[derive(Default)]
+#[repr(align(128))]
+struct Executions {
+    calls: AtomicU64,
+    nanos: AtomicU64,
+    durations: [AtomicU64; BUCKETS],
 }
 
 impl CommandStats {
     /// Counts one execution.
     pub fn record(&self, nanos: u64, failed: bool, track: bool) {
-        self.calls.fetch_add(1, Ordering::Relaxed);
-        self.nanos.fetch_add(nanos, Ordering::Relaxed);
-        self.failed.fetch_add(u64::from(failed), Ordering::Relaxed);
+        let own = self.add(1, nanos, failed.into());
         if track {
-            self.durations[bucket_of(nanos)].fetch_add(1, Ordering::Relaxed);
+            own.durations[bucket_of(nanos)].fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// The counts of [`Self::durations`].
+    #[inline]
+    fn add(&self, calls: u64, nanos: u64, failed: u64) -> &Executions {
+        let own = self.stripes[own_stripe()].get_or_init(Box::default);
+        own.calls.fetch_add(calls, Ordering::Relaxed);
+        own.nanos.fetch_add(nanos, Ordering::Relaxed);
+        if failed > 0 {
+            self.failed.fetch_add(failed, Ordering::Relaxed);
+        }
+        own
+    }
+
+    fn used(&self) -> impl Iterator<Item = &Executions> {
+        self.stripes.iter().filter_map(|stripe| stripe.get().map(Box::as_ref))
+    }
+
+    /// Times it was executed.
+    pub fn calls(&self) -> u64 {
+        self.used().map(|stripe| stripe.calls.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Time spent in it, in nanoseconds.
+    pub fn nanos(&self) -> u64 {
+        self.used().map(|stripe| stripe.nanos.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Executions by duration; see [`bucket_of`].
     pub fn histogram(&self) -> [u64; BUCKETS] {
-        std::array::from_fn(|bucket| self.durations[bucket].load(Ordering::Relaxed))
+        self.used().fold([0; BUCKETS], |sum, stripe| {
+            std::array::from_fn(|bucket| sum[bucket] + stripe.durations[bucket].load(Ordering::Relaxed))
+        })
     }
 
     fn reset(&self) {
-        let counters = [&self.calls, &self.nanos, &self.rejected, &self.failed];
-        for counter in counters.into_iter().chain(&self.durations) {
+        let striped = self.used().flat_map(|stripe| stripe.durations.iter().chain([&stripe.calls, &stripe.nanos]));
+        for counter in striped.chain([&self.rejected, &self.failed]) {
             counter.store(0, Ordering::Relaxed);
         }
     }
@@ -107,9 +138,9 @@ pub struct Counters {
     /// The data in memory, beside their limits.
     pub budget: Budget,
     /// Keys that were looked up and found.
-    pub hits: AtomicU64,
+    pub hits: StripedCounter,
     /// Keys that were looked up and not found.
-    pub misses: AtomicU64,
+    pub misses: StripedCounter,
     /// Keys that expired.
     pub expired: AtomicU64,
     /// Fields of hashes that expired.
@@ -124,7 +155,7 @@ pub struct Counters {
     pub load: LoadSampler,
     waits: [CommandStats; Wait::ALL.len()],
     /// Reads by how they made sure that they miss nothing; see [`Counters::reads_of`].
-    reads: [AtomicU64; 4],
+    reads: [StripedCounter; 4],
     read_seed: AtomicU64,
 }
 
@@ -150,7 +181,7 @@ pub struct ShardStats {
     /// Log entries applied.
     pub entries: AtomicU64,
     /// Batches of reads that a replica in a cluster has served.
-    pub read_batches: AtomicU64,
+    pub read_batches: StripedCounter,
     /// The size of the data when somebody looked last.
     pub seen_bytes: AtomicU64,
     /// The same by engine.
@@ -184,8 +215,8 @@ impl Default for Counters {
             scrub: Default::default(),
             track_latency: AtomicBool::new(true),
             budget: Budget::new(Vec::new()),
-            hits: AtomicU64::default(),
-            misses: AtomicU64::default(),
+            hits: StripedCounter::default(),
+            misses: StripedCounter::default(),
             expired: AtomicU64::default(),
             expired_fields: AtomicU64::default(),
             scripts: Default::default(),
@@ -204,7 +235,7 @@ impl Default for ShardStats {
         Self {
             dirty: AtomicU64::default(),
             entries: AtomicU64::default(),
-            read_batches: AtomicU64::default(),
+            read_batches: StripedCounter::default(),
             seen_bytes: AtomicU64::default(),
             seen_usage: Default::default(),
             snapshot_last_ms: AtomicI64::default(),
@@ -254,7 +285,7 @@ impl Counters {
     }
 
     /// Reads executed under a policy.
-    pub fn reads_of(&self, policy: ReadPolicy) -> &AtomicU64 {
+    pub fn reads_of(&self, policy: ReadPolicy) -> &StripedCounter {
         &self.reads[policy as usize]
     }
 
@@ -292,7 +323,8 @@ impl Counters {
         self.budget.reset();
         self.cross_shard.reset();
         self.outcomes.reset();
-        for counter in [&self.hits, &self.misses, &self.expired, &self.expired_fields].into_iter().chain(&self.reads) {
+        self.reads.iter().chain([&self.hits, &self.misses]).for_each(StripedCounter::reset);
+        for counter in [&self.expired, &self.expired_fields] {
             counter.store(0, Ordering::Relaxed);
         }
     }
@@ -301,7 +333,7 @@ impl Counters {
 impl ShardStats {
     /// A counter of the replica's work: log entries and batches of reads.
     pub fn operations(&self) -> u64 {
-        self.entries.load(Ordering::Relaxed) + self.read_batches.load(Ordering::Relaxed)
+        self.entries.load(Ordering::Relaxed) + self.read_batches.sum()
     }
 
     pub(crate) fn snapshot_begins(&self, now: UnixMs) {
@@ -429,12 +461,7 @@ impl Tally {
 
     fn flush_command(&mut self, stats: &Counters) {
         if let Some(spec) = self.spec.take() {
-            let counters = stats.of(spec);
-            counters.calls.fetch_add(self.calls, Ordering::Relaxed);
-            counters.nanos.fetch_add(self.nanos, Ordering::Relaxed);
-            if self.failed > 0 {
-                counters.failed.fetch_add(self.failed, Ordering::Relaxed);
-            }
+            let counters = stats.of(spec).add(self.calls, self.nanos, self.failed);
             let track = stats.tracks_latency();
             while self.buckets_used != 0 {
                 let bucket = self.buckets_used.trailing_zeros() as usize;
@@ -456,7 +483,7 @@ impl Tally {
             [(&stats.hits, &mut self.hits), (&stats.misses, &mut self.misses), (lease_reads, &mut self.lease_reads)]
         {
             if *count > 0 {
-                counter.fetch_add(std::mem::take(count), Ordering::Relaxed);
+                counter.add(std::mem::take(count));
             }
         }
     }
@@ -502,8 +529,8 @@ mod tests {
         }
         tally.flush(&stats);
         let counters = stats.of(get);
-        assert_eq!(counters.calls.load(Ordering::Relaxed), 3);
-        assert_eq!(counters.nanos.load(Ordering::Relaxed), 400);
+        assert_eq!(counters.calls(), 3);
+        assert_eq!(counters.nanos(), 400);
         assert_eq!(counters.failed.load(Ordering::Relaxed), 1);
         assert_eq!(counters.histogram()[..2], [2, 1]);
         assert_eq!(stats.of(set).histogram()[bucket_of(5000)], 1);
@@ -517,11 +544,8 @@ mod tests {
         let config = table::find(b"config").unwrap();
         stats.of_request(config, &[b"config", b"Get", b"*"]).record(1, false, true);
         stats.of_request(config, &[b"config", b"nosuch"]).record(1, false, true);
-        let counted: Vec<String> = stats
-            .named()
-            .filter(|(_, counters)| counters.calls.load(Ordering::Relaxed) > 0)
-            .map(|(name, _)| name)
-            .collect();
+        let counted: Vec<String> =
+            stats.named().filter(|(_, counters)| counters.calls() > 0).map(|(name, _)| name).collect();
         assert_eq!(counted, ["config", "config|get"]);
     }
 }

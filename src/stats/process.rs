@@ -17,7 +17,7 @@ pub struct Stats {
     /// Connections refused because of `maxclients`.
     pub rejected_connections: AtomicU64,
     /// Commands processed.
-    pub commands: AtomicU64,
+    pub commands: StripedCounter,
     /// Bytes received.
     pub bytes_in: StripedCounter,
     /// Bytes sent.
@@ -100,7 +100,7 @@ impl Rate {
 impl Stats {
     /// Takes a sample of the rates; called ten times a second.
     pub fn sample_rates(&self, now_ms: i64) {
-        let values = [self.commands.load(Ordering::Relaxed), self.bytes_in.sum(), self.bytes_out.sum()];
+        let values = [self.commands.sum(), self.bytes_in.sum(), self.bytes_out.sum()];
         let mut rates = self.rates.lock();
         for (rate, value) in rates.iter_mut().zip(values) {
             rate.sample(value, now_ms);
@@ -117,7 +117,6 @@ impl Stats {
         for counter in [
             &self.connections,
             &self.rejected_connections,
-            &self.commands,
             &self.output_limit_disconnections,
             &self.evicted_clients,
             &self.query_limit_disconnections,
@@ -129,7 +128,7 @@ impl Stats {
         ] {
             counter.store(0, Ordering::Relaxed);
         }
-        for counter in [&self.bytes_in, &self.bytes_out, &self.reads, &self.writes] {
+        for counter in [&self.commands, &self.bytes_in, &self.bytes_out, &self.reads, &self.writes] {
             counter.reset();
         }
         *self.rates.lock() = Default::default();

@@ -4,7 +4,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 /// Threads beyond this number share stripes.
-const STRIPES: usize = 16;
+pub(super) const STRIPES: usize = 16;
+
+/// The stripe of the calling thread.
+#[inline]
+pub(super) fn own_stripe() -> usize {
+    static THREADS: AtomicUsize = AtomicUsize::new(0);
+    thread_local! {
+        static THREAD: usize = THREADS.fetch_add(1, Relaxed);
+    }
+    THREAD.with(|thread| thread % STRIPES)
+}
 
 /// Processors fetch cache lines in pairs.
 #[derive(Default)]
@@ -19,11 +29,7 @@ impl StripedCounter {
     /// Adds to the calling thread's stripe.
     #[inline]
     pub fn add(&self, amount: u64) {
-        static THREADS: AtomicUsize = AtomicUsize::new(0);
-        thread_local! {
-            static THREAD: usize = THREADS.fetch_add(1, Relaxed);
-        }
-        self.0[THREAD.with(|thread| thread % STRIPES)].0.fetch_add(amount, Relaxed);
+        self.0[own_stripe()].0.fetch_add(amount, Relaxed);
     }
 
     /// The total of all threads.

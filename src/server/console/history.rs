@@ -1,7 +1,6 @@
 //! This node's throughput and latency over the last hour, from the differences of its counters.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use serde_json::{Value, json};
@@ -28,7 +27,7 @@ impl Totals {
         Self {
             taken: clock::instant(),
             time_ms: clock::now().0,
-            commands: server.stats.commands.load(Relaxed),
+            commands: server.stats.commands.sum(),
             executions: sum(server.counters.named().map(|(_, stats)| stats)),
             waits: sum(Wait::ALL.into_iter().map(|wait| server.counters.waits_for(wait))),
         }

@@ -483,7 +483,7 @@ impl<'s> Dispatcher<'s> {
     fn count(&mut self) {
         self.tally.flush(&self.server.counters);
         if self.requests > 0 {
-            self.server.stats.commands.fetch_add(std::mem::take(&mut self.requests), Ordering::Relaxed);
+            self.server.stats.commands.add(std::mem::take(&mut self.requests));
         }
     }
 }

@@ -510,7 +510,7 @@ impl Shard {
         }
         mailbox.note_work(worked);
         tally.flush(&self.counters);
-        self.counters.reads_of(options.policy).fetch_add(ends.len() as u64, Ordering::Relaxed);
+        self.counters.reads_of(options.policy).add(ends.len() as u64);
         if has_due == Some(true) {
             self.sweep_due().await;
         }

@@ -36,7 +36,7 @@ impl Shard {
         if !self.is_replicated() {
             return Some(self.replica());
         }
-        self.stats.read_batches.fetch_add(1, Relaxed);
+        self.stats.read_batches.add(1);
         if self.reads.busy.load(Relaxed) { None } else { self.try_lock_for_read() }
     }
 

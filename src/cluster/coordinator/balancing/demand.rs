@@ -53,10 +53,7 @@ fn requests(node: &ClusterNode) -> Requests {
         plain: forwarding.requests(false),
         redirected: forwarding.requests(true),
         remote: forwarding.forwarded_batches() + driven.iter().map(|count| count.load(Relaxed)).sum::<u64>(),
-        compound: table::all()
-            .filter(is_compound)
-            .map(|spec| weight(spec) * counters.of(spec).calls.load(Relaxed))
-            .sum(),
+        compound: table::all().filter(is_compound).map(|spec| weight(spec) * counters.of(spec).calls()).sum(),
         cores: census::cores(node),
     }
 }

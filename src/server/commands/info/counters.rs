@@ -16,7 +16,7 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     out.title("Stats");
     out.field("total_connections_received", stats.connections.load(Relaxed));
-    out.field("total_commands_processed", stats.commands.load(Relaxed));
+    out.field("total_commands_processed", stats.commands.sum());
     out.field("instantaneous_ops_per_sec", commands_rate);
     out.field("total_net_input_bytes", stats.bytes_in.sum());
     out.field("total_net_output_bytes", stats.bytes_out.sum());
@@ -36,8 +36,8 @@ pub(super) fn stats(out: &mut Writer, server: &Server) {
     out.field("evicted_clients", stats.evicted_clients.load(Relaxed));
     out.field("total_eviction_exceeded_time", exceeded.as_millis());
     out.field("current_eviction_exceeded_time", exceeded_now.as_millis());
-    out.field("keyspace_hits", shard.hits.load(Relaxed));
-    out.field("keyspace_misses", shard.misses.load(Relaxed));
+    out.field("keyspace_hits", shard.hits.sum());
+    out.field("keyspace_misses", shard.misses.sum());
     out.field("pubsub_channels", server.pubsub.count(Subscription::Channel));
     out.field("pubsub_patterns", server.pubsub.count(Subscription::Pattern));
     out.field("pubsubshard_channels", server.pubsub.count(Subscription::ShardChannel));
@@ -91,11 +91,11 @@ pub(super) fn commandstats(out: &mut Writer, server: &Server) {
     out.title("Commandstats");
     for (name, counters) in server.counters.named() {
         let (calls, rejected, failed) =
-            (counters.calls.load(Relaxed), counters.rejected.load(Relaxed), counters.failed.load(Relaxed));
+            (counters.calls(), counters.rejected.load(Relaxed), counters.failed.load(Relaxed));
         if calls == 0 && rejected == 0 && failed == 0 {
             continue;
         }
-        let micros = counters.nanos.load(Relaxed) / 1000;
+        let micros = counters.nanos() / 1000;
         let per_call = if calls == 0 { 0.0 } else { micros as f64 / calls as f64 };
         out.field(
             format_args!("cmdstat_{name}"),

@@ -171,7 +171,7 @@ pub(super) fn cluster(out: &mut Writer, server: &Server) {
     out.field("cluster_rerouted_batches", node.forwarding.rerouted_batches());
     for policy in ReadPolicy::ALL {
         let name = policy.name().replace('-', "_");
-        out.field(format_args!("cluster_reads_{name}"), server.counters.reads_of(policy).load(Relaxed));
+        out.field(format_args!("cluster_reads_{name}"), server.counters.reads_of(policy).sum());
     }
     let migrations = &server.counters.migrations;
     out.field("cluster_migrations_done", migrations.done.load(Relaxed));
