@@ -424,6 +424,8 @@ impl Flags {
     pub const STATEFUL: Self = Self(1 << 25);
     /// It is no write, but other nodes may see its effect: `CLIENT PAUSE WRITE` holds it up. Not shown to clients.
     pub const MAY_REPLICATE: Self = Self(1 << 26);
+    /// It takes elements. If there are none, it needs no log entry (`shard/write/polls.rs`).
+    pub const POLLS: Self = Self(1 << 27);
     /// Up to feature level 4 it had [`Self::DENYOOM`], and the scripts of those levels still see that. Not shown to clients.
     pub const DENYOOM_BELOW_REDIS_8: Self = Self(1 << 30);
     /// It runs a script. Not shown to clients.

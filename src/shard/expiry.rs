@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use super::Shard;
 use crate::clock;
-use crate::command::{CommandSpec, Group, ReadContext};
+use crate::command::{CommandSpec, Group, ReadContext, keys_of};
 use crate::storage::store::Store;
 use crate::types::UnixMs;
 
@@ -74,9 +74,18 @@ impl Shard {
 /// Whether a read may have passed over an expired key or field. Redis would have removed it, so a sweep follows.
 #[inline]
 pub fn may_have_met_expired(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {
-    read.misses.get() > 0
+    (read.misses.get() > 0 && names_expired_key(spec, args, read))
         || (read.hits.get() == 0 && matches!(spec.name, "SCAN" | "RANDOMKEY"))
         || (spec.group == Group::Hash && has_met_expired_field(spec, args, read))
+}
+
+fn names_expired_key(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {
+    read.store.has_due(read.now)
+        && keys_of(spec, args).unwrap_or_default().iter().any(|&(position, _)| {
+            let at = read.at(args[position]).touching(false);
+            let exists = |now| matches!(read.engine(at).meta(at, now), Ok(Some(_)));
+            exists(UnixMs(i64::MIN)) && !exists(read.now)
+        })
 }
 
 fn has_met_expired_field(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {

@@ -164,7 +164,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Set,
         arity: Arity::at_least(2),
-        flags: Flags::WRITE.or(Flags::FAST).or(Flags::ANSWERS_VALUE),
+        flags: Flags::WRITE.or(Flags::FAST).or(Flags::ANSWERS_VALUE).or(Flags::POLLS),
         keys: &[KeySpec::one(1, Access::Take)],
         summary: "Removes and returns random members of a set. Deletes the key if no members remain.",
         complexity: "O(1)",

@@ -322,7 +322,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "5.0.0",
         group: Group::Stream,
         arity: Arity::at_least(7),
-        flags: Flags::WRITE.or(Flags::BLOCKING).or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE),
+        flags: Flags::WRITE.or(Flags::BLOCKING).or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE).or(Flags::POLLS),
         keys: &[KeySpec::Keyword { word: "STREAMS", from: 4, limit: 2, access: Access::Read }],
         waits: Some(Waits { timeout: TimeoutArg::Block, kind: Kind::Stream, keys_max: usize::MAX }),
         summary: "Returns new or pending entries of streams for a consumer in a group. Optionally blocks.",

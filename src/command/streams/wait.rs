@@ -68,6 +68,23 @@ pub fn has_work(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
     find_news(ctx, args, Look::ForWork).unwrap_or(true)
 }
 
+/// Whether an XREADGROUP without BLOCK would answer nil, and only reset an idle time that is still negligible.
+pub fn is_empty_poll(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
+    const NEGLIGIBLE_MS: u64 = 50;
+    let Ok(ReadArgs { block_ms: None, claim_ms: None, group: Some((group, consumer)), keys, .. }) =
+        ReadArgs::parse(args, ctx.now, ctx.level)
+    else {
+        return false;
+    };
+    let seen_at = |key| {
+        let at = ctx.at(key);
+        let stream = ctx.engine(at).stream(at, ctx.now).ok()??;
+        Some(stream.consumer(stream.group(group).ok()??.0, consumer).ok()??.1.seen_at)
+    };
+    !has_work(ctx, args)
+        && keys.iter().all(|key| seen_at(key).is_some_and(|at| at.0.abs_diff(ctx.now.0) < NEGLIGIBLE_MS))
+}
+
 fn find_news(ctx: &ReadContext<'_>, args: &[&[u8]], look: Look) -> Result<bool, CommandError> {
     let waits = look != Look::First;
     let read = ReadArgs::parse(args, ctx.now, ctx.level)?;

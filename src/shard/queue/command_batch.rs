@@ -139,6 +139,11 @@ impl CommandBatch {
         })
     }
 
+    /// Whether it may be answered without a log entry, although its commands are writes.
+    pub fn only_polls(&self) -> bool {
+        self.ops.iter().all(|op| matches!(op, Op::Write { spec } if spec.flags.has(Flags::POLLS)))
+    }
+
     /// Whether it is a part that carries its transaction's PUBLISH or SPUBLISH.
     pub(super) fn has_message(&self) -> bool {
         self.is_part && self.ops.iter().any(|op| matches!(op, Op::Read { spec, .. } if spec.is_message()))

@@ -2,6 +2,7 @@
 
 pub(super) mod cross_engine;
 pub(super) mod deciding;
+mod polls;
 pub(super) mod proposer;
 pub(super) mod transactions;
 
@@ -28,6 +29,9 @@ impl Shard {
     ) -> Result<(), Refusal> {
         if self.lifecycle.is_out_of_service() {
             return Err(Refusal::Stopped);
+        }
+        if polls::answer(self, batch, mailbox, protocol).is_some() {
+            return Ok(());
         }
         if !self.space.admit_to_disk(batch) {
             return Err(Refusal::DiskFull);

@@ -7,6 +7,7 @@ use crate::cluster::forwarding;
 use crate::cluster::node::lanes::Lane;
 use crate::cluster::node::router::Target;
 use crate::command::error::OUT_OF_MEMORY;
+use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::resp::ReplyBuffer;
 use crate::server::dispatch::driven::is_whole;
 use crate::server::replies::CANNOT_SERVE_TEXT;
@@ -166,7 +167,13 @@ pub(super) async fn submit(
     }
     loop {
         match shard.submit(batch, mailbox, how.options.protocol, how.options.touch) {
-            Ok(()) => return State::Submitted,
+            Ok(()) => {
+                if batch.len() > LOOK_AHEAD_COMMANDS_MAX && batch.only_polls() {
+                    // They may have their replies already, and a long pipeline must not keep the thread.
+                    tokio::task::yield_now().await;
+                }
+                return State::Submitted;
+            }
             Err(Refusal::Full) => shard.room().await,
             Err(Refusal::DiskFull) => return State::Refused(DISK_FULL),
             Err(Refusal::Stopped) if how.cluster.is_some() => return State::Elsewhere,
