@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import resource
 import shutil
 import socket
 import subprocess
@@ -95,3 +96,15 @@ def test_the_supervisor_is_asked_for_time_while_the_last_file_is_written(server,
     saving, stopping = messages[ready + 1 :]
     assert "EXTEND_TIMEOUT_USEC=" in saving and "STOPPING" not in saving
     assert "STOPPING=1" in stopping
+
+
+def test_a_new_segment_is_synced_without_a_free_file_descriptor(server):
+    node = server({"appendfsync": "everysec", "log-segment-bytes": "64kb"})
+    with node.client() as client:
+        for value in ("x" * 100_000, "in a new segment"):
+            client.call("SET", "key", value)
+        limits = resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (3, limits[1]))
+        assert client.call("WAITAOF", 1, 0, 0) == [1, 0]
+        resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, limits)
+        assert client.call("SET", "key", "later") == "OK"

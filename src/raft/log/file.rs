@@ -32,7 +32,14 @@ pub trait LogFiles: Send + Sync {
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes names of files in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    /// The same for a directory that is open already, so that it cannot fail for lack of a file descriptor.
+    fn sync_open_dir(&self, dir: &Path, _open: &File) -> io::Result<()> {
+        self.sync_dir(dir)
+    }
 }
+
+/// Unit in which the operating system keeps files in memory; where its pages are larger, some may be read.
+pub(super) const PAGE_BYTES: u64 = 4096;
 
 /// The operating system's files.
 #[derive(Clone, Copy, Debug, Default)]
@@ -75,6 +82,10 @@ impl LogFiles for OsFiles {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         File::open(dir)?.sync_all()
+    }
+
+    fn sync_open_dir(&self, _: &Path, open: &File) -> io::Result<()> {
+        open.sync_all()
     }
 }
 

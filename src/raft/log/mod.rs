@@ -61,7 +61,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
-use std::sync::atomic::{AtomicU8, AtomicU64, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, fence};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
@@ -320,6 +320,7 @@ struct Segment {
 /// What the handles and the threads share.
 struct Shared {
     dir: PathBuf,
+    open_dir: std::fs::File,
     log_id: u64,
     boot_id: BootId,
     segment_bytes: u64,
@@ -338,6 +339,10 @@ struct Shared {
     failed: OnceLock<String>,
     /// Held during the sync of a segment; see `writer::sync_written`. Nobody waits for the writer while holding it.
     syncing: Mutex<()>,
+    /// The next sync must include the directory, for the name of the last segment.
+    has_unsynced_name: AtomicBool,
+    /// Held while old segments are given up. It is taken before the writer.
+    collecting: Mutex<()>,
     reserve: Reserve,
     stats: Counters,
     orders: Mutex<threads::Orders>,

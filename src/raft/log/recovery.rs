@@ -64,6 +64,7 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
     };
     let shared = Shared {
         dir: dir.to_owned(),
+        open_dir: File::open(dir).map_err(io_error)?,
         log_id,
         boot_id,
         segment_bytes: options.segment_bytes.clamp(LOG_SEGMENT_MIN_BYTES, LOG_SEGMENT_MAX_BYTES),
@@ -78,6 +79,8 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
         stall: AtomicU8::new(0),
         failed: OnceLock::new(),
         syncing: Mutex::new(()),
+        has_unsynced_name: false.into(),
+        collecting: Mutex::new(()),
         reserve: Reserve::open(&dir.join(RESERVE_FILE), options.reserve_bytes),
         stats: Counters::default(),
         orders: Mutex::default(),
@@ -312,7 +315,9 @@ fn open_end(
     let (last, offset) = match last {
         Some(last) => last,
         None => {
-            writer::create(shared, next, synced, is_early, None).map_err(|error| LogError::io(&shared.dir, error))?
+            let made = writer::create(shared, next, (synced, None), is_early, None);
+            made.and_then(|made| shared.files.sync_dir(&shared.dir).map(|()| made))
+                .map_err(|error| LogError::io(&shared.dir, error))?
         }
     };
     let segment = last.header.segment;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::file::{LogFile, write_all};
+use super::file::{LogFile, PAGE_BYTES, write_all};
 use super::{Segment, Shared, segment};
 use crate::limits::LOG_SPARE_MAX_BYTES;
 
@@ -39,11 +39,17 @@ pub(super) struct Spares {
     is_ordered: bool,
     /// The segment that goes without, since making one failed.
     given_up: u64,
+    /// A file may still come back under its old name, so none must be written over.
+    pub(super) are_unsynced: bool,
 }
 
 impl Spares {
     pub(super) fn is_empty(&self) -> bool {
         self.files.is_empty()
+    }
+
+    pub(super) fn has_usable(&self) -> bool {
+        !self.files.is_empty() && !self.are_unsynced
     }
 
     pub(super) fn push(&mut self, shared: &Shared, spare: Spare) {
@@ -132,14 +138,17 @@ fn write_zeros(shared: &Shared, path: &Path, bytes: u64) -> io::Result<Option<Ar
         return Err(io::ErrorKind::StorageFull.into());
     }
     let file = shared.files.create(path)?;
-    let zeros = vec![0; FILL_STEP_BYTES];
+    // The kernel caches a file in units as large as its writes, and later counts a whole unit as written for each sync.
+    let zeros = [0; PAGE_BYTES as usize];
     let mut at = 0;
     while at < bytes {
         if shared.is_closing() {
             return Ok(None);
         }
         let step = FILL_STEP_BYTES.min((bytes - at) as usize);
-        write_all(&*file, &zeros[..step], at)?;
+        for start in (0..step).step_by(zeros.len()) {
+            write_all(&*file, &zeros[..zeros.len().min(step - start)], at + start as u64)?;
+        }
         file.sync()?;
         at += step as u64;
     }

@@ -1,11 +1,13 @@
 //! The log's two threads: one writes what a task of the runtime must not wait for, the other
-//! syncs once a second and makes spare files. Both sleep without a timer while there is nothing to do.
+//! syncs once a second, gives up old segments and makes spare files. Both sleep without a timer while there is nothing to do.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+
+use parking_lot::MutexGuard;
 
 use super::file::{LogFile, StallReason};
 use super::record::{self, Position};
@@ -34,6 +36,8 @@ pub(super) struct Orders {
     pub(super) work: bool,
     /// A group has purged: segments may have become superfluous.
     pub(super) collect: bool,
+    /// The writer has passed that on to the syncing thread.
+    collect_behind: bool,
     /// The writer lacks a spare file of so many bytes.
     pub(super) spare: Option<u64>,
     /// Bytes written under `everysec` since the last sync began.
@@ -128,8 +132,8 @@ fn run_writer(shared: &Shared) {
 fn obey(shared: &Shared, was_stalled: bool) -> Option<bool> {
     let mut orders = shared.orders.lock();
     orders.work = false;
-    let collect = std::mem::take(&mut orders.collect);
     let close = orders.close;
+    let collect = std::mem::take(&mut orders.collect) || (close.is_some() && orders.collect_behind);
     drop(orders);
     if close == Some(Close::Abandon) {
         return None;
@@ -144,9 +148,13 @@ fn obey(shared: &Shared, was_stalled: bool) -> Option<bool> {
     if was_stalled && !stalled {
         tracing::warn!(dir = %shared.dir.display(), "the log can grow again");
     }
+    let _last = close.map(|_| shared.collecting.lock());
     if collect && shared.failed.get().is_none() {
         if stalled {
             shared.orders.lock().collect = true;
+        } else if shared.has_threads && close.is_none() {
+            shared.orders.lock().collect_behind = true;
+            shared.syncer_wake.notify_one();
         } else {
             collect_segments(shared);
         }
@@ -158,10 +166,32 @@ fn obey(shared: &Shared, was_stalled: bool) -> Option<bool> {
     Some(stalled)
 }
 
+/// Gives up the segments that nobody needs, while others go on writing. Returns false if the disk is too full for that.
+fn collect(shared: &Shared) -> io::Result<bool> {
+    let count = shared.with_writer(|writer| writer.count_unneeded(shared))?;
+    if count == 0 {
+        return Ok(true);
+    }
+    // A group purges in memory and in the queue at the same time; what makes a segment superfluous may be in neither file yet.
+    match sync_queued(shared) {
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(false),
+        synced => synced?,
+    }
+    let durable =
+        shared.with_writer(|writer| writer.give_up(shared, count)).and_then(|()| shared.files.sync_dir(&shared.dir));
+    shared.with_writer(|writer| {
+        writer.spares.are_unsynced = false;
+        durable.inspect_err(|_| writer.spares.clear(shared)).map(|()| true)
+    })
+}
+
 fn collect_segments(shared: &Shared) {
-    match shared.with_writer(|writer| writer.collect(shared)) {
+    match collect(shared) {
         Ok(true) => {}
-        Ok(false) => shared.orders.lock().collect = true,
+        Ok(false) => {
+            shared.orders.lock().collect = true;
+            shared.writer_wake.notify_one();
+        }
         Err(error) if StallReason::of(&error).is_some() => {
             tracing::warn!(%error, "old log segments cannot be deleted now");
         }
@@ -196,7 +226,7 @@ fn run_syncer(shared: &Shared) {
     let mut last = Instant::now();
     loop {
         let mut orders = shared.orders.lock();
-        while orders.close.is_none() && orders.spare.is_none() {
+        while orders.close.is_none() && orders.spare.is_none() && !orders.collect_behind {
             let left = SYNC_PERIOD.saturating_sub(last.elapsed());
             if orders.unsynced_bytes == 0 {
                 shared.syncer_wake.wait(&mut orders);
@@ -208,6 +238,15 @@ fn run_syncer(shared: &Shared) {
         }
         if orders.close.is_some() {
             return;
+        }
+        let is_sync_due = orders.unsynced_bytes > 0 && last.elapsed() >= SYNC_PERIOD;
+        if std::mem::take(&mut orders.collect_behind) {
+            // Nobody else takes it before the log closes.
+            let _collecting = shared.collecting.lock();
+            MutexGuard::unlocked(&mut orders, || collect_segments(shared));
+            if !is_sync_due || orders.close.is_some() {
+                continue;
+            }
         }
         if let Some(bytes) = orders.spare.take() {
             drop(orders);
@@ -246,16 +285,19 @@ impl SharedLog {
     /// # Errors
     /// [`io::ErrorKind::StorageFull`] while nothing can be written, which passes; else the log has failed.
     pub fn sync(&self) -> io::Result<()> {
-        let shared = &self.shared;
-        let (progress, file, upto, synced) = shared.with_writer(|writer| {
-            let progress = writer.flush(shared, Caller::Thread, 1);
-            (progress, Arc::clone(&writer.file), writer.position(), writer.synced)
-        });
-        match shared.failure() {
-            Some(error) => Err(error),
-            None if progress == Progress::Stalled => Err(io::Error::from(io::ErrorKind::StorageFull)),
-            None if synced >= upto => Ok(()),
-            None => sync_upto(shared, &*file, upto),
-        }
+        sync_queued(&self.shared)
+    }
+}
+
+fn sync_queued(shared: &Shared) -> io::Result<()> {
+    let (progress, file, upto, synced) = shared.with_writer(|writer| {
+        let progress = writer.flush(shared, Caller::Thread, 1);
+        (progress, Arc::clone(&writer.file), writer.position(), writer.synced)
+    });
+    match shared.failure() {
+        Some(error) => Err(error),
+        None if progress == Progress::Stalled => Err(io::Error::from(io::ErrorKind::StorageFull)),
+        None if synced >= upto => Ok(()),
+        None => sync_upto(shared, &*file, upto),
     }
 }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
-use super::file::{LogFile, StallReason, write_all};
+use super::file::{LogFile, PAGE_BYTES, StallReason, write_all};
 use super::group::GroupInner;
 use super::queue::Batch;
 use super::record::{self, Framer, Position};
@@ -41,8 +41,6 @@ use crate::limits::LOG_GROW_MAX_BYTES;
 const DELAYED_SYNC: Duration = Duration::from_secs(1);
 /// A sync moves the average of how long one takes by this part of its difference.
 const FSYNC_SMOOTHING: u64 = 8;
-/// Unit in which the operating system keeps files in memory; where its pages are larger, some may be read.
-const PAGE_BYTES: u64 = 4096;
 /// A longer sync counts as one of this length, so that one slow sync is forgotten after a few dozen quick ones.
 pub(super) const FSYNC_SLOW_US: u64 = 10_000;
 
@@ -231,7 +229,7 @@ impl Writer {
     fn is_segment_over(&self, shared: &Shared) -> bool {
         self.is_over
             || self.offset >= shared.segment_bytes
-            || (!self.spares.is_empty() && shared.policy() == FsyncPolicy::Always && self.has_grown(shared))
+            || (self.spares.has_usable() && shared.policy() == FsyncPolicy::Always && self.has_grown(shared))
     }
 
     /// Whether the segment has become so much longer by being written that a file of the right size is worth having.
@@ -335,13 +333,20 @@ impl Writer {
     /// a log can have a torn tail.
     pub(super) fn rotate(&mut self, shared: &Shared) -> io::Result<()> {
         self.trim()?;
-        sync_written(shared, &*self.file)?;
-        self.synced = self.position();
         self.is_over = true;
         let segment = self.segment + 1;
-        let spare = self.spares.pop(shared);
+        let spare = if self.spares.has_usable() { self.spares.pop(shared) } else { None };
         let allocated = spare.as_ref().map_or(0, |spare| spare.bytes);
-        let (new, length) = create(shared, segment, self.synced, self.is_early, spare)?;
+        let (new, length) = create(shared, segment, (self.position(), Some(&*self.file)), self.is_early, spare)?;
+        if shared.policy() == FsyncPolicy::EverySec {
+            // Whatever a power loss would take with the name has not been synced either.
+            shared.has_unsynced_name.store(true, Release);
+            self.synced = self.position();
+        } else {
+            shared.files.sync_dir(&shared.dir)?;
+            self.synced = Position { segment, offset: length };
+        }
+        shared.note_synced(self.synced);
         shared.segments.write().insert(segment, new.clone());
         let old = Closed::new(self.segment, self.offset, std::mem::take(&mut self.tops));
         self.closed.push_back(old);
@@ -351,7 +356,6 @@ impl Writer {
         self.segment = segment;
         self.offset = length;
         self.allocated = allocated.max(length);
-        self.synced = self.position();
         self.marked = self.synced;
         shared.stats.segments.store(self.closed.len() as u64 + 1, Relaxed);
         shared.stats.bytes.fetch_add(length, Relaxed);
@@ -372,9 +376,8 @@ impl Writer {
         segment
     }
 
-    /// Gives up the oldest segments whose entries are all purged: their files become spare ones, or are deleted. The
-    /// purges are made durable first. Returns whether that could be done.
-    pub(super) fn collect(&mut self, shared: &Shared) -> io::Result<bool> {
+    /// How many of the oldest segments have only purged entries. The purges may not be on disk yet.
+    pub(super) fn count_unneeded(&mut self, shared: &Shared) -> io::Result<usize> {
         let has_doubts = shared.has_doubts();
         if !has_doubts {
             self.lost.drain(..).try_for_each(|number| damage::put_aside(shared, number))?;
@@ -384,23 +387,15 @@ impl Writer {
         if is_held && !std::mem::replace(&mut self.has_warned, true) {
             damage::report_kept(shared);
         }
-        if count == 0 {
-            return Ok(true);
-        }
-        // A group purges in memory and in the queue at the same time; what makes a segment superfluous may be in neither file yet.
-        if self.flush(shared, Caller::Thread, 1) == Progress::Stalled {
-            return Ok(false);
-        }
-        if let Some(error) = shared.failure() {
-            return Err(error);
-        }
-        sync_written(shared, &*self.file)?;
-        self.synced = self.position();
-        let given_up = (0..count).try_for_each(|_| self.give_up_oldest(shared));
+        Ok(count)
+    }
+
+    /// Gives up so many of them: their files become spare ones, or are deleted. The caller must sync the directory.
+    pub(super) fn give_up(&mut self, shared: &Shared, count: usize) -> io::Result<()> {
+        self.spares.are_unsynced = true;
+        let given_up = (0..count.min(self.count_unneeded(shared)?)).try_for_each(|_| self.give_up_oldest(shared));
         shared.stats.segments.store(self.closed.len() as u64 + 1, Relaxed);
-        // A file must not be written over while it may still come back under its old name.
-        let durable = given_up.and_then(|()| shared.files.sync_dir(&shared.dir));
-        durable.inspect_err(|_| self.spares.clear(shared)).map(|()| true)
+        given_up
     }
 
     /// Gives up the oldest closed segment. Where that fails it stays the oldest: a later one that goes before it would be missed at the
@@ -424,12 +419,12 @@ impl Writer {
     }
 }
 
-/// Makes a segment with the state of all groups, over a spare file if there is one; returns it and where it ends. Up to `before` the
-/// log was on disk already.
+/// Makes a segment with the state of all groups, over a spare file if there is one; returns it and where it ends. It gets its name
+/// when the log is on disk up to `before`, for which the `old` segment is synced. The name is not durable yet.
 pub(super) fn create(
     shared: &Shared,
     segment: u64,
-    before: Position,
+    (before, old): (Position, Option<&dyn LogFile>),
     is_early: bool,
     spare: Option<Spare>,
 ) -> io::Result<(Segment, u64)> {
@@ -473,10 +468,14 @@ pub(super) fn create(
         let file = file.map_or_else(|| shared.files.create(&temporary), Ok)?;
         write_all(&*file, &bytes, 0)?;
         // Nothing rests on this file yet: if there is no room for it, another is made later.
-        timed_sync(shared, &*file)?;
+        let sync_new = || timed_sync(shared, &*file);
+        std::thread::scope(|scope| {
+            let beside =
+                shared.has_threads.then(|| std::thread::Builder::new().spawn_scoped(scope, sync_new).ok()).flatten();
+            old.map_or(Ok(()), |old| sync_written(shared, old))?;
+            beside.map_or_else(sync_new, |thread| thread.join().expect("a sync does not panic"))
+        })?;
         shared.files.rename(&temporary, &segment::path(&shared.dir, segment))?;
-        shared.files.sync_dir(&shared.dir)?;
-        shared.note_synced(Position { segment, offset: end });
         Ok(file)
     };
     match write() {
@@ -498,8 +497,10 @@ pub(super) fn create(
 /// So syncs take turns, and each sees the outcome of the one before.
 pub(super) fn sync_written(shared: &Shared, file: &dyn LogFile) -> io::Result<()> {
     let _turn = shared.syncing.lock();
+    let has_new_name = shared.has_unsynced_name.swap(false, Acquire);
+    let sync_name = |()| if has_new_name { shared.files.sync_open_dir(&shared.dir, &shared.open_dir) } else { Ok(()) };
     if shared.failed.get().is_none()
-        && let Err(error) = timed_sync(shared, file)
+        && let Err(error) = timed_sync(shared, file).and_then(sync_name)
     {
         shared.fail(&format!("writing the raft log in {} failed: the sync failed: {error}", shared.dir.display()));
     }
