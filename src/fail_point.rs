@@ -65,6 +65,8 @@ pub enum FailPoint {
     ConversionPrepared,
     /// Its directory is that of a node, and its groups have no bus yet.
     ConversionDecided,
+    /// The first of its groups has elected a raft core.
+    ConversionElected,
     /// A leader has locked slots, and has not answered.
     TransactionLocked,
     /// A replica has run a part of a trial, and has not answered.
@@ -122,6 +124,7 @@ const NAMES: &[(&str, FailPoint)] = &[
     ("owner-committed", FailPoint::OwnerCommitted),
     ("conversion-prepared", FailPoint::ConversionPrepared),
     ("conversion-decided", FailPoint::ConversionDecided),
+    ("conversion-elected", FailPoint::ConversionElected),
     ("transaction-locked", FailPoint::TransactionLocked),
     ("transaction-tried", FailPoint::TransactionTried),
     ("transaction-prepared", FailPoint::TransactionPrepared),

@@ -51,6 +51,32 @@ fn flush_cache_if_asked() {
     }
 }
 
+thread_local! {
+    /// Of the connections that this thread's last poll found readable, those that have not read yet. `None` if that says nothing
+    /// about the tasks that are ready.
+    static UNREAD: Cell<Option<usize>> = const { Cell::new(None) };
+}
+
+/// Notes how many connections this thread's last poll has found readable.
+pub fn note_readable(connections: usize) {
+    UNREAD.set(Some(connections));
+}
+
+/// Notes that a connection has read its input.
+pub fn note_read() {
+    UNREAD.set(UNREAD.get().and_then(|unread| unread.checked_sub(1)));
+}
+
+/// Whether all connections that were readable have had their turn, so that a yield would bring nothing. It is true at most once for
+/// each poll, so a task that yields otherwise starves nobody.
+pub fn take_is_caught_up() -> bool {
+    let is_caught_up = UNREAD.get() == Some(0);
+    if is_caught_up {
+        UNREAD.set(None);
+    }
+    is_caught_up
+}
+
 /// Starts a task.
 ///
 /// tokio compiles its task machinery four times for each type of future. Behind a box, that is once for each type of result.

@@ -83,7 +83,7 @@ impl ClusterNode {
             anyhow::Ok(datadir::set_cluster_id(server.data_dir.path(), id, &peers)?)
         })?;
         FailPoint::ConversionDecided.reach();
-        server.metadata.group().join(&self.bus)?;
+        server.metadata.group().join(&self.bus).await?;
         if server.metadata.began_as_one_shard() {
             self.factory.settings.note_one_shard();
         }
@@ -151,8 +151,8 @@ impl ClusterNode {
         let state = self.state().context("the metadata contains no cluster")?;
         let (cluster, shards) = (self.raft_options(), self.shards.by_id());
         let joining = shards.iter().map(|(id, shard)| shard.join(&cluster, state.first_ring.slots_of(*id)));
-        futures_util::future::try_join_all(joining).await?;
-        Ok(())
+        // None may be cancelled.
+        Ok(futures_util::future::join_all(joining).await.into_iter().collect::<Result<(), _>>()?)
     }
 }
 

@@ -11,11 +11,11 @@ use super::types::LogId;
 use crate::types::LogIndex;
 
 impl Gate {
-    fn leader_position(&self) -> Option<(u64, LogIndex)> {
+    fn leader_position(&self) -> Option<LogId> {
         let term = self.leader_term.load(Acquire);
         // An open gate has applied an entry of its term, and terms do not come back. So the entry in between is of that term.
-        let index = self.is_open().then(|| self.last_given())??;
-        (self.is_open() && self.leader_term.load(Acquire) == term).then_some((term, index))
+        let id = self.is_open().then(|| *self.given_id.lock())??;
+        (self.is_open() && self.leader_term.load(Acquire) == term).then_some(id)
     }
 }
 
@@ -31,9 +31,9 @@ impl Group {
         self.gate().hold.end();
     }
 
-    /// The term and index of the newest entry whose effects any client may have seen; `None` unless this node leads with a lease.
+    /// The newest entry whose effects any client may have seen; `None` unless this node leads with a lease.
     /// No follower is ahead of it (`notices::told_commit`).
-    pub fn leader_position(&self) -> Option<(u64, LogIndex)> {
+    pub fn leader_position(&self) -> Option<LogId> {
         self.gate().leader_position()
     }
 }
@@ -78,7 +78,7 @@ impl Group {
         }
     }
 
-    /// Runs `look` on the state machine's task, between two entries. Also returns the last applied entry.
+    /// Runs `look` between two entries. Also returns the last applied entry.
     ///
     /// # Errors
     /// When the group has ended.
@@ -86,8 +86,6 @@ impl Group {
         &self,
         look: impl FnOnce() -> T + Send + 'static,
     ) -> Result<(Option<LogId>, T), SnapshotError> {
-        let looked =
-            self.raft().with_state_machine(|machine| Box::pin(std::future::ready((machine.gate.applied_id(), look()))));
-        looked.await.map_err(|_| SnapshotError::Stopped)
+        self.with_machine(|machine| std::future::ready((machine.gate.applied_id(), look()))).await
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::log::LogError;
 use super::snapshot::SnapshotFileError;
-use crate::types::{NodeId, is_damage};
+use crate::types::{NodeId, ShardId, is_damage};
 
 /// A group cannot be opened, or has ended.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +54,10 @@ pub enum GroupError {
         /// openraft's words.
         reason: String,
     },
+}
+
+pub(super) fn stopped(id: ShardId, error: &dyn std::fmt::Display) -> GroupError {
+    GroupError::Stopped { group: id.0, reason: error.to_string() }
 }
 
 impl GroupError {

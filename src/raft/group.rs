@@ -1,4 +1,4 @@
-//! A raft group: opening, proposing, the read gate, snapshots, the end.
+//! A raft group: opening, proposing, the read gate, the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,17 +15,19 @@ use tokio::sync::watch;
 
 use super::StateMachine;
 use super::blocking::blocking;
-use super::clock::boottime_ns;
-use super::lease::{Gate, Leadership, lease_of, watch_leadership};
+use super::direct::{Direct, Pending};
+use super::errors::stopped;
+use super::lease::{Gate, Leadership};
 use super::log::{GroupLog, GroupView};
 use super::network::BusPeers;
-use super::options::{ClusterOptions, GroupOptions, Timing};
+use super::options::{GroupOptions, Timing};
 use super::peers::{Member, Registry};
 use super::rebuild;
 use super::role::Role;
 use super::snapshot;
 use super::state_machine::{Adapter, Failure};
-use super::types::{Payload, PeerNode, ProposalResponder, TypeConfig};
+use super::threads::runtime_of;
+use super::types::{Payload, ProposalResponder, TypeConfig};
 use super::votes::{self, Votes};
 use crate::limits::{LOG_PAYLOAD_MAX_BYTES, LOG_TAIL_KEPT_ENTRIES, PROPOSAL_QUEUE_MAX};
 use crate::runtime;
@@ -69,22 +71,29 @@ pub struct GroupStatus {
     pub contradicted: bool,
 }
 
+/// openraft's handle.
+pub(super) type Core = Raft<TypeConfig, Adapter>;
+
 /// One replica of a raft group. Drop it only after [`Group::shutdown`], or to imitate a crash.
 pub struct Group {
     id: ShardId,
     pub(super) dir: PathBuf,
     pub(super) log: GroupView,
-    raft: Raft<TypeConfig, Adapter>,
+    pub(super) node: NodeId,
+    /// A group has a core from when it has a bus.
+    pub(super) core: OnceLock<Core>,
+    /// What runs it until then.
+    pub(super) direct: Option<Arc<Direct>>,
     gate: Arc<Gate>,
     failure: Failure,
     /// Held while a snapshot is made.
-    snapshotting: tokio::sync::Mutex<()>,
+    pub(super) snapshotting: tokio::sync::Mutex<()>,
     /// What the bus reaches; there is none without a bus.
     pub(super) member: OnceLock<Arc<Member>>,
     pub(super) peers: BusPeers,
     timing: Timing,
     /// Entries that stay in the log behind a snapshot, unless this is the only replica.
-    log_tail_entries: u64,
+    pub(super) log_tail_entries: u64,
     pub(super) is_held_for_archive: AtomicBool,
     leadership: watch::Receiver<Leadership>,
     /// Closed when the state machine is dropped.
@@ -94,8 +103,8 @@ pub struct Group {
 impl Group {
     /// Opens a group. The snapshot is restored into `machine` and the committed log replayed.
     ///
-    /// Without a cluster, a new group has this node as its only voter; use [`Group::wait_ready`] before
-    /// serving. In a cluster, a new group waits until it is made a member ([`Group::initialize`] on one
+    /// Without a cluster, a new group has this node as its only voter, and is ready.
+    /// In a cluster, a new group waits until it is made a member ([`Group::initialize`] on one
     /// node of a new group, [`Group::add_learner`] on the leader of an old one), and an old one takes part in
     /// elections.
     ///
@@ -104,7 +113,7 @@ impl Group {
     pub async fn open(options: GroupOptions, machine: impl StateMachine) -> Result<Self, GroupError> {
         let Some(cluster) = &options.cluster else { return Self::open_here(options, machine).await };
         // All its tasks are children of this one: no command can keep them from their peers.
-        let (path, runtime) = (options.dir.clone(), cluster.bus.runtime().clone());
+        let (path, runtime) = (options.dir.clone(), runtime_of(options.id, &cluster.bus));
         let opened = runtime.spawn(Self::open_here(options, machine)).await;
         // A panic says nothing of the files.
         opened.map_err(|error| GroupError::Io { path, source: io::Error::other(error) })?
@@ -119,7 +128,7 @@ impl Group {
         }
         let must_sync = machine.must_sync();
         let log = log.group_when_free(id).await?.syncing(must_sync);
-        if view.may_lack_votes() {
+        if view.may_lack_votes() || (cluster.is_none() && view.may_lack_entries()) {
             return Err(log.damage().into());
         }
         let timing = cluster.as_ref().map(|cluster| cluster.timing).unwrap_or_default();
@@ -156,25 +165,16 @@ impl Group {
         let (alive, machine_gone) = tokio::sync::mpsc::channel(1);
         let adapter = Adapter::new(Box::new(machine), log.clone(), dir.clone(), current, Some(alive));
         let (gate, failure) = (Arc::clone(&adapter.gate), Arc::clone(&adapter.failure));
-        let may_elect = votes.as_ref().is_some_and(|votes| votes.silence().is_none() && !votes.may_lack_memberships());
-        let config = config(id, timing, cluster.as_ref(), may_elect).validate();
-        let config = Arc::new(config.map_err(|error| stopped(id, &error))?);
-        let owned = log.clone();
         let bus = Arc::new(cluster.as_ref().map_or_else(OnceLock::new, |cluster| Arc::clone(&cluster.bus).into()));
         let peers = BusPeers { bus, group: id, gate: Arc::clone(&gate), urgent: Arc::default() };
-        let raft = Raft::new(node.0, config, peers.clone(), log, adapter).await;
-        let raft = raft.map_err(|error| match failure.lock().take() {
-            Some(source) => GroupError::Machine { group: id.0, source },
-            None => stopped(id, &error),
-        })?;
         let (state, leadership) = watch::channel(Leadership::UNKNOWN);
-        let lease = lease_of(timing.election_max());
-        runtime::spawn(watch_leadership(raft.server_metrics(), Arc::clone(&gate), lease, state));
         let group = Self {
             id,
             dir,
             log: view,
-            raft,
+            node,
+            core: OnceLock::new(),
+            direct: None,
             gate,
             failure,
             snapshotting: Default::default(),
@@ -186,10 +186,15 @@ impl Group {
             leadership,
             machine_gone: machine_gone.into(),
         };
-        if let Some((cluster, votes)) = cluster.zip(votes) {
-            group.become_member(cluster.bus, votes);
-        }
-        if let Err(error) = group.begin(node, owned).await {
+        let Some((cluster, votes)) = cluster.zip(votes) else {
+            let direct = Direct::open(node, log, adapter, state).await?;
+            group.log.trust().map_err(|source| group.io_error(source))?;
+            return Ok(Self { direct: Some(direct), ..group });
+        };
+        let may_elect = votes.silence().is_none() && !votes.may_lack_memberships();
+        let core = group.start_core(log.clone(), adapter, cluster.pre_vote, may_elect).await?;
+        let member = group.become_member(core, state, cluster.bus, votes);
+        if let Err(error) = group.begin(member, log).await {
             // Nobody else would end its tasks.
             group.shutdown().await;
             return Err(error);
@@ -197,30 +202,32 @@ impl Group {
         Ok(group)
     }
 
-    /// Without a cluster, makes a new group's first entry, or has an old one elect a leader immediately: the only
-    /// voter has nobody to wait for. In a cluster, lets the others in.
-    async fn begin(&self, node: NodeId, log: GroupLog) -> Result<(), GroupError> {
+    /// Starts a core, whose tasks stay on the runtime that polls the result.
+    pub(super) fn start_core(
+        &self,
+        log: GroupLog,
+        machine: Adapter,
+        pre_vote: bool,
+        may_elect: bool,
+    ) -> impl Future<Output = Result<Core, GroupError>> + use<> {
+        let (id, node, peers, failure) = (self.id, self.node, self.peers.clone(), Arc::clone(&self.failure));
+        let config = config(id, self.timing, pre_vote, may_elect).validate().map_err(|error| stopped(id, &error));
+        async move {
+            let core = Raft::new(node.0, Arc::new(config?), peers, log, machine).await;
+            core.map_err(|error| match failure.lock().take() {
+                Some(source) => GroupError::Machine { group: id.0, source },
+                None => stopped(id, &error),
+            })
+        }
+    }
+
+    /// Lets the other members in.
+    async fn begin(&self, member: &Arc<Member>, log: GroupLog) -> Result<(), GroupError> {
         let may_lack_entries = self.log.may_lack_entries();
         // The core's own state: the metrics may not be there yet.
-        let membership = self.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
+        let membership = member.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
         let membership = membership.await.map_err(|error| stopped(self.id, &error))?;
-        let Some(member) = self.member() else {
-            if may_lack_entries {
-                return Err(log.damage().into());
-            }
-            if membership.nodes().any(|(other, _)| *other != node.0) {
-                return Err(stopped(self.id, &"it has members on other nodes, but this is a standalone server"));
-            }
-            self.log.trust().map_err(|source| self.io_error(source))?;
-            let initialized = self.raft.is_initialized().await.map_err(|error| stopped(self.id, &error))?;
-            return if initialized {
-                self.raft.trigger().elect(false).await.map_err(|error| stopped(self.id, &error))
-            } else {
-                let members = BTreeMap::from([(node.0, PeerNode::default())]);
-                self.raft.initialize(members).await.map_err(|error| stopped(self.id, &error))
-            };
-        };
-        let is_only_voter = membership.voter_ids().eq([node.0]);
+        let is_only_voter = membership.voter_ids().eq([self.node.0]);
         if may_lack_entries {
             if is_only_voter {
                 return Err(log.damage().into());
@@ -268,8 +275,19 @@ impl Group {
         &self.gate
     }
 
-    pub(super) fn raft(&self) -> &Raft<TypeConfig, Adapter> {
-        &self.raft
+    /// Runs `work` on the state machine, between two entries.
+    pub(super) async fn with_machine<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Adapter) -> F + Send + 'static,
+    ) -> Result<T, SnapshotError> {
+        if let Some(direct) = &self.direct
+            && let Some(machine) = direct.machine.lock().await.as_mut()
+            && !self.gate.stopped.load(Acquire)
+        {
+            return Ok(work(machine).await);
+        }
+        let core = self.core.get().ok_or(SnapshotError::Stopped)?;
+        core.with_state_machine(|machine| Box::pin(work(machine))).await.map_err(|_| SnapshotError::Stopped)
     }
 
     pub(super) fn timing(&self) -> Timing {
@@ -298,7 +316,7 @@ impl Group {
 
     /// Queues a payload to be replicated and applied. Waits only while raft's queue is full or a quiescent group wakes, not
     /// for the outcome: `done` is called exactly once, with the index after the entry was applied here,
-    /// or with an error. It runs on a task of raft's and must be short.
+    /// or with an error. It runs on a task of raft's, or before this returns, and must be short.
     ///
     /// # Errors
     /// When the payload was not queued; `done` has then been called with the same error.
@@ -319,12 +337,18 @@ impl Group {
             return Err(error);
         }
         let pending = Pending(Some(done));
+        if let Some(direct) = &self.direct
+            && let Some(tail) = direct.tail.lock().await.as_mut()
+        {
+            return direct.propose(tail, payload, pending).await;
+        }
+        let core = self.core.get().ok_or(ProposeError::Unknown)?;
         self.wake().await;
         let responder = ProposalResponder::new(move |result: ClientWriteResult<TypeConfig>| {
             pending.complete(result.map(|response| LogIndex(response.log_id.index)).map_err(|error| outcome(&error)));
         });
         // A responder that is dropped on the way reports `Unknown`.
-        self.raft.client_write_ff(Payload(payload), Some(responder)).await.map_err(|_| ProposeError::Unknown)
+        core.client_write_ff(Payload(payload), Some(responder)).await.map_err(|_| ProposeError::Unknown)
     }
 
     /// Whether a read of the state machine is linearizable now: this node leads, has applied the
@@ -390,11 +414,11 @@ impl Group {
     }
 
     fn stop_reason(&self) -> GroupError {
-        let reason = match &self.raft.metrics().borrow_watched().running_state {
-            Ok(()) => "its task has exited".to_owned(),
-            Err(fatal) => fatal.to_string(),
+        let reason = match self.core.get() {
+            Some(core) => core.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string),
+            None => self.direct.as_ref().and_then(|direct| direct.stop_reason.get().cloned()),
         };
-        GroupError::Stopped { group: self.id.0, reason }
+        stopped(self.id, &reason.as_deref().unwrap_or("its task has exited"))
     }
 
     /// [`GroupStatus::contradicted`], without the cost of a whole status.
@@ -404,12 +428,16 @@ impl Group {
 
     /// [`GroupStatus::is_changing`], likewise.
     pub fn is_changing(&self) -> bool {
-        self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
+        let Some(core) = self.core.get() else { return false };
+        core.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
 
     /// [`GroupStatus::snapshot_index`], likewise.
     pub fn snapshot_index(&self) -> Option<u64> {
-        self.raft.metrics().borrow_watched().snapshot.map(|id| id.index)
+        match self.core.get() {
+            Some(core) => core.metrics().borrow_watched().snapshot.map(|id| id.index),
+            None => *self.direct.as_ref()?.snapshot_index.lock(),
+        }
     }
 
     /// The group's state, if this node leads it.
@@ -420,7 +448,26 @@ impl Group {
 
     /// The group's state.
     pub fn status(&self) -> GroupStatus {
-        let metrics = self.raft.metrics();
+        let Leadership { term, leader, role, .. } = *self.leadership.borrow();
+        let applied = self.applied().map(|index| index.0);
+        let Some(metrics) = self.core.get().map(Raft::metrics) else {
+            return GroupStatus {
+                term,
+                leader,
+                state: role,
+                committed: self.gate.last_given().map(|index| index.0),
+                last_log_index: self.log.last_index().map(|index| index.0),
+                applied,
+                snapshot_index: self.snapshot_index(),
+                purged_index: self.log.purged().map(|id| id.index),
+                voters: [self.node].into(),
+                learners: BTreeSet::new(),
+                is_changing: false,
+                matched: BTreeMap::new(),
+                untrusted: false,
+                contradicted: false,
+            };
+        };
         let now = metrics.borrow_watched();
         let membership = now.membership_config.membership();
         let matched = now.replication.iter().flatten().filter(|(node, _)| **node != now.id);
@@ -430,7 +477,7 @@ impl Group {
             state: Role::from_state(now.state),
             last_log_index: now.last_log_index,
             committed: now.local_committed.map(|id| id.index),
-            applied: self.applied().map(|index| index.0),
+            applied,
             snapshot_index: now.snapshot.map(|id| id.index),
             purged_index: self.log.purged().map(|id| id.index),
             voters: membership.voter_ids().map(NodeId).collect(),
@@ -442,144 +489,20 @@ impl Group {
         }
     }
 
-    /// Writes a snapshot of the state as of the last applied entry, and purges the log up to a
-    /// small tail. Returns which entry the snapshot contains up to; immediately if there already is
-    /// one of this state.
-    ///
-    /// The state is frozen between two entries; the writing goes on beside the applying.
-    ///
-    /// # Errors
-    /// See [`SnapshotError`]. A failure leaves the older snapshot and the log as they were.
-    pub async fn snapshot(&self) -> Result<LogIndex, SnapshotError> {
-        let _alone = self.snapshotting.try_lock().map_err(|_| SnapshotError::InProgress)?;
-        let begun = self.raft.with_state_machine(|machine| {
-            let begun = machine.begin_snapshot();
-            Box::pin(std::future::ready(begun))
-        });
-        let begun = begun.await.map_err(|_| SnapshotError::Stopped)?.map_err(SnapshotError::Begin)?;
-        let Some((meta, job)) = begun else {
-            self.trim_log().await?;
-            let index = self.raft.metrics().borrow_watched().snapshot.map_or(0, |id| id.index);
-            return Ok(LogIndex(index));
-        };
-        let (dir, log) = (self.dir.clone(), self.log.clone());
-        // A log in memory would grow while the disk is waited for, and no start reads its snapshots.
-        let is_in_memory = log.is_in_memory();
-        let written = blocking(move || {
-            if is_in_memory {
-                return snapshot::write_unsynced(&dir, &meta, job).map(|file| (meta, file));
-            }
-            log.sync_before_snapshot()?;
-            snapshot::write(&dir, &meta, job).map(|file| (meta, file))
-        });
-        let write_error = |source| SnapshotError::Write { dir: self.dir.clone(), source };
-        let (meta, file) = written.await.map_err(write_error)?.map_err(write_error)?;
-        let offered = self.raft.with_state_machine(move |machine| Box::pin(machine.offer_snapshot(meta, file)));
-        let newest = offered.await.map_err(|_| SnapshotError::Stopped)?.map_err(write_error)?;
-        let index = newest.map_or(0, |id| id.index);
-        // Nothing is purged before the name is durable.
-        if !is_in_memory {
-            let dir = self.dir.clone();
-            blocking(move || snapshot::sync_dir(&dir)).await.map_err(write_error)?.map_err(write_error)?;
-        }
-        self.raft.trigger().snapshot().await.map_err(|_| SnapshotError::Stopped)?;
-        let wait = self.raft.wait(None);
-        let taken = wait.metrics(
-            |now| now.running_state.is_err() || now.snapshot.is_some_and(|id| id.index >= index),
-            "the snapshot is taken over",
-        );
-        if taken.await.map_err(|_| SnapshotError::Stopped)?.running_state.is_err() {
-            return Err(SnapshotError::Stopped);
-        }
-        self.trim_log().await?;
-        let dir = self.dir.clone();
-        let removed = blocking(move || snapshot::remove_older(&dir, index)).await;
-        if let Ok(Err(error)) = removed {
-            tracing::warn!(dir = %self.dir.display(), %error, "older snapshots cannot be deleted");
-        }
-        Ok(LogIndex(index))
-    }
-
-    /// Purges the log up to the snapshot, but for what replicas may lack that are a little behind: a number of entries, as
-    /// far as they lie near the end of the node's log. What one group keeps holds up the deletion of segments for all, so
-    /// the caller must poll a group that is rarely written to.
-    ///
-    /// A replica that is sent a copy of the state has the log held for it until it has caught up, and the archive of backups
-    /// until it has the entries, while there is room.
-    ///
-    /// # Errors
-    /// [`SnapshotError::Stopped`].
-    pub async fn trim_log(&self) -> Result<(), SnapshotError> {
-        let Some(contained) = self.raft.metrics().borrow_watched().snapshot.map(|id| id.index) else { return Ok(()) };
-        // Nobody can be a little behind in a group of one.
-        let alone = self.raft.voter_ids().count() == 1 && self.raft.learner_ids().next().is_none();
-        let (usual, recent) = if alone {
-            (contained + 1, 0)
-        } else {
-            let log = self.log.clone();
-            let recent = blocking(move || log.first_in_tail()).await.map_err(|_| SnapshotError::Stopped)?;
-            (recent.max((contained + 1).saturating_sub(self.log_tail_entries)).min(contained + 1), recent)
-        };
-        let kept = self.first_held(recent).await?.map_or(usual, |held| held.min(usual));
-        match self.keep_for_archive(kept).await?.checked_sub(1) {
-            Some(upto) if self.log.purged().is_none_or(|purged| purged.index < upto) => {
-                self.raft.trigger().purge_log(upto).await.map_err(|_| SnapshotError::Stopped)?;
-                if self.member().is_none() {
-                    // Nobody is being sent these entries, so they go immediately.
-                    let wait = self.raft.wait(Some(self.timing.election_max()));
-                    drop(wait.metrics(|now| now.purged.is_some_and(|id| id.index >= upto), "the log is purged").await);
-                }
-                Ok(())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// The first entry that is held for replicas which were sent a copy, if there are any.
-    /// `recent` is the first that is near the end of the log.
-    async fn first_held(&self, recent: u64) -> Result<Option<u64>, SnapshotError> {
-        let Some(member) = self.member().filter(|member| member.copies.any()) else { return Ok(None) };
-        let Some(needed) = self.first_needed(member, recent) else {
-            member.copies.note_held(false);
-            return Ok(None);
-        };
-        let log = self.log.clone();
-        let is_held = blocking(move || log.may_be_held()).await.map_err(|_| SnapshotError::Stopped)?;
-        member.copies.note_held(is_held);
-        Ok(is_held.then_some(needed))
-    }
-
-    /// The first entry that a replica needs which was sent a copy.
-    fn first_needed(&self, member: &Member, recent: u64) -> Option<u64> {
-        let metrics = self.raft.metrics();
-        let now = metrics.borrow_watched();
-        let heard_since = boottime_ns().saturating_sub(2 * self.timing.election_max().as_nanos() as u64);
-        let matched = |node: u64| {
-            let is_heard = self.gate.acknowledged.by(node).is_some_and(|sent| sent >= heard_since);
-            let matched = now.replication.as_ref()?.get(&node)?;
-            is_heard.then(|| matched.map_or(0, |id| id.index))
-        };
-        let last = now.last_log_index.unwrap_or(0);
-        let level = last.saturating_sub(self.log_tail_entries).max(recent);
-        member.copies.first_needed(level, last, matched)
-    }
-
-    /// Drops the log up to an entry that a snapshot of this node contains: who lacks any of it needs the snapshot. Backups
-    /// hold nothing against it; see [`Group::release`].
-    ///
-    /// # Errors
-    /// When the group has ended.
-    pub async fn purge(&self, upto: LogIndex) -> Result<(), SnapshotError> {
-        self.raft.trigger().purge_log(upto.0).await.map_err(|_| SnapshotError::Stopped)
-    }
-
     /// Ends the group; what was proposed and not applied has an unknown outcome. The state machine
     /// is dropped before this returns. The log stays open.
     pub async fn shutdown(&self) {
         if let Some(member) = self.member() {
             Registry::of(&member.bus).remove(member);
         }
-        if let Err(error) = self.raft.try_shutdown().await {
+        if let Some(direct) = &self.direct {
+            direct.stop(&"it was shut down");
+            let (mut tail, mut machine) = direct.drain().await;
+            (*tail, *machine) = (None, None);
+        }
+        if let Some(core) = self.core.get()
+            && let Err(error) = core.try_shutdown().await
+        {
             tracing::error!(group = self.id.0, %error, "the raft core panicked");
         }
         self.gate.stopped.store(true, Release);
@@ -590,24 +513,18 @@ impl Group {
     }
 }
 
-pub(super) fn stopped(id: ShardId, error: &dyn std::fmt::Display) -> GroupError {
-    GroupError::Stopped { group: id.0, reason: error.to_string() }
-}
-
-fn config(id: ShardId, timing: Timing, cluster: Option<&ClusterOptions>, may_elect: bool) -> Config {
+fn config(id: ShardId, timing: Timing, pre_vote: bool, may_elect: bool) -> Config {
     Config {
         cluster_name: format!("shard-{}", id.0),
         heartbeat_interval: timing.heartbeat_ms,
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_elect: may_elect,
-        // Without a bus there is nobody to hear from.
-        enable_tick: cluster.is_some(),
         // `Group::snapshot` decides, so that a full disk is no error of openraft's.
         snapshot_policy: SnapshotPolicy::Never,
         // openraft purges nothing by itself: `Group::trim_log` knows who needs what.
         max_in_snapshot_log_to_keep: u64::MAX,
-        enable_pre_vote: Some(cluster.is_none_or(|cluster| cluster.pre_vote)),
+        enable_pre_vote: Some(pre_vote),
         // A follower that lost what was not synced is sent it again; that it does not vote meanwhile is what
         // makes that sound (`votes`).
         allow_log_reversion: Some(true),
@@ -645,25 +562,6 @@ fn load_snapshot(
         _ => {
             log.follow_snapshot(contained)?;
             Ok(loaded)
-        }
-    }
-}
-
-/// Calls back exactly once: with the outcome, or with `Unknown` when raft drops it.
-struct Pending<F: FnOnce(Result<LogIndex, ProposeError>)>(Option<F>);
-
-impl<F: FnOnce(Result<LogIndex, ProposeError>)> Pending<F> {
-    fn complete(mut self, result: Result<LogIndex, ProposeError>) {
-        if let Some(done) = self.0.take() {
-            done(result);
-        }
-    }
-}
-
-impl<F: FnOnce(Result<LogIndex, ProposeError>)> Drop for Pending<F> {
-    fn drop(&mut self) {
-        if let Some(done) = self.0.take() {
-            done(Err(ProposeError::Unknown));
         }
     }
 }

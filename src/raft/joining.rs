@@ -1,33 +1,50 @@
 //! A group gets its place on the bus: when it is opened, or later while it runs.
 //!
-//! A group that was opened without a bus has this node as its only member. It has the default timers of a cluster, and they
-//! stand still. So nothing has to stop when it gets a bus: it goes on leading, in the same term. Its tasks stay on the runtime
-//! on which it was opened.
+//! A group that was opened without a bus gets its raft core then. It goes on leading in the same term, so nothing above notices:
+//! reads go on, and proposals wait for the core's vote.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Acquire;
 
+use openraft::ServerState;
+use tokio::sync::watch;
+
+use super::blocking::blocking;
 use super::election_timer::ElectionTimer;
-use super::errors::GroupError;
-use super::group::Group;
+use super::errors::{GroupError, stopped};
+use super::group::{Core, Group};
+use super::lease::{Leadership, lease_of, watch_leadership};
 use super::peers::{Member, Registry};
 use super::reads::ReadIndex;
+use super::snapshot;
+use super::state_machine::Adapter;
 use super::tally::Tally;
+use super::threads::runtime_of;
 use super::ticks::tick_when_needed;
 use super::votes::Votes;
 use crate::bus::Bus;
-use crate::types::NodeId;
+use crate::fail_point::FailPoint;
 
 impl Group {
     /// Makes what the bus's services and the group's own tasks share.
-    pub(super) fn become_member(&self, bus: Arc<Bus>, votes: Votes) -> &Arc<Member> {
+    pub(super) fn become_member(
+        &self,
+        core: Core,
+        leadership: watch::Sender<Leadership>,
+        bus: Arc<Bus>,
+        votes: Votes,
+    ) -> &Arc<Member> {
+        let (core, runtime) = (self.core.get_or_init(|| core), runtime_of(self.id(), &bus));
+        let lease = lease_of(self.timing().election_max());
+        runtime.spawn(watch_leadership(core.server_metrics(), Arc::clone(&self.peers.gate), lease, leadership));
         self.member.get_or_init(|| {
-            let is_allowed = self.raft().config().enable_elect;
+            let is_allowed = core.config().enable_elect;
             let member = Arc::new(Member {
                 id: self.id(),
-                node: NodeId(*self.raft().node_id()),
+                node: self.node,
                 dir: self.dir.clone(),
                 bus,
-                raft: self.raft().clone(),
+                raft: core.clone(),
                 gate: Arc::clone(&self.peers.gate),
                 votes,
                 election_timer: ElectionTimer { is_allowed, ..Default::default() }.into(),
@@ -37,23 +54,46 @@ impl Group {
                 receiver: Arc::default(),
                 copies: Arc::default(),
             });
-            member.bus.runtime().spawn(tick_when_needed(Arc::downgrade(&member)));
+            runtime.spawn(tick_when_needed(Arc::downgrade(&member)));
             member
         })
     }
 
     /// Gives a bus to a group that was opened without one, so that it can get more members. They need the default
-    /// [`Timing`](super::Timing).
+    /// [`Timing`](super::Timing). It must not be cancelled.
     ///
     /// # Errors
     /// When the group's directory cannot be read, or the log has ended.
-    pub fn join(&self, bus: &Arc<Bus>) -> Result<(), GroupError> {
+    pub async fn join(&self, bus: &Arc<Bus>) -> Result<(), GroupError> {
+        let Some(direct) = self.direct.as_ref().filter(|_| self.member().is_none()) else { return Ok(()) };
         // An only voter has promised nothing to anybody, so it need not keep quiet.
         let votes = Votes::new(None, self.log.clone(), &self.dir).map_err(|source| self.io_error(source))?;
         let bus = self.peers.bus.get_or_init(|| Arc::clone(bus));
-        let member = self.become_member(Arc::clone(bus), votes);
+        let (mut tail, mut machine) = direct.drain().await;
+        let Some(adapter) = machine.take_if(|_| !self.gate().stopped.load(Acquire)) else {
+            return Err(self.wait_stopped().await);
+        };
+        *tail = None;
+        let core = self.elect_core(adapter, bus).await.inspect_err(|error| _ = direct.stop(error))?;
+        FailPoint::ConversionElected.reach();
+        let member = self.become_member(core, direct.leadership(), Arc::clone(bus), votes);
         member.only_voter_trusts_itself().map_err(|source| self.io_error(source))?;
         Registry::of(bus).add(member);
         Ok(())
+    }
+
+    /// Starts a core on the live state, and waits until it leads.
+    async fn elect_core(&self, machine: Adapter, bus: &Bus) -> Result<Core, GroupError> {
+        let (id, dir) = (self.id(), self.dir.clone());
+        // The core may find a snapshot that has only just got its name.
+        blocking(move || snapshot::sync_dir(&dir)).await.flatten().map_err(|source| self.io_error(source))?;
+        let starting = self.start_core(machine.log.clone().resuming_term(), machine, true, false);
+        let core = runtime_of(id, bus).spawn(starting).await.map_err(|error| stopped(id, &error))??;
+        let last = self.gate().applied_id();
+        core.trigger().elect(false).await.map_err(|error| stopped(id, &error))?;
+        let wait = core.wait(None);
+        let elected = wait.metrics(|now| now.state == ServerState::Leader && now.last_applied > last, "it leads");
+        elected.await.map_err(|error| stopped(id, &error))?;
+        Ok(core)
     }
 }

@@ -83,6 +83,8 @@ pub(super) struct Gate {
     /// The index of the newest entry that the machine was given, plus 1: clients may have been told of its effects, although
     /// it does not count as applied yet.
     given_next: AtomicU64,
+    /// That entry.
+    pub(super) given_id: Mutex<Option<LogId>>,
     /// Whether the next entry has to wait.
     pub(super) hold: Hold,
     /// This node is the only voter, so that no other can lead: its lease never ends.
@@ -128,6 +130,7 @@ impl Default for Gate {
             applied_next: AtomicU64::new(0),
             applied_id: Mutex::default(),
             given_next: AtomicU64::new(0),
+            given_id: Mutex::default(),
             hold: Hold::default(),
             only_voter: AtomicBool::new(false),
             may_grow: AtomicBool::new(false),
@@ -199,8 +202,9 @@ impl Gate {
     }
 
     /// The machine is about to apply an entry.
-    pub(super) fn note_given(&self, index: u64) {
-        self.given_next.store(index + 1, SeqCst);
+    pub(super) fn note_given(&self, id: LogId) {
+        *self.given_id.lock() = Some(id);
+        self.given_next.store(id.index + 1, SeqCst);
     }
 
     /// The newest entry whose effects a client may have been told of.
@@ -303,11 +307,20 @@ impl Gate {
         }
     }
 
-    fn stop(&self) {
+    /// This node leads a group that has no other member.
+    pub(super) fn lead_alone(&self, term: u64) {
+        self.set_only_voter(true);
+        self.set_leader_term(term);
+    }
+
+    /// Tells everybody that the group has ended.
+    pub(super) fn stop(&self, state: &watch::Sender<Leadership>) {
         self.set_leader_term(0);
         self.stopped.store(true, SeqCst);
         self.changed.notify_waiters();
         self.waiting.lock().clear();
+        self.server_changed.notify_one();
+        state.send_modify(|last| *last = Leadership { leader: None, role: Role::Stopped, lease: false, ..*last });
     }
 }
 
@@ -391,9 +404,7 @@ pub(super) async fn watch_leadership(
             break;
         }
     }
-    gate.stop();
-    gate.server_changed.notify_one();
-    state.send_modify(|last| *last = Leadership { leader: None, role: Role::Stopped, lease: false, ..*last });
+    gate.stop(&state);
 }
 
 /// Waits until the vote, the role, the leader or the members differ from `seen`. Returns false when the raft core has ended.
@@ -480,7 +491,7 @@ mod tests {
         assert_eq!(early.try_recv(), Ok(()));
         assert!(late.try_recv().is_err());
         assert_eq!(gate.applied(LogIndex(6)).await, Ok(()));
-        gate.stop();
+        gate.stop(&watch::Sender::new(Leadership::UNKNOWN));
         assert!(late.await.is_err());
         assert!(gate.applied(LogIndex(7)).await.is_err());
     }

@@ -116,6 +116,10 @@ fn invalid(error: impl Display) -> MembershipError {
 }
 
 impl Group {
+    pub(super) fn raft(&self) -> Result<&super::group::Core, MembershipError> {
+        self.core.get().ok_or_else(|| invalid("the group is not connected to the cluster bus"))
+    }
+
     /// The members, after a majority has confirmed that this node leads.
     ///
     /// # Errors
@@ -125,7 +129,7 @@ impl Group {
         // Once it has committed in its term, no change that an earlier leader began can still take effect.
         let confirmed = async { self.wait_applied(self.read_index().await?).await };
         confirmed.await.map_err(|_| MembershipError::NotLeader { leader })?;
-        let committed = self.raft().with_raft_state(|state| {
+        let committed = self.raft()?.with_raft_state(|state| {
             let (committed, effective) = (state.membership_state.committed(), state.membership_state.effective());
             (committed.log_id() == effective.log_id()).then(|| committed.membership().clone())
         });
@@ -166,7 +170,7 @@ impl Group {
     pub async fn initialize(&self, members: &BTreeMap<NodeId, String>) -> Result<(), MembershipError> {
         let members: BTreeMap<u64, PeerNode> =
             members.iter().map(|(node, address)| (node.0, PeerNode { bus_address: address.clone() })).collect();
-        match self.raft().initialize(members).await {
+        match self.raft()?.initialize(members).await {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(MembershipError::Initialized),
             Err(RaftError::APIError(error)) => Err(invalid(error)),
@@ -180,11 +184,8 @@ impl Group {
     /// # Errors
     /// See [`MembershipError`]; after [`MembershipError::Timeout`] it is a learner and goes on catching up.
     pub async fn add_learner(&self, node: NodeId, address: &str, catch_up: Duration) -> Result<(), MembershipError> {
-        if self.member().is_none() {
-            return Err(invalid("the group is not connected to the cluster bus"));
-        }
         let is_member = {
-            let metrics = self.raft().metrics();
+            let metrics = self.raft()?.metrics();
             let now = metrics.borrow_watched();
             let known = now.membership_config.membership().get_node(&node.0);
             known.is_some_and(|known| known.bus_address == address)
@@ -193,7 +194,7 @@ impl Group {
             let changes = BTreeMap::from([(node.0, PeerNode { bus_address: address.to_owned() })]);
             let changes = ChangeMembers::SetNodes(changes);
             self.wake().await;
-            self.raft().change_membership(changes, true).await.map_err(write_error)?;
+            self.raft()?.change_membership(changes, true).await.map_err(write_error)?;
         }
         tokio::time::timeout(catch_up, self.caught_up(node)).await.unwrap_or(Err(MembershipError::Timeout))
     }
@@ -223,7 +224,7 @@ impl Group {
     /// # Errors
     /// See [`MembershipError`].
     pub async fn change_voters(&self, voters: &BTreeSet<NodeId>, retain: bool) -> Result<(), MembershipError> {
-        let own = self.raft().node_id();
+        let own = self.raft()?.node_id();
         if !voters.contains(&NodeId(*own)) && self.status().state == Role::Leader {
             return Err(MembershipError::Leads(*own));
         }
@@ -232,7 +233,7 @@ impl Group {
             self.gate().give_up_being_alone();
         }
         self.wake().await;
-        let current = self.raft().with_raft_state(|state| Arc::clone(state.membership_state.effective()));
+        let current = self.raft()?.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
         let current = current.await.map_err(|_| MembershipError::Stopped)?;
         let mut nodes: BTreeMap<u64, PeerNode> = current.nodes().map(|(id, node)| (*id, node.clone())).collect();
         let (sides, mut steps) = (current.get_joint_config(), Vec::new());
@@ -247,7 +248,7 @@ impl Group {
         let mut last_membership_log_id = *current.log_id();
         for step in steps {
             let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id }];
-            let appended = self.raft().append_membership(step, EntryPayload::Blank, unchanged).await;
+            let appended = self.raft()?.append_membership(step, EntryPayload::Blank, unchanged).await;
             last_membership_log_id = Some(appended.map_err(write_error)?.log_id);
         }
         Ok(())
@@ -266,7 +267,7 @@ impl Group {
         if status.learners.contains(&node) {
             let changes = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
             self.wake().await;
-            self.raft().change_membership(changes, true).await.map_err(write_error)?;
+            self.raft()?.change_membership(changes, true).await.map_err(write_error)?;
         }
         Ok(())
     }
@@ -305,7 +306,7 @@ impl Group {
         if before.role != Role::Leader {
             return Err(MembershipError::NotLeader { leader: before.leader });
         }
-        if to.0 == *self.raft().node_id() {
+        if to.0 == self.node.0 {
             return Ok(());
         }
         if !self.status().voters.contains(&to) {
@@ -316,7 +317,7 @@ impl Group {
         }
         // Before anybody hears of it.
         self.gate().give_up(before.term);
-        self.raft().trigger().transfer_leader(to.0).await.map_err(|_| MembershipError::Stopped)?;
+        self.raft()?.trigger().transfer_leader(to.0).await.map_err(|_| MembershipError::Stopped)?;
         let timeout = Duration::from_millis(self.timing().election_max_ms) * TRANSFER_TIMEOUTS;
         let done =
             |now: &super::Leadership| now.role == Role::Stopped || (now.term > before.term && now.leader.is_some());

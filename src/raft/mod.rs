@@ -7,7 +7,9 @@
 //! | part | what it is |
 //! |---|---|
 //! | [`log`] | the shared write-ahead log |
-//! | [`group`], `options` | a group's handle: propose, read gate, snapshot; what it is opened with |
+//! | [`group`], `options` | a group's handle: propose, read gate; what it is opened with |
+//! | `direct` | a group without a bus, which needs no raft core |
+//! | `compaction` | taking a snapshot, and purging the log |
 //! | `archiving` | the log that backups need, and the entry at which an image is taken |
 //! | `joining` | a group that was opened without a bus gets one |
 //! | `role` | the roles of a node in a group |
@@ -27,11 +29,11 @@
 //! | `reads`, `members` | read indexes; voters, learners, and handing leadership over |
 //! | [`rebuild`] | a replica that has lost its files, or its votes |
 //! | [`restored`], `screen` | a replica whose files are an older copy; the peers that raft may talk to |
-//! | `async_runtime`, `watch` | the tasks, timers and channels that openraft runs on |
+//! | `threads`, `async_runtime`, `watch` | the threads, tasks, timers and channels that openraft runs on |
 //! | [`types`], [`codec`] | openraft's type parameters, and their bytes |
 //!
 //! # The way of a proposal
-//! `propose` puts the payload into the queue of the group's core, a task of openraft's. The core
+//! In a cluster, `propose` puts the payload into the queue of the group's core, a task of openraft's. The core
 //! appends everything queued to the log with one call, on its own task when the policy is not
 //! `always` (see `log::writer`). When the log reports the entries as flushed, they are committed,
 //! the task of the state machine applies them, and the callback of each runs there.
@@ -48,8 +50,10 @@ mod blocking;
 mod candidacy;
 pub mod clock;
 pub mod codec;
+mod compaction;
 mod copies;
 mod demand;
+mod direct;
 mod election_timer;
 mod errors;
 pub mod group;
@@ -74,6 +78,7 @@ pub mod snapshot;
 pub mod state_machine;
 mod successor;
 mod tally;
+mod threads;
 mod ticks;
 pub mod types;
 mod votes;
@@ -102,6 +107,7 @@ pub(crate) use peers::note_damage;
 pub use reads::ReadError;
 pub use role::Role;
 pub use screen::Screen;
+pub use threads::start_runtime;
 
 use crate::types::LogIndex;
 

@@ -56,7 +56,7 @@ pub struct Adapter {
     /// Behind a lock only because openraft wants `Sync`; there is never a second user. `None`
     /// while a snapshot is being restored on another thread.
     machine: Mutex<Option<Box<dyn StateMachine>>>,
-    log: GroupLog,
+    pub(super) log: GroupLog,
     dir: PathBuf,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -160,10 +160,10 @@ impl Adapter {
         Builder { work: Mutex::new(Some(Work::Write(meta, job, self.dir.clone()))), current: self.current.clone() }
     }
 
-    fn apply_entry(&mut self, (entry, responder): EntryResponder<TypeConfig>) -> io::Result<()> {
+    pub(super) fn apply_entry(&mut self, (entry, responder): EntryResponder<TypeConfig>) -> io::Result<()> {
         let id = entry.log_id;
         let index = LogIndex(id.index);
-        self.gate.note_given(id.index);
+        self.gate.note_given(id);
         let applied = match &entry.payload {
             EntryPayload::Normal(payload) => self.machine()?.apply(index, id.leader_id.term, &payload.0),
             EntryPayload::Blank | EntryPayload::Membership(_) => self.machine()?.skip(index, id.leader_id.term),
@@ -282,7 +282,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         *self.current.0.lock() = Some(Snapshot { meta: meta.clone(), snapshot: file });
         self.membership = meta.last_membership.clone();
         if let Some(id) = meta.last_log_id {
-            self.gate.note_given(id.index);
+            self.gate.note_given(id);
             self.note_applied(id);
         }
         Ok(())

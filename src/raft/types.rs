@@ -25,6 +25,10 @@ pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 /// Called when entries are as durable as the policy asks.
 pub type Flushed = openraft::storage::IOFlushed<TypeConfig>;
 
+/// The node in the leader ID of entries that were written without a core (`direct`). No node has this number, and all are greater.
+/// openraft elects only a leader whose ID is greater than that of the last entry, so a core can still lead in the same term.
+pub(super) const DIRECT_LEADER: u64 = 0;
+
 /// A proposal: bytes that only the state machine understands.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Payload(pub Bytes);

@@ -14,7 +14,6 @@ use crate::cluster::node::shard_factory::ShardFactory;
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::start::ClusterNodeOptions;
 use crate::level::Level;
-use crate::runtime::{RAFT_THREADS, start_threads};
 use crate::server::access::users::default_channels;
 use crate::server::network::ports::listen_to_peers;
 use crate::server::state::Server;
@@ -28,7 +27,7 @@ fn raft_threads(settings: &Settings) -> std::io::Result<Handle> {
     if let Some(threads) = THREADS.get() {
         return Ok(threads.handle().clone());
     }
-    let threads = start_threads(RAFT_THREADS, settings.raft_threads())?;
+    let threads = crate::raft::start_runtime(settings.raft_threads())?;
     Ok(THREADS.get_or_init(|| threads).handle().clone())
 }
 

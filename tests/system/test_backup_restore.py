@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 from backups import Archive, backup_status, contents, fields, kvorum, wait_for_full_backup
 from clusters import problems
-from harness import HOST, ROOT, Disconnected, ReplyError, Server, info, wait_until
+from harness import HOST, ROOT, Disconnected, ReplyError, Server, free_port, info, wait_until
 
 LIBRARY = "#!lua name=shop\nredis.register_function('answer', function() return 42 end)"
 FILLER_KEYS = 1500
@@ -366,3 +366,16 @@ def test_flushed_cluster_gets_its_data_back(cluster, tmp_path):
     assert contents(nodes[0]) == {(0, b"after"): (b"the flush", -1)}
     archive.restore(nodes[2], "--mark", "restored", "--replace")
     assert contents(nodes[0]) == expected
+
+
+def test_marks_before_and_after_a_conversion_restore(server, tmp_path):
+    archive = Archive(tmp_path)
+    node, target = server(archive.settings | {"cluster-port": free_port()}), server()
+    for name in ("server", "cluster"):
+        if name == "cluster":
+            kvorum("cluster", "create", "--nodes", node.address)
+        node.call("SET", "key", name)
+        wait_until("a mark", lambda name=name: archive.mark(node, name))
+    for name in ("server", "cluster"):
+        archive.restore(target, "--replace", "--mark", name)
+        assert target.call("GET", "key") == name.encode()

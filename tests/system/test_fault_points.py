@@ -50,7 +50,7 @@ def test_migration(point):
     run_program("tests/faults/slots", *options)
 
 
-@pytest.mark.parametrize("point", ["conversion-prepared", "conversion-decided"])
+@pytest.mark.parametrize("point", ["conversion-prepared", "conversion-decided", "conversion-elected"])
 def test_conversion(tmp_path, servers, point):
     engine = Random(seed_of(point)).choice(ENGINES)
     print(f"seed {seed_of(point)}: {engine}")
@@ -69,7 +69,7 @@ def test_conversion(tmp_path, servers, point):
 
     with node.start().client() as client:
         is_node = info(client, "cluster")["cluster_enabled"] == "1"
-    assert is_node == (point == "conversion-decided")
+    assert is_node == (point != "conversion-prepared")
     if not is_node:
         cluster.cli("create", "--nodes", node.address)
     cluster.wait_healthy()

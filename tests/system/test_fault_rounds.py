@@ -1,6 +1,6 @@
 """One round of `tests/faults/run` for each kind of fault, and the tests of clocks and failover.
 
-A round draws its engine and read policy from its seed. KVORUM_SEED, or else a hash of the source, is added to every seed.
+A round draws its engine, read policy and thread count from its seed. KVORUM_SEED, or else a hash of the source, is added to every seed.
 """
 
 import pytest

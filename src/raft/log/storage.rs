@@ -11,7 +11,7 @@ use openraft::OptionalSend;
 use openraft::storage::{LogState, RaftLogReader, RaftLogStorage};
 
 use super::super::blocking::blocking;
-use super::super::types::{Entry, EntryPayload, Flushed, LeaderId, LogId, TypeConfig, Vote};
+use super::super::types::{DIRECT_LEADER, Entry, EntryPayload, Flushed, LeaderId, LogId, TypeConfig, Vote};
 use super::group::{GroupInner, GroupState, Run};
 use super::owner::Claim;
 use super::prefetch::Prefetched;
@@ -29,17 +29,41 @@ pub struct GroupLog {
     /// Whether a payload is synced under any policy that writes to disk.
     must_sync: fn(&[u8]) -> bool,
     prefetched: Prefetched,
+    resumes_term: bool,
     _claim: Arc<Claim>,
 }
 
 impl GroupLog {
     pub(super) fn new(log: Arc<SharedLog>, group: Arc<GroupState>, claim: Claim) -> Self {
-        Self { log, group, must_sync: |_| false, prefetched: Prefetched::default(), _claim: Arc::new(claim) }
+        Self {
+            log,
+            group,
+            must_sync: |_| false,
+            prefetched: Prefetched::default(),
+            resumes_term: false,
+            _claim: Arc::new(claim),
+        }
     }
 
     /// Has the payloads that pass a test synced, like changes of members.
     pub(in crate::raft) fn syncing(self, must_sync: fn(&[u8]) -> bool) -> Self {
         Self { must_sync, ..self }
+    }
+
+    /// Has a core's first election be for the term that this process began without a core. Never after a restart, which may have
+    /// lost entries of that term.
+    pub(in crate::raft) fn resuming_term(self) -> Self {
+        Self { resumes_term: true, ..self }
+    }
+
+    /// Notes a commit in a group that has no other member. Nobody but a backup would read the entry from a log in memory.
+    pub(in crate::raft) fn commit_alone(&self, id: LogId) {
+        let is_needed = self.shared().policy() != FsyncPolicy::Memory || self.log.archive_hold.read().is_some();
+        let mut inner = self.group.inner.lock();
+        (inner.committed, inner.committed_moved) = (Some(id), true);
+        if !is_needed {
+            inner.purge(id);
+        }
     }
 
     pub(super) fn log(&self) -> &Arc<SharedLog> {
@@ -82,7 +106,7 @@ impl GroupLog {
         }
     }
 
-    fn purge_now(&self, upto: LogId) -> io::Result<()> {
+    pub(in crate::raft) fn purge_now(&self, upto: LogId) -> io::Result<()> {
         self.write(|inner, bytes| {
             inner.purge(upto);
             record::put_purge(bytes, self.group.id, &upto);
@@ -362,7 +386,10 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.group.inner.lock().vote)
+        Ok(self.group.inner.lock().vote.map(|mut vote| {
+            vote.leader_id.term -= u64::from(self.resumes_term && vote.leader_id.node_id == DIRECT_LEADER);
+            vote
+        }))
     }
 }
 

@@ -17,7 +17,11 @@ async fn a_skipped_snapshot_is_acknowledged_only_when_its_entries_are_on_disk() 
     let held = cluster.nodes[&2].disk.hold_syncs();
     let written = propose(cluster.group(1), 1).await.expect("applied");
     let knows_commit = async || {
-        let committed = cluster.group(2).raft().with_raft_state(|state| state.local_committed().map(|id| id.index));
+        let committed = cluster
+            .group(2)
+            .raft()
+            .expect("it has a bus")
+            .with_raft_state(|state| state.local_committed().map(|id| id.index));
         committed.await.expect("runs") >= Some(written.0)
     };
     let begun = Instant::now();

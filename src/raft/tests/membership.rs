@@ -97,7 +97,7 @@ async fn the_group_recovers_when_leadership_is_handed_to_nobody() {
     // It may also fall silent after it was asked.
     let term = cluster.group(leader).status().term;
     cluster.group(leader).gate().give_up(term);
-    cluster.group(leader).raft().trigger().transfer_leader(gone).await.expect("runs");
+    cluster.group(leader).raft().expect("it has a bus").trigger().transfer_leader(gone).await.expect("runs");
     cluster.around(gone, Wire::Open);
     propose(cluster.group(cluster.leader().await), 1).await.expect("applied");
     cluster.agree_on(&[1]).await;

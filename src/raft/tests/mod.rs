@@ -6,6 +6,7 @@ mod anew;
 mod contract;
 #[path = "../../../tests/crash_image/mod.rs"]
 mod crash_image;
+mod direct;
 mod disk;
 mod elections;
 mod leases;

@@ -17,6 +17,7 @@ struct Counting(Waker);
 impl Wake for Counting {
     fn wake(self: Arc<Self>) {
         WOKEN.set((WOKEN.get().0 + 1, Arc::as_ptr(&self).addr()));
+        crate::runtime::note_readable(WOKEN.get().0);
         self.0.wake_by_ref();
     }
 }

@@ -181,6 +181,7 @@ impl Connection {
                 let stats = &self.server.stats;
                 stats.bytes_in.add(count as u64);
                 stats.reads.add(1);
+                runtime::note_read();
                 self.session.client.bytes_in.fetch_add(count as u64, Ordering::Relaxed);
             }
             Poll::Ready(Err(error)) => {

@@ -7,7 +7,7 @@ use super::daemon::{self, Role};
 use super::{run::run, runtime_files};
 use crate::datadir::DataDir;
 use crate::level::Level;
-use crate::runtime::{RAFT_THREADS, start_threads};
+use crate::runtime::start_threads;
 use crate::server::monitoring::logging;
 use crate::settings::{Setting, Settings};
 
@@ -39,7 +39,7 @@ fn run_on_threads(settings: Settings) -> anyhow::Result<()> {
     }
     // A command that takes long must not keep a leader from its followers. A server that has none needs no threads for them.
     let clustered = settings.bool(Setting::ClusterEnabled);
-    let raft = clustered.then(|| start_threads(RAFT_THREADS, settings.raft_threads())).transpose()?;
+    let raft = clustered.then(|| crate::raft::start_runtime(settings.raft_threads())).transpose()?;
     let of_raft = raft.as_ref().unwrap_or(&workers).handle().clone();
     let ended = workers.block_on(run(Arc::new(settings), of_raft));
     // A slow command may still be running. Everything it has to wait for is on disk, or has failed.

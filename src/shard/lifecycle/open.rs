@@ -58,10 +58,6 @@ impl Shard {
         let group = Group::open(group_options, machine).await?;
         group.delay_commit_notices();
         if !shard.is_replicated() {
-            if let Err(error) = group.wait_ready().await {
-                group.shutdown().await;
-                return Err(error.into());
-            }
             // The replay followed the settings of the log.
             shard.queue.change_settings(|settings| settings.encoding = encoding);
         }
@@ -154,7 +150,7 @@ impl Shard {
     /// # Errors
     /// When its group has ended, or cannot read its directory.
     pub async fn join(self: &Arc<Self>, cluster: &ClusterOptions, first_slots: SlotSet) -> Result<(), GroupError> {
-        self.group().join(&cluster.bus)?;
+        self.group().join(&cluster.bus).await?;
         self.tell_time(self.group());
         self.slots.begin_with(&mut self.lock_for_machine(), Holdings::new(self.id, first_slots));
         self.note_conversion();

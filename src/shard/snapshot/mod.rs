@@ -101,7 +101,7 @@ pub(super) fn start_snapshot_if_due(shard: &Arc<Shard>) {
     let entries = shard.applied_index().0.saturating_sub(shard.snapshots.last_index.load(Ordering::Relaxed));
     // A snapshot writes everything: it must not come round more often than the data is rewritten.
     let bytes_limit = shard.snapshots.bytes_limit.load(Ordering::Relaxed).max(shard.stats.snapshot_bytes());
-    let bytes_limit = if shard.is_cache() {
+    let bytes_limit = if shard.is_cache() && shard.log.bytes_since_purge(shard.id) > 0 {
         bytes_limit.min(shard.snapshots.memory_log_max_bytes.load(Ordering::Relaxed))
     } else {
         bytes_limit

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::clock;
 use crate::limits::PROPOSALS_IN_FLIGHT_MAX;
 use crate::raft::{FsyncPolicy, Leadership, ProposeError, Role};
+use crate::runtime;
 use crate::shard::Shard;
 use crate::shard::log_entry::{LABELS, fence_of, insert_settings, set_fence};
 use crate::shard::outcomes::Position;
@@ -20,6 +21,8 @@ use crate::types::{LogIndex, UnixMs};
 const SLOW_SYNC_US: u64 = 1000;
 /// How often the other tasks get a turn before an entry is closed.
 const JOIN_ROUNDS_MAX: usize = 8;
+/// After an entry with more batches, further clients are likely to have sent theirs since the last poll.
+const FEW_BATCHES_MAX: usize = 4;
 /// How long an entry waits for more commands at most.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// Writes that outrun the files wait here, where no reader waits with them.
@@ -61,7 +64,10 @@ impl Proposer {
             if shard.is_replicated() {
                 shard.log.rounds.wait(shard.id()).await;
             }
-            let_others_join(&shard).await;
+            // A yield costs a system call, and wakes an idle thread.
+            if expected > FEW_BATCHES_MAX || !runtime::take_is_caught_up() {
+                let_others_join(&shard).await;
+            }
             gather(&shard, expected).await;
             while shard.queue.in_flight() < PROPOSALS_IN_FLIGHT_MAX {
                 if shard.lifecycle.is_stopped() {
@@ -136,6 +142,10 @@ impl Proposer {
                 let Some(mut payload) = shard.queue.take(header, term) else { break };
                 self.holds_clients = self.offer_blocked_clients(&mut payload, false);
                 propose(&shard, sequence, payload).await;
+                if shard.queue.in_flight() == 0 {
+                    // It is applied already. Its clients get their turn before the next.
+                    break;
+                }
             }
         }
     }

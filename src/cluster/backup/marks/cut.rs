@@ -16,7 +16,7 @@ use crate::cluster::backup::state::Backups;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
 use crate::shard::Shard;
-use crate::types::{NodeId, ShardId};
+use crate::types::{LogIndex, NodeId, ShardId};
 
 /// How long a round waits for answers while no shard is held for it.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(250);
@@ -31,14 +31,14 @@ enum Request {
     Resume,
 }
 
-fn answer(own: NodeId, replicas: &[Arc<Shard>], request: Request) -> Positions {
+fn answer(replicas: &[Arc<Shard>], request: Request) -> Positions {
     let leaders = || replicas.iter().filter(|shard| shard.leads());
     if let Request::Hold { limit_ms } = request {
         leaders().for_each(|shard| shard.group().hold(Duration::from_millis(limit_ms.into())));
     }
     let position = |shard: &Arc<Shard>| {
-        let (term, index) = shard.group().leader_position()?;
-        Some((shard.id(), EntryId { term, node: own.0, index }))
+        let id = shard.group().leader_position()?;
+        Some((shard.id(), EntryId { term: id.leader_id.term, node: id.leader_id.node_id, index: LogIndex(id.index) }))
     };
     let positions = leaders().filter_map(position).collect();
     if let Request::Resume = request {
@@ -49,7 +49,7 @@ fn answer(own: NodeId, replicas: &[Arc<Shard>], request: Request) -> Positions {
 
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     let handler = node.handler(|node: Arc<ClusterNode>, _, request: Request| async move {
-        Ok::<_, Infallible>(answer(node.number, &node.shards.all(), request))
+        Ok::<_, Infallible>(answer(&node.shards.all(), request))
     });
     node.bus.serve(services::BACKUP_HOLD, handler);
 }
@@ -69,11 +69,11 @@ async fn ask(
     timeout: Duration,
 ) -> Round {
     let Some(node) = backups.node() else {
-        return Round { positions: answer(NodeId::STANDALONE, &backups.replicas(), request), ..Round::default() };
+        return Round { positions: answer(&backups.replicas(), request), ..Round::default() };
     };
     let ask_one = |other: NodeId| async move {
         if other == node.number {
-            return (other, answer(node.number, &node.shards.all(), request));
+            return (other, answer(&node.shards.all(), request));
         }
         (other, node.call::<_, Positions>(other, services::BACKUP_HOLD, &request).await.unwrap_or_default())
     };

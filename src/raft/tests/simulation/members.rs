@@ -79,7 +79,7 @@ pub(super) async fn wait_to_go(world: &World, id: u64) {
 }
 
 fn is_needed(world: &World, leader: &Group, id: u64) -> bool {
-    let metrics = leader.raft().metrics();
+    let metrics = leader.raft().expect("it has a bus").metrics();
     let now = metrics.borrow_watched();
     // A removal that is not committed may be undone.
     let memberships = [&now.membership_config, &now.committed_membership_config];

@@ -69,7 +69,7 @@ pub(super) fn address(id: u64) -> String {
 
 /// The voters that a replica knows; the old and the new ones while they change.
 pub(super) fn sides(group: &Group) -> Vec<BTreeSet<u64>> {
-    group.raft().metrics().borrow_watched().membership_config.get_joint_config().clone()
+    group.raft().expect("it has a bus").metrics().borrow_watched().membership_config.get_joint_config().clone()
 }
 
 pub(super) fn now() -> Duration {
