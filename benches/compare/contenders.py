@@ -127,8 +127,8 @@ class Bench:
     def standalone(self, name: str, settings: dict[str, str] | None = None) -> Contender:
         return Contender(name, [self.stack.enter_context(self.server(name, settings))])
 
-    def cluster(self, shards: int | str, nodes: int = NODES) -> Cluster:
-        cluster = Cluster(self.new_directory(self.stack), nodes=nodes, shards=shards, replicas=min(nodes, NODES))
+    def cluster(self, shards: int | str, nodes: int = NODES, settings: dict[str, str] | None = None) -> Cluster:
+        cluster = Cluster(self.new_directory(self.stack), nodes, shards, min(nodes, NODES), settings)
         self.stack.push(cluster)
         cluster.start().wait_leaders_at_home()
         return cluster

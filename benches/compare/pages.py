@@ -183,7 +183,7 @@ def performance_page(page: str, results: Results) -> str:
         return [part for name in measured for part in section_parts(results, name, 3, f"../{FOLDER}/", has_rows=False)]
 
     speed = summary_parts(results) + sections("hash", "disk", "cluster-plain", "cluster-aware", "cluster-growth", "programs")
-    page = with_block(page, "throughput", speed)
+    page = with_block(page, "throughput", speed + sections("few-clients", "sustained"))
     page = with_block(page, "memory", sections("memory", "memory-10m"))
     return with_block(page, "memory-disk", sections("memory-disk"))
 

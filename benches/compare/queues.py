@@ -14,6 +14,7 @@ from compare.results import CLUSTER, HASH, REDIS, REDIS_AOF, Table
 from compare.workload import WITHIN_S, Failed
 
 JOBS = Path(__file__).with_name("jobs")
+REPLICATED = "Valkey with two replicas"
 # The program of each queue, and about how many jobs it runs in a second.
 QUEUES = {"BullMQ": ("bullmq.cjs", 1500), "RQ": ("rq_jobs.py", 250), "Celery": ("celery_jobs.py", 500)}
 
@@ -35,7 +36,7 @@ def jobs_per_cpu_second(program: str, count: int, contender: Contender) -> float
 
 def measure(bench: Bench) -> Table:
     nodes, valkey = bench.cluster("auto").nodes, bench.replicated_valkey()
-    valkey.name = "Valkey with two replicas"
+    valkey.name = REPLICATED
     ((_, _, leader),) = leader_ports(nodes[0])
     cluster = Contender(CLUSTER, sorted(nodes, key=lambda node: node.port != leader))
     contenders = [*map(bench.standalone, (REDIS, REDIS_AOF, HASH)), cluster, valkey]

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from compare import delays, footprint, queues, throughput
+from compare import delays, few_clients, footprint, queues, throughput
 from compare.contenders import Bench
 from compare.results import Case, Table
 
@@ -58,6 +58,21 @@ SECTIONS = {
         "Job queues",
         "Jobs per second of server CPU time, with one producer and one worker. Redis has no persistence. Redis with AOF and "
         "the standalone kvorum sync every second. The replicated servers sync every write, and all three count.",
+        has_rounds=True,
+    ),
+    "few-clients": Kind(
+        few_clients.measure,
+        "Few clients",
+        "One client sends one request at a time, unless the row says otherwise. Figures are per request, and lower is better. "
+        "Valkey has the same persistence: one server syncs every second, and three sync every write. Sleeps are voluntary "
+        "context switches. kvorum has `io-threads 1`, except in one column.",
+        has_rounds=True,
+    ),
+    "sustained": Kind(
+        few_clients.sustained,
+        "Sustained writes",
+        "Twenty SETs of 1 KB are due each millisecond, and waits count from then. A round is ten times as long as stated, "
+        "and writes to a fifth of the keys.",
         has_rounds=True,
     ),
     "always": Kind(throughput.always, "A sync for every write", "Each row uses the faster of Valkey and Redis."),

@@ -5,9 +5,23 @@ from statistics import median
 from typing import NamedTuple
 
 from compare.comparisons import COMPARISONS, Row
+from compare.few_clients import MANY_THREADS_RATIO, ONE_THREAD_RATIO
 from compare.paired import Estimate, combine
-from compare.queues import QUEUES
-from compare.results import CLUSTER, EMPTY, HASH, IDLE_CPU, MANY_SHARDS, REDIS, RESIDENT, SMALL_LIMIT, STORED, VALKEY, Results
+from compare.queues import QUEUES, REPLICATED
+from compare.results import (
+    CLUSTER,
+    EMPTY,
+    HASH,
+    IDLE_CPU,
+    MANY_SHARDS,
+    REDIS,
+    REDIS_AOF,
+    RESIDENT,
+    SMALL_LIMIT,
+    STORED,
+    VALKEY,
+    Results,
+)
 from compare.throughput import NINE, NINE_LOADED, THREE
 
 READS = ("GET", "LRANGE_100")
@@ -22,7 +36,7 @@ SELECTIONS: dict[str, Callable[[Row], bool]] = {
 # By command and pipeline, the limits for the default cluster and for one with 8 shards.
 PLAIN_CLIENT = {
     ("SET_ONE_CLIENT", 1): (0.6, 0.5),
-    ("SET", 1): (0.8, 0.6),
+    ("SET", 1): (1.0, 0.6),
     ("SET", 16): (1.2, 0.7),
     ("GET", 1): (1.0, 0.9),
     ("GET", 16): (1.0, 0.9),
@@ -33,7 +47,7 @@ PLAIN_CLIENT = {
 # The comparison, the statistic, the rows that it covers, and the limit. Only the p99 has an upper limit.
 SPEED = (
     ("hash", "lowest", "", 1.0),
-    ("hash", "median", " at pipeline 16", 1.2),
+    ("hash", "median", " at pipeline 16", 1.3),
     ("hash", "highest p99", "", 1.0),
     ("everysec", "median", " at pipeline 16", 2.0),
     ("lsm", "lowest", "", 1.0),
@@ -51,6 +65,17 @@ SPEED = (
     ("aware", "lowest", " without a pipeline", 0.8),
     ("aware", "lowest", " at pipeline 16", 1.5),
 )
+# The most CPU time per request, divided by Valkey's.
+FEW_CLIENTS = {
+    "one server: SET": 1.3,
+    "one server: MULTI": 1.2,
+    "one server: script": 1.0,
+    "one server: SET, four clients": 1.1,
+    "three nodes: SET": 1.7,
+    "three nodes: SET, four clients": 1.7,
+    "full cache: 50 SETs": 1.1,
+    **{f"no persistence: SET of {size} KB": 1.3 for size in (4, 64, 1024)},
+}
 # The target, its section, row and column, the row that it is divided by, whether the limit is an upper one, the limit.
 COST = (
     *(
@@ -59,9 +84,14 @@ COST = (
         for case in ("GET, pipeline 1", "SET, pipeline 1")
     ),
     *(
-        (f"{queue} jobs per CPU second ÷ Redis's, {row}", "programs", row, queue, REDIS, False, limit)
-        for row, limit in ((HASH, 0.9), (CLUSTER, 0.3))
+        (f"{queue} jobs per CPU second: {row} ÷ {peer}", "programs", row, queue, peer, False, limit)
+        for row, peer, limit in ((HASH, REDIS, 0.9), (HASH, REDIS_AOF, 0.9), (CLUSTER, REDIS, 0.3), (CLUSTER, REPLICATED, 0.7))
         for queue in QUEUES
+    ),
+    *(
+        (f"{row}, {column}", "few-clients", row, column, None, True, limit)
+        for row, limit in FEW_CLIENTS.items()
+        for column in (ONE_THREAD_RATIO, MANY_THREADS_RATIO)
     ),
     ("resident memory ÷ Valkey's, a million keys", "memory", HASH, RESIDENT, VALKEY, True, 0.9),
     ("resident memory ÷ Valkey's, ten million keys", "memory-10m", HASH, RESIDENT, VALKEY, True, 0.9),
