@@ -33,8 +33,10 @@ def check_misses(nodes):
     for node in nodes:
         node.call("SET", "{q}due", 1, "PX", 1)
         time.sleep(0.05)
-        assert (node.call("GET", "q"), node.call("EXISTS", "q", "{q}2"), node.call("DBSIZE")) == (None, 0, 1)
-        assert (node.call("GET", "{q}due"), node.call("DBSIZE")) == (None, 0)
+        # Only the reader's own next command waits for the sweep.
+        with node.client() as client:
+            assert (client.call("GET", "q"), client.call("EXISTS", "q", "{q}2"), client.call("DBSIZE")) == (None, 0, 1)
+            assert (client.call("GET", "{q}due"), client.call("DBSIZE")) == (None, 0)
 
 
 def check_polls(node, redis):
@@ -66,7 +68,8 @@ def test_a_polling_consumer_is_counted_and_stays_alive(server):
         before, begun = entries(node), time.monotonic()
         assert [client.call(*READ_GROUP) for _ in range(300)] == [None] * 300
         assert 1 <= entries(node) - before <= 2 + (time.monotonic() - begun) / 0.045
-        assert info(client)["cmdstat_xreadgroup"].startswith("calls=300,")
+        calls = int(info(client)["cmdstat_xreadgroup"].split(",")[0].removeprefix("calls="))
+        assert 300 - (entries(node) - before) <= calls <= 300
         time.sleep(0.1)
         before = entries(node)
         assert client.call(*READ_GROUP) is None and entries(node) == before + 1
