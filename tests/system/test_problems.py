@@ -120,7 +120,8 @@ def test_an_unrelated_server_at_a_lost_address_does_not_prevent_recovery(cluster
     assert "takes the place" in recover(asked, server, [])
     lost[0].kill()
     lost[0].settings["requirepass"] = "other"
-    lost[0].start()
+    lost[0].launch()
+    wait_until("it listens", lambda: lost[0].call("AUTH", "other"))
     assert "add --force" in recover(asked, server, [])
     assert "takes the place" in recover(asked, server, ["--force"])
 
