@@ -14,6 +14,7 @@ use super::record::Record;
 use super::state::Backups;
 use super::writer::{CHECK_MIN, Claim};
 use crate::backup::{ArchiveError, ArchiveId};
+use crate::level::Level;
 use crate::{clock, datadir};
 
 /// How long the error of an upload is shown, beyond two upload intervals.
@@ -74,9 +75,10 @@ pub(super) async fn check_forever(backups: Arc<Backups>) {
     let mut claim = Claim::of(&backups.dir);
     while !backups.is_ending() {
         let record = backups.record().filter(|record| record.url == backups.options.url);
-        let version = record
-            .as_ref()
-            .map(|record| (record.since, record.is_claimed, backups.tokens().ok(), backups.key_use(record)));
+        // After a restart the record may be known before the level is, and a check at a lower level announces no key.
+        let version = record.as_ref().map(|record| {
+            (record.since, record.is_claimed, backups.tokens().ok(), backups.key_use(record), Level::in_force())
+        });
         if let Some(record) = record.filter(|_| version != checked || Instant::now() >= due) {
             let error = check_in_time(&backups, &record, &mut claim).await;
             *backups.storage.check_error.lock() = error;
