@@ -71,8 +71,8 @@ SECTIONS = {
     "sustained": Kind(
         few_clients.sustained,
         "Sustained writes",
-        "Twenty SETs of 1 KB are due each millisecond, and waits count from then. A round is ten times as long as stated, "
-        "and writes to a fifth of the keys.",
+        "Twenty SETs of 1 KB are due each millisecond, and waits count from then. A round lasts ten times `--seconds`, "
+        "and writes to a fifth of `--keys`; `results.json` records both.",
         has_rounds=True,
     ),
     "always": Kind(throughput.always, "A sync for every write", "Each row uses the faster of Valkey and Redis."),
