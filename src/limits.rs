@@ -65,6 +65,8 @@ pub const PROPOSALS_IN_FLIGHT_MAX: usize = 2;
 pub const TRANSACTION_MAX_BYTES: usize = 512 * 1024 * 1024;
 /// Bytes that the keys may take which one client watches in a shard.
 pub const WATCH_MAX_BYTES: usize = 32 * 1024 * 1024;
+/// From this size on, the buffer of a batch or an entry is passed on instead of copied.
+pub const LARGE_WRITE_BYTES: usize = 32 * 1024;
 /// Bytes at which a log entry is closed although more commands wait.
 pub const ENTRY_TARGET_BYTES: usize = 1024 * 1024;
 /// Commands across engines that one entry has the effects of, at most.

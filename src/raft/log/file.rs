@@ -1,7 +1,7 @@
 //! The few file operations the log needs, behind a trait so that tests can make a disk fail.
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,6 +12,10 @@ use rustix::io::Errno;
 pub trait LogFile: Send + Sync {
     /// Writes at an offset; may write less than all.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize>;
+    /// The same for several slices, of which the first is not empty.
+    fn write_vectored_at(&self, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
+        self.write_at(&slices[0], offset)
+    }
     /// Reads from an offset; may read less than asked, 0 at the end.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Cuts the file. Needs no room.
@@ -48,6 +52,13 @@ pub struct OsFiles;
 impl LogFile for File {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         FileExt::write_at(self, bytes, offset)
+    }
+
+    fn write_vectored_at(&self, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
+        match slices {
+            [only] => FileExt::write_at(self, only, offset),
+            _ => Ok(rustix::io::pwritev(self, slices, offset)?),
+        }
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -90,12 +101,19 @@ impl LogFiles for OsFiles {
 }
 
 /// Writes all bytes at an offset.
-pub(super) fn write_all(file: &dyn LogFile, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
-    while !bytes.is_empty() {
-        match file.write_at(bytes, offset) {
+pub(super) fn write_all(file: &dyn LogFile, bytes: &[u8], offset: u64) -> io::Result<()> {
+    write_slices(file, &mut [IoSlice::new(bytes)], offset)
+}
+
+/// Writes all slices at an offset.
+pub(super) fn write_slices(file: &dyn LogFile, mut slices: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+    // This drops empty slices at the front.
+    IoSlice::advance_slices(&mut slices, 0);
+    while !slices.is_empty() {
+        match file.write_vectored_at(slices, offset) {
             Ok(0) => return Err(io::Error::from(io::ErrorKind::WriteZero)),
             Ok(written) => {
-                bytes = &bytes[written..];
+                IoSlice::advance_slices(&mut slices, written);
                 offset += written as u64;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

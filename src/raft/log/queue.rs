@@ -1,14 +1,15 @@
 //! What waits for the log's writer: encoded records, and who is to be told about them.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::super::types::Flushed;
-use super::Shared;
+use super::super::types::{Entry, EntryPayload, Flushed, Payload};
 use super::group::GroupState;
-use crate::limits::LOG_BUFFER_KEEP_BYTES;
+use super::{Shared, record};
+use crate::limits::{LARGE_WRITE_BYTES, LOG_BUFFER_KEEP_BYTES};
 
 /// Entries of one group that lie one behind the other in a batch; the group knows which (`GroupInner::place_next`).
 pub(super) struct Placement {
@@ -41,7 +42,11 @@ impl Waiter {
 /// Records that are written with one write.
 #[derive(Default)]
 pub(super) struct Batch {
+    /// The records, without the large payloads.
     pub(super) bytes: Vec<u8>,
+    /// Those payloads, each with its place in `bytes`.
+    pub(super) payloads: Vec<(usize, Bytes)>,
+    payload_bytes: usize,
     pub(super) placements: Vec<Placement>,
     pub(super) waiters: Vec<Waiter>,
     /// A vote is among them.
@@ -62,6 +67,37 @@ pub(super) fn check_open(shared: &Shared, queue: &Batch) -> io::Result<()> {
 }
 
 impl Batch {
+    /// Bytes of all records.
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len() + self.payload_bytes
+    }
+
+    /// Adds an entry's record, and returns where it begins.
+    pub(super) fn put_entry(&mut self, group: u32, entry: &Entry) -> u64 {
+        let offset = self.len() as u64;
+        match &entry.payload {
+            EntryPayload::Normal(Payload(payload)) if payload.len() >= LARGE_WRITE_BYTES => {
+                record::put_entry_head(&mut self.bytes, group, &entry.log_id, payload.len());
+                self.payloads.push((self.bytes.len(), payload.clone()));
+                self.payload_bytes += payload.len();
+            }
+            _ => record::put_entry(&mut self.bytes, group, entry),
+        }
+        self.entries += 1;
+        offset
+    }
+
+    /// The records as they go into the file.
+    pub(super) fn slices(&self) -> smallvec::SmallVec<[IoSlice<'_>; 3]> {
+        let (mut slices, mut start) = (smallvec::SmallVec::new(), 0);
+        for (at, payload) in &self.payloads {
+            slices.extend([IoSlice::new(&self.bytes[start..*at]), IoSlice::new(payload)]);
+            start = *at;
+        }
+        slices.push(IoSlice::new(&self.bytes[start..]));
+        slices
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.bytes.is_empty() && self.waiters.is_empty()
     }
@@ -70,9 +106,37 @@ impl Batch {
     pub(super) fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(LOG_BUFFER_KEEP_BYTES);
+        self.payloads.clear();
+        self.payload_bytes = 0;
         self.placements.clear();
         self.waiters.clear();
         self.must_sync = false;
         self.entries = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{file::write_slices, record::Framer, segment::Header};
+    use super::*;
+    use crate::raft::types::{LeaderId, LogId};
+
+    #[test]
+    fn large_payloads_reach_the_file_as_if_they_were_copied() {
+        let (mut batch, mut copied, framer) = (Batch::default(), Vec::new(), Framer::new(&Header::new(7, 1)));
+        let sizes = [LARGE_WRITE_BYTES, 0, LARGE_WRITE_BYTES - 1, LARGE_WRITE_BYTES + 1, LARGE_WRITE_BYTES];
+        // More slices than one system call takes.
+        for (index, size) in (0..900).zip(sizes.into_iter().cycle()) {
+            let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
+            let entry = Entry { log_id, payload: EntryPayload::Normal(Payload(vec![index as u8; size].into())) };
+            assert_eq!(batch.put_entry(3, &entry), copied.len() as u64);
+            record::put_entry(&mut copied, 3, &entry);
+        }
+        assert_eq!(batch.payloads.len(), 540);
+        framer.seal(&mut copied);
+        framer.seal_around(&mut batch.bytes, &batch.payloads);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        write_slices(file.as_file(), &mut batch.slices(), 0).unwrap();
+        assert!(std::fs::read(file.path()).unwrap() == copied);
     }
 }

@@ -127,9 +127,19 @@ fn frame(out: &mut Vec<u8>, group: u32, kind: u8, write: impl FnOnce(&mut Vec<u8
     out.extend_from_slice(&group.to_le_bytes());
     out.push(kind);
     write(out);
-    let body = start + HEAD_BYTES;
-    let length = u32::try_from(out.len() - body).expect("payloads are limited to LOG_PAYLOAD_MAX_BYTES");
-    out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+    set_length(&mut out[start..], 0);
+}
+
+fn set_length(record: &mut [u8], missing_bytes: usize) {
+    let length = u32::try_from(record.len() + missing_bytes - HEAD_BYTES);
+    record[..4].copy_from_slice(&length.expect("payloads are limited to LOG_PAYLOAD_MAX_BYTES").to_le_bytes());
+}
+
+/// Appends a normal entry's record up to its payload.
+pub(super) fn put_entry_head(out: &mut Vec<u8>, group: u32, id: &LogId, payload_bytes: usize) {
+    let start = out.len();
+    frame(out, group, KIND_NORMAL, |out| codec::put_log_id(out, id));
+    set_length(&mut out[start..], payload_bytes);
 }
 
 /// Appends an entry's record.
@@ -138,11 +148,8 @@ pub(super) fn put_entry(out: &mut Vec<u8>, group: u32, entry: &Entry) {
     match &entry.payload {
         EntryPayload::Blank => frame(out, group, KIND_BLANK, |out| codec::put_log_id(out, id)),
         EntryPayload::Normal(Payload(bytes)) => {
-            out.reserve(ENTRY_OVERHEAD_BYTES + bytes.len());
-            frame(out, group, KIND_NORMAL, |out| {
-                codec::put_log_id(out, id);
-                out.extend_from_slice(bytes);
-            });
+            put_entry_head(out, group, id, bytes.len());
+            out.extend_from_slice(bytes);
         }
         EntryPayload::Membership(membership) => frame(out, group, KIND_MEMBERSHIP, |out| {
             codec::put_log_id(out, id);
@@ -245,11 +252,21 @@ impl Framer {
 
     /// Puts the checks into records that lie one behind the other.
     pub(super) fn seal(&self, records: &mut [u8]) {
-        let mut rest = records;
+        self.seal_around(records, &[]);
+    }
+
+    /// The same for records of which some lack their payloads. Each payload comes with its place among the records.
+    pub(super) fn seal_around(&self, records: &mut [u8], payloads: &[(usize, Bytes)]) {
+        let (total, mut rest, mut payloads) = (records.len(), records, payloads.iter().peekable());
         while let Some(length) = rest.first_chunk().map(|length| u32::from_le_bytes(*length) as usize) {
-            let (record, behind) = rest.split_at_mut(HEAD_BYTES + length);
-            let body_check = self.check(&record[HEAD_BYTES..]);
-            record[4..8].copy_from_slice(&body_check.to_le_bytes());
+            let apart = payloads.next_if(|(at, _)| *at == total - rest.len() + ENTRY_OVERHEAD_BYTES);
+            let (record, behind) = rest.split_at_mut(apart.map_or(HEAD_BYTES + length, |_| ENTRY_OVERHEAD_BYTES));
+            let mut body_check = self.seed.clone();
+            body_check.update(&record[HEAD_BYTES..]);
+            if let Some((_, payload)) = apart {
+                body_check.update(payload);
+            }
+            record[4..8].copy_from_slice(&body_check.finalize().to_le_bytes());
             let head_check = self.check(&record[..8]);
             record[8..HEAD_BYTES].copy_from_slice(&head_check.to_le_bytes());
             rest = behind;

@@ -155,7 +155,7 @@ impl GroupLog {
         let shared = self.shared();
         let is_full = || {
             let queue = shared.queue.lock();
-            queue.bytes.len() > LOG_QUEUE_MAX_BYTES && !queue.closed
+            queue.len() > LOG_QUEUE_MAX_BYTES && !queue.closed
         };
         while is_full() {
             let room = shared.room.notified();
@@ -214,14 +214,10 @@ impl GroupLog {
 /// Encodes everything of a group that is not yet queued.
 pub(super) fn queue_entries(group: &Arc<GroupState>, inner: &mut GroupInner, queue: &mut Batch) {
     queue_committed(group, inner, queue);
-    let Batch { bytes, placements, entries, .. } = queue;
-    let put = |entry: &Entry| {
-        let offset = bytes.len() as u64;
-        record::put_entry(bytes, group.id, entry);
-        *entries += 1;
-        offset
-    };
+    let mut placements = std::mem::take(&mut queue.placements);
+    let put = |entry: &Entry| queue.put_entry(group.id, entry);
     inner.queue_entries(put, |offset| placements.push(Placement { group: Arc::clone(group), offset }));
+    queue.placements = placements;
 }
 
 /// Queues what the groups still hold back: positions that went along with no entry, and entries that were in memory only. Where

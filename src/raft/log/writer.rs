@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
-use super::file::{LogFile, PAGE_BYTES, StallReason, write_all};
+use super::file::{LogFile, PAGE_BYTES, StallReason, write_all, write_slices};
 use super::group::GroupInner;
 use super::queue::Batch;
 use super::record::{self, Framer, Position};
@@ -172,8 +172,6 @@ impl Writer {
                 drop(queue);
                 shared.room.notify_waiters();
                 if self.marked < self.synced {
-                    // The buffer of a large entry must not double for this.
-                    self.batch.bytes.reserve_exact(record::SYNCED_BYTES);
                     record::put_synced(&mut self.batch.bytes, self.synced);
                     self.marked = self.synced;
                 }
@@ -209,7 +207,7 @@ impl Writer {
     fn draw_on_reserve(&self, shared: &Shared) -> bool {
         let frees_segments = self.closed.front().is_some_and(|closed| closed.is_unneeded(shared, shared.has_doubts()));
         let purpose = if frees_segments || self.is_closing { Purpose::Recovery } else { Purpose::Log };
-        shared.reserve.draw(self.batch.bytes.len() as u64, purpose)
+        shared.reserve.draw(self.batch.len() as u64, purpose)
     }
 
     fn task_may_write(&self, shared: &Shared) -> bool {
@@ -275,12 +273,12 @@ impl Writer {
             record::put_early(&mut self.batch.bytes, is_early);
         }
         let records = self.batch.bytes.len();
-        let end = start + records as u64;
-        self.framer.seal(&mut self.batch.bytes);
+        let end = start + self.batch.len() as u64;
+        self.framer.seal_around(&mut self.batch.bytes, &self.batch.payloads);
         let padding = end.next_multiple_of(PAGE_BYTES).min(self.allocated).saturating_sub(end);
         self.batch.bytes.resize(records + padding as usize, 0);
         let sync = self.batch.must_sync || !is_early || changes;
-        let written = write_all(&*self.file, &self.batch.bytes, start)
+        let written = write_slices(&*self.file, &mut self.batch.slices(), start)
             .and_then(|()| if sync { sync_written(shared, &*self.file) } else { Ok(()) });
         self.batch.bytes.truncate(records);
         if let Err(error) = written {
@@ -313,7 +311,7 @@ impl Writer {
     }
 
     fn complete_batch(&mut self, shared: &Shared) {
-        let start = self.offset - self.batch.bytes.len() as u64;
+        let start = self.offset - self.batch.len() as u64;
         for placement in self.batch.placements.drain(..) {
             let mut inner = placement.group.inner.lock();
             let at = Position { segment: self.segment, offset: start + placement.offset };
