@@ -85,7 +85,7 @@ pub use events::watch::{REMOTE_WATCH_LASTS, WatchId};
 pub use expiry::{ActiveExpiry, may_have_met_expired};
 pub use moving::{Keyspaces, Progress};
 pub(crate) use queue::command_batch::Step;
-pub use queue::command_batch::{CommandBatch, Request, is_heavy};
+pub use queue::command_batch::{CommandBatch, Request, Submission, is_heavy};
 pub use queue::mailbox::Mailbox;
 pub use queue::replies::Replies;
 pub use read::Reads;

@@ -3,6 +3,7 @@
 mod steps;
 mod undoable;
 mod wire;
+mod writes;
 
 use crate::command::{Access, CommandSpec, Flags, Group, Handler, KeySpec, split_keys};
 use crate::pubsub::TrackerId;
@@ -15,6 +16,7 @@ use crate::types::{Db, Slot, SlotSet};
 pub(in crate::shard) use steps::Push;
 pub use steps::Request;
 pub(crate) use steps::Step;
+use writes::Writes;
 
 /// One command of a batch.
 #[derive(Clone, Copy)]
@@ -61,7 +63,7 @@ impl Op {
 #[derive(Clone, Default)]
 pub struct CommandBatch {
     /// Encoded command records for the log.
-    pub(crate) log: Vec<u8>,
+    pub(crate) log: Writes,
     /// Encoded command records of the reads.
     pub(crate) local: Vec<u8>,
     pub(crate) ops: Vec<Op>,
@@ -95,6 +97,37 @@ pub struct CommandBatch {
     pub(crate) attempt: Option<Attempt>,
 }
 
+/// A batch on its way into a shard's queue.
+pub enum Submission<'a> {
+    /// Its owner may read it again.
+    Lent(&'a CommandBatch),
+    /// It may be left [spent](CommandBatch::is_spent), which saves the copy of a large value.
+    Given(&'a mut CommandBatch),
+}
+
+impl<'a> From<&'a CommandBatch> for Submission<'a> {
+    fn from(batch: &'a CommandBatch) -> Self {
+        Self::Lent(batch)
+    }
+}
+
+impl<'a> From<&'a mut CommandBatch> for Submission<'a> {
+    fn from(batch: &'a mut CommandBatch) -> Self {
+        Self::Lent(batch)
+    }
+}
+
+impl std::ops::Deref for Submission<'_> {
+    type Target = CommandBatch;
+
+    fn deref(&self) -> &CommandBatch {
+        match self {
+            Self::Lent(batch) => batch,
+            Self::Given(batch) => batch,
+        }
+    }
+}
+
 impl CommandBatch {
     /// Asks for where each command's reply ends; see [`Mailbox::take_ends`](super::mailbox::Mailbox::take_ends). Holds until the batch is submitted.
     pub fn want_ends(&mut self) {
@@ -119,7 +152,12 @@ impl CommandBatch {
 
     /// Whether no command is a write.
     pub fn is_read_only(&self) -> bool {
-        self.log.is_empty()
+        self.log.0.is_empty()
+    }
+
+    /// Whether a log entry has taken its commands, so that it cannot be sent again.
+    pub fn is_spent(&self) -> bool {
+        self.log.is_empty() && self.ops.iter().any(|op| matches!(op, Op::Write { .. }))
     }
 
     /// Whether it has other writes than scripts that only read, which a block logs too.
@@ -218,7 +256,7 @@ impl CommandBatch {
 
     /// Adds a write.
     pub fn push_write(&mut self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
-        Encoder(&mut self.log).command(db, args);
+        self.log.push(db, args);
         self.ops.push(Op::Write { spec });
         self.hold_source(spec, args);
         self.heavy += usize::from(is_heavy(spec, args.len()));
@@ -264,7 +302,7 @@ impl CommandBatch {
     /// Empties the batch and keeps its buffers, unless they have grown large.
     pub fn clear(&mut self) {
         const KEPT_BYTES_MAX: usize = 4 * 1024;
-        for buffer in [&mut self.log, &mut self.local] {
+        for buffer in [&mut self.log.0, &mut self.local] {
             buffer.clear();
             buffer.shrink_to(KEPT_BYTES_MAX);
         }

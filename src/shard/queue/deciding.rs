@@ -86,7 +86,7 @@ impl Queue {
         let needs = self.guard_of(batch);
         self.submit_deciding(batch.bytes(), |deciding| {
             deciding.conditional.push_back(Conditional {
-                log: batch.log.clone(),
+                log: batch.log.to_vec(),
                 watch,
                 needs,
                 local: batch.local.clone(),

@@ -34,11 +34,13 @@ use super::scripts::script_texts::ScriptTexts;
 use super::slots::Answer;
 use super::{Needs, Refusal};
 use crate::clock;
-use crate::limits::{ENTRY_TARGET_BYTES, EXPIRE_SWEEP_MAX, EXPIRE_SWEEP_MAX_KEYS, PROPOSAL_QUEUE_MAX_BYTES};
+use crate::limits::{
+    ENTRY_TARGET_BYTES, EXPIRE_SWEEP_MAX, EXPIRE_SWEEP_MAX_KEYS, LARGE_WRITE_BYTES, PROPOSAL_QUEUE_MAX_BYTES,
+};
 use crate::resp::Protocol;
 use crate::script::Source;
 use crate::types::UnixMs;
-use command_batch::{CommandBatch, Op};
+use command_batch::{CommandBatch, Op, Submission};
 use deciding::Deciding;
 pub(crate) use deciding::{Conditional, CrossEngineWrite, Task, Verdict};
 use lock_steps::Forgets;
@@ -78,7 +80,7 @@ impl Waiting {
     }
 
     fn make_room(&mut self, sizes: Sizes) {
-        self.log.reserve(sizes.log_bytes + sizes.log_bytes / 4);
+        self.log.reserve((sizes.log_bytes + sizes.log_bytes / 4).saturating_sub(self.log.len()));
         self.proposal.batches.reserve(sizes.batches);
         self.proposal.ops.reserve(sizes.ops);
     }
@@ -260,19 +262,20 @@ impl Queue {
         needs
     }
 
-    /// Copies a batch into the entry being gathered.
-    pub(crate) fn submit(
+    /// Adds a batch to the entry being gathered.
+    pub(crate) fn submit<'b>(
         &self,
-        batch: &CommandBatch,
+        batch: impl Into<Submission<'b>>,
         mailbox: &Arc<Mailbox>,
         protocol: Protocol,
         touch: bool,
     ) -> Result<(), Refusal> {
-        let mut needs = self.needs(batch);
+        let mut batch = batch.into();
+        let mut needs = self.needs(&batch);
         let mut waiting = self.waiting.lock();
         if needs.is_none() && self.guards.load(Ordering::Relaxed) {
             // The first lock was queued just now.
-            needs = Some(self.guard_of(batch));
+            needs = Some(self.guard_of(&batch));
         }
         if self.closed.load(Ordering::Relaxed) {
             return Err(Refusal::Stopped);
@@ -282,11 +285,18 @@ impl Queue {
             return Err(Refusal::Full);
         }
         let entry = self.tail(&mut waiting);
-        if entry.proposal.batches.is_empty() {
+        entry.text_bytes += self.new_text_bytes(batch.sources.values());
+        let submitted = Submitted::new(&batch, mailbox, protocol, touch);
+        // A batch behind a guard may be skipped, and is then sent again.
+        if let Submission::Given(batch) = &mut batch
+            && batch.log.len() >= LARGE_WRITE_BYTES.max(entry.log.len())
+            && needs.is_none()
+            && !batch.may_be_handed_back()
+        {
+            batch.log.move_into(&mut entry.log);
+        } else if entry.proposal.batches.is_empty() || entry.log.capacity() - entry.log.len() < batch.log.len() {
             entry.make_room(*self.last_sizes.lock());
         }
-        entry.text_bytes += self.new_text_bytes(batch.sources.values());
-        let submitted = Submitted::new(batch, mailbox, protocol, touch);
         entry.push(submitted, needs.as_ref(), (&batch.log, &batch.local, &batch.ops));
         drop(waiting);
         self.changed.notify_one();

@@ -87,3 +87,25 @@ fn whoever_is_forgotten_hears_that_the_outcome_is_unknown() {
     assert!(mailbox.poll_done(&mut context, &mut replies).is_ready());
     assert!(replies.to_vec().starts_with(b"-ERR outcome unknown"));
 }
+
+#[test]
+fn a_large_batch_gives_its_buffer_to_the_entry_unless_it_may_be_sent_again() {
+    for (fences, is_first) in [(false, true), (false, false), (true, true)] {
+        let entry_of = |submission: Submission<'_>| {
+            let queue = Queue::new(7, fences);
+            queue.set_knows_slots(true);
+            if !is_first {
+                queue.submit(&set(), &Mailbox::new(), Protocol::Resp2, true).unwrap();
+            }
+            queue.submit(submission, &Mailbox::new(), Protocol::Resp2, true).unwrap();
+            queue.take(|_| (1, UnixMs(77), 0), 5).unwrap()
+        };
+        let mut batch = CommandBatch::default();
+        batch.push_write(find(b"SET").unwrap(), Db(0), &[b"SET", b"k", &vec![b'v'; LARGE_WRITE_BYTES], b"NX"]);
+        let (place, copied) = (batch.log.as_ptr(), entry_of(Submission::Lent(&batch)));
+        let moved = entry_of(Submission::Given(&mut batch));
+        assert_eq!(moved[1..], copied[1..]);
+        assert_eq!(batch.is_spent(), !fences);
+        assert!(fences || !is_first || moved[HEADER_BYTES..].as_ptr() == place);
+    }
+}

@@ -384,7 +384,7 @@ impl Shard {
             } else if let Some(watch) = batch.condition {
                 self.queue.submit_conditional((batch, watch), mailbox, options.protocol, options.touch)
             } else {
-                self.submit(batch, mailbox, options.protocol, options.touch)
+                self.submit(&*batch, mailbox, options.protocol, options.touch)
             };
             match submitted {
                 Ok(()) => break,

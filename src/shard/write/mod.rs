@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::events::key_events::KeySubscriber;
 use super::queue::completion;
-use super::{CommandBatch, Mailbox, Refusal, Shard};
+use super::{Mailbox, Refusal, Shard, Submission};
 use crate::level::Level;
 use crate::resp::Protocol;
 use crate::stats::planted::Bug;
@@ -20,13 +20,15 @@ impl Shard {
     ///
     /// # Errors
     /// When the shard takes no writes now.
-    pub fn submit(
+    pub fn submit<'b>(
         &self,
-        batch: &CommandBatch,
+        batch: impl Into<Submission<'b>>,
         mailbox: &Arc<Mailbox>,
         protocol: Protocol,
         touch: bool,
     ) -> Result<(), Refusal> {
+        let submission = batch.into();
+        let batch = &*submission;
         if self.lifecycle.is_out_of_service() {
             return Err(Refusal::Stopped);
         }
@@ -41,8 +43,11 @@ impl Shard {
         {
             return submitted;
         }
+        if Level::REDIS_8.is_in_force() {
+            return self.queue.submit(submission, mailbox, protocol, touch);
+        }
         self.queue.submit(batch, mailbox, protocol, touch)?;
-        if self.events.blocked().any() && !batch.is_part && !Level::REDIS_8.is_in_force() {
+        if self.events.blocked().any() && !batch.is_part {
             self.serve_behind(batch);
         }
         Ok(())

@@ -12,7 +12,7 @@ use crate::resp::ReplyBuffer;
 use crate::server::dispatch::driven::is_whole;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::outcomes::Position;
-use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Executed, Mailbox, Refusal};
+use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Executed, Mailbox, Refusal, Submission};
 use crate::types::ReadPolicy;
 
 /// Where a part's commands are.
@@ -90,6 +90,8 @@ impl ShardBatch {
         }
         let refusal = match (self.state, how.cluster) {
             (State::Refused(text), _) => text,
+            // Only a shard that stops during its conversion to a cluster gives such a batch back.
+            _ if self.batch.is_spent() => CANNOT_SERVE_TEXT,
             (State::Submitted | State::Elsewhere, Some(cluster)) => {
                 let target = how.router.target(self.position);
                 let options = ExecuteOptions { policy: self.policy, ..how.options };
@@ -166,7 +168,9 @@ pub(super) async fn submit(
         batch.attempt = lane.as_mut().map(|lane| lane.attempt(now, false));
     }
     loop {
-        match shard.submit(batch, mailbox, how.options.protocol, how.options.touch) {
+        // The driver may read all parts again if one of several is handed back.
+        let submission = if want_ends { Submission::Lent(batch) } else { Submission::Given(batch) };
+        match shard.submit(submission, mailbox, how.options.protocol, how.options.touch) {
             Ok(()) => {
                 if batch.len() > LOOK_AHEAD_COMMANDS_MAX && batch.only_polls() {
                     // They may have their replies already, and a long pipeline must not keep the thread.

@@ -105,8 +105,8 @@ impl CommandBatch {
     pub(crate) fn single(&self) -> Option<Step> {
         let [op] = self.ops[..] else { return None };
         let (spec, records) = match op {
-            Op::Write { spec } => (spec, &self.log),
-            Op::Read { spec, .. } => (spec, &self.local),
+            Op::Write { spec } => (spec, &self.log[..]),
+            Op::Read { spec, .. } => (spec, &self.local[..]),
             Op::Transaction { .. } => return None,
         };
         let mut args = Vec::new();

@@ -80,7 +80,7 @@ impl CommandBatch {
         if lacking > 0 {
             return Err(reader.error("transaction has fewer commands than announced"));
         }
-        let (log, local) = (reader.sized()?.to_vec(), reader.sized()?.to_vec());
+        let (log, local) = (super::Writes::of(reader.sized()?), reader.sized()?.to_vec());
         let mut transactions = transactions.into_iter().peekable();
         {
             let (mut writes, mut reads) = (Records::over(&log), Records::over(&local));
