@@ -33,7 +33,7 @@ pub mod limits;
 pub mod raft;
 #[path = "../../src/resp/mod.rs"]
 pub mod resp;
-#[path = "../../src/runtime.rs"]
+#[path = "../../src/runtime/mod.rs"]
 pub mod runtime;
 #[allow(dead_code, unused_imports, reason = "only the parsers are called")]
 #[path = "../../src/search/mod.rs"]

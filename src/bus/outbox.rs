@@ -109,7 +109,8 @@ impl Outbox {
             if is_empty {
                 gathered_at = None;
                 self.work.notified().await;
-                let_others_join().await;
+                // tokio runs the task that was woken last first, so each frame would get a system call of its own.
+                crate::runtime::yield_to_ready().await;
             } else {
                 let at = *gathered_at.get_or_insert_with(|| Instant::now() + Duration::from_micros(BUS_GATHER_US));
                 // Whether it is time or something came, the queue is looked at.
@@ -140,20 +141,6 @@ impl Inner {
         self.waiting.drain(..).for_each(Waker::wake);
         std::mem::take(&mut self.frames)
     }
-}
-
-/// Lets the tasks that are ready add their frames. The runtime runs the task that was woken last first, so each frame would get a
-/// system call of its own. Unlike tokio's `yield_now`, this asks the operating system for no events.
-async fn let_others_join() {
-    let mut is_back = false;
-    std::future::poll_fn(|context| {
-        if std::mem::replace(&mut is_back, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 /// Writes frames with as few calls as the operating system allows. `go_on` is called when some of their bytes were taken and more are

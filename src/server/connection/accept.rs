@@ -12,6 +12,7 @@ use super::peer::Peer;
 use super::stream::Stream;
 use super::{administrators, serve};
 use crate::clock;
+use crate::runtime::queued;
 use crate::server::Server;
 use crate::server::network::loading::Entrance;
 use crate::server::network::tls::Tls;
@@ -106,7 +107,7 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer:
     if server.clients.insert(Arc::clone(&client), clients_max)
         || password_required && server.clients.insert_for_stranger(Arc::clone(&client), |other| server.admits(other))
     {
-        tokio::spawn(serve::serve(Arc::clone(server), stream, client, input));
+        tokio::spawn(queued(serve::serve(Arc::clone(server), stream, client, input)));
     } else if loopback && input.is_empty() {
         let is_known = |other: &Client| server.admits(other) && other.commands.load(Ordering::Relaxed) > 0;
         server.clients.insert_administrator(Arc::clone(&client), is_known);

@@ -4,7 +4,6 @@
 
 pub mod accept;
 mod administrators;
-pub mod arrival;
 mod buffers;
 pub(super) mod client_kind;
 pub mod clients;

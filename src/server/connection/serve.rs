@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use super::arrival::Arrival;
 use super::buffers::recycle;
 use super::clients::Client;
 use super::export::export;
@@ -58,7 +57,6 @@ pub(super) struct Connection {
     /// The shards, as they were when the commands in `batches` were dispatched.
     pub(super) router: Arc<Router>,
     pub(super) batches: PendingBatches,
-    pub(super) arrival: Arrival,
     /// Requests that are parsed and not dispatched.
     read_ahead: ReadAhead,
     /// An inline request that comes after those.
@@ -79,7 +77,6 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>, inp
         input,
         router: server.router(),
         batches: PendingBatches::default(),
-        arrival: Arrival::default(),
         read_ahead: ReadAhead::default(),
         inline: None,
         aside: None,

@@ -117,16 +117,14 @@ impl Connection {
                 return Err(End::Closed);
             }
             self.note_buffers();
-            let mut arrival = std::mem::take(&mut self.arrival);
             let wants_write = self.socket.output.unsent() > 0;
             let (mut poked, mut writable, mut read) = (false, false, false);
             std::future::poll_fn(|cx| {
-                let input = &mut Context::from_waker(std::task::ready!(arrival.poll_turn(cx)));
                 poked = self.session.client.mailbox.poll_poked(cx).is_ready();
                 writable = wants_write && self.socket.stream.poll_write_ready(cx).is_ready();
                 // A buffer is taken only when there is something to read into it.
-                if self.socket.stream.poll_read_ready(input).is_ready() {
-                    match self.poll_fill(input) {
+                if self.socket.stream.poll_read_ready(cx).is_ready() {
+                    match self.poll_fill(cx) {
                         Poll::Ready(Err(end)) => return Poll::Ready(Err(end)),
                         filled => read = filled.is_ready(),
                     }
@@ -134,7 +132,6 @@ impl Connection {
                 if poked || writable || read || self.socket.is_dead { Poll::Ready(Ok(())) } else { Poll::Pending }
             })
             .await?;
-            self.arrival = arrival;
             if writable {
                 self.socket.note_activity();
                 self.flush()?;
@@ -181,7 +178,6 @@ impl Connection {
                 let stats = &self.server.stats;
                 stats.bytes_in.add(count as u64);
                 stats.reads.add(1);
-                runtime::note_read();
                 self.session.client.bytes_in.fetch_add(count as u64, Ordering::Relaxed);
             }
             Poll::Ready(Err(error)) => {

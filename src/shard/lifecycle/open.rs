@@ -64,7 +64,7 @@ impl Shard {
         shard.tell_time(&group);
         let _ = shard.group.set(group);
         shard.snapshots.set_last_index(shard.status().snapshot_index.unwrap_or(0));
-        shard.keep_running("the log proposer task", Proposer::new(Arc::clone(&shard)).run());
+        shard.keep_running("the log proposer task", runtime::queued(Proposer::new(Arc::clone(&shard)).run()));
         if !shard.is_replicated() {
             shard.pass_engines().await;
         }

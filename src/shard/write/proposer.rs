@@ -64,8 +64,8 @@ impl Proposer {
             if shard.is_replicated() {
                 shard.log.rounds.wait(shard.id()).await;
             }
-            // A yield costs a system call, and wakes an idle thread.
-            if expected > FEW_BATCHES_MAX || !runtime::take_is_caught_up() {
+            // A yield costs a system call.
+            if expected > FEW_BATCHES_MAX || !runtime::has_waited_in_queue() {
                 let_others_join(&shard).await;
             }
             gather(&shard, expected).await;

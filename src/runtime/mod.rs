@@ -1,15 +1,19 @@
 //! What every layer may ask of the runtime.
 
+mod run_queue;
+
 use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::Poll;
 
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::task::JoinHandle;
 
 use crate::limits::THREAD_STACK_BYTES;
+pub use run_queue::{RunQueue, has_waited_in_queue, queued};
 
 /// The name of the threads of the bus and of raft's groups.
 pub const RAFT_THREADS: &str = "kvorum-raft";
@@ -51,30 +55,17 @@ fn flush_cache_if_asked() {
     }
 }
 
-thread_local! {
-    /// Of the connections that this thread's last poll found readable, those that have not read yet. `None` if that says nothing
-    /// about the tasks that are ready.
-    static UNREAD: Cell<Option<usize>> = const { Cell::new(None) };
-}
-
-/// Notes how many connections this thread's last poll has found readable.
-pub fn note_readable(connections: usize) {
-    UNREAD.set(Some(connections));
-}
-
-/// Notes that a connection has read its input.
-pub fn note_read() {
-    UNREAD.set(UNREAD.get().and_then(|unread| unread.checked_sub(1)));
-}
-
-/// Whether all connections that were readable have had their turn, so that a yield would bring nothing. It is true at most once for
-/// each poll, so a task that yields otherwise starves nobody.
-pub fn take_is_caught_up() -> bool {
-    let is_caught_up = UNREAD.get() == Some(0);
-    if is_caught_up {
-        UNREAD.set(None);
-    }
-    is_caught_up
+/// Goes behind the tasks that are ready. Unlike tokio's `yield_now`, this asks the operating system for no events.
+pub async fn yield_to_ready() {
+    let mut is_back = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut is_back, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Starts a task.
@@ -97,6 +88,7 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 ///
 /// Unlike tokio's function of this name, it does not panic on a runtime with one thread.
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    run_queue::release_others();
     match Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
         _ => work(),
