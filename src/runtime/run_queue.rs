@@ -15,7 +15,7 @@ use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -46,8 +46,7 @@ thread_local! {
 pub struct RunQueue {
     runtime: Handle,
     has_several_threads: bool,
-    /// Tasks that were woken outside any runner.
-    inbox: Mutex<VecDeque<Ready>>,
+    inbox: Mutex<Inbox>,
     /// Wakes the one thread that waits for sockets. A task spawned from outside the runtime would wake two.
     event: AsyncFd<OwnedFd>,
 }
@@ -78,7 +77,7 @@ impl RunQueue {
             // Each write is an edge for epoll, so the counter is never read.
             while let Ok(mut ready) = this.event.readable().await {
                 ready.clear_ready();
-                this.start_runner(None);
+                this.wake_runner();
             }
         });
         Ok(queue)
@@ -103,55 +102,68 @@ impl RunQueue {
 
     fn schedule(self: &Arc<Self>, task: Ready) {
         let mut left = Some(task);
-        // A thread that is ending has no runner.
-        let must_poll_sockets = CURRENT.try_with(|current| {
-            current.borrow_mut().as_mut().is_some_and(|runner| {
+        let here = CURRENT.try_with(|current| {
+            let is_late = current.borrow_mut().as_mut().is_some_and(|runner| {
                 runner.tasks.extend(left.take_if(|_| !runner.is_late));
                 runner.is_late
-            })
+            });
+            (is_late, std::ptr::from_ref(current).addr())
         });
-        let Some(task) = left else { return };
+        // A thread that is ending has no runner.
+        let (Some(task), (must_poll_sockets, thread)) = (left, here.unwrap_or_default()) else { return };
         let mut inbox = self.inbox.lock();
-        inbox.push_back(task);
-        if inbox.len() > 1 {
+        inbox.tasks.push_back(task);
+        // The runner that another thread has woken may have to wait for that thread.
+        if inbox.last_thread.replace(thread) == Some(thread) {
             return;
         }
         drop(inbox);
-        if must_poll_sockets == Ok(true) || !self.is_on_own_runtime() {
+        if must_poll_sockets || !self.is_on_own_runtime() {
             rustix::io::write(&self.event, &1u64.to_ne_bytes()).expect("a counter of 64 bits does not fill up");
         } else {
-            self.start_runner(None);
+            self.wake_runner();
         }
+    }
+
+    fn wake_runner(self: &Arc<Self>) {
+        let idle = self.inbox.lock().idle.take();
+        idle.map_or_else(|| self.start_runner(VecDeque::new()), |(_, waker)| waker.wake());
     }
 
     /// Without tasks, the runner takes what is in the inbox when it begins.
-    fn start_runner(self: &Arc<Self>, tasks: Option<VecDeque<Ready>>) {
-        self.runtime.spawn(Arc::clone(self).run(tasks));
+    fn start_runner(self: &Arc<Self>, tasks: VecDeque<Ready>) {
+        let mut runner = Runner { queue: Arc::clone(self), tasks, polls: 0, is_late: false };
+        self.runtime.spawn(async move {
+            while let Some(done) = runner.run().await
+                && done.queue.stand_by().await
+            {
+                runner = Runner { polls: 0, is_late: false, ..done };
+            }
+        });
     }
 
-    async fn run(self: Arc<Self>, tasks: Option<VecDeque<Ready>>) {
-        let tasks = tasks.unwrap_or_else(|| std::mem::take(&mut self.inbox.lock()));
-        let (mut runner, begun) = (Runner { queue: self, tasks, polls: 0, is_late: false }, Instant::now());
-        loop {
-            if runner.queue.has_several_threads && runner.has_much_to_do() {
-                let half = runner.tasks.split_off(runner.tasks.len() / 2);
-                runner.queue.start_runner(Some(half));
-                // No other thread can steal the task that was spawned last, so it is this one that moves.
-                super::yield_to_ready().await;
-                continue;
+    /// Waits for the next wake-up. Returns false at once if another runner does.
+    async fn stand_by(&self) -> bool {
+        let (own, mut has_waited) = (tokio::task::id(), false);
+        std::future::poll_fn(|context| match &mut self.inbox.lock().idle {
+            Some((id, _)) if *id == own => Poll::Pending,
+            idle @ None if !has_waited => {
+                (*idle, has_waited) = (Some((own, context.waker().clone())), true);
+                Poll::Pending
             }
-            let Some(task) = runner.tasks.pop_front() else { return };
-            CURRENT.set(Some(runner));
-            task.run();
-            let Some(back) = CURRENT.take().filter(|runner| !runner.tasks.is_empty()) else { return };
-            runner = back;
-            runner.polls += 1;
-            runner.is_late = begun.elapsed() > RUN_MAX;
-            if runner.polls.is_multiple_of(POLLS_PER_BUDGET) || !has_budget_remaining() {
-                super::yield_to_ready().await;
-            }
-        }
+            _ => Poll::Ready(has_waited),
+        })
+        .await
     }
+}
+
+/// The tasks that were woken outside any runner.
+#[derive(Default)]
+struct Inbox {
+    tasks: VecDeque<Ready>,
+    /// The thread that has added the last of them.
+    last_thread: Option<usize>,
+    idle: Option<(tokio::task::Id, Waker)>,
 }
 
 struct Task {
@@ -190,6 +202,36 @@ struct Runner {
 }
 
 impl Runner {
+    /// Polls until no task is left. `None` if one has blocked.
+    async fn run(mut self) -> Option<Self> {
+        if self.tasks.is_empty() {
+            let mut inbox = self.queue.inbox.lock();
+            std::mem::swap(&mut self.tasks, &mut inbox.tasks);
+            inbox.last_thread = None;
+        }
+        let mut begun = None;
+        loop {
+            while self.queue.has_several_threads && self.has_much_to_do() {
+                self.queue.start_runner(self.tasks.split_off(self.tasks.len() / 2));
+                // No other thread can steal the task that was spawned last, so it is this one that moves.
+                super::yield_to_ready().await;
+            }
+            let Some(task) = self.tasks.pop_front() else { return Some(self) };
+            let others = self.tasks.len();
+            CURRENT.set(Some(self));
+            task.run();
+            self = CURRENT.take()?;
+            self.polls += 1;
+            if self.tasks.len() > others {
+                let now = Instant::now();
+                self.is_late = now - *begun.get_or_insert(now) > RUN_MAX;
+            }
+            if self.polls.is_multiple_of(POLLS_PER_BUDGET) || !has_budget_remaining() {
+                super::yield_to_ready().await;
+            }
+        }
+    }
+
     fn has_much_to_do(&self) -> bool {
         let work_us =
             || self.tasks.iter().map(|task| task.metadata().last_poll_us.load(Relaxed)).fold(0, u32::saturating_add);
@@ -213,7 +255,7 @@ pub fn has_waited_in_queue() -> bool {
 /// Gives the tasks behind this one to another runner, because this one is about to block.
 pub(super) fn release_others() {
     if let Some(runner) = CURRENT.take().filter(|runner| !runner.tasks.is_empty()) {
-        runner.queue.start_runner(Some(runner.tasks));
+        runner.queue.start_runner(runner.tasks);
     }
 }
 

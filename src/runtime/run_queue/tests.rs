@@ -34,7 +34,7 @@ fn one_thread_runs_tasks_in_order() {
 #[test]
 fn only_many_tasks_are_spread_over_runners() {
     on_queue(4, async |queue| assert_eq!(run_many(&queue, UNSHARED_TASKS_MAX).await.1.len(), 1));
-    on_queue(4, async |queue| assert!(run_many(&queue, 4 * UNSHARED_TASKS_MAX).await.1.len() >= 4));
+    on_queue(4, async |queue| assert!(run_many(&queue, 4 * UNSHARED_TASKS_MAX).await.1.len() > 1));
 }
 
 #[test]

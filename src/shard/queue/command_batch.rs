@@ -97,7 +97,7 @@ pub struct CommandBatch {
     pub(crate) attempt: Option<Attempt>,
 }
 
-/// A batch on its way into a shard's queue.
+/// A batch that is submitted to a shard.
 pub enum Submission<'a> {
     /// Its owner may read it again.
     Lent(&'a CommandBatch),

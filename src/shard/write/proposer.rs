@@ -64,8 +64,9 @@ impl Proposer {
             if shard.is_replicated() {
                 shard.log.rounds.wait(shard.id()).await;
             }
-            // A yield costs a system call.
-            if expected > FEW_BATCHES_MAX || !runtime::has_waited_in_queue() {
+            // A yield costs a system call, which is little beside a sync.
+            let few = if shard.log.policy() == FsyncPolicy::Always { 1 } else { FEW_BATCHES_MAX };
+            if expected > few || !runtime::has_waited_in_queue() {
                 let_others_join(&shard).await;
             }
             gather(&shard, expected).await;
