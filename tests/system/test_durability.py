@@ -108,3 +108,14 @@ def test_a_new_segment_is_synced_without_a_free_file_descriptor(server):
         assert client.call("WAITAOF", 1, 0, 0) == [1, 0]
         resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, limits)
         assert client.call("SET", "key", "later") == "OK"
+
+
+def test_a_lack_of_file_descriptors_is_not_called_a_full_disk(server):
+    node = server({"log-segment-bytes": "64kb"})
+    with node.client() as client:
+        client.call("SET", "key", "x" * 100_000)
+        limits = resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (3, limits[1]))
+        replies = [str(client.pipeline([("SET", "key", "x" * 100_000)])) for _ in range(4)]
+        resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, limits)
+        assert "too many open files" in replies[-1] and "disk" not in str(replies)

@@ -190,7 +190,8 @@ impl Writer {
                     Some(reason) if reason.is_about_room() && self.draw_on_reserve(shared) => {}
                     Some(reason) => {
                         if shared.stall.swap(reason as u8, Release) == 0 {
-                            tracing::error!(dir = %shared.dir.display(), %error, "the log cannot grow; writes are blocked until disk space is freed");
+                            let lacking = if reason.is_about_room() { "disk space" } else { "a file descriptor" };
+                            tracing::error!(dir = %shared.dir.display(), %error, "the log cannot grow; writes are blocked until {lacking} is freed");
                         }
                         return Progress::Stalled;
                     }

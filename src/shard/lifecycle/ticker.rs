@@ -10,7 +10,7 @@ use crate::shard::expiry::sweep_expired;
 use crate::shard::snapshot::start_snapshot_if_due;
 use crate::shard::space::retry_engines;
 use crate::shard::time::TICK;
-use crate::shard::write::proposer::{DISK_FULL, OUTCOME_UNKNOWN, bounce, lose, refuse};
+use crate::shard::write::proposer::{OUTCOME_UNKNOWN, bounce, lose, refuse};
 use crate::shard::{Shard, moving, search};
 
 /// The retry interval for an engine whose files cannot grow.
@@ -24,6 +24,8 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 const DISK_FULL_UNKNOWN: &str = "MISCONF the disk is full and the outcome of this command is unknown: it is not \
                                  durable, and may be executed once space is freed";
+const NO_FILES_UNKNOWN: &str = "MISCONF the server has too many open files and the outcome of this command is unknown; \
+                                raise 'ulimit -n' or lower maxclients";
 
 /// Runs expiry, snapshots and the engines' background work until the shard stops.
 pub(super) async fn tick_forever(shard: Arc<Shard>) {
@@ -94,11 +96,12 @@ fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
 /// Answers everybody whose commands wait for a log that cannot grow. What raft has already may still be
 /// executed, when there is room; the rest never is.
 fn give_up_waiting(shard: &Shard) {
+    let lacks_files = shard.log.is_stalled() == Some(crate::raft::StallReason::TooManyFiles);
     for proposal in shard.queue.refuse_waiting() {
-        refuse(proposal, DISK_FULL);
+        refuse(proposal, shard.space.refusal());
     }
     for proposal in shard.queue.abandon_all() {
-        refuse(proposal, DISK_FULL_UNKNOWN);
+        refuse(proposal, if lacks_files { NO_FILES_UNKNOWN } else { DISK_FULL_UNKNOWN });
     }
 }
 

@@ -21,7 +21,7 @@ use crate::shard::events::blocked_clients::yielding::Contested;
 use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::time::TICK;
-use crate::shard::{Admission, DISK_FULL, Shard, Write};
+use crate::shard::{Admission, Shard, Write};
 use crate::stats::planted::Bug;
 use crate::storage::Object;
 use crate::types::slot::slot_of;
@@ -238,7 +238,7 @@ impl StepAdmission<'_> {
         }
         let has_room = shard.space.admit_steps_to_disk(encoded.len(), demand.adds_data)
             || (demand.flushes && !demand.adds_data && shard.space.admits_flush(encoded.len()));
-        if has_room { Ok(encoded) } else { Err(Response::refused(DISK_FULL)) }
+        if has_room { Ok(encoded) } else { Err(Response::refused(shard.space.refusal())) }
     }
 
     /// `None` if a step must not get into the log. No replica could refuse its work later.

@@ -24,7 +24,7 @@ use crate::shard::locks::{Mode, SLOTS_LOCKED, Ticket};
 use crate::shard::log_entry::Records;
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::queue::command_batch::{Op, Step};
-use crate::shard::write::{cross_engine, proposer};
+use crate::shard::write::cross_engine;
 use crate::shard::{CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, serves_keys, wait_done};
 use crate::stats::counters::{ReplicaUsage, Tally};
 use crate::stats::waits::{Wait, Waited};
@@ -389,7 +389,7 @@ impl Shard {
             match submitted {
                 Ok(()) => break,
                 Err(Refusal::Full) => self.room().await,
-                Err(Refusal::DiskFull) => return Executed::Refused(proposer::DISK_FULL),
+                Err(Refusal::DiskFull) => return Executed::Refused(self.space.refusal()),
                 Err(Refusal::Stopped) => return Executed::NotLeader(None),
             }
         }

@@ -9,7 +9,7 @@ use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandSpec, Flags, Growth, find, keys_of};
 use crate::limits::SHORT_WRITE_MAX_BYTES;
 use crate::shard::log_entry::{Record, Records};
-use crate::shard::{CommandBatch, DISK_FULL, Shard};
+use crate::shard::{CommandBatch, Shard};
 use crate::stats::address_space;
 use crate::stats::budget::Budget;
 use crate::storage::Address;
@@ -79,8 +79,8 @@ impl<'a> Admission<'a> {
             return Some(OUT_OF_MEMORY);
         }
         // A follower's full disk does not stop its shard.
-        if self.shard.is_some_and(|shard| shard.space.lacks_disk_for(judged) && shard.leads()) {
-            return Some(DISK_FULL);
+        if let Some(shard) = self.shard.filter(|shard| shard.space.lacks_disk_for(judged) && shard.leads()) {
+            return Some(shard.space.refusal());
         }
         let may_allocate = adds_data || spec.flags.has(Flags::SCRIPT);
         let peak_bytes = (may_allocate && address_space::is_limited()).then(|| self.peak_bytes((spec, db, args)))?;

@@ -54,6 +54,12 @@ impl Space {
         self.log.is_disk_full() || self.is_engine_full()
     }
 
+    /// The error for a write that the disk does not take.
+    pub fn refusal(&self) -> &'static str {
+        const NO_FILES: &str = "MISCONF the server has too many open files; the write was not executed; raise 'ulimit -n' or lower maxclients";
+        if self.log.is_stalled() == Some(crate::raft::StallReason::TooManyFiles) { NO_FILES } else { super::DISK_FULL }
+    }
+
     /// Notes that a row engine could not write its files for lack of room; passes on any other error.
     pub(super) fn engine_result(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
         match result {

@@ -301,7 +301,7 @@ impl DryRun<'_> {
         let bytes_of = |effect: &Effect| if let Effect::Put { object, .. } = effect { object.len() } else { 0 };
         let bytes: usize = plan.effects.iter().map(bytes_of).sum();
         if bytes > 0 && !shard.space.admit_steps_to_disk(bytes, true) {
-            return Err((0, Stop::Refused(crate::shard::DISK_FULL)));
+            return Err((0, Stop::Refused(shard.space.refusal())));
         }
         Ok(plan)
     }

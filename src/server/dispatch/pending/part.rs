@@ -12,7 +12,7 @@ use crate::resp::ReplyBuffer;
 use crate::server::dispatch::driven::is_whole;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::outcomes::Position;
-use crate::shard::{CommandBatch, DISK_FULL, ExecuteOptions, Executed, Mailbox, Refusal, Submission};
+use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission};
 use crate::types::ReadPolicy;
 
 /// Where a part's commands are.
@@ -179,7 +179,7 @@ pub(super) async fn submit(
                 return State::Submitted;
             }
             Err(Refusal::Full) => shard.room().await,
-            Err(Refusal::DiskFull) => return State::Refused(DISK_FULL),
+            Err(Refusal::DiskFull) => return State::Refused(shard.space.refusal()),
             Err(Refusal::Stopped) if how.cluster.is_some() => return State::Elsewhere,
             Err(Refusal::Stopped) => {
                 return State::Refused("ERR the server is shutting down or the shard has stopped");

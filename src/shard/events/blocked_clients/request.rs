@@ -183,7 +183,7 @@ impl<'a> BlockingRequest<'a> {
         }
         // A client that returns to its place was already admitted.
         if shard.space.lacks_disk_for_batch(self.batch) && self.order.is_none() {
-            return Some(Blocked::Refused(crate::shard::DISK_FULL));
+            return Some(Blocked::Refused(shard.space.refusal()));
         }
         let Some(step) = self.batch.single() else { return Some(Blocked::Refused("ERR this command cannot wait")) };
         let Some(waiting) = Waiting::of(step.spec, &step.borrowed()) else {
