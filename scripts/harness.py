@@ -556,7 +556,9 @@ class Cluster:
             seen = {}
             for node in self.nodes:
                 with node.client(max(30.0, within_s)) as client:
-                    for shard, applied, digest in client.call("DEBUG", "DIGEST", "REPLICAS"):
+                    # A replica with a damaged file has no digest until it is rebuilt.
+                    digests = wait_until("the digests", lambda: [client.call("DEBUG", "DIGEST", "REPLICAS")], within_s)
+                    for shard, applied, digest in digests[0]:
                         seen.setdefault(shard, []).append((applied, digest))
             if all(len({applied for applied, _ in replicas}) == 1 for replicas in seen.values()):
                 break
