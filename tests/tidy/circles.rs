@@ -31,7 +31,8 @@ impl Module {
         let mut module = Self::default();
         for (at, _) in code.match_indices("::") {
             let before = code[..at].trim_end_matches(|c: char| c.is_alphanumeric() || c == '_');
-            if before.ends_with("::") {
+            // A visibility imports nothing.
+            if before.ends_with("::") || before.ends_with("pub(in ") {
                 continue;
             }
             let line = before.rsplit('\n').next().unwrap_or_default();
