@@ -63,6 +63,8 @@
 //! - Nodes tell each other of gaps in published messages.
 //! - The rule `Chosen` for the number of shards. Reports count the requests that cross slots.
 //! - Reports have problems with codes. The service `WITHDRAW_PAUSES`. The metadata's `backup/keys` and `backup/retention-error`.
+//! - Searches ask for portions of rows, and ask other replicas during a build. FT.HYBRID, the `search-*` settings, and FT.CREATE's
+//!   FILTER, SCORE_FIELD, NOOFFSETS, NOFIELDS and NOFREQS.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -162,6 +164,8 @@ impl Level {
     pub const GROWTH: Self = Self(7);
     /// Reports have problems with codes, a pause ends with its node, and the metadata records the keys and the retention of backups.
     pub const PROBLEMS: Self = Self(7);
+    /// Searches take several rounds, and any replica with a built index answers. FT.HYBRID, FT.CONFIG and more options of FT.CREATE.
+    pub const LARGE_INDEXES: Self = Self(7);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(7);

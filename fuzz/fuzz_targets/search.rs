@@ -9,7 +9,7 @@ const CREATE: &str =
 
 fuzz_target!(|text: &[u8]| {
     let create = Vec::from_iter(CREATE.split(' ').map(str::as_bytes));
-    for name in ["FT.SEARCH", "FT.AGGREGATE"] {
+    for name in ["FT.SEARCH", "FT.AGGREGATE", "FT.HYBRID"] {
         let request = [name.as_bytes(), b"i"].into_iter().chain(text.split(|&byte| byte == b'\n'));
         kvorum_fuzz::search::accepts(&create, &Vec::from_iter(request));
     }

@@ -11,7 +11,8 @@ use memchr::memmem;
 const EVERYTHING: &[u8] = b"everything";
 /// A text that names more sections gets all.
 const SECTIONS_MAX: usize = 32;
-const SEARCHES: [&str; 6] = ["ft._list", "ft.aggregate", "ft.aliaslist", "ft.info", "ft.search", "ft.tagvals"];
+const SEARCHES: [&str; 7] =
+    ["ft._list", "ft.aggregate", "ft.aliaslist", "ft.hybrid", "ft.info", "ft.search", "ft.tagvals"];
 const FLUSHES: [&str; 2] = ["flushall", "flushdb"];
 
 /// What a text may need of the server.

@@ -4,12 +4,11 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use super::error::{Result, SearchError, invalid};
+use super::limits::Limits;
 use crate::clock;
 
-/// The time of a query without TIMEOUT.
-pub(crate) const TIME_DEFAULT: Duration = Duration::from_secs(5);
-/// For the matches and rows of one query, and for all cursors of a node.
-pub(crate) const MEMORY_MAX_BYTES: usize = 256 << 20;
+/// The longest TIMEOUT, which 0 stands for.
+pub(crate) const TIME_MAX: Duration = Duration::from_secs(600);
 /// The clock is read once in so many steps.
 const STEPS_PER_CHECK: usize = 1024;
 
@@ -17,6 +16,7 @@ pub(crate) struct Budget {
     pub(crate) deadline: Instant,
     steps: Cell<usize>,
     bytes: Cell<usize>,
+    max_bytes: usize,
 }
 
 impl Budget {
@@ -25,7 +25,7 @@ impl Budget {
     }
 
     pub(crate) fn until(deadline: Instant) -> Self {
-        Self { deadline, steps: Cell::new(0), bytes: Cell::new(0) }
+        Self { deadline, steps: Cell::new(0), bytes: Cell::new(0), max_bytes: Limits::current().memory_bytes }
     }
 
     /// Charges work. A step is about one comparison or distance.
@@ -42,8 +42,11 @@ impl Budget {
     /// Charges memory, and the work of filling it.
     pub(super) fn keep(&self, bytes: usize) -> Result<()> {
         self.bytes.set(self.bytes.get() + bytes);
-        if self.bytes.get() > MEMORY_MAX_BYTES {
-            return invalid(format!("the query needs more than {} MiB of memory", MEMORY_MAX_BYTES >> 20));
+        if self.bytes.get() > self.max_bytes {
+            return invalid(format!(
+                "the query needs more than {} MiB of memory; see 'search-max-query-memory'",
+                self.max_bytes >> 20
+            ));
         }
         self.spend(1 + bytes / 64)
     }

@@ -49,7 +49,8 @@ impl Content {
             Self::Json(document) if path.starts_with(b"$") => document.root(),
             Self::Json(_) => return Ok(Value::Absent),
         };
-        let (matches, style, max_bytes) = (select(root, path)?, Style::default(), super::budget::MEMORY_MAX_BYTES);
+        let (matches, style, max_bytes) =
+            (select(root, path)?, Style::default(), super::limits::Limits::current().memory_bytes);
         Ok(match matches.first().map(|first| &**first) {
             None => Value::Absent,
             Some(_) if as_array => Value::Text(style.print_all(&matches, max_bytes).map_err(failure)?),
@@ -59,6 +60,17 @@ impl Content {
             Some(json::Value::Float(number)) if number.fract() == 0.0 => Value::Number(*number),
             Some(other) => Value::Text(style.print(other, max_bytes).map_err(failure)?),
         })
+    }
+
+    /// The same for sorting and computing, where a JSON number is a number.
+    pub(super) fn operand(&self, path: &[u8]) -> Result<Value> {
+        if let Self::Json(document) = self
+            && path.starts_with(b"$")
+            && let Some(number) = select(document.root(), path)?.first().and_then(|first| first.as_f64())
+        {
+            return Ok(Value::Number(number));
+        }
+        self.value(path, false)
     }
 
     /// All fields of a hash. A JSON document has the one field `$`.

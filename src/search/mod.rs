@@ -7,7 +7,7 @@
 //! | `vectors/` | distances, exact scans and the HNSW graph |
 //! | `query/` | the query language, matching and scores |
 //! | `aggregate/` | expressions, reducers and the steps of FT.AGGREGATE |
-//! | `request/` | FT.SEARCH and FT.AGGREGATE: options, one shard's part, and the merged reply |
+//! | `request/` | FT.SEARCH, FT.AGGREGATE and FT.HYBRID: options, one shard's part, and the merged reply |
 //!
 //! # Invariants
 //! - An index is derived from the stored documents. Nothing in it reaches the log, a snapshot or a migration.
@@ -20,6 +20,7 @@ mod budget;
 mod content;
 mod error;
 mod index;
+mod limits;
 mod query;
 mod request;
 mod schema;
@@ -30,13 +31,14 @@ mod value;
 mod vectors;
 
 pub(crate) use arguments::Arguments;
-pub(crate) use budget::{Budget, MEMORY_MAX_BYTES, TIME_DEFAULT};
+pub(crate) use budget::{Budget, TIME_MAX};
 pub(crate) use content::{Content, Record, Source, Visit};
 pub(crate) use error::{Result, SearchError, invalid, quoted};
 pub(crate) use index::Index;
+pub(crate) use limits::Limits;
 pub(crate) use query::scoring::Statistics;
 pub(crate) use request::Request;
-pub(crate) use request::part::Part;
+pub(crate) use request::portion::{Part, Portion, Scale};
 pub(crate) use request::results::Results;
 pub(crate) use schema::catalog::{Catalog, RECORDS};
 pub(crate) use schema::definition::Definition;
@@ -46,7 +48,7 @@ pub(crate) use schema::describe::{Summary, command_from_info};
 pub fn accepts(create: &[&[u8]], request: &[&[u8]]) -> bool {
     let run = || {
         let index = Index::new(Definition::parse(0, create)?.into());
-        Request::parse(&index.definition, request)?.statistics(&index, None, &Budget::new(TIME_DEFAULT))
+        Request::parse(&index.definition, request, true)?.statistics(&index, None, &Budget::new(TIME_MAX))
     };
     run().is_ok()
 }

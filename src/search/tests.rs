@@ -46,7 +46,7 @@ fn recall(index: &Index) -> f64 {
     let nearest = |number: usize, is_exact| {
         let vector = space.vector(&point(!number));
         let target = Target { vector, count: 10, radius: f64::INFINITY, ef_runtime: 10, epsilon: 0.0, is_exact };
-        let found = vectors.nearest(&target, None, &Budget::new(100 * TIME_DEFAULT)).unwrap();
+        let found = vectors.nearest(&target, None, &Budget::new(TIME_MAX)).unwrap();
         BTreeSet::from_iter(found.into_iter().take(10))
     };
     (0..50).map(|number| (&nearest(number, true) & &nearest(number, false)).len()).sum::<usize>() as f64 / 500.0
@@ -67,6 +67,43 @@ fn a_graph_keeps_its_recall_through_replacements_and_its_file() {
     reopened.load_graphs(&file).unwrap();
     assert!(reopened.summary().unlinked < POINTS as u64 / 10);
     assert!(recall(&reopened) >= 0.9, "{}", recall(&reopened));
+}
+
+#[test]
+fn only_a_new_field_waits_for_an_alter() {
+    let (mut altered, document) = (index("old TAG"), record(&[("old", b"a"), ("new", b"b")]));
+    altered.set(b"key", Some(&document));
+    altered.extend(&index("old TAG new TAG").definition);
+    let before = altered.clone();
+    assert!(altered.deferred_keys().eq([b"key"]));
+    altered.set(b"key", Some(&document));
+    let tags = |index: &Index| {
+        [b"old", b"new"].map(|field| index.tags(field, None, &Budget::new(TIME_MAX)).map(|it| it.concat()))
+    };
+    assert_eq!(tags(&before), [Ok(b"a".to_vec()), Err(SearchError::Building)]);
+    assert_eq!(tags(&altered), [Ok(b"a".to_vec()), Ok(b"b".to_vec())]);
+}
+
+#[test]
+fn a_selective_query_takes_few_steps() {
+    let mut index = index("g TAG n NUMERIC t TEXT");
+    for number in (0..5000).map(|number| number.to_string()) {
+        let (text, number) = (format!("red fox w{number}"), number.as_bytes());
+        index.set(number, Some(&record(&[("g", number), ("n", number), ("t", text.as_bytes())])));
+    }
+    let count = |text: &str| {
+        let mut options = query::parser::Options::default();
+        options.dialect = 2;
+        // A budget first reads the clock after about a thousand steps.
+        let (query, budget) =
+            (options.parse(&index.definition, text.as_bytes())?, Budget::new(std::time::Duration::ZERO));
+        query::matching::Matcher::new(&index, None, text::Language::English, &budget)
+            .find(&query.root, None)
+            .map(|it| it.documents.len())
+    };
+    for wide in ["@n:[0 +inf]", "\"red fox\"", "-@n:[100 +inf]", "%w7%", "*77"] {
+        assert_eq!((count(wide), count(&format!("{wide} @g:{{77}}"))), (Err(SearchError::TimedOut), Ok(1)), "{wide}");
+    }
 }
 
 proptest! {
@@ -102,7 +139,7 @@ proptest! {
         last.iter().for_each(|(key, record)| rebuilt.set(&[*key], record.as_ref()));
         let state = |index: &Index| {
             let Summary { documents, terms, failures, .. } = index.summary();
-            (documents, terms, failures, index.tags(b"g", None, &Budget::new(TIME_DEFAULT)).unwrap())
+            (documents, terms, failures, index.tags(b"g", None, &Budget::new(TIME_MAX)).unwrap())
         };
         prop_assert_eq!(state(&edited), state(&rebuilt));
         last.keys().for_each(|key| edited.set(&[*key], None));

@@ -1,5 +1,9 @@
 //! Splits text into terms, and finds their stems.
 
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use regex_syntax::hir::{Class, ClassUnicode, Hir, HirKind};
 use rust_stemmers::{Algorithm, Stemmer};
 
 pub(super) type Language = Algorithm;
@@ -25,11 +29,22 @@ pub(super) const LANGUAGES: &[(&str, Language)] = &[
     ("turkish", Algorithm::Turkish),
 ];
 
-/// In ascending order.
-pub(super) const STOP_WORDS: [&str; 33] = [
-    "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no", "not", "of",
-    "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to", "was", "will", "with",
-];
+#[rustfmt::skip]
+pub(super) fn is_default_stop_word(word: &[u8]) -> bool {
+    matches!(
+        word,
+        b"a" | b"an" | b"and" | b"are" | b"as" | b"at" | b"be" | b"but" | b"by" | b"for" | b"if" | b"in" | b"into" | b"is"
+            | b"it" | b"no" | b"not" | b"of" | b"on" | b"or" | b"such" | b"that" | b"the" | b"their" | b"then" | b"there"
+            | b"these" | b"they" | b"this" | b"to" | b"was" | b"will" | b"with"
+    )
+}
+
+/// Unicode's punctuation and spaces, with the zero-width space and the byte order mark. Connectors are like `_`.
+static SEPARATORS: LazyLock<ClassUnicode> =
+    LazyLock::new(|| match regex_syntax::parse(r"[\p{P}\s\x{200B}\x{FEFF}--\p{Pc}]").map(Hir::into_kind) {
+        Ok(HirKind::Class(Class::Unicode(class))) => class,
+        _ => unreachable!("the pattern is a class"),
+    });
 
 /// Shorter words are not stemmed, as in Redis. Longer ones could take quadratic time.
 const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=128;
@@ -60,17 +75,81 @@ pub(super) fn take_escaped(text: &mut &[u8], belongs: impl Fn(u8) -> bool) -> Ve
     }
 }
 
-/// The words of a text, in lower case.
-pub(super) fn words(mut text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-    std::iter::from_fn(move || {
-        loop {
-            let word = take_escaped(&mut text, is_in_word);
-            if !word.is_empty() {
-                return Some(lowercase(&word));
-            }
-            text.split_off_first()?;
+/// Removes the backslashes before punctuation and spaces, as Redis does in a parameter.
+pub(super) fn unescaped(mut text: &[u8]) -> Vec<u8> {
+    let next = || {
+        if matches!(text, [b'\\', next, ..] if next.is_ascii_punctuation() || next.is_ascii_whitespace()) {
+            text = &text[1..];
         }
-    })
+        text.split_off_first().copied()
+    };
+    std::iter::from_fn(next).collect()
+}
+
+pub(super) fn first_char(text: &[u8]) -> Option<char> {
+    text[..text.len().min(4)].utf8_chunks().next()?.valid().chars().next()
+}
+
+/// Whether a character outside ASCII ends a word. No backslash changes that.
+fn is_separator(letter: char) -> bool {
+    !letter.is_ascii() && {
+        let ranges = SEPARATORS.ranges();
+        ranges.get(ranges.partition_point(|range| range.end() < letter)).is_some_and(|range| range.start() <= letter)
+    }
+}
+
+/// The words that a word of a query stands for: two for `today—finally`.
+pub(super) fn pieces(word: &[u8]) -> Vec<&[u8]> {
+    str::from_utf8(word)
+        .map_or(vec![word], |word| word.split(is_separator).filter(|it| !it.is_empty()).map(str::as_bytes).collect())
+}
+
+/// Reads the words of a text.
+pub(super) struct Words<'t> {
+    text: &'t [u8],
+    at: usize,
+    word: Vec<u8>,
+}
+
+impl<'t> Words<'t> {
+    pub(super) fn of(text: &'t [u8]) -> Self {
+        Self { text, at: 0, word: Vec::new() }
+    }
+
+    /// Its place, and the word in lower case.
+    #[inline]
+    pub(super) fn next_word(&mut self) -> Option<(Range<usize>, &[u8])> {
+        let (mut start, mut at) = (self.at, self.at);
+        self.word.clear();
+        loop {
+            let (bytes, kept) = match self.text[at..] {
+                [] => break,
+                [byte @ (b'a'..=b'z' | b'0'..=b'9' | b'_'), ..] => (1, Some(byte)),
+                [byte @ b'A'..=b'Z', ..] => (1, Some(byte.to_ascii_lowercase())),
+                [b'\\', byte @ ..0x80, ..] => (2, Some(byte.to_ascii_lowercase())),
+                [b'\\', _, ..] => {
+                    at += 1;
+                    continue;
+                }
+                [..0x80, ..] => (1, None),
+                [byte, ..] => match first_char(&self.text[at..]).filter(|&letter| is_separator(letter)) {
+                    Some(separator) => (separator.len_utf8(), None),
+                    None => (1, Some(byte)),
+                },
+            };
+            match kept {
+                Some(byte) => self.word.push(byte),
+                None if self.word.is_empty() => start = at + bytes,
+                None => break,
+            }
+            at += bytes;
+        }
+        self.at = at;
+        if !self.word.is_ascii() {
+            self.word = lowercase(&self.word);
+        }
+        (!self.word.is_empty()).then_some((start..at, &self.word))
+    }
 }
 
 /// The stem of a word, if that differs from it.

@@ -70,6 +70,11 @@ impl Value {
         }
     }
 
+    /// The same as a number, if it is one.
+    pub(super) fn into_number(self) -> Self {
+        self.number().map_or(self, Self::Number)
+    }
+
     pub(super) fn text(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Self::Number(number) => Some(format_number(*number).into_bytes().into()),

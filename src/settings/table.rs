@@ -391,6 +391,21 @@ with_ignored_settings! {
         ScriptMaxSteps: "script-max-steps", Kind::Int { min: 100_000, max: i64::MAX }, "1000000000", CLUSTER_WIDE;
         /// Abort a script when the Lua interpreter uses this much memory.
         ScriptMaxMemory: "script-max-memory", Kind::Bytes { min: MIB, max: 1024 * MIB }, "256mb", CLUSTER_WIDE;
+        /// Time limit of a search without TIMEOUT, in milliseconds. 0 means ten minutes, which is also the most.
+        SearchTimeout: "search-timeout", COUNT, "5000", CLUSTER_WIDE;
+        /// Query dialect of a search without DIALECT.
+        SearchDefaultDialect: "search-default-dialect", Kind::Int { min: 1, max: 4 }, "1", CLUSTER_WIDE;
+        /// Memory that a search may use on each shard and for the merge. It also limits all cursors of a node together.
+        SearchMaxQueryMemory: "search-max-query-memory",
+            Kind::Bytes { min: MIB, max: i64::MAX }, "256mb", CLUSTER_WIDE;
+        /// Maximum number of results of FT.SEARCH. -1 disables the limit.
+        SearchMaxSearchResults: "search-max-search-results",
+            Kind::Int { min: -1, max: i64::MAX }, "1000000", CLUSTER_WIDE;
+        /// Maximum number of rows of an aggregation without a cursor. -1 disables the limit.
+        SearchMaxAggregateResults: "search-max-aggregate-results",
+            Kind::Int { min: -1, max: i64::MAX }, "1000000", CLUSTER_WIDE;
+        /// In a search, a prefix or suffix of fewer bytes matches nothing.
+        SearchMinPrefix: "search-min-prefix", Kind::Int { min: 1, max: i64::MAX }, "2", CLUSTER_WIDE;
         /// Maximum size of a command argument, and of a string that a command builds.
         ProtoMaxBulkLen: "proto-max-bulk-len", Kind::Bytes { min: MIB, max: BULK_MAX_BYTES_MAX }, "512mb", CLUSTER_WIDE;
         /// Disconnect a client whose unprocessed input exceeds this size.

@@ -25,6 +25,10 @@ PYTHON_PROGRAMS = {
 }
 # arq accepts no redis-py after version 5.
 ARQ_PACKAGES = {"arq": "0.28.0", "redis": "5.3.1"}
+LANGCHAIN_PACKAGES = {"@langchain/core": "1.5.1", "@langchain/redis": "1.1.2", "redis": "4.7.1"}
+# llama-index accepts no RedisVL that has hybrid queries.
+LLAMA_INDEX_PACKAGES = {"llama-index-core": "0.14.26", "llama-index-vector-stores-redis": "0.9.0", "redisvl": "0.4.1"}
+REDISVL_PACKAGES = {"redisvl": "0.30.0"}
 NODE_PROGRAMS = {
     "@socket.io/redis-adapter": "8.3.0",
     "bull": "4.16.5",
@@ -35,7 +39,7 @@ NODE_PROGRAMS = {
 }
 
 
-def install_python(place: Path, packages: dict = PYTHON_PACKAGES) -> str:
+def install_python(place: Path, packages: dict = PYTHON_PACKAGES, *flags) -> str:
     """A virtual environment with the Python packages; returns its interpreter."""
     wanted = " ".join(f"{name}=={version}" for name, version in packages.items())
     stamp, python = place / ".installed", str(place / "bin" / "python")
@@ -43,7 +47,7 @@ def install_python(place: Path, packages: dict = PYTHON_PACKAGES) -> str:
         if not stamp.exists() or stamp.read_text() != wanted:
             skip_if_optional("client libraries")
             venv.create(place, with_pip=True, clear=True)
-            subprocess.run([python, "-m", "pip", "install", "--quiet", *wanted.split()], check=True)
+            subprocess.run([python, "-m", "pip", "install", "--quiet", *flags, *wanted.split()], check=True)
             stamp.write_text(wanted)
     return python
 

@@ -146,6 +146,29 @@ class Popper(Sequence):
                 self.done.wait(PAUSE_S)
 
 
+class Searcher(PlainClient):
+    """Finds every text exactly once."""
+
+    texts = 0
+
+    @classmethod
+    def prepare(cls, node, texts):
+        cls.texts = texts
+        with node.client(PATIENCE_S) as client:
+            client.call("FT.CREATE", "texts", "PREFIX", 1, "text:", "SCHEMA", "body", "TEXT")
+            for first in range(0, texts, 500):
+                bodies = {n: " ".join(f"w{n * step % 9973}" for step in range(100)) for n in range(first, first + 500)}
+                client.pipeline([("HSET", f"text:{n}", "body", body) for n, body in bodies.items()])
+
+    def use(self, client):
+        while not self.done.wait(2 * PAUSE_S):
+            (reply,) = client.pipeline([("FT.SEARCH", "texts", "w0", "LIMIT", 0, 0)])
+            if isinstance(reply, ReplyError) and "index" not in str(reply):
+                raise reply
+            assert reply == [self.texts], f"the search gave {reply}"
+            self.progress += 1
+
+
 class Publisher(PlainClient):
     """Numbers the messages of each of its connections."""
 

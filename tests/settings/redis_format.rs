@@ -119,7 +119,7 @@ fn refusals_name_the_line_and_the_alternative() {
         ("port 1 # comment", "a line of its own"),
         ("port\0 1", "UTF-16"),
         ("maxclient 1", "did you mean 'maxclients'"),
-        ("search-timeout 1", "unknown setting"),
+        ("search-workers 1", "unknown setting"),
         ("replicaof 192.0.2.1 6379", "kvorum cluster create"),
         ("loadmodule /lib/auth.so", "cannot load modules"),
         ("sentinel monitor main 192.0.2.1 6379 2", "answer Sentinel clients"),

@@ -18,9 +18,9 @@ TYPES = {"t": "TEXT", "g": "TAG", "n": "NUMERIC", "v": "VECTOR HNSW 6 TYPE FLOAT
 WORDS = ["red", "reef", "blue", "green", "fox"]
 
 
-def create(client, on="HASH"):
+def create(client, on="HASH", *options):
     schema = " ".join(f"{'$.' * (on == 'JSON')}{name} AS {name} {kind}" for name, kind in TYPES.items())
-    client.call("FT.CREATE", "i", "ON", on, "PREFIX", 1, "d:", "SCHEMA", *schema.split())
+    client.call("FT.CREATE", "i", "ON", on, "PREFIX", 1, "d:", *options, "SCHEMA", *schema.split())
 
 
 def blob(x, y):
@@ -229,7 +229,7 @@ def test_bad_input_is_refused_or_counted(server):
     described = node.call("FT.INFO", "i")
     assert int(described[described.index("hash_indexing_failures") + 1]) == 2
     assert found(node, "@g:{$p}", "PARAMS", 2, "p", "x|red") == []
-    for request, cause in [(["red )"], "offset 4"), (["(" * 5000], "nest"), (["*", "HIGHLIGHT"], "HIGHLIGHT")]:
+    for request, cause in [(["red )"], "offset 4"), (["(" * 5000], "nest"), (["*", "EXPLAINSCORE"], "EXPLAINSCORE")]:
         with pytest.raises(ReplyError, match=cause):
             found(node, *request)
 

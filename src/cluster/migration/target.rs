@@ -99,6 +99,9 @@ async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) 
     {
         return Err(MigrationError::TargetFull);
     }
+    if matches!(reached, FailPoint::LoadApplied) {
+        shard.search.delay_arrival().await;
+    }
     let term = shard.leadership().borrow().term;
     let answer = shard.take_step(term, step, data).await.ok_or(MigrationError::TargetOutcomeUnknown)?;
     if answer == Answer::NotTaken {

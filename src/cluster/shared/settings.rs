@@ -47,6 +47,11 @@ impl ClusterNode {
     /// # Errors
     /// When the feature level is too low.
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
+        if self.state().is_none_or(|state| state.level < Level::LARGE_INDEXES)
+            && setting.spec().name.starts_with("search-")
+        {
+            return Err(SharedError::SettingNeedsLevel(Level::LARGE_INDEXES));
+        }
         let is_too_long =
             setting == Setting::CrossShardMaxMs && self.factory.settings.unsigned(setting) > LEVEL_5_CROSS_SHARD_MAX_MS;
         let has_new_flags = setting == Setting::NotifyKeyspaceEvents

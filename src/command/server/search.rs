@@ -94,6 +94,20 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         ..SEARCH
     },
     CommandSpec {
+        name: "FT.CONFIG",
+        level: Level::LARGE_INDEXES,
+        arity: Arity::at_least(3),
+        flags: Flags::ADMIN.or(Flags::NOSCRIPT),
+        summary: "Reads or changes the settings of search.",
+        complexity: "O(1)",
+        args: &[
+            Arg::one_of("action", &[Arg::word("get", "GET"), Arg::word("set", "SET")]),
+            Arg::string("option"),
+            Arg::string("value").optional(),
+        ],
+        ..SEARCH
+    },
+    CommandSpec {
         name: "FT.CREATE",
         arity: Arity::at_least(5),
         flags: DEFINE,
@@ -132,6 +146,17 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         summary: "Drops an index, and with DD deletes its documents.",
         complexity: "O(N) where N is the number of documents",
         args: &[INDEX, Arg::word("dd", "DD").optional()],
+        ..SEARCH
+    },
+    CommandSpec {
+        name: "FT.HYBRID",
+        since: "8.4.0",
+        level: Level::LARGE_INDEXES,
+        arity: Arity::at_least(7),
+        flags: READ,
+        summary: "Ranks documents by a text query and by vector similarity together.",
+        complexity: "O(N) where N is the number of matches",
+        args: &[INDEX, QUERY.after("SEARCH"), Arg::string("field").after("VSIM"), Arg::string("vector"), OPTIONS],
         ..SEARCH
     },
     CommandSpec {

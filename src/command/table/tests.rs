@@ -98,7 +98,7 @@ fn indexes_are_positions() {
 fn writes_are_those_that_the_store_runs_as_writes() {
     for spec in all() {
         // The server writes for MIGRATE, and changes the definitions of indexes.
-        let defines = spec.name.starts_with("FT.") && !spec.flags.has(Flags::READONLY);
+        let defines = spec.name.starts_with("FT.") && !spec.flags.has(Flags::READONLY) && spec.name != "FT.CONFIG";
         let writes = matches!(spec.handler, Handler::Write(_)) || spec.name == "MIGRATE" || defines;
         // A script may write, and is no write for Redis.
         assert_eq!(spec.flags.has(Flags::WRITE), writes && !spec.flags.has(Flags::SCRIPT), "{}", spec.name);

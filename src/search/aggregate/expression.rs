@@ -101,7 +101,7 @@ impl Expression {
         Ok(Self::Call(function, args))
     }
 
-    pub(super) fn evaluate(&self, row: &[Value], budget: &Budget) -> Result<Value> {
+    pub(in crate::search) fn evaluate(&self, row: &[Value], budget: &Budget) -> Result<Value> {
         let value = match self {
             Self::Constant(value) => value.clone(),
             Self::Column(column) => row[*column].clone(),

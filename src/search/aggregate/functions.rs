@@ -40,10 +40,10 @@ pub(super) static FUNCTIONS: &[Function] = &[
     function("to_str", 1..=1, |args| Some(Value::Text(args[0].text()?.into()))),
     function("lower", 1..=1, |args| Some(text(&args[0]).map_or(Value::Null, |it| Value::Text(lowercase(it))))),
     function("upper", 1..=1, |args| Some(text(&args[0]).map_or(Value::Null, |it| Value::Text(uppercase(it))))),
-    function("strlen", 1..=1, |args| Some(Value::Number(text(&args[0])?.len() as f64))),
-    function("startswith", 2..=2, |args| Some(text(&args[0])?.starts_with(text(&args[1])?).into())),
+    function("strlen", 1..=1, |args| Some(Value::Number(args[0].text()?.len() as f64))),
+    function("startswith", 2..=2, |args| Some(args[0].text()?.starts_with(text(&args[1])?).into())),
     function("contains", 2..=2, |args| {
-        Some(Value::Number(memmem::find_iter(text(&args[0])?, text(&args[1])?).count() as f64))
+        Some(Value::Number(memmem::find_iter(&args[0].text()?, text(&args[1])?).count() as f64))
     }),
     function("substr", 3..=3, substring),
     function("format", 1..=usize::MAX, format),
@@ -76,7 +76,8 @@ fn uppercase(text: &[u8]) -> Vec<u8> {
 
 /// A negative offset counts from the end, and a negative count leaves that many bytes out.
 fn substring(args: &[Value]) -> Option<Value> {
-    let [Value::Text(text), Value::Number(offset), Value::Number(count)] = args else { return None };
+    let [text, Value::Number(offset), Value::Number(count)] = args else { return None };
+    let text = text.text()?;
     let within = |at: f64, len: usize| if at <= -1.0 { len.saturating_sub(-at as usize) } else { len.min(at as usize) };
     let rest = &text[within(*offset, text.len())..];
     Some(Value::Text(rest[..within(*count, rest.len())].to_vec()))

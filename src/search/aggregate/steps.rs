@@ -13,7 +13,7 @@ use crate::search::value::{Row, Value};
 pub(in crate::search) struct Order(pub(in crate::search) Vec<(usize, bool)>);
 
 impl Order {
-    fn compare(&self, one: &Row, other: &Row) -> Ordering {
+    pub(in crate::search) fn compare(&self, one: &Row, other: &Row) -> Ordering {
         let mut orders =
             self.0.iter().map(|&(at, is_descending)| one.values[at].sort_order(&other.values[at], is_descending));
         orders.find(|order| order.is_ne()).unwrap_or_else(|| one.key.cmp(&other.key))

@@ -4,14 +4,26 @@ use roaring::RoaringBitmap;
 
 use super::extract::Extracted;
 use super::numbers::Numbers;
+use super::pages::Pages;
 use super::slab::Lists;
 use super::terms::{GAP, Terms};
 use crate::search::schema::definition::Definition;
 use crate::search::schema::field::{Field, Flag, Kind};
-use crate::search::text::{lowercase, words};
+use crate::search::text::{Words, lowercase};
 use crate::search::value::Value;
 use crate::search::vectors::Vectors;
+use crate::types::keyed_hash::keyed_hash;
 
+/// What is known of a document's TEXT field without reading its terms.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Digest {
+    /// Of its values; 0 without any.
+    hash: u64,
+    words: u32,
+    pub(super) highest_frequency: u32,
+}
+
+#[derive(Clone)]
 pub(in crate::search) struct Column {
     /// The documents that have the field.
     pub(in crate::search) present: RoaringBitmap,
@@ -22,6 +34,7 @@ pub(in crate::search) struct Column {
     pub(in crate::search) word_count: u64,
     /// For a SORTABLE field, the first text behind a marker byte, which tells an empty text from none.
     sort_keys: Lists<u8>,
+    digests: Pages<Digest>,
 }
 
 impl Column {
@@ -34,10 +47,18 @@ impl Column {
             vectors: field.vector.map(|options| Box::new(Vectors::new(options))),
             word_count: 0,
             sort_keys: Lists::default(),
+            digests: Pages::default(),
         }
     }
 
-    pub(super) fn set(&mut self, definition: &Definition, field: &Field, document: u32, values: &Extracted<'_>) {
+    /// Returns whether the words of a text have changed.
+    pub(super) fn set(
+        &mut self,
+        definition: &Definition,
+        field: &Field,
+        document: u32,
+        values: &Extracted<'_>,
+    ) -> bool {
         let _ = if values.is_present { self.present.insert(document) } else { self.present.remove(document) };
         self.numbers.set(document, &values.numbers);
         let keeps_case = field.has(Flag::CaseSensitive);
@@ -45,7 +66,10 @@ impl Column {
             let key =
                 |text: &[u8]| if keeps_case || field.has(Flag::Unnormalized) { text.to_vec() } else { lowercase(text) };
             let marked = values.strings.first().map(|text| [vec![0], key(text)].concat());
-            self.sort_keys.replace(document, &marked.unwrap_or_default());
+            let marked = marked.unwrap_or_default();
+            if marked != self.sort_keys.get(document) {
+                self.sort_keys.replace(document, &marked);
+            }
         }
         let has_empty = field.has(Flag::IndexEmpty);
         match (field.kind, &mut self.vectors) {
@@ -55,24 +79,52 @@ impl Column {
                 let tags = values.strings.iter().flat_map(|text| text.split(|&byte| Some(byte) == field.separator));
                 let tags = tags.map(|tag| if field.separator.is_some() { tag.trim_ascii() } else { tag });
                 let tags = tags.filter(|tag| has_empty || !tag.is_empty());
-                self.terms
-                    .set(document, &mut tags.map(|tag| Some(if keeps_case { tag.to_vec() } else { lowercase(tag) })));
+                let number =
+                    |tag| if keeps_case { self.terms.number_of(tag) } else { self.terms.number_of(&lowercase(tag)) };
+                let new = Vec::from_iter(tags.map(number));
+                if new != self.terms.of_documents.get(document) {
+                    self.terms.set(document, new);
+                }
             }
-            (Kind::Text, _) => {
-                let all = values.strings.iter().flat_map(|text| {
-                    let words = words(text).filter(|word| !definition.is_stop_word(word));
-                    std::iter::once(None).chain(words.chain((has_empty && text.is_empty()).then(Vec::new)).map(Some))
-                });
-                self.word_count -= self.words_of(document);
-                self.terms.set(document, &mut all.skip(1));
-                self.word_count += self.words_of(document);
-            }
+            (Kind::Text, _) => return self.set_text(definition, has_empty, document, values),
             _ => {}
         }
+        false
+    }
+
+    fn set_text(&mut self, definition: &Definition, has_empty: bool, document: u32, values: &Extracted<'_>) -> bool {
+        let hash = values
+            .strings
+            .iter()
+            .fold(0, |all: u64, text| keyed_hash([all, keyed_hash(text)].map(u64::to_le_bytes).as_flattened()));
+        if hash == self.digest(document).hash {
+            return false;
+        }
+        let mut new = Vec::new();
+        for text in &values.strings {
+            let mut words = Words::of(text);
+            while let Some((_, word)) = words.next_word() {
+                if !definition.is_stop_word(word) {
+                    new.push(self.terms.number_of(word));
+                }
+            }
+            new.extend((has_empty && text.is_empty()).then(|| self.terms.number_of(b"")));
+            new.push(GAP);
+        }
+        let words = (new.len() - values.strings.len()) as u32;
+        new.pop();
+        self.word_count = self.word_count + u64::from(words) - self.words_of(document);
+        *self.digests.get_mut(document) =
+            Digest { hash, words, highest_frequency: self.terms.set(document, new) as u32 };
+        true
+    }
+
+    pub(super) fn digest(&self, document: u32) -> Digest {
+        self.digests.get(document).copied().unwrap_or_default()
     }
 
     pub(in crate::search) fn words_of(&self, document: u32) -> u64 {
-        self.terms.of_documents.get(document).iter().filter(|&&term| term != GAP).count() as u64
+        self.digest(document).words.into()
     }
 
     /// The value by which a NUMERIC, GEO or SORTABLE field sorts a document.
@@ -88,6 +140,7 @@ impl Column {
         self.terms.of_documents.truncate(end);
         self.numbers.of_documents.truncate(end);
         self.sort_keys.truncate(end);
+        self.digests.truncate(end);
         self.vectors.iter_mut().for_each(|vectors| vectors.of_documents.truncate(end));
     }
 

@@ -1,16 +1,19 @@
 //! One replica's index. A document is known by a number, which is reused after its removal.
 
 mod column;
+mod deferred;
 mod extract;
 mod graphs;
+mod names;
 mod numbers;
+mod pages;
+pub(super) mod postings;
 pub(super) mod slab;
 pub(super) mod terms;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hashbrown::HashTable;
+use hashbrown::HashMap;
 use roaring::RoaringBitmap;
 
 use super::budget::Budget;
@@ -21,80 +24,136 @@ use super::schema::describe::Summary;
 use super::schema::field::Kind;
 use crate::types::keyed_hash::keyed_hash;
 use crate::types::slot::slot_of;
-use crate::types::{SlotSet, UnixMs};
+use crate::types::{Slot, SlotSet, UnixMs};
 use column::Column;
+use deferred::Deferred;
 use extract::Extracted;
-use slab::Slab;
+use names::Names;
+use pages::Sorted;
+use slab::Lists;
 
-/// What a document takes besides its key, and what its expiry and its error do.
-const DOCUMENT_BYTES: usize = 48;
-const EXPIRY_BYTES: usize = 28;
-const FAILURE_BYTES: usize = 160;
+/// What a document takes besides its key, and what its expiry does.
+const DOCUMENT_BYTES: usize = 64;
+const EXPIRY_BYTES: usize = 24;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Document {
-    key: Box<[u8]>,
+    /// `None` for a free number.
+    slot: Option<Slot>,
     expires_at: Option<UnixMs>,
 }
 
+/// Clones share most of their memory, so a slow query can keep one while writes go on.
+#[derive(Clone)]
 pub(crate) struct Index {
     pub(crate) definition: Arc<Definition>,
-    documents: Slab<Document>,
-    by_key: HashTable<u32>,
-    expiries: BTreeSet<(UnixMs, u32)>,
+    documents: Names<Document>,
+    expiries: Sorted<(i64, u32)>,
     key_bytes: usize,
     /// The documents that queries can find.
     pub(super) live: RoaringBitmap,
-    /// The others, and why they are left out.
-    failures: BTreeMap<u32, String>,
+    /// Those that are left out for an invalid value, and the errors.
+    failed: RoaringBitmap,
+    errors: Lists<u8>,
+    /// From SCORE_FIELD.
+    scores: Lists<f64>,
+    /// The weighted count of each document's most frequent word.
+    pub(super) highest_frequencies: Lists<f64>,
+    deferred: Deferred,
     /// One for each field.
     pub(super) columns: Vec<Column>,
 }
 
 impl Index {
     pub(crate) fn new(definition: Arc<Definition>) -> Self {
-        let (documents, by_key, expiries, key_bytes, live, failures) = Default::default();
+        let (documents, expiries, key_bytes, live, failed, errors, scores, highest_frequencies, deferred) =
+            Default::default();
         let columns = definition.fields.iter().map(|field| Column::new(&definition, field)).collect();
-        Self { definition, documents, by_key, expiries, key_bytes, live, failures, columns }
-    }
-
-    /// Adds the fields of a later version. All documents have to be read again.
-    pub(crate) fn extend(&mut self, definition: &Arc<Definition>) {
-        let added = definition.fields.iter().skip(self.columns.len());
-        self.columns.extend(added.map(|field| Column::new(definition, field)));
-        self.definition = Arc::clone(definition);
+        Self {
+            definition,
+            documents,
+            expiries,
+            key_bytes,
+            live,
+            failed,
+            errors,
+            scores,
+            highest_frequencies,
+            deferred,
+            columns,
+        }
     }
 
     pub(super) fn key(&self, document: u32) -> &[u8] {
-        &self.documents[document].key
+        self.documents.name(document)
     }
 
     pub(super) fn find(&self, key: &[u8]) -> Option<u32> {
-        self.by_key.find(keyed_hash(key), |&document| self.key(document) == key).copied()
+        self.documents.find(key)
     }
 
-    /// The fields that [`Self::set`] needs of a hash.
-    pub(crate) fn paths(definition: &Definition) -> Vec<&[u8]> {
-        definition.fields.iter().map(|field| &field.path[..]).collect()
+    /// The documents in the order of their keys, from a key on. They include those that queries cannot find.
+    pub(super) fn starting(&self, key: &[u8]) -> impl Iterator<Item = u32> {
+        self.documents.starting(key)
+    }
+
+    pub(super) fn score(&self, document: u32) -> f64 {
+        self.scores.get(document).first().copied().unwrap_or(self.definition.score)
     }
 
     /// Adds, replaces or removes the document of a key.
     pub(crate) fn set(&mut self, key: &[u8], record: Option<&Record>) {
-        let Some(document) = self.find(key).or_else(|| record.map(|_| self.add(key))) else { return };
         let expires_at = record.and_then(|record| record.expires_at);
-        if let Some(before) = std::mem::replace(&mut self.documents[document].expires_at, expires_at) {
-            self.expiries.remove(&(before, document));
+        let passes = |content: &&Content| self.definition.filter.as_ref().is_none_or(|it| it.passes(key, content));
+        let content = record.map(|record| &record.content).filter(passes);
+        // A document may pass the filter once one of its fields has expired.
+        let stays = content.is_some() || expires_at.is_some();
+        let Some(document) = self.find(key).or_else(|| stays.then(|| self.add(key))) else { return };
+        let before = self.documents[document].expires_at;
+        if before != expires_at {
+            before.inspect(|at| self.expiries.set((at.0, document), false));
+            expires_at.inspect(|at| self.expiries.set((at.0, document), true));
+            self.documents[document].expires_at = expires_at;
         }
-        self.expiries.extend(expires_at.map(|at| (at, document)));
-        self.failures.remove(&document);
-        let values = record.and_then(|record| self.extract(document, &record.content));
+        self.deferred.unread.remove(document);
+        self.failed.remove(document);
+        self.errors.replace(document, &[]);
+        let score =
+            content.zip(self.definition.score_field.as_ref()).and_then(|(it, path)| it.operand(path).ok()?.number());
+        self.scores.replace(document, score.filter(|it| it.is_finite()).as_slice());
+        let (values, mut has_new_words) = (content.and_then(|content| self.extract(document, content)), false);
         for (at, (column, field)) in self.columns.iter_mut().zip(&self.definition.fields).enumerate() {
-            column.set(&self.definition, field, document, values.as_ref().map_or(&Extracted::default(), |it| &it[at]));
+            has_new_words |= column.set(
+                &self.definition,
+                field,
+                document,
+                values.as_ref().map_or(&Extracted::default(), |it| &it[at]),
+            );
+        }
+        if has_new_words {
+            let highest = self.highest_frequency(document);
+            self.highest_frequencies.replace(document, highest.as_slice());
         }
         let _ = if values.is_some() { self.live.insert(document) } else { self.live.remove(document) };
-        if record.is_none() {
-            self.remove(key, document);
+        if !stays {
+            self.remove(document);
         }
+    }
+
+    fn highest_frequency(&self, document: u32) -> Option<f64> {
+        let texts =
+            Vec::from_iter(self.columns.iter().zip(&self.definition.fields).filter(|it| it.0.words_of(document) > 0));
+        if let [(column, field)] = texts[..] {
+            return Some(field.weight * f64::from(column.digest(document).highest_frequency));
+        }
+        let mut frequencies = HashMap::<u64, f64>::new();
+        for (Column { terms, .. }, field) in texts {
+            frequencies.reserve(terms.of_documents.get(document).len().min(terms.len()));
+            for &term in terms.of_documents.get(document).iter().filter(|&&term| term != terms::GAP) {
+                *frequencies.entry(keyed_hash(terms.text(term))).or_default() += field.weight;
+            }
+        }
+        frequencies.into_values().reduce(f64::max)
     }
 
     /// The values of all fields, unless one is invalid.
@@ -105,46 +164,47 @@ impl Index {
             Err(failure) => failure,
         };
         let error = format!("{} in field `{}`", error.to_string().trim_start_matches("ERR "), quoted(&field.name));
-        self.failures.insert(document, error);
+        self.failed.insert(document);
+        self.errors.replace(document, error.as_bytes());
         None
     }
 
     fn add(&mut self, key: &[u8]) -> u32 {
-        let document = self.documents.insert(Document { key: key.into(), expires_at: None });
-        self.by_key.insert_unique(keyed_hash(key), document, |&other| keyed_hash(&self.documents[other].key));
+        let slot = slot_of(key);
+        let document = self.documents.insert(key, Document { slot: Some(slot), expires_at: None });
+        if !self.deferred.owns(slot) {
+            self.deferred.foreign.insert(document);
+        }
         self.key_bytes += DOCUMENT_BYTES + key.len();
         document
     }
 
-    fn remove(&mut self, key: &[u8], document: u32) {
-        if let Ok(entry) = self.by_key.find_entry(keyed_hash(key), |&other| other == document) {
-            entry.remove();
-        }
-        if self.by_key.len() < self.by_key.capacity() / 8 {
-            self.by_key.shrink_to_fit(|&other| keyed_hash(&self.documents[other].key));
-        }
+    fn remove(&mut self, document: u32) {
+        self.key_bytes -= DOCUMENT_BYTES + self.key(document).len();
+        self.deferred.foreign.remove(document);
         self.documents.remove(document);
-        self.key_bytes -= DOCUMENT_BYTES + key.len();
-        self.columns.iter_mut().for_each(|column| column.truncate(self.documents.end()));
+        let end = self.documents.end();
+        self.columns.iter_mut().for_each(|column| column.truncate(end));
+        self.errors.truncate(end);
+        self.scores.truncate(end);
+        self.highest_frequencies.truncate(end);
     }
 
     pub(crate) fn next_expiry(&self) -> Option<UnixMs> {
-        self.expiries.first().map(|entry| entry.0)
+        self.expiries.starting(|_| false).next().map(|entry| UnixMs(entry.0))
     }
 
     /// The keys that have expired, or of which a field has.
     pub(crate) fn due_keys(&self, now: UnixMs) -> impl Iterator<Item = &[u8]> {
-        self.expiries.range(..(now, 0)).map(|entry| self.key(entry.1))
-    }
-
-    /// The keys in some slots, including those that are left out.
-    pub(crate) fn keys_in(&self, slots: &SlotSet) -> impl Iterator<Item = &[u8]> {
-        self.by_key.iter().map(|&document| self.key(document)).filter(|key| slots.contains(slot_of(key)))
+        self.expiries.starting(|_| false).take_while(move |entry| entry.0 < now.0).map(|entry| self.key(entry.1))
     }
 
     /// The documents that queries can find in some slots.
     pub(crate) fn documents_in(&self, slots: &SlotSet) -> RoaringBitmap {
-        self.live.iter().filter(|&document| slots.contains(slot_of(self.key(document)))).collect()
+        self.live
+            .iter()
+            .filter(|&document| self.documents[document].slot.is_some_and(|it| slots.contains(it)))
+            .collect()
     }
 
     /// Takes a key out of some documents, or out of all.
@@ -181,15 +241,21 @@ impl Index {
         if self.definition.fields[field].kind != Kind::Tag {
             return invalid("Not a tag field");
         }
+        self.check_built(field)?;
         let terms = &self.columns[field].terms;
-        let tags = terms.with_prefix(b"").filter(|&(_, term)| terms.postings(term).meets(scope));
-        tags.map(|(tag, _)| budget.keep(size_of::<Vec<u8>>() + tag.len()).map(|()| tag.to_vec())).collect()
+        let tags =
+            terms.with_prefix(b"").filter(|&term| terms.postings(term).meets(scope)).map(|term| terms.text(term));
+        tags.map(|tag| budget.keep(size_of::<Vec<u8>>() + tag.len()).map(|()| tag.to_vec())).collect()
     }
 
     pub(crate) fn summary(&self) -> Summary {
         let vectors = || self.columns.iter().filter_map(|column| column.vectors.as_ref());
         let vector_bytes: usize = vectors().map(|vectors| vectors.bytes()).sum();
-        let own_bytes = self.key_bytes + self.expiries.len() * EXPIRY_BYTES + self.failures.len() * FAILURE_BYTES;
+        let own_bytes = self.key_bytes
+            + self.expiries.len() * EXPIRY_BYTES
+            + self.errors.bytes
+            + self.scores.bytes
+            + self.highest_frequencies.bytes;
         let texts = self.columns.iter().zip(&self.definition.fields).filter(|(_, field)| field.kind == Kind::Text);
         Summary {
             documents: self.live.len(),
@@ -199,11 +265,15 @@ impl Index {
             records: self.columns.iter().map(|column| (column.terms.records + column.numbers.len()) as u64).sum(),
             words: self.columns.iter().map(|column| column.word_count).sum(),
             document_bytes: own_bytes as u64,
-            key_table_bytes: self.by_key.allocation_size() as u64,
+            key_table_bytes: self.documents.table_bytes() as u64,
             vector_bytes: vector_bytes as u64,
             unlinked: vectors().map(|vectors| vectors.unlinked()).sum(),
-            failures: self.failures.len() as u64,
-            failure: self.failures.last_key_value().map(|(document, why)| (self.key(*document).to_vec(), why.clone())),
+            failures: self.failed.difference_len(&self.deferred.foreign),
+            failure: self
+                .failed
+                .max()
+                .map(|it| (self.key(it).to_vec(), String::from_utf8_lossy(self.errors.get(it)).into())),
+            unread: self.deferred.incomplete() as f64 / self.documents.len().max(1) as f64,
             ..Summary::default()
         }
     }

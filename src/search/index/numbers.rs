@@ -1,16 +1,15 @@
 //! The numbers of a NUMERIC field, or the geohashes of a GEO field.
 
-use std::collections::BTreeSet;
-
+use super::pages::Sorted;
 use super::slab::Lists;
 use crate::search::value::ordinal;
 
-/// What an entry takes in a tree whose nodes are two thirds full.
-const ENTRY_BYTES: usize = 28;
+/// What an entry takes in runs that are two thirds full.
+const ENTRY_BYTES: usize = 24;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::search) struct Numbers {
-    sorted: BTreeSet<(u64, u32)>,
+    sorted: Sorted<(u64, u32)>,
     pub(in crate::search) of_documents: Lists<f64>,
 }
 
@@ -18,15 +17,20 @@ impl Numbers {
     pub(super) fn set(&mut self, document: u32, new: &[f64]) {
         if new != self.of_documents.get(document) {
             for &old in self.of_documents.replace(document, new).iter() {
-                self.sorted.remove(&(ordinal(old), document));
+                self.sorted.set((ordinal(old), document), false);
             }
-            self.sorted.extend(new.iter().map(|&number| (ordinal(number), document)));
+            new.iter().for_each(|&number| self.sorted.set((ordinal(number), document), true));
         }
     }
 
     /// The documents with a number between two [ordinals](ordinal), both included.
-    pub(in crate::search) fn between(&self, min: u64, max: u64) -> impl Iterator<Item = u32> {
-        self.sorted.range((min, 0)..).take_while(move |entry| entry.0 <= max).map(|entry| entry.1)
+    pub(in crate::search) fn between(&self, (min, max): (u64, u64)) -> impl Iterator<Item = u32> {
+        self.sorted.starting(move |entry| entry.0 < min).take_while(move |entry| entry.0 <= max).map(|entry| entry.1)
+    }
+
+    /// About how many they are.
+    pub(in crate::search) fn estimate(&self, (min, max): (u64, u64)) -> usize {
+        self.sorted.estimate(|entry| entry.0 < min, |entry| entry.0 <= max)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -4,23 +4,23 @@ use super::scanner::{Scanner, literal_glob};
 use super::syntax::{Neighbours, Node, Term};
 use crate::search::arguments::Arguments;
 use crate::search::error::{Result, invalid, quoted, unsupported};
+use crate::search::limits::Limits;
 use crate::search::schema::definition::Definition;
 use crate::search::schema::field::{Field, Flag, RESULTS_MAX};
-use crate::search::text::{lowercase, take_escaped};
+use crate::search::text::{lowercase, take_escaped, unescaped};
 use crate::search::value::{ordinal, parse_number, point};
 use crate::search::vectors::nearest::Target;
 
 pub(super) const NEEDS_INDEX_EMPTY: &str =
     "Use `INDEXEMPTY` in field creation in order to index and query for empty strings";
-/// As in Redis, a shorter prefix or suffix matches nothing.
-const AFFIX_MIN_BYTES: usize = 2;
 const UNITS: &[(&str, f64)] = &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)];
 const TRUTHS: &[(&str, bool)] = &[("true", true), ("false", false), ("1", true), ("0", false)];
 
 /// The term for a text with a star before it, behind it, or both.
-pub(super) fn affix(is_suffix: bool, text: &[u8], is_prefix: bool) -> Option<Term> {
+/// It may be a piece of a longer `word`.
+pub(super) fn affix(is_suffix: bool, text: &[u8], is_prefix: bool, word: &[u8]) -> Option<Term> {
     let star = |has_star: bool| b"*".repeat(has_star.into());
-    (text.len() >= AFFIX_MIN_BYTES)
+    (word.len() >= Limits::current().affix_min_bytes)
         .then(|| Term::Pattern([star(is_suffix), literal_glob(text), star(is_prefix)].concat()))
 }
 
@@ -58,12 +58,13 @@ impl Scanner<'_> {
             if let Some(glob) = self.wildcard()? {
                 terms.push(Term::Pattern(cased(glob)));
             } else {
-                match (self.accept("*"), cased(self.tag()?), self.accept("*")) {
-                    (false, tag, false) if tag.is_empty() && !has(Flag::IndexEmpty) => {
-                        return invalid(NEEDS_INDEX_EMPTY);
+                let (is_suffix, tags, is_prefix) = (self.accept("*"), self.tag()?, self.accept("*"));
+                for tag in tags.into_iter().map(cased) {
+                    match is_suffix || is_prefix {
+                        false if tag.is_empty() && !has(Flag::IndexEmpty) => return invalid(NEEDS_INDEX_EMPTY),
+                        false => terms.push(Term::Exact(tag)),
+                        true => terms.extend(affix(is_suffix, &tag, is_prefix, &tag)),
                     }
-                    (false, tag, false) => terms.push(Term::Exact(tag)),
-                    (is_suffix, tag, is_prefix) => terms.extend(affix(is_suffix, &tag, is_prefix)),
                 }
             }
             self.leave();
@@ -73,12 +74,13 @@ impl Scanner<'_> {
         }
     }
 
-    fn tag(&mut self) -> Result<Vec<u8>> {
+    /// A parameter stands for its value both with and without escapes.
+    fn tag(&mut self) -> Result<Vec<Vec<u8>>> {
         if let Some(value) = self.parameter()? {
-            return Ok(value.to_vec());
+            return Ok(Some(unescaped(value)).filter(|it| it != value).into_iter().chain([value.to_vec()]).collect());
         }
         if let Some(mut text) = self.in_quotes() {
-            return Ok(take_escaped(&mut text, |_| true));
+            return Ok(vec![take_escaped(&mut text, |_| true)]);
         }
         let words = std::iter::from_fn(|| {
             self.peek();
@@ -86,7 +88,7 @@ impl Scanner<'_> {
             Some(word).filter(|word| !word.is_empty())
         });
         let tag = Vec::from_iter(words).join(&b' ');
-        if tag.is_empty() { self.error("expected a tag") } else { Ok(tag) }
+        if tag.is_empty() { self.error("expected a tag") } else { Ok(vec![tag]) }
     }
 
     /// The ordinal of a number, and 1 if a `(` excludes it.

@@ -1,24 +1,30 @@
 //! Finds the terms of a field that a word or a tag of a query stands for.
 
+use roaring::RoaringBitmap;
+
 use super::syntax::Term;
 use crate::search::budget::Budget;
 use crate::search::error::{Result, invalid};
-use crate::search::index::terms::Terms;
-use crate::search::text::{Language, stem};
+use crate::search::index::terms::{GAP, Terms};
+use crate::search::text::{Language, first_char, stem};
 use crate::types::glob;
 
-const EXPANSIONS_MAX: usize = 10_000;
+/// The terms of so few documents may be quicker to scan than those of the field.
+const CANDIDATES_MAX: u64 = 256;
 /// Of a pattern or a fuzzy word. One comparison can take the product of this and a term's length.
 const PATTERN_MAX_BYTES: usize = 1024;
 
 /// Gets a term, and the name under which it is scored. All terms with one stem share a name.
 pub(super) type Found<'f> = dyn FnMut(&[u8], u32) -> Result<()> + 'f;
 
+/// A field's terms. Those that no candidate document has may be left out.
+type Vocabulary<'v> = (&'v Terms, Option<&'v RoaringBitmap>);
+
 impl Term {
     /// `language` is `None` for a field without stems.
     pub(super) fn expand(
         &self,
-        terms: &Terms,
+        vocabulary @ (terms, _): Vocabulary<'_>,
         language: Option<Language>,
         budget: &Budget,
         found: &mut Found<'_>,
@@ -38,7 +44,15 @@ impl Term {
             }
             (Self::Pattern(text), _) => {
                 let pattern = glob::Pattern::new(text, false);
-                scan(terms, &glob::literal_prefix(text), &|term| pattern.matches(term), budget, found)
+                let counts_characters = text.contains(&b'?');
+                let matches = |term: &[u8]| {
+                    if counts_characters && !term.is_ascii() {
+                        matches_characters(text, term)
+                    } else {
+                        pattern.matches(term)
+                    }
+                };
+                scan(vocabulary, &glob::literal_prefix(text), &matches, budget, found)
             }
             (Self::Fuzzy(word, distance), _) => {
                 let word = String::from_utf8_lossy(word);
@@ -47,29 +61,50 @@ impl Term {
                     let term = String::from_utf8_lossy(term);
                     term.chars().count().abs_diff(length) <= *distance && strsim::levenshtein(&term, &word) <= *distance
                 };
-                scan(terms, b"", &is_near, budget, found)
+                scan(vocabulary, b"", &is_near, budget, found)
             }
         }
     }
 }
 
 fn scan(
-    terms: &Terms,
+    (terms, candidates): Vocabulary<'_>,
     prefix: &[u8],
     matches: &dyn Fn(&[u8]) -> bool,
     budget: &Budget,
     found: &mut Found<'_>,
 ) -> Result<()> {
-    let mut count = 0;
-    for (text, term) in terms.with_prefix(prefix) {
+    let test = |term| {
+        let text = terms.text(term);
         budget.spend(text.len())?;
-        if !text.is_empty() && matches(text) {
-            count += 1;
-            if count > EXPANSIONS_MAX {
-                return invalid(format!("a pattern or a fuzzy word matches more than {EXPANSIONS_MAX} terms"));
-            }
-            found(text, term)?;
-        }
+        if !text.is_empty() && matches(text) { found(text, term) } else { Ok(()) }
+    };
+    let Some(few) = candidates.filter(|all| all.len() <= CANDIDATES_MAX) else {
+        return terms.with_prefix(prefix).try_for_each(test);
+    };
+    let lists = few.iter().map(|document| terms.of_documents.get(document));
+    if terms.with_prefix(prefix).nth(lists.clone().map(<[u32]>::len).sum()).is_none() {
+        return terms.with_prefix(prefix).try_for_each(test);
     }
-    Ok(())
+    RoaringBitmap::from_iter(lists.flatten().filter(|&&term| term != GAP)).into_iter().try_for_each(test)
+}
+
+/// Matches a glob in which `?` stands for a character, not a byte.
+fn matches_characters(mut glob: &[u8], mut text: &[u8]) -> bool {
+    fn behind_first(text: &[u8]) -> &[u8] {
+        &text[first_char(text).map_or(1, char::len_utf8)..]
+    }
+    // What follows the last star, and the text that the star has left.
+    let mut retry: Option<(&[u8], &[u8])> = None;
+    loop {
+        (glob, text) = match (glob, text, retry) {
+            ([], [], _) => return true,
+            ([b'*', rest @ ..], ..) => *retry.insert((rest, text)),
+            ([b'?', rest @ ..], [_, ..], _) => (rest, behind_first(text)),
+            ([b'\\', byte, rest @ ..], [first, others @ ..], _) if byte == first => (rest, others),
+            ([byte, rest @ ..], [first, others @ ..], _) if byte == first && *byte != b'\\' => (rest, others),
+            (.., Some((rest, left @ [_, ..]))) => *retry.insert((rest, behind_first(left))),
+            _ => return false,
+        };
+    }
 }

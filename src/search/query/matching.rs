@@ -1,10 +1,11 @@
 //! Finds the documents that match a query, as bitmaps. Positions and frequencies come from each document's own list of terms.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hashbrown::HashMap;
 use roaring::RoaringBitmap;
 
+use super::estimate::boxes;
 use super::syntax::{Neighbours, Node, Proximity, Term};
 use crate::search::budget::Budget;
 use crate::search::error::Result;
@@ -20,6 +21,7 @@ use crate::types::geo::{Functions, Point, Shape, point_of};
 const GAP_POSITIONS: usize = 100;
 /// What is kept for each term of a word, besides its name.
 const EXPANSION_BYTES: usize = 160;
+const SIEVE_TERMS: usize = 1024;
 
 /// The matches of a node, and of those in it that have scores.
 pub(in crate::search) struct Matched<'q> {
@@ -44,6 +46,15 @@ impl Matched<'_> {
     pub(super) fn own<'h>(&self, hits: &'h [Hit]) -> &'h [Hit] {
         let start = |of: usize| hits.partition_point(|hit| hit.expansion < of);
         &hits[start(self.expansions.start)..start(self.expansions.end)]
+    }
+
+    /// Adds the expansions of the words that make a document match.
+    fn add_expansions(&self, document: u32, all: &mut RoaringBitmap) {
+        all.insert_range(self.expansions.start as u32..self.expansions.end as u32);
+        self.children
+            .iter()
+            .filter(|it| it.documents.contains(document))
+            .for_each(|it| it.add_expansions(document, all));
     }
 
     /// For each child that matches a document with words, their positions in ascending order.
@@ -91,6 +102,8 @@ pub(in crate::search) struct Matcher<'q> {
     pub(super) expansions: Vec<Vec<u8>>,
     /// The expansions that a term of a field belongs to.
     wanted: HashMap<(usize, u32), Vec<usize>>,
+    /// Spares most words of a document the look-up in `wanted`.
+    may_be_wanted: [bool; SIEVE_TERMS],
     /// The documents with each name, if they are counted.
     pub(super) frequencies: Option<BTreeMap<Vec<u8>, RoaringBitmap>>,
     /// By alias and document.
@@ -107,43 +120,65 @@ impl<'q> Matcher<'q> {
         let fields = &index.definition.fields;
         let texts = (0..fields.len()).filter(|&field| fields[field].kind == Kind::Text).collect();
         let (expansions, wanted, distances) = Default::default();
-        Self { index, scope, budget, language, texts, expansions, wanted, frequencies: None, distances }
+        Self {
+            index,
+            scope,
+            budget,
+            language,
+            texts,
+            expansions,
+            wanted,
+            may_be_wanted: [false; SIEVE_TERMS],
+            frequencies: None,
+            distances,
+        }
     }
 
-    /// The result can have documents outside the scope.
-    pub(in crate::search) fn find(&mut self, node: &'q Node) -> Result<Matched<'q>> {
-        let (live, columns, first) = (&self.index.live, &self.index.columns, self.expansions.len());
+    /// The matches among some candidates, or among all documents.
+    pub(in crate::search) fn find(&mut self, node: &'q Node, among: Option<&RoaringBitmap>) -> Result<Matched<'q>> {
+        let (all, first) = (among.unwrap_or(&self.index.live), self.expansions.len());
+        node.fields().iter().try_for_each(|&field| self.index.check_built(field))?;
         let mut matched = Matched { node, documents: RoaringBitmap::new(), children: Vec::new(), expansions: 0..0 };
-        let mut child = |node: &'q Node| -> Result<RoaringBitmap> {
-            let child = self.find(node)?;
+        let (index, budget, mut children) = (self.index, self.budget, BTreeMap::new());
+        let mut child = |at: usize, node: &'q Node, among: Option<&RoaringBitmap>| -> Result<RoaringBitmap> {
+            let child = self.find(node, among)?;
             if child.expansions.is_empty() && child.children.is_empty() && !matches!(node, Node::Counted(_)) {
                 return Ok(child.documents);
             }
-            self.budget.keep(size_of_val(&child) + child.documents.serialized_size())?;
-            Ok(matched.children.push_mut(child).documents.clone())
+            budget.keep(size_of_val(&child) + child.documents.serialized_size())?;
+            Ok(children.entry(at).or_insert(child).documents.clone())
         };
         matched.documents = match node {
             Node::And(nodes, _) => {
-                nodes[1..].iter().try_fold(child(&nodes[0])?, |all, it| child(it).map(|it| all & it))?
+                let sized = nodes.iter().enumerate().map(|(at, node)| Ok((node.estimate(index, budget)?, at)));
+                let mut left = None;
+                for (_, at) in sized.collect::<Result<BTreeSet<_>>>()? {
+                    left = Some(child(at, &nodes[at], left.as_ref().or(among))?);
+                }
+                left.unwrap_or_default()
             }
-            Node::Or(nodes) => nodes.iter().try_fold(RoaringBitmap::new(), |all, it| child(it).map(|it| all | it))?,
-            Node::Weighted(node, _) | Node::Counted(node) => child(node)?,
-            Node::Optional(node) => child(node).map(|_| live.clone())?,
-            Node::Not(node) => live - self.find(node)?.documents,
-            Node::All => live.clone(),
+            Node::Or(nodes) => nodes
+                .iter()
+                .enumerate()
+                .try_fold(RoaringBitmap::new(), |any, (at, it)| child(at, it, among).map(|it| any | it))?,
+            Node::Weighted(node, _) | Node::Counted(node) => child(0, node, among)?,
+            Node::Optional(node) => child(0, node, among).map(|_| all.clone())?,
+            Node::Not(node) => all - self.find(node, among)?.documents,
+            Node::All => all.clone(),
             Node::Nothing => RoaringBitmap::new(),
-            Node::Missing(field) => live - &columns[*field].present,
+            Node::Missing(field) => all - &index.columns[*field].present,
             Node::Word(fields, term) => {
-                self.word(fields, term).inspect(|_| matched.expansions = first..self.expansions.len())?
+                self.word(fields, term, among).inspect(|_| matched.expansions = first..self.expansions.len())?
             }
-            Node::Tags(field, tags) => self.tags(*field, tags)?,
-            Node::Range(field, min, max) => self.bitmap(columns[*field].numbers.between(*min, *max))?,
-            Node::Circle(field, center, radius) => self.circle(*field, *center, Shape::Circle(*radius))?,
+            Node::Tags(field, tags) => self.tags(*field, tags, among)?,
+            Node::Range(field, min, max) => self.in_range(*field, (*min, *max), among)?,
+            Node::Circle(field, center, radius) => self.circle(*field, *center, *radius, among)?,
             Node::Within(within) => {
-                let found = self.nearest(within, self.scope)?;
+                let found = self.nearest(within, among)?;
                 self.bitmap(found.iter().map(|near| near.1))?
             }
         };
+        matched.children = children.into_values().collect();
         self.budget.spend(1 + matched.documents.serialized_size() / 64)?;
         if let Node::And(_, proximity) = node
             && *proximity != Proximity::default()
@@ -171,22 +206,27 @@ impl<'q> Matcher<'q> {
         Ok(RoaringBitmap::from_lsb0_bytes(0, &bits))
     }
 
-    fn tags(&self, field: usize, tags: &[Term]) -> Result<RoaringBitmap> {
+    fn tags(&self, field: usize, tags: &[Term], among: Option<&RoaringBitmap>) -> Result<RoaringBitmap> {
         let (terms, mut documents) = (&self.index.columns[field].terms, RoaringBitmap::new());
         let mut add = |_: &[u8], term| {
-            terms.postings(term).add_to(&mut documents);
+            terms.postings(term).add_to(&mut documents, among);
             Ok(())
         };
-        tags.iter().try_for_each(|tag| tag.expand(terms, None, self.budget, &mut add))?;
+        tags.iter().try_for_each(|tag| tag.expand((terms, among), None, self.budget, &mut add))?;
         Ok(documents)
     }
 
-    pub(super) fn word(&mut self, fields: &[usize], word: &Term) -> Result<RoaringBitmap> {
+    pub(super) fn word(
+        &mut self,
+        fields: &[usize],
+        word: &Term,
+        among: Option<&RoaringBitmap>,
+    ) -> Result<RoaringBitmap> {
         // Names are numbered in their order, so that all shards add up a score in the same order.
         let (mut documents, mut named) = (RoaringBitmap::new(), BTreeMap::<Vec<u8>, Vec<(usize, u32)>>::new());
         for &field in fields {
             let language = (!self.index.definition.fields[field].has(Flag::NoStem)).then_some(self.language);
-            word.expand(&self.index.columns[field].terms, language, self.budget, &mut |name, term| {
+            word.expand((&self.index.columns[field].terms, among), language, self.budget, &mut |name, term| {
                 named.entry(name.to_vec()).or_default().push((field, term));
                 self.budget.keep(EXPANSION_BYTES + name.len())
             })?;
@@ -194,7 +234,8 @@ impl<'q> Matcher<'q> {
         for (name, terms) in named {
             let all = self.frequencies.as_mut().map_or(&mut documents, |all| all.entry(name.clone()).or_default());
             for (field, term) in terms {
-                self.index.columns[field].terms.postings(term).add_to(all);
+                self.index.columns[field].terms.postings(term).add_to(all, among);
+                self.may_be_wanted[term as usize % SIEVE_TERMS] = true;
                 self.wanted.entry((field, term)).or_default().push(self.expansions.len());
             }
             self.expansions.push(name);
@@ -202,11 +243,24 @@ impl<'q> Matcher<'q> {
         Ok(documents)
     }
 
-    fn circle(&self, field: usize, center: Point, circle: Shape) -> Result<RoaringBitmap> {
-        let (numbers, mut documents) = (&self.index.columns[field].numbers, Vec::new());
+    fn in_range(&self, field: usize, range: (u64, u64), among: Option<&RoaringBitmap>) -> Result<RoaringBitmap> {
+        let numbers = &self.index.columns[field].numbers;
+        let is_inside = |&number: &f64| (range.0..=range.1).contains(&ordinal(number));
+        match among {
+            Some(few) if few.len() < numbers.estimate(range) as u64 => {
+                self.budget.spend(few.len() as usize)?;
+                self.bitmap(few.iter().filter(|&document| numbers.of_documents.get(document).iter().any(is_inside)))
+            }
+            Some(many) => Ok(self.bitmap(numbers.between(range))? & many),
+            None => self.bitmap(numbers.between(range)),
+        }
+    }
+
+    fn circle(&self, field: usize, center: Point, radius: f64, among: Option<&RoaringBitmap>) -> Result<RoaringBitmap> {
+        let (numbers, circle, mut documents) = (&self.index.columns[field].numbers, Shape::Circle(radius), Vec::new());
         let is_inside = |&score: &f64| circle.distance_within(center, point_of(score), Functions::Portable).is_some();
-        for (min, end) in circle.boxes(center, Functions::Portable).into_iter().map(|it| it.scores()) {
-            for document in self.bitmap(numbers.between(ordinal(min), ordinal(end) - 1))? {
+        for range in boxes(center, radius) {
+            for document in self.in_range(field, range, among)? {
                 self.budget.spend(1)?;
                 documents.extend(numbers.of_documents.get(document).iter().any(is_inside).then_some(document));
             }
@@ -220,6 +274,7 @@ impl<'q> Matcher<'q> {
         wanted: &'q Neighbours,
         filter: Option<&RoaringBitmap>,
     ) -> Result<Vec<Near>> {
+        self.index.check_built(wanted.field)?;
         let Some(vectors) = &self.index.columns[wanted.field].vectors else { return Ok(Vec::new()) };
         let mut found = vectors.nearest(&wanted.target, filter, self.budget)?;
         found.sort_by(|one, other| {
@@ -233,6 +288,17 @@ impl<'q> Matcher<'q> {
         Ok(found)
     }
 
+    /// Tells whether a word in a field is one of those that make a document match.
+    pub(in crate::search) fn matching_words(&self, root: &Matched<'_>, document: u32) -> impl Fn(usize, &[u8]) -> bool {
+        let mut all = RoaringBitmap::new();
+        root.add_expansions(document, &mut all);
+        move |field, word| {
+            let expansions =
+                self.index.columns[field].terms.find(word).and_then(|term| self.wanted.get(&(field, term)));
+            expansions.into_iter().flatten().any(|&expansion| all.contains(expansion as u32))
+        }
+    }
+
     /// Where a document has the words that were found so far, by expansion. Positions run on from one field to the next.
     pub(super) fn hits(&self, document: u32) -> Result<Vec<Hit>> {
         let (mut hits, mut position) = (Vec::new(), 0);
@@ -240,6 +306,9 @@ impl<'q> Matcher<'q> {
             let weight = self.index.definition.fields[field].weight;
             for &term in self.index.columns[field].terms.of_documents.get(document) {
                 position += if term == GAP { GAP_POSITIONS } else { 1 };
+                if !self.may_be_wanted[term as usize % SIEVE_TERMS] {
+                    continue;
+                }
                 for &expansion in self.wanted.get(&(field, term)).into_iter().flatten() {
                     self.budget.keep(size_of::<Hit>())?;
                     hits.push(Hit { expansion, position, weight });

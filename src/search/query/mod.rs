@@ -1,6 +1,7 @@
 //! The query language.
 
 mod clauses;
+mod estimate;
 mod expansion;
 pub(super) mod matching;
 pub(super) mod parser;

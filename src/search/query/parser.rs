@@ -13,7 +13,7 @@ use crate::search::arguments::{Arguments, name_in};
 use crate::search::error::{Result, invalid, quoted};
 use crate::search::schema::definition::Definition;
 use crate::search::schema::field::{Flag, KINDS, Kind};
-use crate::search::text::{is_in_word, lowercase, words};
+use crate::search::text::{Words, is_in_word, lowercase, pieces};
 
 type Fields = Arc<[usize]>;
 
@@ -235,10 +235,11 @@ impl Parser<'_> {
         if text.is_empty() {
             return self.empty_text(fields);
         }
-        let mut nodes = Vec::new();
-        for word in words(text) {
+        let (mut nodes, mut words) = (Vec::new(), Words::of(text));
+        while let Some((_, word)) = words.next_word() {
             self.scanner.enter().map(|()| self.scanner.leave())?;
-            nodes.extend((!self.is_stop_word(&word)).then(|| Node::Word(Arc::clone(fields), Term::Exact(word))));
+            nodes
+                .extend((!self.is_stop_word(word)).then(|| Node::Word(Arc::clone(fields), Term::Exact(word.to_vec()))));
         }
         Ok(joined(nodes, |nodes| Node::And(nodes, Proximity { slop: Some(0), is_ordered: true })))
     }
@@ -255,25 +256,39 @@ impl Parser<'_> {
     fn word(&mut self, fields: &Fields) -> Result<Option<Node>> {
         let (scanner, node) = (&mut self.scanner, |term| Node::Word(Arc::clone(fields), term));
         if let Some(glob) = scanner.wildcard()? {
-            return Ok(Some(node(Term::Pattern(lowercase(&glob)))));
+            let piece = |glob| scanner.enter().map(|()| scanner.leave()).map(|()| node(Term::Pattern(lowercase(glob))));
+            let nodes = pieces(&glob).into_iter().map(piece).collect::<Result<_>>()?;
+            return Ok(joined(nodes, |nodes| Node::And(nodes, self.options.proximity)).or(Some(Node::Nothing)));
         }
-        if let Some(marks) = ["%%%", "%%", "%"].into_iter().find(|marks| scanner.accept(marks)) {
-            let word = lowercase(&scanner.word_or_parameter()?);
-            return scanner.expect(marks).map(|()| Some(node(Term::Fuzzy(word, marks.len()))));
-        }
-        let is_suffix = scanner.accept("*");
+        let marks = ["%%%", "%%", "%"].into_iter().find(|marks| scanner.accept(marks));
+        let is_suffix = marks.is_none() && scanner.accept("*");
         if is_suffix && !scanner.rest.first().is_some_and(|&byte| is_in_word(byte) || b"$\\".contains(&byte)) {
             return Ok(Some(Node::All));
         }
         // A parameter that vanished as a stop word would widen the query.
         let is_parameter = scanner.peek() == Some(b'$');
-        let (word, is_prefix) = (lowercase(&scanner.word_or_parameter()?), scanner.accept_attached("*"));
-        Ok(match word {
-            _ if is_suffix || is_prefix => Some(affix(is_suffix, &word, is_prefix).map_or(Node::Nothing, node)),
-            _ if word.is_empty() => self.empty_text(fields)?,
-            _ if !is_parameter && self.is_stop_word(&word) => None,
-            _ if self.options.is_verbatim => Some(node(Term::Exact(word))),
-            _ => Some(node(Term::Stemmed(word))),
-        })
+        let (text, is_prefix) =
+            (lowercase(&scanner.word_or_parameter()?), marks.is_none() && scanner.accept_attached("*"));
+        marks.map_or(Ok(()), |marks| scanner.expect(marks))?;
+        if text.is_empty() && marks.is_none() && !is_suffix && !is_prefix {
+            return self.empty_text(fields);
+        }
+        let (words, mut nodes) = (pieces(&text), Vec::new());
+        for (at, &word) in words.iter().enumerate() {
+            if at > 0 {
+                self.scanner.enter().map(|()| self.scanner.leave())?;
+            }
+            let (is_suffix, is_prefix) = (is_suffix && at == 0, is_prefix && at + 1 == words.len());
+            nodes.extend(match marks {
+                _ if is_suffix || is_prefix => {
+                    Some(affix(is_suffix, word, is_prefix, &text).map_or(Node::Nothing, node))
+                }
+                _ if (words.len() > 1 || !is_parameter && marks.is_none()) && self.is_stop_word(word) => None,
+                Some(marks) => Some(node(Term::Fuzzy(word.to_vec(), marks.len()))),
+                None if self.options.is_verbatim => Some(node(Term::Exact(word.to_vec()))),
+                None => Some(node(Term::Stemmed(word.to_vec()))),
+            });
+        }
+        Ok(joined(nodes, |nodes| Node::And(nodes, self.options.proximity)).or(is_parameter.then_some(Node::Nothing)))
     }
 }

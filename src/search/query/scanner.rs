@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::search::error::{Result, SearchError, invalid, quoted};
-use crate::search::text::{is_in_word, take_escaped};
+use crate::search::text::{is_in_word, take_escaped, unescaped};
 
 const DEPTH_MAX: usize = 64;
 const CLAUSES_MAX: usize = 100_000;
@@ -102,7 +102,7 @@ impl<'q> Scanner<'q> {
     }
 
     pub(super) fn word_or_parameter(&mut self) -> Result<Vec<u8>> {
-        self.parameter()?.map_or_else(|| self.word(), |value| Ok(value.to_vec()))
+        self.parameter()?.map_or_else(|| self.word(), |value| Ok(unescaped(value)))
     }
 
     /// A word, a number or a parameter.

@@ -6,11 +6,12 @@ use super::matching::{Hit, Matched, Matcher};
 use super::syntax::Node;
 use crate::codec::{Decode, Encode};
 use crate::search::error::Result;
-use crate::search::index::terms::GAP;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::search) enum Scorer {
     Bm25,
+    /// Divided by the highest score of all matches.
+    NormalizedBm25,
     /// The older variant, which ignores the document's length.
     LegacyBm25,
     TfIdf,
@@ -21,6 +22,7 @@ pub(in crate::search) enum Scorer {
 
 pub(in crate::search) const SCORERS: &[(&str, Scorer)] = &[
     ("BM25STD", Scorer::Bm25),
+    ("BM25STD.NORM", Scorer::NormalizedBm25),
     ("BM25", Scorer::LegacyBm25),
     ("TFIDF", Scorer::TfIdf),
     ("TFIDF.DOCNORM", Scorer::TfIdfByLength),
@@ -49,12 +51,14 @@ impl Statistics {
         root.for_each(&mut |node| nodes.push(node));
         for node in nodes {
             if let Node::Word(fields, word) = node {
-                matcher.word(fields, word)?;
+                fields.iter().try_for_each(|&field| index.check_built(field))?;
+                matcher.word(fields, word, None)?;
             }
         }
+        let others = scope.map(|scope| &index.live - scope).unwrap_or_default();
         let words = |&field: &usize| {
             let column = &index.columns[field];
-            (field, scope.map_or(column.word_count, |scope| scope.iter().map(|it| column.words_of(it)).sum()))
+            (field, column.word_count - others.iter().map(|it| column.words_of(it)).sum::<u64>())
         };
         let frequencies = matcher.frequencies.into_iter().flatten();
         Ok(Self {
@@ -78,6 +82,8 @@ pub(in crate::search) struct Scoring<'s> {
     root: &'s Matched<'s>,
     scorer: Scorer,
     average_length: f64,
+    /// Not with NOFREQS.
+    counts_words: bool,
     /// The inverse document frequency of each expansion.
     rarities: Vec<f64>,
 }
@@ -96,7 +102,7 @@ impl<'s> Scoring<'s> {
             // A term may have come since the shards were counted.
             let count = all.frequencies.get(name).map_or(1, |&count| count.max(1)) as f64;
             match scorer {
-                Scorer::Bm25 => libm::log(1.0 + (documents - count + 0.5) / (count + 0.5)),
+                Scorer::Bm25 | Scorer::NormalizedBm25 => libm::log(1.0 + (documents - count + 0.5) / (count + 0.5)),
                 _ => libm::log2(1.0 + (documents + 1.0) / count).floor(),
             }
         };
@@ -105,6 +111,7 @@ impl<'s> Scoring<'s> {
             root,
             scorer,
             average_length: length / documents,
+            counts_words: !matcher.index.definition.options.contains("NOFREQS"),
             rarities: matcher.expansions.iter().map(rarity).collect(),
         }
     }
@@ -116,20 +123,24 @@ impl<'s> Scoring<'s> {
         let sum = self.sum(self.root, document, length, &hits);
         let divisor = match self.scorer {
             Scorer::DisMax => return Ok(sum),
-            Scorer::Bm25 | Scorer::DocumentScore => 1.0,
+            Scorer::Bm25 | Scorer::NormalizedBm25 | Scorer::DocumentScore => 1.0,
             Scorer::LegacyBm25 => self.spread(document, &hits),
-            Scorer::TfIdf => self.spread(document, &hits) * self.highest_frequency(document),
+            Scorer::TfIdf => {
+                self.spread(document, &hits) * index.highest_frequencies.get(document).first().unwrap_or(&0.0)
+            }
             Scorer::TfIdfByLength => self.spread(document, &hits) * length,
         };
-        Ok(if sum > 0.0 { index.definition.score * sum / if divisor > 0.0 { divisor } else { 1.0 } } else { 0.0 })
+        Ok(if sum > 0.0 { index.score(document) * sum / if divisor > 0.0 { divisor } else { 1.0 } } else { 0.0 })
     }
 
     fn sum(&self, matched: &Matched<'_>, document: u32, length: f64, hits: &[Hit]) -> f64 {
         let of_term = |hits: &[Hit]| {
-            let (rarity, frequency) =
-                (self.rarities[hits[0].expansion], hits.iter().map(|hit| hit.weight).sum::<f64>());
+            let (rarity, frequency) = (
+                self.rarities[hits[0].expansion],
+                if self.counts_words { hits.iter().map(|hit| hit.weight).sum() } else { 1.0 },
+            );
             match self.scorer {
-                Scorer::Bm25 => {
+                Scorer::Bm25 | Scorer::NormalizedBm25 => {
                     rarity * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length / self.average_length))
                 }
                 Scorer::LegacyBm25 => rarity * frequency / (frequency + K1 * (0.5 + 0.5 * self.average_length)),
@@ -159,16 +170,5 @@ impl<'s> Scoring<'s> {
             pair[0].iter().flat_map(around).min().unwrap_or(0) as f64
         };
         self.root.positions(document, hits).windows(2).map(least).map(|it| it * it).sum::<f64>().sqrt().floor().max(1.0)
-    }
-
-    fn highest_frequency(&self, document: u32) -> f64 {
-        let (index, mut frequencies) = (self.matcher.index, BTreeMap::<&[u8], f64>::new());
-        for &field in &self.matcher.texts {
-            let terms = &index.columns[field].terms;
-            for &term in terms.of_documents.get(document).iter().filter(|&&term| term != GAP) {
-                *frequencies.entry(terms.text(term)).or_default() += index.definition.fields[field].weight;
-            }
-        }
-        frequencies.into_values().fold(0.0, f64::max)
     }
 }

@@ -67,6 +67,17 @@ impl Node {
         }
     }
 
+    /// The fields that it reads itself.
+    pub(super) fn fields(&self) -> &[usize] {
+        match self {
+            Self::Word(fields, _) => fields,
+            Self::Tags(field, _) | Self::Range(field, ..) | Self::Circle(field, ..) | Self::Missing(field) => {
+                std::slice::from_ref(field)
+            }
+            _ => &[],
+        }
+    }
+
     /// Whether it has words that count toward a score.
     pub(in crate::search) fn has_words(&self) -> bool {
         let mut has_words = false;

@@ -20,6 +20,12 @@ pub(super) enum Origin {
     Stored(Vec<u8>),
     /// The same as a number, if it is one.
     Number(Vec<u8>),
+    /// The same for sorting and computing: a JSON number is one, and of several values it is the first.
+    Operand(Vec<u8>),
+    /// The same for GROUPBY, where an integer that a double might round stays text.
+    Exact(Vec<u8>),
+    /// One of the scores of FT.HYBRID.
+    Fused(usize),
     Computed,
 }
 
@@ -35,7 +41,11 @@ impl Origin {
     }
 
     pub(super) fn path(&self) -> Option<&[u8]> {
-        if let Self::Stored(path) | Self::Number(path) = self { Some(path) } else { None }
+        if let Self::Stored(path) | Self::Number(path) | Self::Operand(path) | Self::Exact(path) = self {
+            Some(path)
+        } else {
+            None
+        }
     }
 }
 

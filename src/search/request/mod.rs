@@ -1,16 +1,21 @@
-//! A parsed FT.SEARCH or FT.AGGREGATE. A search is an aggregation with one sorting step, whose rows are loaded last.
+//! A parsed FT.SEARCH, FT.AGGREGATE or FT.HYBRID. A search is an aggregation with one sorting step, whose rows are loaded last.
 
 mod columns;
-pub(super) mod part;
+mod excerpts;
+mod hybrid;
+mod part;
 mod pipeline;
+pub(super) mod portion;
 pub(super) mod results;
+mod rows;
 
 use std::time::Duration;
 
 use super::aggregate::steps::{Order, Step};
 use super::arguments::{Arguments, unknown};
-use super::budget::TIME_DEFAULT;
+use super::budget::TIME_MAX;
 use super::error::{Result, invalid, quoted, unsupported};
+use super::limits::Limits;
 use super::query::parser::Options;
 use super::query::scoring::{SCORERS, Scorer};
 use super::query::syntax::{Node, Query};
@@ -18,10 +23,12 @@ use super::schema::definition::Definition;
 use super::schema::field::{Flag, Kind, RESULTS_MAX};
 use super::text::{LANGUAGES, Language};
 use columns::{Origin, bare, not_loaded};
-use pipeline::{Clause, PAGE_DEFAULT, Pipeline, check_count, limit};
+use excerpts::Excerpts;
+use hybrid::Hybrid;
+use pipeline::{Clause, PAGE_DEFAULT, Pipeline, limit};
 
-/// The longest TIMEOUT, which 0 stands for.
-const TIME_MAX: Duration = Duration::from_secs(600);
+/// Loading fewer rows before a page costs less than a second round.
+const DEEP_PAGE_OFFSET: usize = 32;
 const CURSOR_IDLE_MAX: Duration = Duration::from_secs(300);
 const CURSOR_ROWS_DEFAULT: usize = 1000;
 /// The first columns of a search.
@@ -58,7 +65,10 @@ pub(crate) struct Request {
     pipeline: Pipeline,
     /// `None` for an aggregation.
     layout: Option<Layout>,
-    pub(crate) timeout: Duration,
+    excerpts: Excerpts,
+    /// The rest of the request then describes the steps behind the fusion.
+    pub(crate) hybrid: Option<Hybrid>,
+    pub(crate) timeout: Option<Duration>,
     /// The rows of each read, and how long the cursor lasts without one.
     pub(crate) cursor: Option<(usize, Duration)>,
 }
@@ -68,22 +78,33 @@ fn milliseconds(args: &mut Arguments<'_>, of: &str, max: Duration) -> Result<Dur
     Ok(if time.is_zero() { max } else { time.min(max) })
 }
 
+fn check_count(rows: usize, max: usize) -> Result<()> {
+    if rows > max { invalid(format!("LIMIT exceeds maximum of {max} results")) } else { Ok(()) }
+}
+
 impl Request {
-    /// The command's name is in upper case.
-    pub(crate) fn parse(index: &Definition, command: &[&[u8]]) -> Result<Self> {
-        let [name, _, text, rest @ ..] = command else { return invalid("the query is missing") };
+    /// The command's name is in upper case. Unless it `is_typed`, an aggregation has the columns of feature level 6: the stored texts.
+    pub(crate) fn parse(index: &Definition, command: &[&[u8]], is_typed: bool) -> Result<Self> {
+        let [name, _, rest @ ..] = command else { return invalid("the query is missing") };
         let (args, is_search) = (&mut Arguments(rest), *name == b"FT.SEARCH");
+        let mut hybrid = (*name == b"FT.HYBRID").then(|| Hybrid::parse(index, args)).transpose()?;
+        let text = if hybrid.is_some() { b"*" } else { args.value("the query")? };
         let (mut options, mut page, mut clauses) = (Options::default(), Page::default(), Vec::new());
-        let (mut language, mut scorer, mut timeout) = (index.language, Scorer::Bm25, TIME_DEFAULT);
-        let (mut cursor, mut adds_scores) = (None, false);
+        let (mut language, mut scorer, mut timeout) = (index.language, Scorer::Bm25, None);
+        let (mut cursor, mut adds_scores, mut excerpts) = (None, false, Excerpts::default());
         while let Some(word) = args.keyword() {
             match (word.as_str(), &mut cursor) {
                 _ if is_search && page.accept(&word, args)? => {}
                 _ if !is_search && Clause::accept(&mut clauses, &word, args)? => {}
+                // Any order will do, and so does that of the scores.
+                ("NOSORT", _) if hybrid.is_some() => {}
+                (other, _) if hybrid.is_some() && !matches!(other, "PARAMS" | "TIMEOUT" | "DIALECT" | "FORMAT") => {
+                    return unsupported(format!("{word} in FT.HYBRID"));
+                }
                 _ if options.accept(&word, args, index)? => {}
                 ("LANGUAGE", _) => language = args.choice(&word, LANGUAGES)?,
                 ("SCORER", _) => scorer = args.choice(&word, SCORERS)?,
-                ("TIMEOUT", _) => timeout = milliseconds(args, &word, TIME_MAX)?,
+                ("TIMEOUT", _) => timeout = Some(milliseconds(args, &word, TIME_MAX)?),
                 ("FORMAT", _) => args.choice(&word, &[("STRING", ())])?,
                 // The count is always exact.
                 ("WITHCOUNT" | "WITHOUTCOUNT", _) => {}
@@ -91,11 +112,16 @@ impl Request {
                 ("WITHCURSOR", _) if !is_search => cursor = Some((CURSOR_ROWS_DEFAULT, CURSOR_IDLE_MAX)),
                 ("COUNT", Some((rows, _))) => *rows = args.integer(&word, 1..=RESULTS_MAX)?,
                 ("MAXIDLE", Some((_, idle))) => *idle = milliseconds(args, &word, CURSOR_IDLE_MAX)?,
+                ("SUMMARIZE" | "HIGHLIGHT", _) if is_search => excerpts.parse(&word, args, index)?,
                 ("SUMMARIZE" | "HIGHLIGHT" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD", _) => return unsupported(word),
                 _ => return unknown(&word),
             }
         }
-        let (query, mut pipeline) = (options.parse(index, text)?, Pipeline::default());
+        let (query, mut pipeline) = (options.parse(index, text)?, Pipeline { is_typed, ..Pipeline::default() });
+        if let Some(hybrid) = &mut hybrid {
+            hybrid.pass_on(&options.parameters);
+            pipeline.begin_behind(hybrid, &mut clauses)?;
+        }
         for (at, alias) in query.aliases().into_iter().enumerate() {
             if index.field(alias).is_some() || pipeline.columns.add(alias, Origin::Distance(alias.to_vec()))? != at {
                 return invalid(format!("Property `{}` already exists in schema or in the query", quoted(alias)));
@@ -109,8 +135,13 @@ impl Request {
         }
         pipeline.add_steps(clauses, index, &options.parameters)?;
         let (keys, layout, has_arrays) =
-            (page.keys, is_search.then_some(page.layout), options.dialect > 2 && is_search);
-        Ok(Self { query, keys, language, scorer, has_arrays, pipeline, layout, timeout, cursor })
+            (page.keys, is_search.then_some(page.layout), options.dialect > 2 && (is_search || is_typed));
+        if index.is_json && !excerpts.is_empty() && (has_arrays || pipeline.loads_all) {
+            return invalid(
+                "HIGHLIGHT and SUMMARIZE on a JSON index need RETURN with the fields, and a dialect below 3",
+            );
+        }
+        Ok(Self { query, keys, language, scorer, has_arrays, pipeline, layout, excerpts, hybrid, timeout, cursor })
     }
 
     /// Whether its scores depend on the other documents.
@@ -123,10 +154,42 @@ impl Request {
         has_scores && self.scorer != Scorer::DocumentScore && (scores_all || self.query.root.has_scores())
     }
 
+    /// An option that a node of feature level 6 cannot parse.
+    pub(crate) fn option_of_level_7(&self) -> Option<&str> {
+        let scorer = (self.scorer == Scorer::NormalizedBm25).then_some("BM25STD.NORM");
+        scorer.or((!self.excerpts.is_empty()).then_some("HIGHLIGHT or SUMMARIZE"))
+    }
+
+    pub(crate) fn needs_top_score(&self) -> bool {
+        self.scorer == Scorer::NormalizedBm25 && self.pipeline.columns.0.iter().any(|column| column.1 == Origin::Score)
+    }
+
+    /// Whether the keys of its page should be chosen before any row is loaded.
+    pub(crate) fn has_deep_page(&self) -> bool {
+        let loads =
+            self.pipeline.loads_all || self.pipeline.columns.0.iter().any(|it| it.0.is_some() && it.1.path().is_some());
+        loads && matches!(self.divided_steps().1, [Step::Arrange(_, range), ..] if range.start >= DEEP_PAGE_OFFSET)
+    }
+
+    /// Which rows its cursor reads, if they can be made a few at a time.
+    pub(crate) fn streamed_range(&self) -> Option<std::ops::Range<usize>> {
+        match self.divided_steps().1 {
+            _ if self.cursor.is_none() || self.query.nearest.is_some() => None,
+            [] => Some(0..usize::MAX),
+            [Step::Arrange(None, range)] => Some(range.clone()),
+            _ => None,
+        }
+    }
+
     /// The steps that shards take, and the others. No shard knows whether its nearest documents are the nearest of all.
     fn divided_steps(&self) -> (&[Step], &[Step]) {
         let steps = &self.pipeline.steps;
-        steps.split_at(steps.iter().take_while(|step| step.is_local() && self.query.nearest.is_none()).count())
+        steps.split_at(
+            steps
+                .iter()
+                .take_while(|step| step.is_local() && self.query.nearest.is_none() && self.hybrid.is_none())
+                .count(),
+        )
     }
 }
 
@@ -138,8 +201,9 @@ impl<'q> Page<'q> {
             "WITHPAYLOADS" => self.layout.payloads = true,
             "WITHSORTKEYS" => self.layout.sort_keys = true,
             "RETURN" => self.layout.omits_content |= self.returned.insert(args.counted(word)?).0.is_empty(),
+            "SORTBY" if self.sort.is_some() => return invalid("Multiple SORTBY steps are not allowed"),
             "SORTBY" => self.sort = Some((bare(args.value(word)?), !args.accept("ASC") && args.accept("DESC"))),
-            "LIMIT" => check_count(self.range.insert(limit(args)?).len())?,
+            "LIMIT" => check_count(self.range.insert(limit(args)?).len(), Limits::current().search_results)?,
             "INKEYS" => self.keys = Some(args.counted(word)?.0.iter().map(|key| key.to_vec()).collect()),
             _ => return Ok(false),
         }

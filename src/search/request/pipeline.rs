@@ -1,8 +1,10 @@
 //! Parses the steps of FT.AGGREGATE.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::columns::{Columns, Origin, bare, not_loaded};
+use super::hybrid::{FUSED, Hybrid};
 use crate::search::aggregate::expression::Expression;
 use crate::search::aggregate::groups::{Grouping, Reducer};
 use crate::search::aggregate::steps::{Order, Step};
@@ -10,7 +12,7 @@ use crate::search::arguments::Arguments;
 use crate::search::error::{Result, invalid, quoted};
 use crate::search::query::scanner::{Parameters, Scanner};
 use crate::search::schema::definition::Definition;
-use crate::search::schema::field::RESULTS_MAX;
+use crate::search::schema::field::{Flag, Kind};
 
 /// The rows of a search without LIMIT, and of a SORTBY without LIMIT or MAX.
 pub(super) const PAGE_DEFAULT: Range<usize> = 0..10;
@@ -71,6 +73,16 @@ impl<'q> Clause<'q> {
     }
 }
 
+/// The rows that a SORTBY must keep for a LIMIT among the steps behind it.
+fn rows_for_limit(later: &[Clause<'_>]) -> Option<Range<usize>> {
+    match later {
+        [Clause::Arrange(None, range), ..] => Some(0..range.as_ref()?.end),
+        [Clause::Load(_) | Clause::Apply(..), rest @ ..] => rows_for_limit(rest),
+        [Clause::Filter(_), rest @ ..] => rows_for_limit(rest).map(|_| 0..usize::MAX),
+        _ => None,
+    }
+}
+
 /// How documents become the rows of a reply.
 #[derive(Default)]
 pub(super) struct Pipeline {
@@ -81,18 +93,76 @@ pub(super) struct Pipeline {
     pub(super) steps: Vec<Step>,
     /// Of the rows after the last GROUPBY.
     pub(super) grouped: Option<Columns>,
+    /// For a column of the reply, those that steps read in its place. The flag marks the one for GROUPBY.
+    pub(super) operands: BTreeMap<(usize, bool), usize>,
+    /// The names in all LOADs, with `*` for all fields.
+    pub(super) loaded: BTreeSet<Vec<u8>>,
+    /// See [`Request::parse`](super::Request::parse).
+    pub(super) is_typed: bool,
+    pub(super) is_hybrid: bool,
 }
 
 impl Pipeline {
-    /// A field of the schema is loaded when it is first used.
-    fn resolve(&mut self, index: &Definition, name: &[u8]) -> Result<usize> {
-        let (name, origin) = (bare(name), Origin::of(index, bare(name), true));
-        let can_load = self.loads_all || origin == Origin::Key || index.field(name).is_some();
-        match self.grouped.as_ref().unwrap_or(&self.columns).find(name) {
-            Some(column) => Ok(column),
-            None if can_load && self.grouped.is_none() => self.columns.add(name, origin),
-            None => not_loaded(name),
+    /// Adds the columns and the LIMIT that FT.HYBRID has by default.
+    pub(super) fn begin_behind(&mut self, hybrid: &Hybrid, clauses: &mut Vec<Clause<'_>>) -> Result<()> {
+        self.is_hybrid = true;
+        let loads = clauses.iter().any(|clause| matches!(clause, Clause::Load(_)));
+        self.columns.0.extend((!loads).then(|| (Some(b"__key".to_vec()), Origin::Key)));
+        for (at, alias) in hybrid.aliases.iter().enumerate() {
+            if let Some(name) = alias.as_deref().or((at == FUSED && !loads).then_some(b"__score"))
+                && self.columns.0.len() != self.columns.add(name, Origin::Fused(at))?
+            {
+                return invalid(format!("Property `{}` specified more than once", quoted(name)));
+            }
         }
+        if !clauses.iter().any(|clause| matches!(clause, Clause::Arrange(..))) {
+            clauses.push(Clause::Arrange(None, None));
+        }
+        Ok(())
+    }
+
+    fn origin(&self, index: &Definition, name: &[u8]) -> Origin {
+        match name {
+            b"__score" | b"__combined_score" if self.is_hybrid => Origin::Fused(FUSED),
+            _ => Origin::of(index, name, true),
+        }
+    }
+
+    /// The column that steps read for a property. A field of the schema is loaded when it is first used.
+    fn resolve(&mut self, index: &Definition, name: &[u8], is_exact: bool) -> Result<usize> {
+        let name = bare(name);
+        if let Some(grouped) = &self.grouped {
+            return grouped.find(name).map_or_else(|| not_loaded(name), Ok);
+        }
+        let is_indexed = |&at: &usize| match index.fields[at].kind {
+            // In Redis, a JSON document's values keep their case, and so do loaded ones.
+            Kind::Tag | Kind::Text => {
+                index.fields[at].has(Flag::Sortable)
+                    && !index.is_json
+                    && ![name, b"*"].iter().any(|it| self.loaded.contains(*it))
+            }
+            kind => kind == Kind::Numeric,
+        };
+        let origin = index
+            .field(name)
+            .filter(|it| self.is_typed && is_indexed(it))
+            .map_or(self.origin(index, name), Origin::Indexed);
+        let shown = match self.columns.find(name) {
+            Some(column) => column,
+            None if self.loads_all || origin.path().is_none() || index.field(name).is_some() => {
+                self.columns.add(name, origin)?
+            }
+            None => return not_loaded(name),
+        };
+        // The reply keeps all digits of a JSON number, and in dialect 3 all values of a path.
+        let Some(path) = self.columns.0[shown].1.path().filter(|_| self.is_typed && index.is_json) else {
+            return Ok(shown);
+        };
+        let operand = (None, if is_exact { Origin::Exact(path.to_vec()) } else { Origin::Operand(path.to_vec()) });
+        Ok(*self.operands.entry((shown, is_exact)).or_insert_with(|| {
+            self.columns.0.push(operand);
+            self.columns.0.len() - 1
+        }))
     }
 
     pub(super) fn add_steps(
@@ -102,10 +172,17 @@ impl Pipeline {
         parameters: &Parameters<'_>,
     ) -> Result<()> {
         let mut text_bytes = 0;
-        for clause in clauses {
+        for clause in &clauses {
+            if let Clause::Load(names) = clause {
+                self.loaded
+                    .extend(names.as_ref().map_or(&[&b"*"[..]][..], |it| it.0).iter().map(|name| bare(name).to_vec()));
+            }
+        }
+        let mut clauses = clauses.into_iter();
+        while let Some(clause) = clauses.next() {
             let mut parse = |text| {
                 let mut scanner = Scanner::new(text, parameters);
-                let expression = Expression::parse(&mut scanner, &mut |name| self.resolve(index, name));
+                let expression = Expression::parse(&mut scanner, &mut |name| self.resolve(index, name, false));
                 text_bytes += scanner.bytes;
                 if text_bytes > TEXT_MAX_BYTES {
                     invalid(format!("expressions are limited to {TEXT_MAX_BYTES} bytes"))
@@ -117,21 +194,22 @@ impl Pipeline {
                 Clause::Filter(text) => Step::Filter(parse(text)?),
                 Clause::Apply(text, name) => {
                     let expression = parse(text)?;
-                    Step::Apply(
-                        self.grouped.as_mut().unwrap_or(&mut self.columns).add(name, Origin::Computed)?,
-                        expression,
-                    )
+                    let column = self.grouped.as_mut().unwrap_or(&mut self.columns).add(name, Origin::Computed)?;
+                    self.operands.extend([false, true].map(|is_exact| ((column, is_exact), column)));
+                    Step::Apply(column, expression)
                 }
                 Clause::Load(_) if self.grouped.is_some() => return invalid("LOAD cannot follow GROUPBY"),
                 Clause::Load(names) => {
                     self.loads_all |= names.is_none();
-                    self.columns.add_all(names.unwrap_or(Arguments(&[])), &|name| Origin::of(index, name, true))?;
+                    let mut columns = std::mem::take(&mut self.columns);
+                    columns.add_all(names.unwrap_or(Arguments(&[])), &|name| self.origin(index, name))?;
+                    self.columns = columns;
                     continue;
                 }
                 Clause::Group(names, reducers) => self.group(index, &names, reducers)?,
                 Clause::Arrange(names, range) => Step::Arrange(
                     names.map(|names| self.order(index, names)).transpose()?,
-                    range.unwrap_or(PAGE_DEFAULT),
+                    range.or(rows_for_limit(clauses.as_slice()).filter(|_| self.is_typed)).unwrap_or(PAGE_DEFAULT),
                 ),
             };
             self.steps.push(step);
@@ -145,7 +223,7 @@ impl Pipeline {
         }
         let mut order = Order::default();
         while let Some(name) = names.next() {
-            order.0.push((self.resolve(index, name)?, !names.accept("ASC") && names.accept("DESC")));
+            order.0.push((self.resolve(index, name, false)?, !names.accept("ASC") && names.accept("DESC")));
         }
         Ok(order)
     }
@@ -162,7 +240,7 @@ impl Pipeline {
                 return invalid(format!("Property `{}` specified more than once", quoted(name)));
             }
         }
-        let mut resolve = |name: &[u8]| self.resolve(index, name);
+        let mut resolve = |name: &[u8]| self.resolve(index, name, true);
         let columns = names.0.iter().map(|name| resolve(name)).collect::<Result<_>>()?;
         let reducers =
             reducers.into_iter().map(|(function, mut args, _)| Reducer::parse(&function, &mut args, &mut resolve));
@@ -170,9 +248,4 @@ impl Pipeline {
         self.grouped = Some(grouped);
         Ok(Step::Group(Grouping { columns, reducers }))
     }
-}
-
-/// Fails for more rows than a result may have.
-pub(super) fn check_count(rows: usize) -> Result<()> {
-    if rows > RESULTS_MAX { invalid(format!("LIMIT exceeds maximum of {RESULTS_MAX} results")) } else { Ok(()) }
 }

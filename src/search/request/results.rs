@@ -1,16 +1,20 @@
 //! Merges the parts of a request, and writes its reply.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::time::Duration;
 
-use super::columns::Columns;
-use super::part::Part;
-use super::pipeline::check_count;
-use super::{Layout, Request, SCORE_COLUMN, SORT_COLUMN};
+use super::columns::{Columns, Origin};
+use super::hybrid::{FUSED, Ranking, Scores};
+use super::portion::Part;
+use super::{Layout, Request, SCORE_COLUMN, SORT_COLUMN, check_count};
 use crate::resp::{Protocol, Reply};
 use crate::search::aggregate::groups::Groups;
 use crate::search::aggregate::steps::Step;
 use crate::search::budget::Budget;
 use crate::search::error::Result;
+use crate::search::limits::Limits;
+use crate::search::query::syntax::Node;
 use crate::search::value::{Row, Value};
 
 /// The finished rows that a client has not read yet.
@@ -18,6 +22,7 @@ pub(crate) struct Results {
     total: u64,
     columns: Columns,
     rows: VecDeque<Row>,
+    row_bytes: usize,
     layout: Option<Layout>,
 }
 
@@ -27,44 +32,144 @@ impl Request {
     }
 
     pub(crate) fn merge(&self, parts: Vec<Part>, budget: &Budget) -> Result<Results> {
-        let (mut steps, mut total) = (self.divided_steps().1, parts.iter().map(|part| part.total).sum::<u64>());
-        let mut rows: Vec<Row>;
-        if let ([Step::Group(grouping), rest @ ..], None) = (steps, &self.query.nearest) {
-            let mut groups = Groups::new();
-            for (key, states) in parts.into_iter().flat_map(|part| part.groups) {
-                grouping.merge(&mut groups, key, &mut states.into_iter(), budget)?;
-            }
-            (total, steps) = (groups.len() as u64, rest);
-            rows = grouping.rows(groups);
-        } else {
-            let count = self.query.nearest.as_ref().map_or(usize::MAX, |nearest| nearest.target.count);
-            rows = parts.into_iter().flat_map(|part| part.rows).collect();
-            rows.sort_by(|one, other| one.distance.total_cmp(&other.distance).then_with(|| one.key.cmp(&other.key)));
-            rows.truncate(count);
-            total = total.min(count as u64);
-            budget.keep(rows.iter().map(Row::bytes).sum())?;
+        let steps = self.divided_steps().1;
+        let ([Step::Group(grouping), rest @ ..], None) = (steps, &self.query.nearest) else {
+            return self.finish(self.gather(parts, budget)?, steps, budget);
+        };
+        let mut groups = Groups::new();
+        for (key, states) in parts.into_iter().flat_map(|part| part.groups) {
+            grouping.merge(&mut groups, key, &mut states.into_iter(), budget)?;
         }
+        self.finish((groups.len() as u64, grouping.rows(groups)), rest, budget)
+    }
+
+    /// The page, from the parts for `Portion::Ranks`.
+    pub(crate) fn choose_page(&self, parts: Vec<Part>, budget: &Budget) -> Result<Part> {
+        let (total, rows) = self.gather(parts, budget)?;
+        Ok(Part { total, rows: self.divided_steps().1[0].run(rows, budget)?, ..Part::default() })
+    }
+
+    /// Merges the parts for its keys. `None` if a document no longer has the place for which it was chosen.
+    pub(crate) fn merge_page(&self, page: &Part, parts: Vec<Part>, budget: &Budget) -> Result<Option<Results>> {
+        let (mut rows, steps) = (self.gather(parts, budget)?.1, self.divided_steps().1);
+        let order = if let Step::Arrange(order, _) = &steps[0] { order.as_ref() } else { None };
+        order.inspect(|order| order.keep_first(&mut rows, usize::MAX, budget));
+        let is_same = |(one, other): (&Row, &Row)| {
+            one.distance.total_cmp(&other.distance).is_eq()
+                && order.is_none_or(|order| order.compare(one, other).is_eq())
+        };
+        let is_unchanged = rows.len() == page.rows.len() && rows.iter().zip(&page.rows).all(is_same);
+        is_unchanged.then(|| self.finish((page.total, rows), &steps[1..], budget)).transpose()
+    }
+
+    /// Merges the parts for `Portion::Starting`, before the first key that one has left out. `wanted` counts from their first row,
+    /// and afterwards from the next.
+    pub(crate) fn merge_stretch(
+        &self,
+        parts: Vec<Part>,
+        (start, end): (&[u8], Option<&[u8]>),
+        wanted: &mut Range<usize>,
+        budget: &Budget,
+    ) -> Result<Results> {
+        let (total, mut rows) = self.gather(parts, budget)?;
+        rows.retain(|row| end.is_none_or(|end| *row.key < *end));
+        // The totals of all stretches are added. The first counts all matches, but knows a FILTER's outcome only for its own.
+        let has_filter = self.pipeline.steps.iter().any(|step| matches!(step, Step::Filter(_)));
+        let total = if has_filter { rows.len() as u64 } else { total * u64::from(start.is_empty()) };
+        let later = wanted.start.saturating_sub(rows.len())..wanted.end.saturating_sub(rows.len());
+        self.finish((total, rows), &[Step::Arrange(None, std::mem::replace(wanted, later))], budget)
+    }
+
+    /// Merges one of the two rankings of FT.HYBRID. As in Redis, a text query that only filters has the score 0.
+    pub(crate) fn ranking(&self, parts: Vec<Part>, budget: &Budget) -> Result<Ranking> {
+        let [Step::Arrange(Some(order), _)] = &self.pipeline.steps[..] else {
+            unreachable!("`Hybrid` wrote the command")
+        };
+        let (column, root) = (order.0[0].0, &self.query.root);
+        let counts =
+            self.pipeline.columns.0[column].1 != Origin::Score || root.has_scores() || matches!(root, Node::All);
+        let rows = self.choose_page(parts, budget)?.rows.into_iter();
+        Ok(rows.map(|row| (row.key, row.values[column].number().filter(|_| counts).unwrap_or(0.0))).collect())
+    }
+
+    /// Merges the parts for the keys of both rankings.
+    pub(crate) fn merge_fused(
+        &self,
+        scores: &BTreeMap<Vec<u8>, Scores>,
+        parts: Vec<Part>,
+        budget: &Budget,
+    ) -> Result<Results> {
+        let (total, mut rows) = self.gather(parts, budget)?;
+        let score = |key: &[u8], at: usize| scores.get(key).and_then(|it| it[at]).map_or(Value::Absent, Value::Number);
+        for (column, (_, origin)) in self.pipeline.columns.0.iter().enumerate() {
+            if let Origin::Fused(at) = origin {
+                rows.iter_mut().for_each(|row| row.values[column] = score(&row.key, *at));
+            }
+        }
+        rows.sort_by_cached_key(|row| std::cmp::Reverse(score(&row.key, FUSED)));
+        self.finish((total, rows), &self.pipeline.steps, budget)
+    }
+
+    /// The number of matches, and the rows by distance and key.
+    fn gather(&self, parts: Vec<Part>, budget: &Budget) -> Result<(u64, Vec<Row>)> {
+        let count = self.query.nearest.as_ref().map_or(usize::MAX, |nearest| nearest.target.count);
+        let total = parts.iter().map(|part| part.total).sum::<u64>().min(count as u64);
+        let mut rows = Vec::from_iter(parts.into_iter().flat_map(|part| part.rows));
+        rows.sort_by(|one, other| one.distance.total_cmp(&other.distance).then_with(|| one.key.cmp(&other.key)));
+        rows.truncate(count);
+        budget.keep(rows.iter().map(Row::bytes).sum()).map(|()| (total, rows))
+    }
+
+    fn finish(&self, (mut total, mut rows): (u64, Vec<Row>), steps: &[Step], budget: &Budget) -> Result<Results> {
         for step in steps {
             rows = step.run(rows, budget)?;
             if matches!(step, Step::Group(_) | Step::Filter(_)) {
                 total = rows.len() as u64;
             }
         }
-        check_count(rows.len())?;
+        if self.is_aggregation() && self.cursor.is_none() {
+            check_count(rows.len(), Limits::current().aggregate_results)?;
+        }
         let columns = self.pipeline.grouped.as_ref().unwrap_or(&self.pipeline.columns).clone();
         // The reply repeats the names in every row.
         budget.keep(columns.bytes() * rows.len())?;
-        Ok(Results { total, columns, rows: rows.into(), layout: self.layout })
+        Ok(Results {
+            total,
+            columns,
+            row_bytes: rows.iter().map(Row::bytes).sum(),
+            rows: rows.into(),
+            layout: self.layout,
+        })
     }
 }
 
 impl Results {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.rows.is_empty()
+    pub(crate) fn count(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub(crate) fn append(&mut self, more: Self) {
+        self.total += more.total;
+        self.row_bytes += more.row_bytes;
+        self.rows.extend(more.rows);
+    }
+
+    /// Writes the reply of FT.HYBRID.
+    pub(crate) fn write_fused(&self, took: Duration, reply: &mut Reply<'_>) {
+        reply.map(4);
+        reply.simple("total_results");
+        reply.integer(self.total.cast_signed());
+        reply.simple("results");
+        reply.array(self.rows.len());
+        self.rows.iter().for_each(|row| write_item("extra_attributes", row, &self.columns, reply));
+        reply.simple("warnings");
+        reply.array(0);
+        reply.simple("execution_time");
+        reply.double(took.as_secs_f64() * 1000.0);
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.columns.bytes() + self.rows.iter().map(Row::bytes).sum::<usize>()
+        self.columns.bytes() * self.rows.len() + self.row_bytes
     }
 
     /// Takes the next rows, and writes them.
@@ -87,6 +192,7 @@ impl Results {
             reply.integer(self.total.cast_signed());
         }
         for row in self.rows.drain(..count) {
+            self.row_bytes -= row.bytes();
             if has_names {
                 reply.map(width + 1);
             }

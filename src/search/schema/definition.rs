@@ -1,18 +1,22 @@
 //! The definition of an index. It is stored as the FT.CREATE that makes it, so whatever parses once must always parse.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::field::Field;
+use super::filter::Filter;
 use crate::search::arguments::{Arguments, unknown};
 use crate::search::error::{Result, invalid, quoted, unsupported};
-use crate::search::text::{LANGUAGES, Language, STOP_WORDS, lowercase};
+use crate::search::text::{LANGUAGES, Language, is_default_stop_word, lowercase};
 use crate::types::slot::slot_of;
-use crate::types::{Slot, SlotSet};
+use crate::types::{Slot, SlotSet, UnixMs};
 
 const FIELDS_MAX: usize = 1024;
 const COMMAND_MAX_BYTES: usize = 256 << 10;
+const ID_RANDOM_BITS: u32 = 21;
 
-#[derive(Debug)]
+#[derive(Clone)]
 pub(crate) struct Definition {
     /// Tells it from earlier indexes of the same name. FT.ALTER keeps it.
     pub(crate) id: u64,
@@ -22,6 +26,10 @@ pub(crate) struct Definition {
     pub(crate) prefixes: Vec<Vec<u8>>,
     pub(in crate::search) language: Language,
     pub(in crate::search) score: f64,
+    pub(in crate::search) score_field: Option<Vec<u8>>,
+    pub(in crate::search) filter: Option<Arc<Filter>>,
+    /// Those without a value.
+    pub(in crate::search) options: BTreeSet<String>,
     /// `None` for the default list.
     pub(in crate::search) stop_words: Option<BTreeSet<Vec<u8>>>,
     pub(in crate::search) fields: Vec<Field>,
@@ -40,9 +48,13 @@ impl Definition {
             prefixes: Vec::new(),
             language: Language::English,
             score: 1.0,
+            score_field: None,
+            filter: None,
+            options: BTreeSet::new(),
             stop_words: None,
             fields: Vec::new(),
         };
+        let mut filter = None;
         while let Some(word) = args.keyword().filter(|word| word != "SCHEMA") {
             match word.as_str() {
                 "ON" => index.is_json = args.choice(&word, &[("HASH", false), ("JSON", true)])?,
@@ -50,10 +62,13 @@ impl Definition {
                 "LANGUAGE" => index.language = args.choice(&word, LANGUAGES)?,
                 "SCORE" => index.score = args.amount(&word)?,
                 "STOPWORDS" => index.stop_words = Some(args.counted(&word)?.0.iter().map(|it| lowercase(it)).collect()),
-                // Both hold for every index.
-                "MAXTEXTFIELDS" | "NOHL" => {}
-                "FILTER" | "LANGUAGE_FIELD" | "SCORE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY" | "NOOFFSETS"
-                | "NOFIELDS" | "NOFREQS" | "SKIPINITIALSCAN" | "INDEXALL" => return unsupported(word),
+                "SCORE_FIELD" => index.score_field = Some(args.value(&word)?.to_vec()),
+                "FILTER" if filter.is_some() => return invalid("an index can have only one FILTER"),
+                "FILTER" => filter = Some(args.value(&word)?),
+                "MAXTEXTFIELDS" | "NOHL" | "NOOFFSETS" | "NOFIELDS" | "NOFREQS" => _ = index.options.insert(word),
+                "LANGUAGE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY" | "SKIPINITIALSCAN" | "INDEXALL" => {
+                    return unsupported(word);
+                }
                 _ => return unknown(&word),
             }
         }
@@ -70,7 +85,38 @@ impl Definition {
             }
             index.fields.push(field);
         }
+        if let Some(path) = index.score_field.as_mut().filter(|path| index.is_json && !path.starts_with(b"$")) {
+            path.splice(..0, *b"$.");
+        }
+        index.filter = filter.map(|text| Filter::parse(text, &index.fields, index.is_json)).transpose()?.map(Arc::new);
         Ok(index)
+    }
+
+    /// The ID for a new index, which begins with the time.
+    pub(crate) fn new_id(now: UnixMs, random: u64) -> u64 {
+        now.0.cast_unsigned() << ID_RANDOM_BITS | random >> (u64::BITS - ID_RANDOM_BITS)
+    }
+
+    /// Any time at all if version 0.6.0 has created it.
+    pub(crate) fn created_at(&self) -> UnixMs {
+        UnixMs((self.id >> ID_RANDOM_BITS).cast_signed())
+    }
+
+    /// An option that a node of feature level 6 cannot parse.
+    pub(crate) fn option_of_level_7(&self) -> Option<&str> {
+        let flag = ["NOOFFSETS", "NOFIELDS", "NOFREQS"].into_iter().find(|it| self.options.contains(*it));
+        flag.or(self.filter.as_ref().map(|_| "FILTER")).or(self.score_field.as_ref().map(|_| "SCORE_FIELD"))
+    }
+
+    /// The fields that indexing needs of a hash.
+    pub(crate) fn paths(&self) -> Vec<&[u8]> {
+        let others = self.filtered_by().iter().map(|it| &it.0).chain(&self.score_field);
+        self.fields.iter().map(|field| &field.path).chain(others).map(Vec::as_slice).collect()
+    }
+
+    /// What the names in its FILTER stand for. An FT.ALTER can change that.
+    pub(crate) fn filtered_by(&self) -> &[(Vec<u8>, bool)] {
+        self.filter.as_ref().map_or(&[], |filter| &filter.properties)
     }
 
     /// The same index with more fields.
@@ -92,6 +138,15 @@ impl Definition {
         self.fields.len()
     }
 
+    /// Without the fields of later versions, so that a request has the columns that its sender expects.
+    pub(crate) fn as_of(&self, version: usize) -> Cow<'_, Self> {
+        let mut earlier = Cow::Borrowed(self);
+        if version < self.version() {
+            earlier.to_mut().fields.truncate(version);
+        }
+        earlier
+    }
+
     pub(in crate::search) fn field(&self, name: &[u8]) -> Option<usize> {
         self.fields.iter().position(|field| field.name == name)
     }
@@ -99,7 +154,7 @@ impl Definition {
     pub(in crate::search) fn is_stop_word(&self, word: &[u8]) -> bool {
         match &self.stop_words {
             Some(words) => words.contains(word),
-            None => STOP_WORDS.binary_search_by(|it| it.as_bytes().cmp(word)).is_ok(),
+            None => is_default_stop_word(word),
         }
     }
 

@@ -9,6 +9,17 @@ use crate::search::arguments::name_in;
 use crate::search::text::{LANGUAGES, Language};
 use crate::search::vectors::distance::{ELEMENTS, METRICS};
 
+/// All are 0, because a removal frees its memory at once.
+const GC_STATS: [&str; 7] = [
+    "bytes_collected",
+    "total_ms_run",
+    "total_cycles",
+    "average_cycle_time_ms",
+    "last_run_time_ms",
+    "gc_numeric_trees_missed",
+    "gc_blocks_denied",
+];
+
 /// The size and state of an index, or of several.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) struct Summary {
@@ -120,7 +131,8 @@ fn attribute(field: &Field, protocol: Protocol) -> Item<'_> {
 }
 
 impl Definition {
-    pub(crate) fn describe(&self, summary: &Summary, reply: &mut Reply<'_>) {
+    /// `cursors` has the node's open cursors, the most that it keeps, and those of this index.
+    pub(crate) fn describe(&self, summary: &Summary, cursors: [usize; 3], reply: &mut Reply<'_>) {
         let megabytes = |bytes: u64| Item::Number(bytes as f64 / f64::from(1 << 20));
         let mean = |sum: u64, count: u64| Item::Number(sum as f64 / count.max(1) as f64);
         let inverted_bytes = summary.bytes - summary.vector_bytes - summary.document_bytes;
@@ -128,10 +140,15 @@ impl Definition {
             ("key_type", word(if self.is_json { "JSON" } else { "HASH" })),
             ("prefixes", Item::List(self.prefixes.iter().map(|it| Item::Text(it)).collect())),
         ];
+        definition.extend(self.filter.as_ref().map(|filter| ("filter", Item::Text(&filter.text))));
         if self.language != Language::English {
             definition.push(("default_language", word(name_in(LANGUAGES, &self.language))));
         }
         definition.push(("default_score", Item::Number(self.score)));
+        definition.extend(self.score_field.as_ref().map(|path| ("score_field", Item::Text(path))));
+        let [open, capacity, own] = cursors.map(|count| count as u64);
+        let cursors =
+            [("global_idle", open), ("global_total", open), ("index_capacity", capacity), ("index_total", own)];
         let (key, error) = summary.failure.as_ref().map_or((&b"N/A"[..], "N/A"), |(key, error)| (key, error));
         let errors = vec![
             ("indexing failures", Item::Integer(summary.failures)),
@@ -140,7 +157,7 @@ impl Definition {
         ];
         let mut pairs = vec![
             ("index_name", Item::Text(self.name())),
-            ("index_options", Item::List(Vec::new())),
+            ("index_options", Item::List(self.options.iter().map(|it| word(it)).collect())),
             ("index_definition", Item::Map(definition)),
             ("attributes", Item::List(self.fields.iter().map(|field| attribute(field, reply.protocol())).collect())),
             ("num_docs", Item::Integer(summary.documents)),
@@ -149,10 +166,12 @@ impl Definition {
             ("num_records", Item::Integer(summary.records)),
             ("inverted_sz_mb", megabytes(inverted_bytes)),
             ("vector_index_sz_mb", megabytes(summary.vector_bytes)),
+            ("total_inverted_index_blocks", Item::Integer(summary.terms)),
             ("offset_vectors_sz_mb", megabytes(summary.words * size_of::<u32>() as u64)),
             ("doc_table_size_mb", megabytes(summary.document_bytes)),
+            // They count in `inverted_sz_mb`.
+            ("sortable_values_size_mb", megabytes(0)),
             ("key_table_size_mb", megabytes(summary.key_table_bytes)),
-            ("total_index_memory_sz_mb", megabytes(summary.bytes)),
             ("records_per_doc_avg", mean(summary.records, summary.documents)),
             ("bytes_per_record_avg", mean(inverted_bytes, summary.records)),
             ("offsets_per_term_avg", mean(summary.words, summary.records)),
@@ -160,12 +179,18 @@ impl Definition {
             ("hash_indexing_failures", Item::Integer(summary.failures)),
             ("indexing", Item::Integer((summary.unread > 0.0).into())),
             ("percent_indexed", Item::Number(1.0 - summary.unread)),
-            ("unlinked_vectors", Item::Integer(summary.unlinked)),
-            ("Index Errors", Item::Map(errors)),
+            ("gc_stats", Item::Map(GC_STATS.map(|name| (name, Item::Number(0.0))).into())),
+            ("cursor_stats", Item::Map(cursors.map(|(name, count)| (name, Item::Integer(count))).into())),
         ];
         if let Some(words) = &self.stop_words {
             pairs.push(("stopwords_list", Item::List(words.iter().map(|it| Item::Text(it)).collect())));
         }
+        // node-redis 4 expects all of the above at these positions.
+        pairs.extend([
+            ("total_index_memory_sz_mb", megabytes(summary.bytes)),
+            ("unlinked_vectors", Item::Integer(summary.unlinked)),
+            ("Index Errors", Item::Map(errors)),
+        ]);
         Item::Map(pairs).write(reply);
     }
 }

@@ -4,3 +4,4 @@ pub(super) mod catalog;
 pub(super) mod definition;
 pub(super) mod describe;
 pub(super) mod field;
+mod filter;

@@ -69,7 +69,7 @@ fn shorten(bits: u32, dropped: u32) -> u32 {
 /// A checked vector.
 #[derive(Clone, Debug, Default)]
 pub(in crate::search) struct Vector {
-    pub(super) bytes: Box<[u8]>,
+    pub(super) bytes: bytes::Bytes,
     /// Its product with itself, for the cosine.
     square: f64,
 }
@@ -146,7 +146,7 @@ impl Space {
 
     /// `bytes` have been [checked](Self::check).
     pub(in crate::search) fn vector(&self, bytes: &[u8]) -> Vector {
-        Vector { bytes: bytes.into(), square: (self.kernel)(bytes, bytes) }
+        Vector { bytes: bytes::Bytes::copy_from_slice(bytes), square: (self.kernel)(bytes, bytes) }
     }
 
     /// Never NaN. A vector of zeros has the cosine distance 1 from every other.

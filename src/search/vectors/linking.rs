@@ -142,7 +142,7 @@ impl Vectors {
     }
 
     fn end_sweep(&mut self, sweep: &Sweep) {
-        sweep.doomed.iter().for_each(|node| drop(self.nodes.remove(node)));
+        sweep.doomed.iter().for_each(|node| self.nodes.remove(node));
         self.relink_unreached(&sweep.reached);
     }
 

@@ -22,7 +22,7 @@ use crate::types::keyed_hash::keyed_hash;
 use node::Node;
 
 /// A pass over all nodes that removes dead ones.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Sweep {
     doomed: RoaringBitmap,
     next: u32,
@@ -30,6 +30,7 @@ struct Sweep {
     reached: RoaringBitmap,
 }
 
+#[derive(Clone)]
 pub(in crate::search) struct Vectors {
     options: VectorOptions,
     nodes: Slab<Node>,
@@ -55,6 +56,9 @@ impl Vectors {
         let mut new = Vec::from_iter(vectors.iter().map(|bytes| self.node_of(bytes)));
         new.sort_unstable();
         new.dedup();
+        if new == self.of_documents.get(document) {
+            return;
+        }
         for &node in &new {
             self.nodes[node].documents.insert(document);
             // Nodes that came while it was dead have no links to it.

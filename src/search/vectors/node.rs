@@ -3,13 +3,12 @@
 use std::cmp::Ordering;
 
 use super::distance::Vector;
-use crate::search::index::slab::Postings;
+use crate::search::index::postings::Postings;
 
 /// Ends the links of a layer.
 pub(super) const END: u32 = u32::MAX;
 
-#[derive(Default)]
-#[repr(align(64))]
+#[derive(Clone, Default)]
 pub(super) struct Node {
     pub(super) vector: Vector,
     pub(super) documents: Postings,

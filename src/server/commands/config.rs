@@ -45,7 +45,7 @@ pub(super) fn config(call: &mut Call<'_>) -> Executed {
             call.ok()
         }
         "REWRITE" => rewrite(call),
-        "SET" => set(call),
+        "SET" => set(call, &call.args[2..]),
         _ => Err(call.wrong_subcommand()),
     }
 }
@@ -61,8 +61,8 @@ fn get(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-fn set(call: &mut Call<'_>) -> Executed {
-    let (pairs, rest) = call.args[2..].as_chunks::<2>();
+pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
+    let (pairs, rest) = args.as_chunks::<2>();
     if !rest.is_empty() {
         return Err(SYNTAX);
     }
@@ -206,6 +206,14 @@ impl Server {
     pub fn apply_settings(&self) {
         let settings = &*self.settings;
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let results = |setting| usize::try_from(settings.int(setting)).unwrap_or(usize::MAX);
+        crate::search::Limits {
+            memory_bytes: size(settings.unsigned(Setting::SearchMaxQueryMemory)),
+            search_results: results(Setting::SearchMaxSearchResults),
+            aggregate_results: results(Setting::SearchMaxAggregateResults),
+            affix_min_bytes: size(settings.unsigned(Setting::SearchMinPrefix)),
+        }
+        .install();
         let limits = &self.limits;
         let bulk_max_bytes = settings.int(Setting::ProtoMaxBulkLen);
         limits.bulk_max_bytes.store(bulk_max_bytes, Ordering::Relaxed);

@@ -39,6 +39,7 @@ mod replication;
 mod restoring;
 pub(super) mod scripts;
 mod scrub;
+mod search_config;
 mod sentinel;
 mod slot_stats;
 mod slowlog;
@@ -131,6 +132,7 @@ fn run(call: &mut Call<'_>, command: ServerCommand) -> Executed {
         ServerCommand::Save => persistence::save(call),
         ServerCommand::Script => scripts::script(call),
         ServerCommand::Scrub => scrub::scrub(call),
+        ServerCommand::Search if call.args[0].eq_ignore_ascii_case(b"FT.CONFIG") => search_config::execute(call),
         ServerCommand::Search => super::search::execute(call.server, call.session, call.args).map(Some),
         ServerCommand::Select => connection::select(call),
         ServerCommand::Sentinel => sentinel::sentinel(call),

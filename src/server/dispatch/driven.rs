@@ -8,7 +8,6 @@ use super::gather::{as_one_reply, execute_limited};
 use crate::clock;
 use crate::cluster::node::router::Target;
 use crate::resp::ReplyBuffer;
-use crate::search::TIME_DEFAULT;
 use crate::server::Server;
 use crate::server::cross_shard::{Job, UNBUILT, Watched};
 use crate::server::search::Caller;
@@ -59,7 +58,7 @@ impl Single {
         let Self { batch, watches, mailbox, options, is_redirected, caller } = self;
         mailbox.limit_replies(server.limits.replies_max_bytes.load(Relaxed));
         let options = ExecuteOptions { policy: options.policy.stricter(ReadPolicy::Lease), ..options };
-        let (deadline, mut pause) = (clock::instant() + TIME_DEFAULT, Duration::from_millis(2));
+        let (deadline, mut pause) = (clock::instant() + server.search_timeout(), Duration::from_millis(2));
         // A search waits for the build of its index here, without locks.
         let mut replies = loop {
             let (watches, mailbox) = (watches.clone(), Arc::clone(&mailbox));

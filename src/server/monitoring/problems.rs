@@ -53,7 +53,7 @@ impl Server {
 
     /// The problems that a cluster's status cannot derive from the metadata and from the figures in a node's report.
     pub(in crate::server) fn process_problems(&self) -> Vec<Problem> {
-        let is_building = self.replicas().iter().any(|it| it.search.summary().unread > 0.0 && it.is_leader());
+        let is_building = !self.catalog().is_empty() && self.replicas().iter().any(|it| it.search.is_building());
         let found = [
             why_broken(self).map(|why| Code::NotReady.with(why)),
             self.counters.budget.has_full_keyspace().then(|| {
@@ -63,7 +63,7 @@ impl Server {
             }),
             is_building.then(|| {
                 Code::IndexBuilding
-                    .with("a search index is being built, and its searches wait or fail; FT.INFO shows the progress")
+                    .with("a search index is being built, and its searches wait unless another replica has it; FT.INFO shows the progress")
             }),
             self.pause_problem(),
             self.import_status().map_or_else(|| self.refusal_problem(), import_problem),

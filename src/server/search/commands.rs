@@ -2,31 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::caller::Caller;
-use super::cursors::CursorRequest;
+use super::cursors::{self, Cursor};
 use super::fan_out::FanOut;
-use super::messages::Message;
+use super::messages::{CursorRequest, Message};
+use super::rounds::{QUICK_ROWS_MAX, Rounds, aside};
 use crate::acl::{Context, Denial};
 use crate::command::{CommandError, CommandSpec, find};
 use crate::limits::FORWARD_TIMEOUT;
 use crate::resp::{Protocol, Reply, ReplyReader};
-use crate::runtime::block_in_place;
-use crate::search::{
-    Arguments, Budget, Definition, Part, Request, Result, SearchError, Statistics, TIME_DEFAULT, invalid, quoted,
-};
+use crate::search::{Arguments, Definition, Result, SearchError, TIME_MAX, invalid, quoted};
 use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::server::dispatch::gather::execute_batch;
 use crate::server::replies::{LateReply, Pending, lossy};
+use crate::settings::Setting;
 use crate::shard::search::{KEYS_PER_ANSWER, Output, Task, Uncommitted};
 use crate::shard::{CommandBatch, ExecuteOptions};
 use crate::types::{Db, NodeId};
 use crate::{clock, runtime};
 
-/// With more rows or bytes, merging and parsing hand the thread's other tasks over.
-const QUICK_ROWS_MAX: usize = 1000;
-const QUICK_BYTES_MAX: usize = 64 << 10;
 /// The keys in one of FT.DROPINDEX's batches.
 const DELETED_PER_BATCH: usize = 1000;
 
@@ -38,6 +35,14 @@ pub(in crate::server) struct Command {
     args: Vec<Vec<u8>>,
     caller: Arc<Caller>,
     options: ExecuteOptions,
+}
+
+impl Server {
+    /// The time of a search without TIMEOUT.
+    pub(in crate::server) fn search_timeout(&self) -> Duration {
+        let time = Duration::from_millis(self.settings.unsigned(Setting::SearchTimeout));
+        if time.is_zero() { TIME_MAX } else { time.min(TIME_MAX) }
+    }
 }
 
 impl Caller {
@@ -75,10 +80,6 @@ pub(in crate::server) fn execute(
     }))
 }
 
-fn aside<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
-    if is_long { block_in_place(work) } else { work() }
-}
-
 fn words(outputs: Vec<Output>) -> BTreeSet<Vec<u8>> {
     outputs.into_iter().flat_map(|output| if let Output::Words(words) = output { words } else { Vec::new() }).collect()
 }
@@ -97,7 +98,7 @@ impl Command {
     /// Executes a command that reads the documents of an index.
     pub(in crate::server) async fn read(
         &self,
-        index: &Definition,
+        index: &Arc<Definition>,
         uncommitted: Option<&Uncommitted>,
     ) -> Result<Vec<u8>> {
         let fan_out = FanOut { uncommitted, ..self.fan_out(index) };
@@ -106,7 +107,8 @@ impl Command {
                 let outputs = fan_out.round(&Arc::new(Task::Summary), false).await?.into_iter();
                 let summary =
                     outputs.filter_map(|it| if let Output::Summary(summary) = it { Some(summary) } else { None }).sum();
-                Ok(self.reply(|reply| index.describe(&summary, reply)))
+                Ok(self
+                    .reply(|reply| index.describe(&summary, self.server.search.cursors.lock().counts(index.id), reply)))
             }
             "FT.TAGVALS" => {
                 let tags = words(fan_out.consistently(Task::Tags(self.args[2].clone())).await?);
@@ -119,8 +121,8 @@ impl Command {
     pub(in crate::server) async fn run(&self) -> Result<Vec<u8>> {
         let args = Vec::from_iter(self.args.iter().map(Vec::as_slice));
         match self.spec.name {
-            "FT.SEARCH" | "FT.AGGREGATE" | "FT.INFO" | "FT.TAGVALS" => {
-                self.read(&*self.index(args[1]).await?, None).await
+            "FT.SEARCH" | "FT.AGGREGATE" | "FT.HYBRID" | "FT.INFO" | "FT.TAGVALS" => {
+                self.read(&self.index(args[1]).await?, None).await
             }
             "FT.CURSOR" => self.cursor(Arguments(&args[1..])).await,
             "FT._LIST" => {
@@ -176,34 +178,44 @@ impl Command {
         self.authorize(&index, false).map(|()| index)
     }
 
-    fn fan_out<'f>(&'f self, index: &'f Definition) -> FanOut<'f> {
-        let deadline = clock::instant() + TIME_DEFAULT;
+    fn fan_out<'f>(&'f self, index: &'f Arc<Definition>) -> FanOut<'f> {
+        let deadline = clock::instant() + self.server.search_timeout();
         FanOut { server: &self.server, index, policy: self.options.policy, deadline, uncommitted: None }
     }
 
     async fn search(&self, fan_out: FanOut<'_>) -> Result<Vec<u8>> {
-        let (index, args) = (fan_out.index, Vec::from_iter(self.args.iter().map(Vec::as_slice)));
-        let is_long = args.iter().map(|it| it.len()).sum::<usize>() > QUICK_BYTES_MAX;
-        let request = aside(is_long, || Request::parse(index, &args))?;
-        let (fan_out, mut statistics) =
-            (FanOut { deadline: clock::instant() + request.timeout, ..fan_out }, None::<Statistics>);
-        if request.needs_statistics() && fan_out.is_divided() {
-            for output in fan_out.round(&Arc::new(Task::Statistics(self.args.clone())), false).await? {
-                if let Output::Statistics(own) = output {
-                    statistics.get_or_insert_default().add(own);
-                }
-            }
+        let (mut command, dialect, begun) =
+            (self.args.clone(), self.server.settings.int(Setting::SearchDefaultDialect), clock::instant());
+        if dialect > 1 && self.spec.name != "FT.HYBRID" {
+            // The shards get it with the command, whose own DIALECT comes later and so wins.
+            command.splice(3..3, ["DIALECT".into(), dialect.to_string().into()]);
         }
-        let outputs = fan_out.consistently(Task::Run(self.args.clone(), statistics)).await?.into_iter();
-        let parts =
-            Vec::from_iter(outputs.filter_map(|it| if let Output::Part(part) = it { Some(part) } else { None }));
-        aside(request.is_aggregation() || parts.iter().map(Part::size).sum::<usize>() > QUICK_ROWS_MAX, || {
-            let mut results = request.merge(parts, &Budget::until(fan_out.deadline))?;
-            let Some(options) = request.cursor else { return Ok(self.reply(|reply| results.write(usize::MAX, reply))) };
-            let (node, mut cursors) = (self.server.cluster.as_ref(), self.server.search.cursors.lock());
-            let id = cursors.open(node.map_or(NodeId(0), |node| node.number), index.id, results, options)?;
-            cursors.serve(self.cursor_request(index, id))
-        })
+        let rounds = Rounds::parse(fan_out.index, command)?;
+        let (timeout, cursor) = (rounds.request.timeout.unwrap_or(self.server.search_timeout()), rounds.request.cursor);
+        let fan_out = FanOut { deadline: clock::instant() + timeout, ..fan_out };
+        let (mut results, stream) = rounds.run(&fan_out).await?;
+        let Some((rows_per_read, idle_max)) = cursor else {
+            return Ok(aside(results.count() > QUICK_ROWS_MAX, || {
+                self.reply(|reply| match self.spec.name {
+                    "FT.HYBRID" => results.write_fused(begun.elapsed(), reply),
+                    _ => results.write(usize::MAX, reply),
+                })
+            }));
+        };
+        let cursor = Cursor {
+            index: Arc::clone(fan_out.index),
+            policy: fan_out.policy,
+            timeout,
+            results,
+            stream,
+            rows_per_read,
+            idle_max,
+        };
+        let node = self.server.cluster.as_ref().map_or(NodeId(0), |node| node.number);
+        let id = self.server.search.cursors.lock().admit(node, &cursor)?;
+        let first = cursor.read(&self.server, self.cursor_request(fan_out.index, id)).await;
+        // An error does not tell the client the ID.
+        first.inspect_err(|_| self.server.search.cursors.lock().remove(id))
     }
 
     fn cursor_request(&self, index: &Definition, id: u64) -> CursorRequest {
@@ -222,13 +234,16 @@ impl Command {
         let count = args.accept("COUNT").then(|| args.integer("COUNT", 1..=usize::MAX)).transpose()?;
         args.end()?;
         let request = CursorRequest { deletes, count, ..self.cursor_request(&index, id as u64) };
-        let own = self.server.search.cursors.lock().serve(request);
-        let (Err(_), Some(node)) = (&own, self.server.cluster.as_ref()) else { return own };
+        let own = cursors::serve(&self.server, request).await;
+        let (true, Some(node)) = (own == request.not_found(), self.server.cluster.as_ref()) else { return own };
         let all = node.state().map(|it| Vec::from_iter(it.nodes.keys().copied())).unwrap_or_default();
         for other in all {
             if other != node.number
                 && request.may_be_on(other)
-                && let Some(found @ Ok(_)) = Message::Cursor(request).send(node, other, FORWARD_TIMEOUT).await
+                && let Some(found) = Message::Cursor(request)
+                    .send_while_up::<Result<Vec<u8>>>(node, other, TIME_MAX + FORWARD_TIMEOUT)
+                    .await
+                && found != own
             {
                 return found;
             }

@@ -1,13 +1,17 @@
-//! The cursors of FT.AGGREGATE. Their rows stay on the node that ran it, and their IDs name that node.
+//! The cursors of FT.AGGREGATE. They stay on the node that ran it, and their IDs name that node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::fan_out::FanOut;
+use super::messages::CursorRequest;
+use super::rounds::{QUICK_ROWS_MAX, Stream, aside};
 use crate::clock;
-use crate::codec::{Decode, Encode};
 use crate::resp::{Protocol, Reply};
-use crate::search::{MEMORY_MAX_BYTES, Result, Results, invalid};
-use crate::types::NodeId;
+use crate::search::{Definition, Limits, Result, Results, SearchError, invalid};
+use crate::server::Server;
+use crate::types::{NodeId, ReadPolicy};
 
 /// An ID is the low 16 bits of a node's number above so many random bits, and fits into a JavaScript number.
 const RANDOM_BITS: u32 = 36;
@@ -17,23 +21,70 @@ fn mark(node: NodeId) -> u64 {
     node.0 & 0xffff
 }
 
-struct Cursor {
-    index: u64,
-    results: Results,
-    bytes: usize,
-    rows_per_read: usize,
-    idle_max: Duration,
-    used: Instant,
+pub(super) struct Cursor {
+    pub(super) index: Arc<Definition>,
+    pub(super) policy: ReadPolicy,
+    /// For each read.
+    pub(super) timeout: Duration,
+    pub(super) results: Results,
+    /// `None` if `results` has had all rows from the start.
+    pub(super) stream: Option<Stream>,
+    pub(super) rows_per_read: usize,
+    pub(super) idle_max: Duration,
 }
 
-/// FT.CURSOR READ or DEL.
-#[derive(Clone, Copy, Encode, Decode)]
-pub(super) struct CursorRequest {
-    pub(super) index: u64,
-    pub(super) id: u64,
-    pub(super) deletes: bool,
-    pub(super) count: Option<usize>,
-    pub(super) is_resp3: bool,
+impl Cursor {
+    fn bytes(&self) -> usize {
+        self.results.bytes() + self.stream.as_ref().map_or(0, Stream::bytes)
+    }
+
+    /// Fetches the rows of a read and one more, as far as memory and time allow.
+    async fn fill(&mut self, server: &Arc<Server>) -> Result<()> {
+        let Some(stream) = &mut self.stream else { return Ok(()) };
+        let deadline = clock::instant() + self.timeout;
+        let fan_out = FanOut { server, index: &self.index, policy: self.policy, deadline, uncommitted: None };
+        let mut bytes = 0;
+        while stream.has_more()
+            && self.results.count() <= self.rows_per_read
+            && bytes < Limits::current().memory_bytes / 2
+        {
+            let more = match stream.advance(&fan_out).await {
+                Err(SearchError::TimedOut) if self.results.count() > 0 => break,
+                more => more?,
+            };
+            bytes += more.bytes();
+            self.results.append(more);
+        }
+        Ok(())
+    }
+
+    /// Returns the reply. The cursor is kept unless it has ended, also after an error.
+    pub(super) async fn read(mut self, server: &Arc<Server>, request: CursorRequest) -> Result<Vec<u8>> {
+        self.rows_per_read = request.count.unwrap_or(self.rows_per_read);
+        let (filled, mut out) = (self.fill(server).await, Vec::new());
+        let goes_on = self.results.count() > self.rows_per_read || self.stream.as_ref().is_some_and(Stream::has_more);
+        if filled.is_ok() {
+            let reply = &mut Reply::new(&mut out, if request.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
+            reply.array(2);
+            aside(self.rows_per_read > QUICK_ROWS_MAX, || self.results.write(self.rows_per_read, reply));
+            reply.integer(if goes_on { request.id.cast_signed() } else { 0 });
+        }
+        if goes_on {
+            server.search.cursors.lock().0.insert(request.id, (self, clock::instant()));
+        }
+        filled.map(|()| out)
+    }
+}
+
+/// Returns the reply. While a cursor is being read, nobody else finds it.
+pub(super) async fn serve(server: &Arc<Server>, request: CursorRequest) -> Result<Vec<u8>> {
+    let id = request.id;
+    let found = server.search.cursors.lock().0.extract_if(id..=id, |_, it| it.0.index.id == request.index).next();
+    match found {
+        None => request.not_found(),
+        Some(_) if request.deletes => Ok(b"+OK\r\n".to_vec()),
+        Some((_, (cursor, _))) => cursor.read(server, request).await,
+    }
 }
 
 impl CursorRequest {
@@ -51,60 +102,43 @@ impl CursorRequest {
     }
 }
 
+/// Each with the time of its last read.
 #[derive(Default)]
-pub(super) struct Cursors(BTreeMap<u64, Cursor>);
+pub(super) struct Cursors(BTreeMap<u64, (Cursor, Instant)>);
 
 impl Cursors {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Returns the new cursor's ID.
-    pub(super) fn open(
-        &mut self,
-        node: NodeId,
-        index: u64,
-        results: Results,
-        (rows_per_read, idle_max): (usize, Duration),
-    ) -> Result<u64> {
-        let bytes = results.bytes();
-        if self.len() >= CURSORS_MAX || bytes + self.0.values().map(|it| it.bytes).sum::<usize>() > MEMORY_MAX_BYTES {
-            let mib = MEMORY_MAX_BYTES >> 20;
+    /// The open cursors, the most that there can be, and those of an index.
+    pub(super) fn counts(&self, index: u64) -> [usize; 3] {
+        [self.len(), CURSORS_MAX, self.0.values().filter(|it| it.0.index.id == index).count()]
+    }
+
+    /// Returns the ID for a new cursor.
+    pub(super) fn admit(&self, node: NodeId, cursor: &Cursor) -> Result<u64> {
+        let max_bytes = Limits::current().memory_bytes;
+        if self.len() >= CURSORS_MAX
+            || cursor.bytes() + self.0.values().map(|it| it.0.bytes()).sum::<usize>() > max_bytes
+        {
+            let mib = max_bytes >> 20;
             return invalid(format!(
                 "a node keeps at most {CURSORS_MAX} cursors with {mib} MiB of rows; read or delete some"
             ));
         }
         let mut drawn =
             std::iter::repeat_with(|| mark(node) << RANDOM_BITS | clock::entropy() >> (64 - RANDOM_BITS) | 1);
-        let id = drawn.find(|id| !self.0.contains_key(id)).unwrap_or_default();
-        self.0.insert(id, Cursor { index, results, bytes, rows_per_read, idle_max, used: clock::instant() });
-        Ok(id)
+        Ok(drawn.find(|id| !self.0.contains_key(id)).unwrap_or_default())
     }
 
-    /// Returns the reply.
-    pub(super) fn serve(&mut self, request: CursorRequest) -> Result<Vec<u8>> {
-        let Some(cursor) = self.0.get_mut(&request.id).filter(|it| it.index == request.index) else {
-            return request.not_found();
-        };
-        let mut out = Vec::new();
-        let mut reply = Reply::new(&mut out, if request.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
-        if request.deletes {
-            reply.ok();
-        } else {
-            (cursor.rows_per_read, cursor.used) = (request.count.unwrap_or(cursor.rows_per_read), clock::instant());
-            reply.array(2);
-            cursor.results.write(cursor.rows_per_read, &mut reply);
-            reply.integer(if cursor.results.is_empty() { 0 } else { request.id.cast_signed() });
-        }
-        if request.deletes || cursor.results.is_empty() {
-            self.0.remove(&request.id);
-        }
-        Ok(out)
+    pub(super) fn remove(&mut self, id: u64) {
+        self.0.remove(&id);
     }
 
     /// Ends the idle cursors, and returns whether others are left.
     pub(super) fn expire(&mut self) -> bool {
-        self.0.retain(|_, cursor| cursor.used.elapsed() < cursor.idle_max);
+        self.0.retain(|_, (cursor, used)| used.elapsed() < cursor.idle_max);
         !self.0.is_empty()
     }
 }

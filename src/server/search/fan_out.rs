@@ -33,7 +33,7 @@ fn unavailable(text: &str) -> SearchError {
 
 pub(super) struct FanOut<'f> {
     pub(super) server: &'f Arc<Server>,
-    pub(super) index: &'f Definition,
+    pub(super) index: &'f Arc<Definition>,
     pub(super) policy: ReadPolicy,
     pub(super) deadline: Instant,
     /// The writes of the transaction that searches, if any does. It has locked all slots.

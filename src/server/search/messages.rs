@@ -3,16 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cursors::CursorRequest;
 use crate::bus::Class;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::subscriber::ClientQuestion;
 use crate::cluster::relay::clients::ask_within;
 use crate::codec::{self, Decode, Encode};
+use crate::level::Level;
+use crate::limits::FORWARD_TIMEOUT;
 use crate::server::Server;
 use crate::shard::Shard;
 use crate::shard::search::{Answer, Question, define};
 use crate::types::{NodeId, ReadPolicy};
+
+/// FT.CURSOR READ or DEL.
+#[derive(Clone, Copy, Encode, Decode)]
+pub(super) struct CursorRequest {
+    pub(super) index: u64,
+    pub(super) id: u64,
+    pub(super) deletes: bool,
+    pub(super) count: Option<usize>,
+    pub(super) is_resp3: bool,
+}
 
 /// New variants go at the end.
 #[derive(Encode, Decode)]
@@ -21,6 +32,8 @@ pub(super) enum Message {
     Part(Arc<Question>, bool),
     /// It gets the reply for the client, or an error.
     Cursor(CursorRequest),
+    /// Since level 7: to any replica, which answers only if it has built the index.
+    IfBuilt(Arc<Question>),
 }
 
 impl Message {
@@ -29,18 +42,38 @@ impl Message {
         let question = ClientQuestion::Search(codec::encode(self).ok()?);
         codec::decode_large(ask_within(node, to, &question, Class::Forward, timeout).await?.first()?).ok()
     }
+
+    /// The same, but it does not wait for a node that is down.
+    pub(super) async fn send_while_up<T: Decode<()>>(
+        &self,
+        node: &ClusterNode,
+        to: NodeId,
+        timeout: Duration,
+    ) -> Option<T> {
+        const POLL: Duration = Duration::from_millis(100);
+        let mut sending = std::pin::pin!(self.send(node, to, timeout));
+        loop {
+            match tokio::time::timeout(POLL, &mut sending).await {
+                Err(_) if !node.is_down(to) => {}
+                ended => return ended.ok().flatten(),
+            }
+        }
+    }
 }
 
-/// Answers another node.
-pub(in crate::server) async fn serve(server: &Server, message: &[u8]) -> Option<Vec<u8>> {
-    match codec::decode_large(message).ok()? {
-        Message::Part(question, confirms) => {
-            let shard = server.cluster.as_ref()?.shard(question.shard)?;
-            let policy = if confirms { ReadPolicy::ReadIndex } else { ReadPolicy::Lease };
-            codec::encode(&answer_here(server, &shard, &question, policy).await).ok()
+/// Asks the other replicas of a shard whose index is not built here, the leader first.
+async fn ask_built_replica(node: &ClusterNode, shard: &Shard, question: &Arc<Question>) -> Option<Answer> {
+    let mut others =
+        Vec::from_iter(shard.status().voters.into_iter().filter(|it| *it != node.number && node.is_connected(*it)));
+    others.sort_by_key(|other| Some(*other) != shard.leader());
+    let message = Message::IfBuilt(Arc::clone(question));
+    for other in others {
+        match message.send_while_up(node, other, question.timeout + FORWARD_TIMEOUT).await {
+            None | Some(Answer::NotLeader(_) | Answer::Undefined) => {}
+            answer => return answer,
         }
-        Message::Cursor(request) => codec::encode(&server.search.cursors.lock().serve(request)).ok(),
     }
+    None
 }
 
 pub(super) async fn answer_here(
@@ -50,6 +83,12 @@ pub(super) async fn answer_here(
     policy: ReadPolicy,
 ) -> Answer {
     define(shard, &server.catalog()).await;
+    if let Some(node) = server.cluster.as_ref().filter(|_| Level::LARGE_INDEXES.is_in_force())
+        && !shard.search.is_built(question.index.0)
+        && let Some(answer) = Box::pin(ask_built_replica(node, shard, question)).await
+    {
+        return answer;
+    }
     match question.answer(shard, policy).await {
         Answer::Undefined => {}
         answer => return answer,

@@ -5,7 +5,8 @@
 //! | `commands.rs`, `caller.rs` | the `FT.*` commands, and their permissions |
 //! | `definitions.rs` | the catalog in the metadata |
 //! | `fan_out.rs` | asks all shards, so that each key counts once and no transaction shows in part |
-//! | `messages.rs` | what nodes ask each other |
+//! | `rounds.rs` | what a request asks the shards, and in which order |
+//! | `messages.rs`, `service.rs` | what nodes ask each other |
 //! | `cursors.rs` | the rows of aggregations that clients have yet to read |
 //! | `figures.rs` | INFO and the metrics |
 
@@ -16,6 +17,8 @@ mod definitions;
 mod fan_out;
 mod figures;
 mod messages;
+mod rounds;
+mod service;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +29,7 @@ use parking_lot::{Mutex, RwLock};
 pub(super) use caller::Caller;
 pub(super) use commands::{Command as SearchCommand, execute};
 pub(super) use definitions::follow_forever;
-pub(super) use messages::serve;
+pub(super) use service::serve;
 
 use crate::search::Catalog;
 use crate::types::ShardId;

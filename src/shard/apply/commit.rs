@@ -19,7 +19,7 @@ use crate::pubsub::Channels;
 use crate::pubsub::TrackerId;
 use crate::resp::{Protocol, Reply, ReplyBuffer};
 use crate::shard::ChangedKeys;
-use crate::shard::locks::{Answer, Client, Command, Operation, PendingSteps, Step, TransactionId, Work};
+use crate::shard::locks::{Answer, Client, Command, Operation, PendingSteps, Phase, Step, TransactionId, Work};
 use crate::shard::log_entry::{Header, Record};
 use crate::shard::queue::Settings;
 use crate::shard::recovery::panics::Part;
@@ -56,11 +56,17 @@ impl Execution<'_, '_> {
             let id = step.id();
             let is_forget = matches!(step, Step::Forget { .. });
             let takes_effect = matches!(step, Step::Commit { .. } | Step::Release { .. });
+            // A plain pipeline is in another phase, and promises no atomicity.
+            let is_atomic = matches!(step, Step::Commit { .. })
+                && self.shard.locks.with_locks(|locks| locks.get(id).is_some_and(|it| it.phase == Phase::Prepared));
             let (answer, committed) = self.shard.apply_lock_step(self.store, step, self.header.now);
             let has_committed = committed.is_some();
             if let Some((work, time)) = committed {
                 let mut commit = |this: &mut Self| this.commit(id, &work, time, call.as_mut());
-                if work.bytes() > SHORT_WRITE_MAX_BYTES { self.aside(commit) } else { commit(self) }?;
+                self.shard.search.set_is_committing(is_atomic);
+                let result = if work.bytes() > SHORT_WRITE_MAX_BYTES { self.aside(commit) } else { commit(self) };
+                self.shard.search.set_is_committing(false);
+                result?;
             }
             if is_forget && answer == Answer::Done && self.shard.queue.is_own(&self.header) {
                 FailPoint::TransactionForgotten.reach();
@@ -106,13 +112,11 @@ impl Execution<'_, '_> {
         let at_its_time = Header { now: time, level: header.level.max(Level::TRANSACTIONS), ..header };
         let as_tried = Shared { events: EventFilter::OFF, bulk_max_bytes: BULK_MAX_BYTES_MAX, ..shared };
         self.set_context(at_its_time, if work.answers { shared } else { as_tried });
-        self.shard.search.set_is_committing(true);
         self.is_committing = true;
         let mut only_kept = kept.map(|_| Vec::new());
         let mut replies = call.filter(|_| work.answers).map(|call| &mut call.replies).or(only_kept.as_mut());
         let result = self.operate_all(work, header, client, replies.as_deref_mut());
         self.is_committing = false;
-        self.shard.search.set_is_committing(false);
         self.set_context(header, shared);
         result?;
         if let Some(((id, _), replies)) = kept.zip(replies) {

@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use parking_lot::RwLockUpgradableReadGuard;
+use parking_lot::{RwLockUpgradableReadGuard, RwLockWriteGuard};
 use tokio::sync::Semaphore;
 
+use super::contents::STEP_KEYS;
 use super::files;
 use super::indexed::{CORES, Indexed};
 use super::view::View;
@@ -17,7 +18,9 @@ use crate::{clock, runtime};
 
 /// After this time the other shards get a turn.
 const TURN: Duration = Duration::from_millis(10);
-/// How long the work waits for an index's queries. New ones wait behind it.
+/// A query may have to wait for one step.
+const STEP_TIME: Duration = Duration::from_millis(3);
+/// How long the work waits for a query that indexes keys itself.
 const LOCK_WAIT: Duration = Duration::from_millis(50);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 /// An index with so many changed keys, as on a slow follower, forgets them and reads all keys again.
@@ -28,9 +31,9 @@ const SAVED_DOCUMENTS_MIN: u64 = 1000;
 /// All shards together leave half of the cores to requests.
 static THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(CORES.div_ceil(2)));
 
-/// Whether an index's first build has to wait for memory.
+/// Whether an index's build has to wait for memory. One that has answered before, here or on another replica, never does.
 pub(super) fn is_out_of_memory(shard: &Shard, indexed: &Indexed) -> bool {
-    shard.counters.budget.is_full() && !indexed.backlog.lock().is_built
+    shard.counters.budget.is_full() && indexed.backlog.lock().is_new
 }
 
 /// Whether a walk is needed by an index that may grow.
@@ -45,19 +48,24 @@ fn has_graph_work(shard: &Shard, indexed: &Indexed) -> bool {
     has_work && !shard.search.watcher.awaits_walk(indexed)
 }
 
+fn has_keys_to_index(shard: &Shard, indexed: &Indexed) -> bool {
+    let backlog = indexed.backlog.lock();
+    backlog.deferred > 0 || !backlog.is_empty(shard.time.applied())
+}
+
 fn is_due(shard: &Shard, all: &[Arc<Indexed>]) -> bool {
-    let has_work = |indexed: &Arc<Indexed>| {
-        has_graph_work(shard, indexed) || !indexed.backlog.lock().is_empty(shard.time.applied())
-    };
+    let has_work = |indexed: &Arc<Indexed>| has_graph_work(shard, indexed) || has_keys_to_index(shard, indexed);
     !shard.lifecycle.is_out_of_service() && (all.iter().any(has_work) || may_walk(shard, all))
 }
 
 pub(in crate::shard) fn start_if_due(shard: &Arc<Shard>) {
     let (watcher, all) = (&shard.search.watcher, shard.search.watcher.all());
     watcher.is_behind.store(all.iter().any(|indexed| indexed.backlog.lock().is_behind()), Relaxed);
-    all.iter()
-        .filter(|indexed| !watcher.awaits_walk(indexed))
-        .for_each(|indexed| indexed.backlog.lock().is_built = true);
+    for indexed in &all {
+        let (walks, mut backlog) = (watcher.walks.lock(), indexed.backlog.lock());
+        backlog.is_building = !walks.has_finished(backlog.walk);
+        backlog.is_new &= backlog.is_building;
+    }
     let Ok(turn) = Arc::clone(&shard.search.maintaining).try_lock_owned() else { return };
     if is_due(shard, &all) {
         let shard = Arc::clone(shard);
@@ -121,26 +129,31 @@ fn pass(shard: &Shard, all: &[Arc<Indexed>]) -> Result<bool> {
 
 /// Returns whether changes have piled up.
 fn index_changes(shard: &Shard, indexed: &Indexed) -> Result<bool> {
-    if indexed.backlog.lock().is_empty(shard.time.applied()) {
+    if !has_keys_to_index(shard, indexed) {
         return Ok(false);
     }
     let Some(mut contents) = indexed.contents.try_write_for(LOCK_WAIT) else { return Ok(false) };
-    let mut backlog = indexed.backlog.lock();
+    let (store, mut backlog) = (shard.store.read(), indexed.backlog.lock());
     backlog.now = backlog.now.max(shard.time.applied());
-    contents.index.extend(&backlog.definition);
-    let is_overrun = backlog.dirty.len() > DIRTY_KEPT_MAX;
-    let changes =
-        (is_overrun || contents.pending.is_empty()).then(|| (std::mem::take(&mut backlog.dirty), backlog.stale.take()));
-    let (view, now) = (View::new(shard, indexed, &mut backlog, None), backlog.now);
-    drop(backlog);
-    if is_overrun {
+    let overrun = (backlog.dirty.len() > DIRTY_KEPT_MAX).then(|| std::mem::take(&mut backlog.dirty));
+    let changes = contents.pending.is_empty().then(|| backlog.take(&store));
+    let view = View::new(shard, &backlog.definition, backlog.now);
+    let count = if backlog.is_building { STEP_KEYS } else { contents.keys_in(STEP_TIME).min(STEP_KEYS) };
+    drop((backlog, store));
+    if overrun.is_some() {
         shard.search.watcher.reread(indexed, &SlotSet::all());
-    } else if let Some((dirty, stale)) = changes {
-        contents.take_on(dirty, stale, now);
     }
-    let stepped = contents.step(&view);
+    if let Some(changes) = changes {
+        contents.take_on(changes);
+    }
+    // They get half of a step, so that steady writes do not starve them.
+    let deferred = Vec::from_iter(contents.index.deferred_keys().take(count.div_ceil(2)).map(Box::from));
+    contents.pending.extend(deferred);
+    let stepped = contents.step(&view, count + 1);
     indexed.publish(&contents, &shard.space);
-    stepped.map(|()| !contents.pending.is_empty() || indexed.backlog.lock().dirty.len() >= super::indexed::STEP_KEYS)
+    RwLockWriteGuard::unlock_fair(contents);
+    let backlog = indexed.backlog.lock();
+    stepped.map(|()| backlog.summary.backlog > 0 || backlog.deferred > 0 || backlog.dirty.len() >= count)
 }
 
 fn edit_graphs(shard: &Shard, indexed: &Indexed) {
@@ -148,8 +161,8 @@ fn edit_graphs(shard: &Shard, indexed: &Indexed) {
     let edit = contents.unsaved.and_then(|_| contents.index.plan_graph_edit());
     let Ok(mut contents) = RwLockUpgradableReadGuard::try_upgrade_for(contents, LOCK_WAIT) else { return };
     match edit {
-        Some(edit) => contents.index.apply_graph_edit(edit),
-        None if contents.unsaved.is_none() => files::load(&shard.search.dir, &mut contents.index),
+        Some(edit) => contents.index_mut().apply_graph_edit(edit),
+        None if contents.unsaved.is_none() => files::load(&shard.search.dir, contents.index_mut()),
         None => {}
     }
     let unsaved = contents.unsaved.map_or(0, |count| count + 1);
@@ -164,7 +177,9 @@ fn edit_graphs(shard: &Shard, indexed: &Indexed) {
 
 fn save(shard: &Shard, indexed: &Indexed) {
     if !shard.space.is_full() && !shard.is_cache() {
-        let bytes = indexed.contents.read().index.encode_graphs();
+        let index = Arc::clone(&indexed.contents.read().index);
+        let bytes = index.encode_graphs();
+        drop(index);
         let defined = Vec::from_iter(shard.search.watcher.all().iter().map(|it| it.id));
         files::save(&shard.search.dir, indexed.id, bytes, &defined);
     }

@@ -2,31 +2,34 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `indexed.rs` | one index, and the changes that it lacks |
+//! | `indexed.rs`, `contents.rs` | one index, and the changes that it lacks |
 //! | `table.rs` | finds the indexes of a key, and hears of the store's changes |
 //! | `walk.rs` | finds the keys of whole slots |
-//! | `view.rs`, `records.rs` | read documents, as they are or as they were at a query's snapshot |
+//! | `view.rs`, `snapshot.rs`, `records.rs` | read documents, as they are or as they were at a query's snapshot |
 //! | `query.rs` | runs one part of a query |
 //! | `uncommitted.rs` | indexes a transaction's own writes |
 //! | `maintenance.rs`, `files.rs` | the background work, and the files of graphs |
 //!
 //! # Invariants
-//! - An index has only keys of slots that the shard owns, once it is up to date.
+//! - An index also has the keys of arriving slots, and for a while those of lost ones. Queries see only owned slots.
+//! - A running query holds a version of its index, and no lock.
 //! - The state machine never waits for an index. Locks are taken in this order: index, store, table, walks, backlog.
 
+mod contents;
 mod files;
 mod indexed;
 mod maintenance;
 mod query;
 mod records;
+mod snapshot;
 mod table;
 mod uncommitted;
 mod view;
 mod walk;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 pub(super) use maintenance::{close, start_if_due};
@@ -37,13 +40,17 @@ use super::locks::Work;
 use super::{CommandBatch, Shard, Space};
 use crate::clock;
 use crate::command::keys_of;
+use crate::limits::LARGE_WRITE_BYTES;
 use crate::search::{Catalog, Definition, Summary};
 use crate::storage::Address;
-use crate::types::Db;
+use crate::types::{Db, UnixMs};
+use indexed::Backlog;
 use table::Watcher;
 
 /// The longest delay of a write to an index that is behind.
-const DELAY_MAX: Duration = Duration::from_millis(250);
+const DELAY_MAX: Duration = Duration::from_secs(1);
+/// A replica whose backlog is so many times too long leaves searches to the others.
+const LAG_FACTOR_MAX: usize = 20;
 /// Scanning so many vectors costs about as much as a walk through a graph.
 const UNLINKED_MAX: u64 = 2000;
 const DELAY_POLL: Duration = Duration::from_millis(2);
@@ -51,6 +58,9 @@ const DELAY_POLL: Duration = Duration::from_millis(2);
 pub(crate) struct Indexes {
     watcher: Arc<Watcher>,
     dir: PathBuf,
+    opened: UnixMs,
+    shard: OnceLock<Weak<Shard>>,
+    large_writes: tokio::sync::Mutex<()>,
     /// Held by the background work.
     maintaining: Arc<tokio::sync::Mutex<()>>,
 }
@@ -64,8 +74,9 @@ pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) {
     let dropped = {
         let store = shard.wait_for_read().await;
         store.observe(Arc::clone(watcher) as _);
-        watcher.define(catalog, &store)
+        watcher.define(catalog, &store, shard.search.opened)
     };
+    shard.search.shard.get_or_init(|| Arc::downgrade(shard));
     if !dropped.is_empty() {
         dropped.iter().for_each(|indexed| indexed.retire(&shard.space));
         let shard = Arc::clone(shard);
@@ -79,7 +90,14 @@ pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) {
 
 impl Indexes {
     pub(super) fn new(dir: PathBuf) -> Self {
-        Self { watcher: Arc::default(), dir, maintaining: Arc::default() }
+        Self {
+            watcher: Arc::default(),
+            dir,
+            opened: clock::now(),
+            shard: OnceLock::new(),
+            large_writes: Default::default(),
+            maintaining: Arc::default(),
+        }
     }
 
     /// Says whether the store's changes are those of a transaction across shards.
@@ -96,6 +114,20 @@ impl Indexes {
     pub(crate) fn built_count(&self) -> usize {
         let summaries = self.watcher.all().into_iter().map(|indexed| self.watcher.summary(&indexed));
         summaries.filter(|it| it.unread == 0.0 && it.unlinked <= UNLINKED_MAX.max(it.documents / 10)).count()
+    }
+
+    /// Whether it builds an index, or has not been given the definitions yet.
+    pub(crate) fn is_building(&self) -> bool {
+        self.shard.get().is_none() || self.summary().unread > 0.0
+    }
+
+    /// Whether an index can answer without a long wait.
+    pub(crate) fn is_built(&self, id: u64) -> bool {
+        self.watcher.get(id).filter(|indexed| !self.watcher.awaits_walk(indexed)).is_some_and(|indexed| {
+            let backlog = indexed.backlog.lock();
+            backlog.waiting() + backlog.stale.as_ref().map_or(0, |_| backlog.deferred)
+                <= LAG_FACTOR_MAX * backlog.keys_max
+        })
     }
 
     pub(crate) fn summary_of(&self, index: &Definition) -> Option<Summary> {
@@ -130,18 +162,44 @@ impl Indexes {
             keys_of(step.spec, &step.borrowed()).unwrap_or_default().into_iter().map(|(at, _)| &step.args[at])
         });
         let keys = Vec::from_iter(keys);
-        delay_while(|| keys.iter().any(|key| self.watcher.is_behind_for(key))).await;
+        self.delay_while(batch.bytes(), || keys.iter().any(|key| self.watcher.is_behind_for(key))).await;
     }
 
     /// The same for a transaction.
     pub(super) async fn delay_work(&self, work: &Work) {
-        delay_while(|| !work.replaces_databases() && work.writes_to(|key| self.watcher.is_behind_for(key))).await;
+        self.delay_while(work.bytes(), || {
+            !work.replaces_databases() && work.writes_to(|key| self.watcher.is_behind_for(key))
+        })
+        .await;
     }
-}
 
-async fn delay_while(is_behind: impl Fn() -> bool) {
-    let until = clock::instant() + DELAY_MAX;
-    while is_behind() && clock::instant() < until {
-        tokio::time::sleep(DELAY_POLL).await;
+    /// Paces a migration to this shard, so that its keys are indexed when their slots are handed over.
+    pub(crate) async fn delay_arrival(&self) {
+        let all = self.watcher.all();
+        let is_behind = |backlog: &Backlog| {
+            backlog.arriving.is_some() && backlog.waiting() + backlog.deferred > 2 * backlog.keys_max
+        };
+        self.delay_while(0, || all.iter().any(|indexed| is_behind(&indexed.backlog.lock()))).await;
+    }
+
+    async fn delay_while(&self, bytes: usize, is_behind: impl Fn() -> bool) {
+        let waiting = async {
+            // Large writes go on one at a time, and each has a moment to reach the backlog.
+            let turn = if bytes >= LARGE_WRITE_BYTES { Some(self.large_writes.lock().await) } else { None };
+            loop {
+                if let Some(shard) =
+                    self.shard.get().and_then(Weak::upgrade).filter(|_| self.maintaining.try_lock().is_ok())
+                {
+                    start_if_due(&shard);
+                }
+                tokio::time::sleep(DELAY_POLL).await;
+                if !is_behind() {
+                    return drop(turn);
+                }
+            }
+        };
+        if is_behind() {
+            let _ = tokio::time::timeout(DELAY_MAX, waiting).await;
+        }
     }
 }

@@ -8,9 +8,9 @@ use roaring::RoaringBitmap;
 
 use super::indexed::Indexed;
 use super::maintenance::{is_out_of_memory, start_if_due};
-use super::view::{Demand, Exact};
+use super::view::{Demand, Exact, Mode};
 use crate::codec::{Decode, Encode};
-use crate::search::{Budget, Index, Part, Request, Result, SearchError, Source, Statistics, Summary};
+use crate::search::{Budget, Index, Part, Portion, Request, Result, Scale, SearchError, Source, Statistics, Summary};
 use crate::shard::Shard;
 use crate::shard::locks::SLOTS_LOCKED;
 use crate::types::{NodeId, ReadPolicy, ShardId, Slot, SlotSet};
@@ -27,6 +27,9 @@ const INLINE_MAX: Duration = Duration::from_micros(500);
 /// Parsing and listing all documents do not check the time.
 const INLINE_MAX_BYTES: usize = 1024;
 const INLINE_DOCUMENTS_MAX: u64 = 1_000_000;
+/// A query that has waited so long for a thread gets a short attempt on the spare one.
+const SPARE_THREAD_WAIT: Duration = Duration::from_millis(10);
+const SPARE_THREAD_MAX: Duration = Duration::from_millis(100);
 const BUILD_POLL: Duration = Duration::from_millis(2);
 /// After this, FT.INFO describes an index as it is, with the progress of its build.
 const SUMMARY_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -42,6 +45,8 @@ pub(crate) enum Task {
     /// Some keys.
     Keys,
     Summary,
+    /// Since level 7, in place of `Run`.
+    RunPortion(Vec<Vec<u8>>, Scale, Portion),
 }
 
 #[derive(Encode, Decode)]
@@ -52,6 +57,8 @@ pub(crate) enum Output {
     Summary(Summary),
     /// The stamp is not the expected one, so the task was not run.
     Skipped,
+    /// Since level 7: a part that ends before this key.
+    Stretch(Part, Vec<u8>),
 }
 
 #[derive(Encode, Decode)]
@@ -84,7 +91,7 @@ impl Question {
     pub(crate) async fn answer(self: &Arc<Self>, shard: &Arc<Shard>, policy: ReadPolicy) -> Answer {
         let (watcher, is_summary) = (&shard.search.watcher, matches!(*self.task, Task::Summary));
         let deadline = clock::instant() + if is_summary { SUMMARY_WAIT_MAX } else { self.timeout };
-        let mut outdated = 0;
+        let (mut outdated, mut was_building) = (0, false);
         loop {
             if shard.barrier(policy).await.is_err() {
                 return Answer::NotLeader(shard.leader().filter(|_| !shard.is_leader()));
@@ -109,10 +116,12 @@ impl Question {
                 Err(SearchError::Outdated) if clock::instant() < deadline => outdated += 1,
                 // A transaction holds up all other clients.
                 Err(SearchError::Building) if self.written.is_none() && clock::instant() < deadline => {
+                    was_building = true;
                     start_if_due(shard);
                     tokio::time::sleep(BUILD_POLL).await;
                 }
                 Err(_) if is_summary => return Answer::Done(0, Output::Summary(watcher.summary(&indexed))),
+                Err(SearchError::TimedOut) if was_building => return Answer::Failed(SearchError::Building),
                 Err(error) => return Answer::Failed(error),
             }
         }
@@ -125,19 +134,40 @@ impl Question {
         deadline: Instant,
         locks_store: bool,
     ) -> Result<Answer> {
-        let since = clock::instant();
+        let (since, mode) = (clock::instant(), if locks_store { Mode::LockStore } else { Mode::Aside });
+        let demand = Demand { shard, indexed, since, deadline, mode };
         if !locks_store && self.is_likely_quick(shard, indexed) {
-            match self.meet(Demand { shard, indexed, since, deadline: deadline.min(since + INLINE_MAX), locks_store }) {
+            match self.meet(Demand { deadline: deadline.min(since + INLINE_MAX), mode: Mode::Inline, ..demand }) {
                 Err(SearchError::TimedOut) => {}
                 done => return done,
             }
         }
-        let thread = Arc::clone(&indexed.threads).acquire_owned();
-        let permit = tokio::time::timeout_at(deadline.into(), thread).await.or(Err(SearchError::TimedOut))?;
+        let mut thread =
+            std::pin::pin!(tokio::time::timeout_at(deadline.into(), Arc::clone(&indexed.threads).acquire_owned()));
+        let spare = async {
+            tokio::time::sleep(SPARE_THREAD_WAIT).await;
+            Arc::clone(&indexed.spare_thread).acquire_owned().await
+        };
+        let permit = tokio::select! {
+            biased;
+            permit = &mut thread => permit,
+            spare = spare => {
+                let deadline = deadline.min(clock::instant() + SPARE_THREAD_MAX);
+                match self.meet_aside(spare, Demand { deadline, ..demand }).await {
+                    Err(SearchError::TimedOut) => thread.await,
+                    done => return done,
+                }
+            }
+        };
+        self.meet_aside(permit.or(Err(SearchError::TimedOut))?, demand).await
+    }
+
+    async fn meet_aside(self: &Arc<Self>, permit: impl Send + 'static, demand: Demand<'_>) -> Result<Answer> {
+        let Demand { shard, indexed, since, deadline, mode } = demand;
         let (question, shard, indexed) = (Arc::clone(self), Arc::clone(shard), Arc::clone(indexed));
         let running = runtime::spawn_blocking(move || {
             let _permit = permit;
-            question.meet(Demand { shard: &shard, indexed: &indexed, since, deadline, locks_store })
+            question.meet(Demand { shard: &shard, indexed: &indexed, since, deadline, mode })
         });
         running
             .await
@@ -145,7 +175,11 @@ impl Question {
     }
 
     fn is_likely_quick(&self, shard: &Shard, indexed: &Indexed) -> bool {
-        let (Task::Statistics(command) | Task::Run(command, _)) = &*self.task else { return false };
+        let (Task::Statistics(command) | Task::Run(command, _) | Task::RunPortion(command, _, Portion::Whole)) =
+            &*self.task
+        else {
+            return false;
+        };
         let is_short = command.iter().map(|word| 1 + word.len()).sum::<usize>() <= INLINE_MAX_BYTES;
         indexed.was_quick.load(Relaxed) && is_short && self.written.is_none() && !shard.keyspaces.has_row_engines() && {
             let backlog = indexed.backlog.lock();
@@ -156,27 +190,28 @@ impl Question {
     fn meet(&self, demand @ Demand { shard, indexed, deadline, .. }: Demand<'_>) -> Result<Answer> {
         let begun = clock::instant();
         let answer = demand.meet().and_then(|exact| {
-            if !self.scope.is_subset(&exact.owned) {
-                let lacking = self.scope.difference(&exact.owned);
+            if !self.scope.is_subset(&exact.snapshot.owned) {
+                let lacking = self.scope.difference(&exact.snapshot.owned);
                 return Ok(Answer::Moved(lacking.iter().map(|slot| (slot, shard.slots.sent_to(slot))).collect()));
             }
             // Each shard of a standalone server owns all slots, and has only its own keys.
-            let is_whole =
-                !shard.is_replicated() || exact.owned.intersection(&exact.index().definition.slots()) == self.scope;
-            self.run(&exact, is_whole, &Budget::until(deadline)).map(|output| Answer::Done(exact.stamp, output))
+            let is_whole = !shard.is_replicated()
+                || exact.snapshot.owned.intersection(&exact.index.definition.slots()) == self.scope;
+            self.run(&exact, is_whole, &Budget::until(deadline))
+                .map(|output| Answer::Done(exact.snapshot.stamp, output))
         });
         indexed.was_quick.store(begun.elapsed() < QUICK, Relaxed);
         answer
     }
 
     fn run(&self, exact: &Exact<'_>, is_whole: bool, budget: &Budget) -> Result<Output> {
-        if self.expected_stamp.is_some_and(|stamp| stamp != exact.stamp) {
+        if self.expected_stamp.is_some_and(|stamp| stamp != exact.snapshot.stamp) {
             return Ok(Output::Skipped);
         }
-        let index = exact.index();
-        let mut scope = (!is_whole).then(|| index.documents_in(&self.scope));
+        let index = &*exact.index;
+        let mut scope = if is_whole { index.owned_documents() } else { Some(index.documents_in(&self.scope)) };
         self.written.iter().flatten().for_each(|key| index.exclude(key, &mut scope));
-        self.task.run((index, scope.as_ref()), &exact.view, budget)
+        self.task.run((index, scope.as_ref()), self.index.1, &exact.view, budget)
     }
 }
 
@@ -184,20 +219,33 @@ impl Task {
     pub(super) fn run(
         &self,
         (index, scope): (&Index, Option<&RoaringBitmap>),
+        version: usize,
         source: &dyn Source,
         budget: &Budget,
     ) -> Result<Output> {
-        let parse =
-            |command: &[Vec<u8>]| Request::parse(&index.definition, &Vec::from_iter(command.iter().map(Vec::as_slice)));
+        let parse = |command: &[Vec<u8>]| {
+            Request::parse(
+                &index.definition.as_of(version),
+                &Vec::from_iter(command.iter().map(Vec::as_slice)),
+                !matches!(self, Task::Run(..)),
+            )
+        };
         Ok(match self {
             Task::Statistics(command) => Output::Statistics(parse(command)?.statistics(index, scope, budget)?),
             Task::Run(command, all) => {
-                Output::Part(parse(command)?.run((index, scope), source, all.as_ref(), budget)?)
+                let scale = Scale { statistics: all.clone(), top_score: None };
+                Output::Part(parse(command)?.run((index, scope), source, (&Portion::Whole, &scale), budget)?.0)
+            }
+            Task::RunPortion(command, scale, portion) => {
+                match parse(command)?.run((index, scope), source, (portion, scale), budget)? {
+                    (part, None) => Output::Part(part),
+                    (part, Some(next_key)) => Output::Stretch(part, next_key),
+                }
             }
             Task::Tags(field) => Output::Words(index.tags(field, scope, budget)?),
             Task::Keys => Output::Words(index.keys(scope).take(KEYS_PER_ANSWER).map(<[u8]>::to_vec).collect()),
             Task::Summary => {
-                let summary = index.summary();
+                let summary = Some(index.summary()).filter(|it| it.unread == 0.0).ok_or(SearchError::Building)?;
                 Output::Summary(Summary { documents: scope.map_or(summary.documents, |scope| scope.len()), ..summary })
             }
         })

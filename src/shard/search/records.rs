@@ -12,7 +12,7 @@ use crate::types::{Db, UnixMs};
 /// The state machine copies no hash with more fields for a query.
 const IMAGE_FIELDS_MAX: u64 = 2048;
 
-/// The document of a key, if it has the index's type and the shard owns it. Of a hash, only `fields` are read, or all.
+/// The document of a key, if it has the index's type and the shard owns or receives it. Of a hash, only `fields` are read, or all.
 pub(super) fn read(
     store: &Store,
     index: &Definition,
@@ -21,7 +21,9 @@ pub(super) fn read(
     now: UnixMs,
 ) -> StorageResult<Option<Record>> {
     let (at, engine) = (Address::new(Db(0), key), store.engine(Db(0), key));
-    let Some(meta) = engine.meta(at, now)?.filter(|_| store.owns(at.slot)) else { return Ok(None) };
+    let Some(meta) = engine.meta(at, now)?.filter(|_| store.owns(at.slot) || store.arrivals().contains(at.slot)) else {
+        return Ok(None);
+    };
     let found = if index.is_json {
         engine.extension(at, Document::IDENTITY.id, now).map(|view| {
             let document = (view?.head() as &dyn Any).downcast_ref::<Document>()?.clone();

@@ -2,19 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
 use super::indexed::Indexed;
 use super::walk::Walks;
+use crate::clock;
 use crate::search::{Catalog, Summary};
 use crate::storage::StorageResult;
 use crate::storage::store::{Observer, Store};
 use crate::types::prefixes::prefixes_of;
-use crate::types::{Db, SlotSet};
+use crate::types::slot::slot_of;
+use crate::types::{Db, SlotSet, UnixMs};
 
 #[derive(Default)]
 pub(super) struct Table {
@@ -37,7 +39,7 @@ impl Table {
     fn remove(&mut self, id: u64) -> Option<Arc<Indexed>> {
         let indexed = self.by_id.remove(&id)?;
         let mut backlog = indexed.backlog.lock();
-        backlog.note_slots(&SlotSet::new(), u64::MAX);
+        backlog.note_slots(&SlotSet::all(), u64::MAX);
         for prefix in &backlog.definition.prefixes {
             let others = self.by_prefix.entry(prefix.clone()).or_default();
             others.retain(|other| other.id != id);
@@ -62,7 +64,12 @@ impl Observer for Watcher {
     fn before_write(&self, store: &Store, key: &[u8]) {
         self.table.read().for_each_of(key, |indexed| {
             let mut backlog = indexed.backlog.lock();
-            backlog.preserve(store, key);
+            backlog.snapshots.retain(|snapshot| snapshot.strong_count() > 0);
+            for snapshot in
+                backlog.snapshots.iter().filter_map(Weak::upgrade).filter(|it| it.owned.contains(slot_of(key)))
+            {
+                snapshot.preserve(store, &backlog.definition, key);
+            }
             backlog.note_key(key);
             backlog.stamp = backlog.stamp.wrapping_add(self.is_committing.load(Relaxed).into());
             if backlog.is_behind() {
@@ -73,6 +80,27 @@ impl Observer for Watcher {
 
     fn slots_change(&self, slots: &SlotSet) {
         self.table.read().by_id.values().for_each(|indexed| self.reread(indexed, slots));
+    }
+
+    fn slots_arrive(&self, slots: &SlotSet) {
+        self.table
+            .read()
+            .by_id
+            .values()
+            .for_each(|it| it.backlog.lock().arriving.get_or_insert_default().insert_all(slots));
+    }
+
+    fn ownership_changes(&self, gained: &SlotSet, lost: &SlotSet) {
+        for indexed in self.table.read().by_id.values() {
+            let mut backlog = indexed.backlog.lock();
+            let (arriving, walk) = (backlog.arriving.take().unwrap_or_default(), backlog.walk);
+            backlog.arriving = Some(arriving.difference(gained)).filter(|left| !left.is_empty());
+            backlog.note_slots(lost, walk);
+            drop(backlog);
+            if !gained.is_subset(&arriving) {
+                self.reread(indexed, &gained.difference(&arriving));
+            }
+        }
     }
 }
 
@@ -97,7 +125,7 @@ impl Watcher {
     }
 
     /// Adds and alters indexes, and returns those that are gone.
-    pub(super) fn define(&self, catalog: &Catalog, store: &Store) -> Vec<Arc<Indexed>> {
+    pub(super) fn define(&self, catalog: &Catalog, store: &Store, opened: UnixMs) -> Vec<Arc<Indexed>> {
         let table = &mut *self.table.write();
         if table.epoch >= catalog.epoch {
             return Vec::new();
@@ -106,7 +134,9 @@ impl Watcher {
         let mut gone = hashbrown::HashSet::<u64>::from_iter(table.by_id.keys().copied());
         for definition in catalog.indexes() {
             let indexed = table.by_id.entry(definition.id).or_insert_with(|| {
-                let indexed = Arc::new(Indexed::new(definition, store.is_in_memory(Db(0), &definition.prefixes[0])));
+                let is_new = (opened.0..clock::now().0 + clock::SKEW_MAX_MS).contains(&definition.created_at().0);
+                let indexed =
+                    Arc::new(Indexed::new(definition, store.is_in_memory(Db(0), &definition.prefixes[0]), is_new));
                 let mut prefixes = definition.prefixes.clone();
                 prefixes.sort_unstable();
                 prefixes.dedup_by(|later, first| later.starts_with(first));
@@ -114,9 +144,15 @@ impl Watcher {
                 indexed
             });
             let (mut walks, mut backlog) = (self.walks.lock(), indexed.backlog.lock());
-            if !gone.remove(&definition.id) || backlog.definition.version() < definition.version() {
-                backlog.definition = Arc::clone(definition);
+            let needs_walk =
+                !gone.remove(&definition.id) || backlog.definition.filtered_by() != definition.filtered_by();
+            if needs_walk {
+                backlog.arriving = None;
                 backlog.note_slots(&SlotSet::new(), walks.request(&definition.slots()));
+            }
+            if backlog.definition.version() < definition.version() {
+                backlog.definition = Arc::clone(definition);
+                backlog.stale.get_or_insert_default();
             }
         }
         gone.into_iter().filter_map(|id| table.remove(id)).collect()
@@ -154,7 +190,11 @@ impl Watcher {
 
     pub(super) fn summary(&self, indexed: &Indexed) -> Summary {
         let (walks, backlog) = (self.walks.lock(), indexed.backlog.lock());
-        let waiting = backlog.summary.backlog + backlog.dirty.len() as u64;
-        Summary { unread: walks.share_left(backlog.walk), backlog: waiting, ..backlog.summary.clone() }
+        let waiting = (backlog.waiting() + backlog.deferred) as u64;
+        Summary {
+            unread: walks.share_left(backlog.walk).max(backlog.summary.unread),
+            backlog: waiting,
+            ..backlog.summary.clone()
+        }
     }
 }

@@ -55,7 +55,7 @@ impl Uncommitted {
     }
 
     pub(crate) fn run(&self, task: &Task, budget: &Budget) -> Result<Output> {
-        task.run((&self.index, None), self, budget)
+        task.run((&self.index, None), self.index.definition.version(), self, budget)
     }
 }
 

@@ -6,10 +6,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::RwLockReadGuard;
 
-use super::indexed::{Backlog, Contents, Indexed, Snapshot};
+use super::contents::{Changes, STEP_KEYS};
+use super::indexed::Indexed;
 use super::records::{self, Image};
+use super::snapshot::Snapshot;
 use crate::clock;
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::search::{Definition, Index, Result, SearchError, Source, Visit};
@@ -21,10 +23,10 @@ use crate::types::{Db, SlotSet, UnixMs};
 const BATCH_TIME_MAX: Duration = Duration::from_micros(200);
 const BATCH_MAX_BYTES: usize = 1 << 20;
 
-/// Reads the documents of an index whose lock is held: at its snapshot if there is one, and otherwise as they are now.
+/// Reads the documents of an index: at a snapshot if it has one, and otherwise as they are now.
 pub(super) struct View<'v> {
     shard: &'v Shard,
-    indexed: &'v Indexed,
+    snapshot: Option<Arc<Snapshot>>,
     definition: Arc<Definition>,
     now: UnixMs,
     deadline: Option<Instant>,
@@ -33,31 +35,8 @@ pub(super) struct View<'v> {
 }
 
 impl<'v> View<'v> {
-    /// It counts as a reader of the snapshot.
-    pub(super) fn new(
-        shard: &'v Shard,
-        indexed: &'v Indexed,
-        backlog: &mut Backlog,
-        deadline: Option<Instant>,
-    ) -> Self {
-        backlog.snapshot.iter_mut().for_each(|snapshot| snapshot.readers += 1);
-        let now = backlog.snapshot.as_ref().map_or(backlog.now, |snapshot| snapshot.now);
-        Self { shard, indexed, definition: Arc::clone(&backlog.definition), now, deadline, store: None }
-    }
-
-    fn image(&self, key: &[u8]) -> Option<Image> {
-        let backlog = self.indexed.backlog.lock();
-        backlog.snapshot.as_ref()?.images.as_ref().map_or(Some(Image::Lost), |images| images.get(key).cloned())
-    }
-}
-
-impl Drop for View<'_> {
-    fn drop(&mut self) {
-        let ended = self.indexed.backlog.lock().snapshot.take_if(|snapshot| {
-            snapshot.readers -= 1;
-            snapshot.readers == 0
-        });
-        drop(ended);
+    pub(super) fn new(shard: &'v Shard, definition: &Arc<Definition>, now: UnixMs) -> Self {
+        Self { shard, snapshot: None, definition: Arc::clone(definition), now, deadline: None, store: None }
     }
 }
 
@@ -81,7 +60,7 @@ impl Source for View<'_> {
                 if next.is_multiple_of(LOOK_AHEAD_COMMANDS_MAX) {
                     store.prefetch_all(Db(0), keys[next..].iter().copied().take(LOOK_AHEAD_COMMANDS_MAX));
                 }
-                let record = match self.image(keys[next]) {
+                let record = match self.snapshot.as_ref().and_then(|snapshot| snapshot.image(keys[next])) {
                     Some(Image::Kept(record)) => record,
                     Some(Image::Lost) => return Err(SearchError::Outdated),
                     None => records::read(store, &self.definition, keys[next], fields, self.now)
@@ -100,28 +79,28 @@ impl Source for View<'_> {
 
 /// An index that is exact as of its snapshot.
 pub(super) struct Exact<'e> {
-    /// It is dropped first, so whoever gets the index's write lock finds no snapshot.
     pub(super) view: View<'e>,
-    contents: RwLockReadGuard<'e, Contents>,
-    pub(super) owned: SlotSet,
-    pub(super) stamp: u64,
+    pub(super) index: Arc<Index>,
+    pub(super) snapshot: Arc<Snapshot>,
 }
 
 /// What a query needs of its snapshot.
 #[derive(Clone, Copy)]
 pub(super) struct Demand<'d> {
-    pub(super) shard: &'d Shard,
-    pub(super) indexed: &'d Indexed,
+    pub(super) shard: &'d Arc<Shard>,
+    pub(super) indexed: &'d Arc<Indexed>,
     /// It must have all that the replica had applied by then.
     pub(super) since: Instant,
     pub(super) deadline: Instant,
-    pub(super) locks_store: bool,
+    pub(super) mode: Mode,
 }
 
-impl Exact<'_> {
-    pub(super) fn index(&self) -> &Index {
-        &self.contents.index
-    }
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Mode {
+    /// On a thread that serves clients, where it indexes nothing.
+    Inline,
+    Aside,
+    LockStore,
 }
 
 impl<'d> Demand<'d> {
@@ -129,28 +108,47 @@ impl<'d> Demand<'d> {
     pub(super) fn meet(self) -> Result<Exact<'d>> {
         let Self { shard, indexed, deadline, .. } = self;
         let _entrance = indexed.entrance.try_lock_until(deadline).ok_or(SearchError::TimedOut)?;
-        if !self.locks_store {
+        let lock_store = || shard.store.try_read_until(deadline).ok_or(SearchError::TimedOut);
+        if self.mode != Mode::LockStore {
             let contents = indexed.contents.try_read_until(deadline).ok_or(SearchError::TimedOut)?;
-            if let Some((view, owned, stamp)) = self.open(None)? {
-                return Ok(Exact { view, contents, owned, stamp });
+            let snapshot = match contents.exact_at.upgrade().filter(|it| it.taken > self.since) {
+                None => self.open(&*lock_store()?, false)?.map(|(snapshot, _)| snapshot),
+                recent => recent,
+            };
+            if let Some(snapshot) = snapshot {
+                return Ok(Exact {
+                    view: self.view(&contents.index, &snapshot),
+                    index: Arc::clone(&contents.index),
+                    snapshot,
+                });
             }
         }
-        let mut contents = indexed.contents.try_write_until(deadline).ok_or(SearchError::TimedOut)?;
-        let (view, owned, stamp) = self.open(Some(&mut contents))?.ok_or(SearchError::Outdated)?;
+        let contents = (self.mode != Mode::Inline).then(|| indexed.contents.try_write_until(deadline)).flatten();
+        let (mut contents, store) = (contents.ok_or(SearchError::TimedOut)?, lock_store()?);
+        let (snapshot, changes) = self.open(&store, true)?.ok_or(SearchError::Outdated)?;
+        let view = View {
+            store: Some(store).filter(|_| self.mode == Mode::LockStore),
+            ..self.view(&contents.index, &snapshot)
+        };
+        contents.take_on(changes);
         let mut stepped = Ok(());
         while stepped.is_ok() && !contents.pending.is_empty() {
-            stepped = contents.step(&view);
+            stepped = contents.step(&view, STEP_KEYS);
         }
         indexed.publish(&contents, &shard.space);
         stepped?;
-        Ok(Exact { view, contents: RwLockWriteGuard::downgrade(contents), owned, stamp })
+        contents.exact_at = Arc::downgrade(&snapshot);
+        Ok(Exact { view, index: Arc::clone(&contents.index), snapshot })
     }
 
-    /// Joins or takes a snapshot. `None` if the index lacks changes, and has no `writer` to take them on.
-    fn open(self, writer: Option<&mut Contents>) -> Result<Option<(View<'d>, SlotSet, u64)>> {
-        let Self { shard, indexed, .. } = self;
-        let (store, watcher) =
-            (shard.store.try_read_until(self.deadline).ok_or(SearchError::TimedOut)?, &shard.search.watcher);
+    fn view(self, index: &Index, snapshot: &Arc<Snapshot>) -> View<'d> {
+        let current = View::new(self.shard, &index.definition, snapshot.now);
+        View { snapshot: Some(Arc::clone(snapshot)), deadline: Some(self.deadline), ..current }
+    }
+
+    /// Takes a snapshot, and the changes up to it. `None` if there are some, and the caller cannot index them.
+    fn open(self, store: &Store, can_index: bool) -> Result<Option<(Arc<Snapshot>, Changes)>> {
+        let (Self { shard, indexed, .. }, watcher) = (self, &self.shard.search.watcher);
         if shard.lifecycle.is_out_of_service() {
             return Err(SearchError::Outdated);
         }
@@ -161,33 +159,17 @@ impl<'d> Demand<'d> {
         }
         // The time was set back, so documents that were left out as expired may be alive.
         if now.0 + clock::SKEW_MAX_MS < backlog.now.0 {
-            backlog.note_slots(store.owned(), walks.request(store.owned()));
+            backlog.note_slots(&SlotSet::all(), walks.request(store.owned()));
             backlog.now = now;
             return Err(SearchError::Building);
         }
-        let (now, stamp) = (backlog.now.max(now), backlog.stamp);
-        let is_recent = backlog.snapshot.as_ref().is_some_and(|it| it.taken > self.since && it.images.is_some());
-        if writer.is_none() && !is_recent && !backlog.is_empty(now) {
+        backlog.now = backlog.now.max(now);
+        if !can_index && !backlog.is_empty(backlog.now) {
             return Ok(None);
         }
-        backlog.now = now;
-        let fresh = || Snapshot {
-            readers: 0,
-            taken: clock::instant(),
-            now,
-            stamp,
-            images: Some(Default::default()),
-            image_bytes: 0,
-        };
-        let (stamp, owned) = (backlog.snapshot.get_or_insert_with(fresh).stamp, store.owned().clone());
-        let changes = writer.map(|contents| (contents, std::mem::take(&mut backlog.dirty), backlog.stale.take()));
-        let mut view = View::new(shard, indexed, &mut backlog, Some(self.deadline));
-        drop((backlog, walks));
-        view.store = Some(store).filter(|_| self.locks_store);
-        if let Some((contents, dirty, stale)) = changes {
-            contents.index.extend(&view.definition);
-            contents.take_on(dirty, stale, now);
-        }
-        Ok(Some((view, owned, stamp)))
+        let snapshot = Arc::new(Snapshot::of(store, backlog.now, backlog.stamp));
+        backlog.snapshots.retain(|other| other.strong_count() > 0);
+        backlog.snapshots.push(Arc::downgrade(&snapshot));
+        Ok(Some((snapshot, backlog.take(store))))
     }
 }

@@ -8,7 +8,7 @@ use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 
 /// Fewer than an index takes in a step, so a walk cannot outrun it.
-const STEP_KEYS: usize = super::indexed::STEP_KEYS / 2;
+const STEP_KEYS: usize = super::contents::STEP_KEYS / 2;
 
 /// Walks are numbered from 1.
 #[derive(Default)]

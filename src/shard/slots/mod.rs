@@ -106,7 +106,7 @@ impl Slots {
     fn show_holdings(&self, store: &mut Store) {
         let holdings = self.holdings.read();
         store.set_slots(holdings.owned().clone(), holdings.hidden(), !holdings.given().is_empty());
-        store.set_has_arrivals(holdings.arrivals().next().is_some());
+        store.set_arrivals(holdings.arrivals().flat_map(|(_, migration, _)| migration.slots.iter()).collect());
         let is_arriving = |id: &MigrationId| holdings.arrivals().any(|(_, migration, _)| migration.id == *id);
         self.announced.lock().retain(is_arriving);
         self.spoilt.lock().retain(is_arriving);

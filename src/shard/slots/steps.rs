@@ -116,6 +116,9 @@ impl Execution<'_, '_> {
         }
         let lost = self.store.owned().difference(shard.slots.holdings.read().owned());
         shard.slots.show_holdings(self.store);
+        if let (Step::Expect { slots, .. }, Answer::Expected(_)) = (&step, &answer) {
+            self.store.note_arrival(slots);
+        }
         if !lost.is_empty() {
             shard.slots.with_capture(|capture| capture.note_loss(&lost, matches!(step, Step::Give { .. })));
             shard.events.tell(KeyEvent::Given(&lost));

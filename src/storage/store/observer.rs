@@ -11,6 +11,13 @@ pub trait Observer: Send + Sync {
     fn before_write(&self, store: &Store, key: &[u8]);
     /// Any keys of these slots may have come, gone or changed.
     fn slots_change(&self, slots: &SlotSet);
+    /// Slots without keys begin to arrive from another shard. It will be told of their keys as of others.
+    fn slots_arrive(&self, _slots: &SlotSet) {}
+    /// The shard owns other slots than before, or has stopped expecting some.
+    fn ownership_changes(&self, gained: &SlotSet, lost: &SlotSet) {
+        self.slots_change(gained);
+        self.slots_change(lost);
+    }
 }
 
 impl Store {
@@ -31,6 +38,18 @@ impl Store {
     pub fn note_replacement(&self, db: Db) {
         if db == Db(0) {
             self.note_slots(self.owned());
+            self.note_slots(self.arrivals());
+        }
+    }
+
+    /// Must be called when a migration to this shard begins.
+    pub fn note_arrival(&self, slots: &SlotSet) {
+        self.observer.get().inspect(|observer| observer.slots_arrive(slots));
+    }
+
+    pub(super) fn note_ownership(&self, gained: &SlotSet, lost: &SlotSet) {
+        if let Some(observer) = self.observer.get().filter(|_| !gained.is_empty() || !lost.is_empty()) {
+            observer.ownership_changes(gained, lost);
         }
     }
 

@@ -118,19 +118,23 @@ impl Store {
     pub fn load_slots(&mut self, slots: &SlotSet, chunk: &[u8]) -> StorageResult<()> {
         let (body, kind) = unseal(chunk)?;
         if self.is_ahead(kind) {
+            self.note_slots(slots);
             return Ok(());
         }
         self.is_changing = true;
-        let placement = &self.placement;
+        let (placement, is_observed, keys) =
+            (&self.placement, self.observer.get().is_some(), std::cell::RefCell::new(Vec::new()));
         let admits = |at: Address<'_>| {
+            keys.borrow_mut().extend((is_observed && at.db.0 == 0).then(|| at.key.to_vec()));
             slots.contains(at.slot) && at.db.0 < DATABASES_MAX && placement.engine_for(at.db, at.key) == kind
         };
-        let rows = match kind {
-            EngineKind::Hash => return self.hash.load_admitted(body, &admits),
-            EngineKind::Lsm => self.lsm.as_mut(),
-            EngineKind::BTree => self.btree.as_mut(),
-        };
         let missing = || StorageError::Corrupt { what: WHAT, detail: format!("no keyspace has the engine {kind}") };
-        rows.ok_or_else(missing)?.load_admitted(body, &admits)
+        match kind {
+            EngineKind::Hash => self.hash.load_admitted(body, &admits),
+            EngineKind::Lsm => self.lsm.as_mut().ok_or_else(missing)?.load_admitted(body, &admits),
+            EngineKind::BTree => self.btree.as_mut().ok_or_else(missing)?.load_admitted(body, &admits),
+        }?;
+        self.note_loaded(slots, keys.into_inner());
+        Ok(())
     }
 }

@@ -4,6 +4,7 @@ use super::Store;
 use crate::storage::hidden::Hidden;
 use crate::storage::rows::RowEngine;
 use crate::storage::{Address, Engine, EngineKind, SlotUsage, StorageResult};
+use crate::types::slot::slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
 /// Called with a key and the engine that keeps it.
@@ -25,6 +26,9 @@ pub(super) struct Visibility {
     held: u64,
     has_given: bool,
     has_arrivals: bool,
+    arrivals: SlotSet,
+    /// The last key of each arriving image so far. The next chunk may have more of its value, so no observer has been told yet.
+    loading: Vec<Vec<u8>>,
     is_in_cluster: bool,
 }
 
@@ -42,6 +46,8 @@ impl Default for Visibility {
             held: SLOT_COUNT.into(),
             has_given: false,
             has_arrivals: false,
+            arrivals: SlotSet::new(),
+            loading: Vec::new(),
             is_in_cluster: false,
         }
     }
@@ -51,8 +57,7 @@ impl Store {
     /// Says which slots the shard owns, which others may have keys, and whether some of these may be owned again.
     /// It touches no key. Engines that are ahead of the log are told too.
     pub fn set_slots(&mut self, owned: SlotSet, hidden: SlotSet, has_given: bool) {
-        self.note_slots(&owned.difference(self.owned()));
-        self.note_slots(&self.owned().difference(&owned));
+        self.note_ownership(&owned.difference(self.owned()), &self.owned().difference(&owned));
         if hidden != self.slots.hidden {
             let hidden = Hidden::new(hidden.clone());
             self.hash.hide(&hidden);
@@ -115,6 +120,28 @@ impl Store {
     /// Says whether some hidden slots are arriving from another shard.
     pub fn set_has_arrivals(&mut self, has_arrivals: bool) {
         self.slots.has_arrivals = has_arrivals;
+    }
+
+    /// Says which hidden slots are arriving, after [`Self::set_slots`].
+    pub fn set_arrivals(&mut self, arrivals: SlotSet) {
+        let ended = self.slots.arrivals.difference(&arrivals);
+        self.note_ownership(&SlotSet::new(), &ended.difference(self.owned()));
+        self.set_has_arrivals(!arrivals.is_empty());
+        self.slots.arrivals = arrivals;
+        self.note_loaded(&ended, Vec::new());
+    }
+
+    /// The hidden slots that are arriving.
+    pub fn arrivals(&self) -> &SlotSet {
+        &self.slots.arrivals
+    }
+
+    /// Tells the observer of the keys of database 0 in a chunk of an image, once their values are whole.
+    pub(super) fn note_loaded(&mut self, slots: &SlotSet, mut keys: Vec<Vec<u8>>) {
+        keys.splice(..0, self.slots.loading.extract_if(.., |key| slots.contains(slot_of(key))));
+        keys.dedup();
+        self.slots.loading.extend(keys.pop_if(|_| slots.is_subset(&self.slots.arrivals)));
+        keys.iter().for_each(|key| self.note_write(Db(0), key));
     }
 
     /// Whether some hidden slots are arriving. A flush must leave their keys alone.
@@ -208,6 +235,7 @@ impl Store {
         self.is_changing = true;
         if db.is_none_or(|db| db == Db(0)) {
             self.note_slots(&slots.intersection(self.owned()));
+            self.note_slots(&slots.intersection(self.arrivals()));
         }
         let mut removed = self.hash.clear_slots(slots, db, limit);
         for (kind, engine) in [(EngineKind::Lsm, &mut self.lsm), (EngineKind::BTree, &mut self.btree)] {

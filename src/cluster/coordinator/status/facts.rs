@@ -24,6 +24,7 @@ use crate::cluster::plan::{plan_moves, plan_voters};
 use crate::cluster::shared::keyspaces;
 use crate::level::Level;
 use crate::settings::Setting;
+use crate::stats::problems::Code;
 use crate::types::{NodeId, ShardId, human};
 
 /// The timeout for reading current metadata. After it, the node shows its local copy.
@@ -34,7 +35,7 @@ const DELAYS_SHOWN_MAX: usize = 8;
 /// Why a machine must not be rebooted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StayReason {
-    /// A node on it has a problem with this code.
+    /// A problem with this code.
     Problem(&'static str),
     /// Without it, this group has no majority of healthy voters that one of them reaches.
     Majority(ShardId),
@@ -200,8 +201,17 @@ impl Facts {
             let harm = report.problems().find(|problem| problem.code.forbids_restart());
             needed.extend(harm.map(|problem| (machine(*node), StayReason::Problem(problem.code.name()))));
         }
+        let is_building = |node: &NodeId| {
+            self.reports()
+                .nodes
+                .get(node)
+                .is_some_and(|it| it.problems().any(|problem| problem.code == Code::IndexBuilding))
+        };
         for (group, voters) in self.groups_in_use() {
             for node in voters.iter().filter(|node| self.reports().has(**node)) {
+                if !is_building(node) && voters.iter().any(is_building) {
+                    needed.entry(machine(*node)).or_insert(StayReason::Problem(Code::IndexBuilding.name()));
+                }
                 let stays = |other: &NodeId| machine(*other) != machine(*node) && !self.is_drained(*other);
                 let staying: Vec<NodeId> = self.healthy_voters(*group).filter(stays).collect();
                 let reached_by = |leader: &NodeId| staying.iter().filter(|it| !links.contains(*leader, **it)).count();

@@ -1,0 +1,170 @@
+//! The rounds of questions to all shards that a search or an aggregation takes.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::fan_out::FanOut;
+use crate::level::Level;
+use crate::runtime::block_in_place;
+use crate::search::{Budget, Definition, Part, Portion, Request, Result, Results, Scale, invalid};
+use crate::shard::search::{Output, Task};
+
+/// With more rows or bytes, merging and parsing hand the thread's other tasks over.
+pub(super) const QUICK_ROWS_MAX: usize = 1000;
+const QUICK_BYTES_MAX: usize = 64 << 10;
+/// After so many, a deep page is loaded in one round, with all rows before it.
+const PAGE_ATTEMPTS_MAX: usize = 3;
+
+pub(super) fn aside<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
+    if is_long { block_in_place(work) } else { work() }
+}
+
+pub(super) fn needs_level<T>(what: &str) -> Result<T> {
+    invalid(format!(
+        "{what} needs feature level {}, which is not active yet; upgrade all nodes first, and remove any max-feature-level",
+        Level::LARGE_INDEXES
+    ))
+}
+
+/// A request, and what its rounds have found out so far.
+pub(super) struct Rounds {
+    command: Vec<Vec<u8>>,
+    pub(super) request: Request,
+    scale: Scale,
+    /// Nodes of level 6 only know whole parts.
+    has_portions: bool,
+}
+
+/// Where a cursor goes on.
+pub(super) struct Stream {
+    rounds: Rounds,
+    /// `None` behind the last row.
+    next_key: Option<Vec<u8>>,
+    /// Of the rows from there on.
+    wanted: Range<usize>,
+}
+
+impl Rounds {
+    pub(super) fn parse(index: &Definition, command: Vec<Vec<u8>>) -> Result<Self> {
+        let (args, has_portions) =
+            (Vec::from_iter(command.iter().map(Vec::as_slice)), Level::LARGE_INDEXES.is_in_force());
+        let is_long = args.iter().map(|it| it.len()).sum::<usize>() > QUICK_BYTES_MAX;
+        let request = aside(is_long, || Request::parse(index, &args, has_portions))?;
+        if let Some(option) = request.option_of_level_7().filter(|_| !has_portions) {
+            return needs_level(option);
+        }
+        Ok(Self { command, request, scale: Scale::default(), has_portions })
+    }
+
+    /// Returns all rows, or the first ones of a cursor and where it goes on.
+    pub(super) async fn run(mut self, fan_out: &FanOut<'_>) -> Result<(Results, Option<Stream>)> {
+        self.measure(fan_out).await?;
+        // A transaction's writes and locks end before the cursor is read.
+        if let Some(wanted) =
+            self.request.streamed_range().filter(|_| self.has_portions && fan_out.uncommitted.is_none())
+        {
+            let mut stream = Stream { rounds: self, next_key: Some(Vec::new()), wanted };
+            return Ok((stream.advance(fan_out).await?, Some(stream)));
+        }
+        let results = if let Some(hybrid) = &self.request.hybrid {
+            let mut rankings = Vec::new();
+            for command in &hybrid.commands {
+                let mut side = Self::parse(fan_out.index, command.clone())?;
+                side.measure(fan_out).await?;
+                let parts = side.ask(fan_out, Portion::Whole).await?.0;
+                rankings.push(side.merge(fan_out, parts, |parts, budget| side.request.ranking(parts, budget))?);
+            }
+            let scores = aside(rankings.iter().any(|it| it.len() > QUICK_ROWS_MAX), || hybrid.fuse(rankings));
+            let parts = self.ask(fan_out, Portion::Only(scores.keys().cloned().collect())).await?.0;
+            self.merge(fan_out, parts, |parts, budget| self.request.merge_fused(&scores, parts, budget))
+        } else if self.has_portions
+            && self.request.has_deep_page()
+            && let Some(page) = self.deep_page(fan_out).await?
+        {
+            Ok(page)
+        } else {
+            self.merge(fan_out, self.ask(fan_out, Portion::Whole).await?.0, |parts, budget| {
+                self.request.merge(parts, budget)
+            })
+        };
+        Ok((results?, None))
+    }
+
+    /// Learns what the scores depend on.
+    async fn measure(&mut self, fan_out: &FanOut<'_>) -> Result<()> {
+        let request = &self.request;
+        let has_several_rounds = request.needs_top_score() || request.has_deep_page() || request.cursor.is_some();
+        if request.needs_statistics() && (fan_out.is_divided() || has_several_rounds) {
+            for output in fan_out.round(&Arc::new(Task::Statistics(self.command.clone())), false).await? {
+                if let Output::Statistics(own) = output {
+                    self.scale.statistics.get_or_insert_default().add(own);
+                }
+            }
+        }
+        if request.needs_top_score() {
+            let parts = self.ask(fan_out, Portion::TopScore).await?.0;
+            self.scale.top_score = parts.iter().filter_map(Part::top_score).reduce(f64::max).filter(|top| *top > 0.0);
+        }
+        Ok(())
+    }
+
+    /// `None` if the page's documents keep changing between its two rounds.
+    async fn deep_page(&self, fan_out: &FanOut<'_>) -> Result<Option<Results>> {
+        for _ in 0..PAGE_ATTEMPTS_MAX {
+            let ranks = self.ask(fan_out, Portion::Ranks).await?.0;
+            let page = self.merge(fan_out, ranks, |parts, budget| self.request.choose_page(parts, budget))?;
+            let parts = self.ask(fan_out, page.portion()).await?.0;
+            if let results @ Some(_) =
+                self.merge(fan_out, parts, |parts, budget| self.request.merge_page(&page, parts, budget))?
+            {
+                return Ok(results);
+            }
+        }
+        Ok(None)
+    }
+
+    /// The parts, and the first key that one of them has left out.
+    async fn ask(&self, fan_out: &FanOut<'_>, portion: Portion) -> Result<(Vec<Part>, Option<Vec<u8>>)> {
+        let (command, scale) = (self.command.clone(), self.scale.clone());
+        let task = if self.has_portions {
+            Task::RunPortion(command, scale, portion)
+        } else {
+            Task::Run(command, scale.statistics)
+        };
+        let outputs = fan_out.consistently(task).await?.into_iter().filter_map(|output| match output {
+            Output::Part(part) => Some((part, None)),
+            Output::Stretch(part, next_key) => Some((part, Some(next_key))),
+            _ => None,
+        });
+        let (parts, next_keys): (_, Vec<_>) = outputs.unzip();
+        Ok((parts, next_keys.into_iter().flatten().min()))
+    }
+
+    fn merge<T>(&self, fan_out: &FanOut<'_>, parts: Vec<Part>, merge: impl FnOnce(Vec<Part>, &Budget) -> T) -> T {
+        let is_long = self.request.is_aggregation() || parts.iter().map(Part::size).sum::<usize>() > QUICK_ROWS_MAX;
+        aside(is_long, || merge(parts, &Budget::until(fan_out.deadline)))
+    }
+}
+
+impl Stream {
+    pub(super) fn has_more(&self) -> bool {
+        self.next_key.is_some() && !self.wanted.is_empty()
+    }
+
+    /// An estimate for the command and its parsed form.
+    pub(super) fn bytes(&self) -> usize {
+        32 * self.rounds.command.iter().map(Vec::len).sum::<usize>()
+    }
+
+    /// Reads the next rows, which may be none. After an error it can be called again.
+    pub(super) async fn advance(&mut self, fan_out: &FanOut<'_>) -> Result<Results> {
+        let (rounds, start, mut wanted) =
+            (&self.rounds, self.next_key.clone().unwrap_or_default(), self.wanted.clone());
+        let (parts, end) = rounds.ask(fan_out, Portion::Starting(start.clone())).await?;
+        let results = rounds.merge(fan_out, parts, |parts, budget| {
+            rounds.request.merge_stretch(parts, (&start, end.as_deref()), &mut wanted, budget)
+        })?;
+        (self.next_key, self.wanted) = (end, wanted);
+        Ok(results)
+    }
+}

@@ -1,0 +1,64 @@
+//! The state of the store between two log entries, which queries read while writes go on.
+
+use std::time::Instant;
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use super::records::Image;
+use crate::clock;
+use crate::search::Definition;
+use crate::storage::store::Store;
+use crate::types::{SlotSet, UnixMs};
+
+/// The most memory for the old documents of one snapshot.
+const IMAGES_MAX_BYTES: usize = 64 << 20;
+
+/// The documents that have changed since a snapshot, as they were.
+#[derive(Default)]
+struct Images {
+    by_key: HashMap<Box<[u8]>, Image>,
+    bytes: usize,
+}
+
+pub(super) struct Snapshot {
+    pub(super) taken: Instant,
+    pub(super) now: UnixMs,
+    pub(super) stamp: u64,
+    pub(super) owned: SlotSet,
+    /// `None` once it cannot be read any more.
+    images: Mutex<Option<Images>>,
+}
+
+impl Snapshot {
+    pub(super) fn of(store: &Store, now: UnixMs, stamp: u64) -> Self {
+        Self {
+            taken: clock::instant(),
+            now,
+            stamp,
+            owned: store.owned().clone(),
+            images: Some(Images::default()).into(),
+        }
+    }
+
+    /// Keeps a document that is about to change.
+    pub(super) fn preserve(&self, store: &Store, index: &Definition, key: &[u8]) {
+        self.images.lock().take_if(|images| {
+            if !images.by_key.contains_key(key) {
+                let image = Image::of(store, index, key, self.now);
+                images.bytes += key.len() + image.bytes();
+                images.by_key.insert(key.into(), image);
+            }
+            images.bytes > IMAGES_MAX_BYTES
+        });
+    }
+
+    pub(super) fn outdate(&self) {
+        *self.images.lock() = None;
+    }
+
+    /// `None` if the store still has the document.
+    pub(super) fn image(&self, key: &[u8]) -> Option<Image> {
+        self.images.lock().as_ref().map_or(Some(Image::Lost), |images| images.by_key.get(key).cloned())
+    }
+}
