@@ -270,10 +270,11 @@ bench-extensions: setup $(if $(KVORUM_BIN),,build) ## JSON and Bloom filters bes
 	benches/extensions/run.py $(ARGS)
 
 .PHONY: bench-search
-bench-search: setup $(if $(KVORUM_BIN),,build) ## search on real embeddings beside Redis's VSIM, faiss and Kvrocks; writes benches/search/RESULTS.md
+bench-search: setup $(if $(KVORUM_BIN),,build) ## vectors beside VSIM, faiss and Kvrocks, and text beside FTS5 and tantivy; writes the pages in benches/search
 	python3 -m venv $(CACHE)/search-bench
 	$(CACHE)/search-bench/bin/pip install --quiet --requirement benches/search/requirements.txt
 	OPENBLAS_NUM_THREADS=1 $(CACHE)/search-bench/bin/python benches/search/run.py $(ARGS)
+	$(CACHE)/search-bench/bin/python benches/search/texts.py | tee benches/search/TEXTS.md
 
 .PHONY: bench-transactions
 bench-transactions: setup build ## transactions across shards against their targets; writes benches/transactions/RESULTS.md
