@@ -92,9 +92,11 @@ def test_migrated_keys_are_indexed_before_the_hand_over(cluster, engine):
         for shards in (2, 1):
             resharding = pool.submit(made.cli, "shards", shards, "--node", node.address)
             while not resharding.done():
-                assert count_of(node, "@n:[0 +inf]") == 3000
+                search = pool.submit(count_of, node, "@n:[0 +inf]")
                 # A new shard walks its empty store, so only a merge has no build at all.
-                assert shards == 2 or figure(node, "indexing") == 0
+                while shards == 1 and not search.done():
+                    assert figure(node, "indexing") == 0
+                assert search.result() == 3000
             resharding.result()
     wait_until("lost slots have left the indexes", lambda: figure(node, "documents") == 3000)
     assert found(node, "@g:{sku1}") == ["d:1"]
