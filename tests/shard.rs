@@ -448,12 +448,13 @@ async fn a_restart_after_a_correction_of_the_time_lets_nothing_expire() {
         return;
     }
     let dir = tempfile::tempdir().expect("a directory");
-    let boot = || "this boot".to_owned();
+    let boot = || "this-boot".to_owned();
     clock::set_offset_ms(-3_600_000);
     clock::begin_anew();
     let mut file = ClockFile::resume(dir.path(), boot());
     let node = open(dir.path(), one_engine(EngineKind::Hash)).await;
     clock::set_offset_ms(0);
+    assert!(clock::ahead_ms() < -3_000_000, "the clock has begun before the correction");
     assert_eq!(node.run(0, &[&["SET", "session", "v", "EX", "1800"]]).await, "+OK\r\n");
     file.update();
     node.close().await;
@@ -465,7 +466,7 @@ async fn a_restart_after_a_correction_of_the_time_lets_nothing_expire() {
     node.close().await;
 
     clock::begin_anew();
-    drop(ClockFile::resume(dir.path(), "another boot".to_owned()));
+    drop(ClockFile::resume(dir.path(), "another-boot".to_owned()));
     assert!((clock::ahead_ms()).abs() < 1_000, "after a start of the machine, its time of day counts");
 }
 
