@@ -57,6 +57,7 @@ def test_json_numbers_are_numbers_and_keep_their_digits(server):
     assert last_values(node, "LOAD 3 $.price AS p APPLY -@p AS p SORTBY 1 @p LIMIT 1 2") == ["-10", "-9.5"]
     assert last_values(node, "LOAD 3 $.price AS p SORTBY 1 @p DIALECT 3") == [f"[{it}]" for it in prices]
     assert last_values(node, "LOAD 3 $.price AS p GROUPBY 1 @p")[1:] == prices[1:]
+    assert prices[-1] in last_values(node, "LOAD 3 $.price AS p APPLY to_str(@p) AS text")
     assert last_values(node, "LOAD 1 @tags LIMIT 0 1 DIALECT 3") == ['["x","y"]']
 
 
@@ -75,7 +76,7 @@ def test_words_end_at_typographic_punctuation(server):
     node = server()
     create(node)
     node.call("HSET", "d:1", "t", "\ufeffthe customer\u2019s “refund” today—finally… price\u00a0list café", "g", "a-b@c.org")
-    for query in ["customer", "customer\u2019s", "“refund”", '"today finally"', "today—fin*", "list", "w'caf?'", "w'*f?'", "today—f*", "w'to*—f*'", "@g:{$m}"]:
+    for query in ["customer", "customer\u2019s", "“refund”", '"today finally"', "today—fin*", "list", "w'caf?'", "w'*f?'", "today—f*", "w'to*—and—f*'", "@g:{$m}"]:
         assert found(node, query, "PARAMS", 2, "m", r"a\-b\@c\.org") == ["d:1"], query
     for query in ["w'caf??'", "today—never", "today—x*", "$m"]:
         assert found(node, query, "PARAMS", 2, "m", "—") == [], query

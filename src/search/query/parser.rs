@@ -257,7 +257,8 @@ impl Parser<'_> {
         let (scanner, node) = (&mut self.scanner, |term| Node::Word(Arc::clone(fields), term));
         if let Some(glob) = scanner.wildcard()? {
             let piece = |glob| scanner.enter().map(|()| scanner.leave()).map(|()| node(Term::Pattern(lowercase(glob))));
-            let nodes = pieces(&glob).into_iter().map(piece).collect::<Result<_>>()?;
+            let words = pieces(&glob).into_iter().filter(|it| !self.index.is_stop_word(&lowercase(it)));
+            let nodes = words.map(piece).collect::<Result<_>>()?;
             return Ok(joined(nodes, |nodes| Node::And(nodes, self.options.proximity)).or(Some(Node::Nothing)));
         }
         let marks = ["%%%", "%%", "%"].into_iter().find(|marks| scanner.accept(marks));

@@ -22,7 +22,7 @@ pub(super) enum Origin {
     Number(Vec<u8>),
     /// The same for sorting and computing: a JSON number is one, and of several values it is the first.
     Operand(Vec<u8>),
-    /// The same for GROUPBY, where an integer that a double might round stays text.
+    /// The same for GROUPBY and APPLY, where an integer that a double might round stays text.
     Exact(Vec<u8>),
     /// One of the scores of FT.HYBRID.
     Fused(usize),

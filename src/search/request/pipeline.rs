@@ -93,7 +93,7 @@ pub(super) struct Pipeline {
     pub(super) steps: Vec<Step>,
     /// Of the rows after the last GROUPBY.
     pub(super) grouped: Option<Columns>,
-    /// For a column of the reply, those that steps read in its place. The flag marks the one for GROUPBY.
+    /// For a column of the reply, those that steps read in its place. The flag marks the one for GROUPBY and APPLY.
     pub(super) operands: BTreeMap<(usize, bool), usize>,
     /// The names in all LOADs, with `*` for all fields.
     pub(super) loaded: BTreeSet<Vec<u8>>,
@@ -180,9 +180,9 @@ impl Pipeline {
         }
         let mut clauses = clauses.into_iter();
         while let Some(clause) = clauses.next() {
-            let mut parse = |text| {
+            let mut parse = |text, is_exact| {
                 let mut scanner = Scanner::new(text, parameters);
-                let expression = Expression::parse(&mut scanner, &mut |name| self.resolve(index, name, false));
+                let expression = Expression::parse(&mut scanner, &mut |name| self.resolve(index, name, is_exact));
                 text_bytes += scanner.bytes;
                 if text_bytes > TEXT_MAX_BYTES {
                     invalid(format!("expressions are limited to {TEXT_MAX_BYTES} bytes"))
@@ -191,9 +191,9 @@ impl Pipeline {
                 }
             };
             let step = match clause {
-                Clause::Filter(text) => Step::Filter(parse(text)?),
+                Clause::Filter(text) => Step::Filter(parse(text, false)?),
                 Clause::Apply(text, name) => {
-                    let expression = parse(text)?;
+                    let expression = parse(text, true)?;
                     let column = self.grouped.as_mut().unwrap_or(&mut self.columns).add(name, Origin::Computed)?;
                     self.operands.extend([false, true].map(|is_exact| ((column, is_exact), column)));
                     Step::Apply(column, expression)
