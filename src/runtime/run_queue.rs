@@ -247,9 +247,10 @@ pub fn queued(work: impl Future<Output = ()> + Send + 'static) -> Work {
     }
 }
 
-/// Whether this task has waited for others in the queue, so that a yield would let few more go first.
+/// Whether this task has waited for others in the queue, so that a yield would let few more go first. It is true at most
+/// once in a poll: afterwards the tasks that this one has woken are behind it.
 pub fn has_waited_in_queue() -> bool {
-    CURRENT.with_borrow(|current| current.as_ref().is_some_and(|runner| runner.polls > 0))
+    CURRENT.with_borrow_mut(|current| current.as_mut().is_some_and(|runner| std::mem::take(&mut runner.polls) > 0))
 }
 
 /// Gives the tasks behind this one to another runner, because this one is about to block.
