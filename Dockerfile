@@ -1,4 +1,4 @@
-# Builds kvorum and puts it into a small image. docs/containers.md says how to run it.
+# Builds kvorum and puts it into a small image. docs/operate/containers.md says how to run it.
 
 FROM rust:1.95-bookworm AS build
 SHELL ["/bin/bash", "-o", "pipefail", "-c"]

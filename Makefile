@@ -315,8 +315,8 @@ bench-planner: setup-build ## the planner with up to 1,000 simulated nodes; writ
 	scripts/cargo run --release --locked --example planner_scale | tee benches/planner/RESULTS.md
 
 .PHONY: bench-balance
-bench-balance: setup-build ## the balance of up to 1,000 simulated nodes; writes benches/balance/RESULTS.md and docs/balance.svg
-	scripts/cargo run --release --locked --example balance -- docs/balance.svg | tee benches/balance/RESULTS.md
+bench-balance: setup-build ## the balance of up to 1,000 simulated nodes; writes benches/balance/RESULTS.md and docs/operate/balance.svg
+	scripts/cargo run --release --locked --example balance -- docs/operate/balance.svg | tee benches/balance/RESULTS.md
 
 .PHONY: bench-large
 bench-large: setup-build build ## a data set four times its memory, LSM and B+ tree (root); writes benches/larger_than_memory/RESULTS.md
@@ -327,7 +327,7 @@ microbench: setup-build ## criterion benchmarks of single parts
 	scripts/cargo bench --locked $(ARGS)
 
 .PHONY: docs
-docs: setup-build ## regenerate docs/commands.md and docs/settings.md from the tables in the code
+docs: setup-build ## regenerate docs/reference/commands.md and docs/reference/settings.md from the tables in the code
 	UPDATE_DOCS=1 scripts/cargo-tests test --release --locked --test docs
 
 .PHONY: hot-functions

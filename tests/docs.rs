@@ -17,10 +17,10 @@ fn check(path: &str, generated: &str) {
 
 #[test]
 fn commands_page_matches_the_command_table() {
-    check("docs/commands.md", &commands_page());
+    check("docs/reference/commands.md", &commands_page());
 }
 
 #[test]
 fn settings_page_matches_the_settings_table() {
-    check("docs/settings.md", &settings_page());
+    check("docs/reference/settings.md", &settings_page());
 }

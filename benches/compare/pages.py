@@ -208,7 +208,7 @@ def own_files(results: Results) -> dict[str, str]:
 def all_files(results: Results, root: Path) -> dict[Path, str]:
     """Everything in the repository that follows from the results."""
     files = {root / FOLDER / name: text for name, text in own_files(results).items()}
-    for path, write in ((root / "README.md", readme), (root / "docs/performance.md", performance_page)):
+    for path, write in ((root / "README.md", readme), (root / "docs/reference/performance.md", performance_page)):
         try:
             files[path] = write(path.read_text(), results)
         except MissingMarker as error:

@@ -1,4 +1,4 @@
-# Three nodes on one Docker host, which form a cluster by themselves. docs/containers.md says how to run them.
+# Three nodes on one Docker host, which form a cluster by themselves. docs/operate/containers.md says how to run them.
 name: kvorum
 
 x-node: &node

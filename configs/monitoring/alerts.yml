@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. They expect the job name "kvorum"; see docs/monitoring.md.
+# Alert rules for Prometheus. They expect the job name "kvorum"; see docs/operate/monitoring.md.
 groups:
   - name: kvorum
     rules:

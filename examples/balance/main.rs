@@ -19,7 +19,7 @@ const BUSIEST_MAX: f64 = 1.15;
 const HEAD: &str = "\
 # The balance at scale
 
-`make bench-balance` writes this, and [the plots](../../docs/balance.md#simulation). [CLUSTER.md](CLUSTER.md) has real nodes.
+`make bench-balance` writes this, and [the plots](../../docs/operate/balance.md#simulation). [CLUSTER.md](CLUSTER.md) has real nodes.
 
 The planners are the server's, with the default settings. Each run lasts 90 simulated minutes. A node has 16 GiB, and
 receives 128 MiB a second. There are four shards for each node, 1024 at most, with three replicas each. The loads of the

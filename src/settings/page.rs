@@ -1,4 +1,4 @@
-//! Generates `docs/settings.md` from the settings table.
+//! Generates `docs/reference/settings.md` from the settings table.
 //!
 //! It shows defaults as the table declares them, never as a [`Settings`](super::Settings) resolves them: the absolute
 //! path of `dir` and the number of threads would differ between machines.
@@ -13,14 +13,14 @@ const PREFACE: &str = "\
 Generated from the settings table by `make docs`; do not edit.
 
 Every setting is both a flag of `kvorum server` (`--maxmemory 1gb`) and a line of the
-[configuration file](configuration.md), in Redis's format (`maxmemory 1gb`) or TOML (`maxmemory = \"1gb\"`). A file in
-Redis's format has [Redis's defaults](configuration.md#defaults) for `dir`, `bind`, `appendonly` and `save`.
+[configuration file](../operate/configuration.md), in Redis's format (`maxmemory 1gb`) or TOML (`maxmemory = \"1gb\"`). A file in
+Redis's format has [Redis's defaults](../operate/configuration.md#defaults) for `dir`, `bind`, `appendonly` and `save`.
 
 | column | meaning |
 |---|---|
 | values | A size is in bytes, or has a unit: `k`, `m` and `g` are powers of 1000, and `kb`, `mb` and `gb` powers of 1024. |
 | CONFIG SET | Whether CONFIG SET changes the setting at run time. A *protected* setting also needs `enable-protected-configs`. |
-| cluster-wide | Whether CONFIG SET on one node [changes it on all nodes](cluster.md#cluster-wide-settings). |
+| cluster-wide | Whether CONFIG SET on one node [changes it on all nodes](../operate/cluster.md#cluster-wide-settings). |
 
 A setting marked † takes effect on all nodes, but CONFIG GET shows the new value only on the node where it was set.
 
@@ -39,7 +39,7 @@ If you change one, a warning in the log names it.
 
 ";
 
-/// The text of `docs/settings.md`: the active settings by topic, then the ignored ones.
+/// The text of `docs/reference/settings.md`: the active settings by topic, then the ignored ones.
 pub fn settings_page() -> String {
     let (mut ignored, mut active): (Vec<&SettingSpec>, Vec<&SettingSpec>) =
         SETTINGS.iter().filter(|spec| !spec.hidden).partition(|spec| spec.compat);

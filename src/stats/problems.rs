@@ -27,7 +27,7 @@ impl Severity {
 
 macro_rules! codes {
     ($($code:ident: $name:literal, $severity:ident;)*) => {
-        /// The kind of a problem. `docs/problems.md` has a row for each.
+        /// The kind of a problem. `docs/operate/problems.md` has a row for each.
         ///
         /// It crosses the bus, so a new one goes at the end and needs a feature level.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

@@ -102,7 +102,7 @@ def interrupt(backup, node, after_bytes=1_200_000):
 
 @pytest.mark.quiet  # A flush waits only 200 ms for its mark.
 def test_example_of_the_manual(server, tmp_path):
-    page = (ROOT / "docs/backup.md").read_text()
+    page = (ROOT / "docs/operate/backup.md").read_text()
     example = re.search(r"^## Example.*?^```console\n(.*?)^```", page, re.MULTILINE | re.DOTALL)[1]
     example = example.replace("/var/backups/kvorum", str(tmp_path / "archive"))
     node, steps = (None, [step.partition("\n") for step in re.split(r"^\$ ", example, flags=re.MULTILINE)[1:]])

@@ -27,7 +27,7 @@ def status_text(node, code):
 def test_every_code_has_a_row_in_the_manual_and_a_test(server):
     node = server({"http-port": free_port()})
     listed = re.findall(r'kvorum_problems{code="(.+)",severity="(.+)"}', metrics(node))
-    assert listed and listed == re.findall(r"(?m)^\| `([a-z-]+)` \| (critical|warning) ", (ROOT / "docs/problems.md").read_text())
+    assert listed and listed == re.findall(r"(?m)^\| `([a-z-]+)` \| (critical|warning) ", (ROOT / "docs/operate/problems.md").read_text())
     tests = "".join(file.read_text() for file in (ROOT / "tests/system").glob("test_*.py"))
     assert {code for code, _ in listed} == set(re.findall(r'wait_for_(?:problem|metric)\([\w.\[\]]+, "([a-z-]+)"', tests))
 

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/search.md on a free port, and checks the output that the page shows."""
+"""Runs the examples of docs/develop/search.md on a free port, and checks the output that the page shows."""
 
 import re
 import shlex
@@ -11,7 +11,7 @@ sys.path.append(str(ROOT / "tests" / "clients"))
 
 from libraries import EMBEDDING_PACKAGES, install_python
 
-PAGE = ROOT / "docs" / "search.md"
+PAGE = ROOT / "docs/develop/search.md"
 ADDRESS = 'host="127.0.0.1", port=6379'
 
 

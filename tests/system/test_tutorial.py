@@ -1,4 +1,4 @@
-"""Follows docs/tutorial.md in a shell, with free ports in place of the page's, and checks the output that it shows."""
+"""Follows docs/start/tutorial.md in a shell, with free ports in place of the page's, and checks the output that it shows."""
 
 import os
 import re
@@ -17,7 +17,7 @@ sys.path.append(str(ROOT / "tests" / "clients"))
 
 from libraries import install_python
 
-PAGE = ROOT / "docs" / "tutorial.md"
+PAGE = ROOT / "docs/start/tutorial.md"
 DIRECTORY = "/tmp/kvorum-tutorial"
 PORT = re.compile(r"\b1?700\d\b")
 # A fenced block, and the name of the file to save it as.

@@ -1,4 +1,4 @@
-# docs/containers.md explains these values.
+# docs/operate/containers.md explains these values.
 
 image:
   # Required: build the repository's Dockerfile, and push the image to your registry.
@@ -25,7 +25,7 @@ tls:
   authClients: false
 
 # More settings, in TOML. A change restarts the pods one at a time.
-# For BullMQ or RQ, set hash-tag-prefixes = "bull:*: rq:" before the first start; see docs/scaling.md.
+# For BullMQ or RQ, set hash-tag-prefixes = "bull:*: rq:" before the first start; see docs/operate/scaling.md.
 config: ""
 
 # maxmemory and the number of threads follow from the limits.

@@ -35,7 +35,7 @@ fn has_all_leaders(status: &Value) -> bool {
 /// Pairs each new node with the member whose place it takes, or says why the cluster cannot be recovered in this way.
 fn plan<'p>(status: &'p Value, newcomers: &'p [Described<'p>]) -> Result<Vec<(&'p Described<'p>, &'p Value)>, String> {
     if status["cluster"].is_null() {
-        return Err("it has no metadata; pass another surviving node with --node, or see \"A lost majority\" in docs/recovery.md".to_owned());
+        return Err("it has no metadata; pass another surviving node with --node, or see \"A lost majority\" in docs/operate/recovery.md".to_owned());
     }
     let is_named = |node: &Value| newcomers.iter().any(|new| node["id"] == new.record[0]);
     let (mut lost, survivors): (Vec<_>, Vec<_>) =

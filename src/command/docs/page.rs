@@ -1,4 +1,4 @@
-//! Generates `docs/commands.md` from the command table.
+//! Generates `docs/reference/commands.md` from the command table.
 
 use super::help::usage;
 use crate::command::spec::{CommandSpec, Group};
@@ -73,7 +73,7 @@ const EXCEPTIONS: &[(&str, [&str; 3])] = &[
     ("KEYRANGE", ["not supported", "not supported", "O(N) for the keys returned"]),
 ];
 
-/// The text of `docs/commands.md`: every command and subcommand, by group.
+/// The text of `docs/reference/commands.md`: every command and subcommand, by group.
 pub fn commands_page() -> String {
     let mut specs: Vec<&CommandSpec> = table::all().collect();
     specs.sort_by_key(|spec| (heading(spec.group), spec.name));

@@ -4,7 +4,7 @@
 //! their positions, for commands that edit them. A short path of names and indexes allocates nothing.
 //!
 //! The grammar is that of Redis 8.8, plus the operators, functions and projections that Redis documents for 8.10.
-//! Where the two conflict, a path that is valid in 8.8 keeps its meaning. `docs/json-paths.md` lists the exceptions.
+//! Where the two conflict, a path that is valid in 8.8 keeps its meaning. `docs/reference/json-paths.md` lists the exceptions.
 //!
 //! Paths run when a log entry is applied, so:
 //!
