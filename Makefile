@@ -245,28 +245,28 @@ bench-instructions: setup build ## instructions per GET, SET and forwarded SET (
 	benches/instructions/run.py $(ARGS)
 
 .PHONY: bench-growth
-bench-growth: setup build ## cost per request with N and 10 N of keys, clients, keyspaces and more; writes benches/growth/RESULTS.md
-	benches/growth/run.py $(ARGS) | tee benches/growth/RESULTS.md
+bench-growth: setup build ## cost per request with N and 10 N of keys, clients, keyspaces and more
+	benches/growth/run.py $(ARGS)
 
 .PHONY: bench-ageing
-bench-ageing: setup build ## resident memory under churn and after deletions, beside Redis; writes benches/ageing/RESULTS.md
+bench-ageing: setup build ## resident memory under churn and after deletions, beside Redis
 	benches/ageing/run.py $(ARGS)
 
 .PHONY: bench-scaling
-bench-scaling: setup build ## cost per job and capacity on three, four and six nodes; writes benches/scaling/RESULTS.md
-	benches/scaling/run.py $(ARGS) | tee benches/scaling/RESULTS.md
+bench-scaling: setup build ## cost per job and capacity on three, four and six nodes
+	benches/scaling/run.py $(ARGS)
 
 .PHONY: bench-cluster
-bench-cluster: setup build ## what a cluster costs, beside standalone and etcd; writes benches/cluster/RESULTS.md
+bench-cluster: setup build ## what a cluster costs, beside standalone and etcd
 	benches/cluster/run.py $(ARGS)
 
 .PHONY: bench-features
-bench-features: setup build ## scripts, transactions, PUBLISH and tracking beside redis-server; writes benches/features/RESULTS.md
+bench-features: setup build ## scripts, transactions, PUBLISH and tracking beside redis-server
 	scripts/cargo build --release --locked --example load
-	benches/features/run.py $(ARGS) | tee benches/features/RESULTS.md
+	benches/features/run.py $(ARGS)
 
 .PHONY: bench-extensions
-bench-extensions: setup $(if $(KVORUM_BIN),,build) ## JSON and Bloom filters beside Kvrocks, and large values beside small ones; writes benches/extensions/RESULTS.md
+bench-extensions: setup $(if $(KVORUM_BIN),,build) ## JSON and Bloom filters beside Kvrocks, and large values beside small ones
 	benches/extensions/run.py $(ARGS)
 
 .PHONY: bench-search
@@ -286,37 +286,38 @@ bench-shards: setup build ## ordered pipelines and long scripts on eight shards;
 	benches/transactions/shards.py $(ARGS) | tee benches/transactions/SHARDS.md
 
 .PHONY: bench-members
-bench-members: setup build ## what growing, shrinking and repair cost; writes benches/membership/RESULTS.md
+bench-members: setup build ## what growing, shrinking and repair cost
 	benches/membership/run.py $(ARGS)
 
 .PHONY: bench-values
-bench-values: setup-build build ## how long clients wait while a snapshot takes ten million elements; writes benches/values/RESULTS.md
+bench-values: setup-build build ## how long clients wait while a snapshot takes ten million elements
 	benches/values/run.py $(ARGS)
 
 .PHONY: bench-slots
-bench-slots: setup build ## migrations of slots under load, and 1, 3 and 5 nodes; writes benches/slots/RESULTS.md
+bench-slots: setup build ## migrations of slots under load, and 1, 3 and 5 nodes
 	benches/slots/run.py $(ARGS)
 
 .PHONY: bench-integrity
-bench-integrity: setup build ## what checksums and the scrub cost the B+ tree; writes benches/integrity/RESULTS.md
+bench-integrity: setup build ## what checksums and the scrub cost the B+ tree
 	scripts/build-release 12815b5 $(RELEASE_BIN)-optimised 3
-	KVORUM_OLD_BIN=$(RELEASE_BIN)-optimised benches/integrity/run.py $(ARGS) | tee benches/integrity/RESULTS.md
+	KVORUM_OLD_BIN=$(RELEASE_BIN)-optimised benches/integrity/run.py $(ARGS)
 
 .PHONY: bench-backup
-bench-backup: setup build ## what backups cost in throughput, latency and memory; writes benches/backup/RESULTS.md
-	{ benches/backup/run.py $(ARGS); echo; benches/backup/run.py $(ARGS) --nodes 1 --only cost; } | tee benches/backup/RESULTS.md
+bench-backup: setup build ## what backups cost in throughput, latency and memory
+	benches/backup/run.py $(ARGS)
+	benches/backup/run.py $(ARGS) --nodes 1 --only cost
 
 .PHONY: bench-step-down
-bench-step-down: setup-build build ## how soon a node that cannot serve stops leading; writes benches/step_down/RESULTS.md
-	benches/step_down/run.py $(ARGS) | tee benches/step_down/RESULTS.md
+bench-step-down: setup-build build ## how soon a node that cannot serve stops leading
+	benches/step_down/run.py $(ARGS)
 
 .PHONY: bench-planner
-bench-planner: setup-build ## the planner with up to 1,000 simulated nodes; writes benches/planner/RESULTS.md
-	scripts/cargo run --release --locked --example planner_scale | tee benches/planner/RESULTS.md
+bench-planner: setup-build ## the planner with up to 1,000 simulated nodes
+	scripts/cargo run --release --locked --example planner_scale
 
 .PHONY: bench-balance
-bench-balance: setup-build ## the balance of up to 1,000 simulated nodes; writes benches/balance/RESULTS.md and docs/operate/balance.svg
-	scripts/cargo run --release --locked --example balance -- docs/operate/balance.svg | tee benches/balance/RESULTS.md
+bench-balance: setup-build ## the balance of up to 1,000 simulated nodes; draws balance.svg in the build directory
+	scripts/cargo run --release --locked --example balance -- $(CARGO_TARGET_DIR)/balance.svg
 
 .PHONY: bench-large
 bench-large: setup-build build ## a data set four times its memory, LSM and B+ tree (root); writes benches/larger_than_memory/RESULTS.md

@@ -1,4 +1,4 @@
-//! Runs the planner on simulated clusters of up to a thousand nodes, and prints benches/planner/RESULTS.md.
+//! Runs the planner on simulated clusters of up to a thousand nodes, and prints the results as Markdown.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -60,7 +60,7 @@ fn measure(event: &str, before: &View, change: impl FnOnce(&mut View)) -> anyhow
 
 fn main() -> anyhow::Result<()> {
     println!("# The planner at scale\n");
-    println!("`make bench-planner` writes this. Each cluster has 1024 shards of three replicas, in three zones.");
+    println!("`make bench-planner` prints this. Each cluster has 1024 shards of three replicas, in three zones.");
     println!("Times are medians of {ROUNDS} rounds. *Needed* counts the replicas of the lost or the new nodes.\n");
     println!("| nodes | event | planning, ms | moves | needed | receiving nodes |\n|---|---|---|---|---|---|");
     for count in [10, 100, 1000] {

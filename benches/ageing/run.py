@@ -25,7 +25,7 @@ RATIO_MAX = 1.25
 RETRIES = 1000
 METHOD = """# Resident memory while the data drifts
 
-`make bench-ageing` writes this page. {cpu}, {cores} cores, Redis {redis}. All other settings are the defaults.
+Made by `make bench-ageing`. {cpu}, {cores} cores, Redis {redis}. All other settings are the defaults.
 
 Each figure is anonymous resident memory, less that of the empty server, as a multiple of what the data needs:
 
@@ -34,8 +34,6 @@ Each figure is anonymous resident memory, less that of the empty server, as a mu
   the keys that are left.
 
 Samples are {sample_s} s apart. The servers run at the same time, so the durations do not compare their speed.
-
-![Resident memory over time](resident.svg)
 """
 
 
@@ -98,11 +96,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--sizes", type=int, nargs="+", default=[100, 1000], metavar="MB")
     parser.add_argument("--only", choices=WORKLOADS, nargs="+", default=list(WORKLOADS))
-    parser.add_argument("--out", type=Path, default=HERE, help="the directory for the page and the plot")
+    parser.add_argument("--out", type=Path, help="a directory in which to save the page and a plot")
     options = parser.parse_args()
     redis = ".".join(map(str, peers.version("redis8")))
     lines = [METHOD.format(**machine(), redis=redis, sample_s=SAMPLE_S)]
     lines += [f"| workload | MB | {' | '.join(SERVERS)} |", "|---|--:|" + "--:|" * len(SERVERS)]
+    print(*lines, sep="\n", flush=True)
     columns: list[list[Panel]] = []
     worst = 0.0
     for size in options.sizes:
@@ -114,8 +113,9 @@ def main() -> int:
             print(lines[-1], flush=True)
             columns[-1].append(Panel(f"{workload.title}, {size} MB", {name: it.curve for name, it in results.items()}))
             worst = max(worst, results["kvorum"].ratio)
-    (options.out / "RESULTS.md").write_text("\n".join([*lines, ""]))
-    (options.out / "resident.svg").write_text(plot(columns))
+    if options.out:
+        (options.out / "RESULTS.md").write_text("\n".join([*lines, "", "![Resident memory over time](resident.svg)", ""]))
+        (options.out / "resident.svg").write_text(plot(columns))
     return int(worst > RATIO_MAX)
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Puts a skewed load on real nodes, watches the cluster even it out, and writes CLUSTER.md.
+"""Puts a skewed load on real nodes, watches the cluster even it out, and prints Markdown.
 
     benches/balance/run.py            three, four and five nodes; about ten minutes
     benches/balance/run.py --quick    five nodes in a hurry; two minutes at most
@@ -187,7 +187,7 @@ def main() -> int:
     parser.add_argument("--half-life", type=float, help="in seconds; 5, and 2 with --quick")
     parser.add_argument("--rate", type=int, default=100_000, help="commands a second")
     parser.add_argument("--writes", type=int, default=5, help="percent of the commands")
-    parser.add_argument("--output", type=Path, default=HERE / "CLUSTER.md")
+    parser.add_argument("--output", type=Path)
     options = parser.parse_args()
     options.half_life = options.half_life or (2 if options.quick else 5)
     lines = [
@@ -202,6 +202,7 @@ def main() -> int:
             **machine(),
         )
     ]
+    print(lines[0], flush=True)
     settings = {"cluster-balance-half-life": int(options.half_life * 1000), "cluster-balance-min-load": 0}
     complaints = []
     for nodes in [5] if options.quick else [3, 4, 5]:
@@ -217,7 +218,8 @@ def main() -> int:
                     print(row, flush=True)
                     lines.append(row)
                     complaints += found
-    options.output.write_text("\n".join(lines + [f"\nFAILED: {complaint}" for complaint in complaints]) + "\n")
+    if options.output:
+        options.output.write_text("\n".join(lines + [f"\nFAILED: {complaint}" for complaint in complaints]) + "\n")
     for complaint in complaints:
         print(f"FAILED: {complaint}")
     return 1 if complaints else 0

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Measures what a cluster of three nodes on one machine costs, and writes RESULTS.md.
+"""Measures what a cluster of three nodes on one machine costs. Prints Markdown.
 
     make bench-cluster                              everything
-    make bench-cluster ARGS="--only idle,bus"       a part; the others keep their last figures
+    make bench-cluster ARGS="--only idle,bus"       a part
 
 - idle: processor and memory of a node that has nothing to do, with 16 shards;
 - bus: bytes that the nodes send each other for a write of 100 bytes;
@@ -29,7 +29,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent.parent / "scripts")]
 import grpc  # noqa: E402
-from harness import HOST, Client, Cluster, Disconnected, ReplyError, Server, cache_dir, free_port, info, machine, require  # noqa: E402
+from harness import HOST, Client, Cluster, Disconnected, ReplyError, Server, free_port, info, machine, require  # noqa: E402
 
 VALUE_BYTES = 100
 KEYS = 100_000
@@ -261,7 +261,7 @@ def write_slowly(port, done, written):
 
 
 def markdown(figures: dict) -> str:
-    """RESULTS.md."""
+    """The report."""
     out = ["# What a cluster costs", "", "Made by `make bench-cluster`; see `run.py`. All nodes, all clients and the disk are on one machine.", ""]
     for part in PARTS:
         if part not in figures:
@@ -303,15 +303,13 @@ def main() -> int:
     options = parser.parse_args()
     parts = options.only.split(",")
     require("redis-benchmark", *(["etcd", "etcdctl"] if "writes" in parts else []))
-    kept = cache_dir() / "bench-cluster.json"
-    figures = json.loads(kept.read_text()) if kept.exists() else {}
+    figures = {}
     for part in parts:
         with tempfile.TemporaryDirectory(prefix="kvorum-bench-", dir=options.dir) as directory:
             found = {"idle": idle, "bus": bus, "writes": writes, "reads": reads}[part](Path(directory), options)
-        print(part, json.dumps(found, indent=1), flush=True)
+        print(part, json.dumps(found, indent=1), file=sys.stderr)
         figures[part] = {"figures": found, "machine": machine()}
-        kept.write_text(json.dumps(figures))
-    (HERE / "RESULTS.md").write_text(markdown(figures))
+    print(markdown(figures))
     return 0
 
 

@@ -15,6 +15,8 @@ from compare.targets import ELSEWHERE, targets
 
 FOLDER = "benches/compare"
 WORKLOAD = "redis-benchmark with 50 clients and 64-byte values, on the same machine as the servers"
+SUMMARIZED = (*HEADLINES.values(), COMPARISONS["sharded"])
+MEMORY_SECTIONS = ("memory", "memory-disk")
 SIGNIFICANCE = (
     '"Not significant" means that the 95 % confidence interval includes the target, or that there were fewer than the '
     "six rounds that such an interval needs."
@@ -100,17 +102,15 @@ def figures_table(figures: Table) -> str:
     )
 
 
-def section_parts(results: Results, name: str, depth: int, plots: str, has_rows: bool) -> list[str]:
-    """A section under a heading of this depth. `plots` is the way from the page to the folder of the plots."""
+def section_parts(results: Results, name: str) -> list[str]:
     section, kind = results[name], SECTIONS[name]
-    parts = [f"{'#' * depth} {kind.title}", paragraph(kind.text), provenance(name, section)]
+    parts = [f"## {kind.title}", paragraph(kind.text), provenance(name, section)]
     for key, comparison in COMPARISONS.items():
-        if comparison.section == name and (has_rows or key in HEADLINES) and (rows := comparison.rows(results)):
-            if has_rows:
-                parts.append(f"{'#' * (depth + 1)} Ratio: {comparison.title}")
+        if comparison.section == name and (rows := comparison.rows(results)):
+            parts.append(f"### Ratio: {comparison.title}")
             if key in HEADLINES:
-                parts.append(f"![{comparison.title.replace('`', '')}]({plots}{key}.svg)")
-            parts += [precision(rows), comparison_table(rows)] if has_rows else [precision(rows)]
+                parts.append(f"![{comparison.title.replace('`', '')}]({key}.svg)")
+            parts += [precision(rows), comparison_table(rows)]
     return parts + ([figures_table(section.table)] if section.table else [])
 
 
@@ -128,7 +128,7 @@ def target_parts(results: Results) -> list[str]:
 def summary_parts(results: Results) -> list[str]:
     """The median of each comparison, beside its worst case."""
     lines, origins = [], list[Origin]()
-    for comparison in (*HEADLINES.values(), COMPARISONS["sharded"]):
+    for comparison in SUMMARIZED:
         if rows := comparison.rows(results):
             by_depth = [[row.rate.value for row in rows if row.pipeline == depth] for depth in (1, 16)]
             worst, losses = min(rows, key=lambda row: row.rate.value), sum(row.rate.value < 1 for row in rows)
@@ -162,7 +162,7 @@ def results_page(results: Results) -> str:
     )
     parts = ["# kvorum beside Valkey, Redis and Kvrocks", paragraph(introduction), "## Targets", *target_parts(results)]
     for name in filter(results.__contains__, SECTIONS):
-        parts += section_parts(results, name, 2, "", has_rows=True)
+        parts += section_parts(results, name)
     if missing := [f"`{name}`" for name in SECTIONS if name not in results]:
         parts += ["## Not measured", paragraph(f"These sections have no results: {', '.join(missing)}.")]
     return "\n\n".join(parts) + "\n"
@@ -177,15 +177,22 @@ def with_block(page: str, name: str, parts: list[str]) -> str:
     return page[: found.start()] + "\n\n".join([begin, *parts, end]) + page[found.end() :] if parts else page
 
 
-def performance_page(page: str, results: Results) -> str:
-    def sections(*names: str) -> list[str]:
-        measured = filter(results.__contains__, names)
-        return [part for name in measured for part in section_parts(results, name, 3, f"../{FOLDER}/", has_rows=False)]
+def build_parts(results: Results) -> list[str]:
+    """The builds behind the performance page, and the resolution of its ratios."""
+    shown = [comparison.section for comparison in SUMMARIZED] + list(MEMORY_SECTIONS)
+    builds = dict.fromkeys(results[name].origin.build for name in shown if name in results)
+    text = f"The figures on this page are from build {' and build '.join(builds)}."
+    if rows := [row for comparison in SUMMARIZED for row in comparison.rows(results)]:
+        precise = sum(row.rate.is_precise for row in rows)
+        text += f" Of the {len(rows)} measured ratios, {precise or 'none'} can resolve a difference of 5 %."
+    return [paragraph(text)] if builds else []
 
-    speed = summary_parts(results) + sections("hash", "disk", "cluster-plain", "cluster-aware", "cluster-growth", "programs")
-    page = with_block(page, "throughput", speed + sections("few-clients", "sustained"))
-    page = with_block(page, "memory", sections("memory", "memory-10m"))
-    return with_block(page, "memory-disk", sections("memory-disk"))
+
+def performance_page(page: str, results: Results) -> str:
+    memory = {server: row for name in MEMORY_SECTIONS if name in results for server, row in results[name].table.items()}
+    page = with_block(page, "build", build_parts(results))
+    page = with_block(page, "throughput", summary_parts(results))
+    return with_block(page, "memory", [figures_table(memory)] if memory else [])
 
 
 def readme(page: str, results: Results) -> str:

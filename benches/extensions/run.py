@@ -184,7 +184,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=0.5, help="of one run (default: %(default)s)")
     parser.add_argument("--dir", default=cache_dir(), help="where the servers keep their data (default: %(default)s)")
     parser.add_argument("--build", help="what the page calls the build (default: the commit, or KVORUM_BIN's hash)")
-    parser.add_argument("--output", type=Path, help="default: RESULTS.md, if all sections run at least three rounds")
+    parser.add_argument("--output", type=Path, help="a file in which to save the page too")
     options = parser.parse_args()
     if options.rounds < 1 or options.seconds <= 0:
         parser.error("--rounds and --seconds must be positive")
@@ -196,8 +196,8 @@ def main() -> int:
     except (Unavailable, Failed) as error:
         print(error, file=sys.stderr)
         return CANNOT_RUN if isinstance(error, Unavailable) else 1
-    if options.output or (set(options.only) == set(SECTIONS) and options.rounds >= LEAST_ROUNDS):
-        (options.output or HERE / "RESULTS.md").write_text("\n".join(lines) + "\n")
+    if options.output:
+        options.output.write_text("\n".join(lines) + "\n")
     return 0
 
 

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Measures what changes of members cost, and writes RESULTS.md.
+"""Measures what changes of members cost. Prints Markdown.
 
     benches/membership/run.py                          everything
-    benches/membership/run.py --only wipe,nine         some parts; the others keep their last figures
+    benches/membership/run.py --only wipe,nine         some parts
     benches/membership/run.py --megabytes 5 --large-megabytes 20 --rounds 2 --seconds 2 --output trial.md
 
 - resize: 1, 3, 5 and 4 nodes under steady load, with each engine: errors, latency, bytes moved;
@@ -317,14 +317,16 @@ def main():
     parser.add_argument("--rate", type=int, default=1000, help="requests a second of the steady load")
     parser.add_argument("--set", nargs=2, action="append", default=[], metavar=("SETTING", "VALUE"))
     parser.add_argument("--dir", help="where the servers keep their data")
-    parser.add_argument("--output", type=Path, default=HERE / "RESULTS.md")
+    parser.add_argument("--output", type=Path)
     options = parser.parse_args()
     settings = ", ".join(f"`{name} {value}`" for name, value in options.set) or "the defaults"
     where = "{date}, {cores} cores of {cpu}, Linux {kernel}.".format(**machine())
+    print(HEADING, flush=True)
     for part in [PARTS.get(name) or parser.error(f"no part {name}") for name in options.only.split(",")]:
         text = "\n".join([f"{where} Settings: {settings}.", "", *part(options), ""])
         print(f"## {part.__doc__}\n\n{text}", flush=True)
-        write_section(options.output, HEADING, PARTS, part.__doc__, text)
+        if options.output:
+            write_section(options.output, HEADING, PARTS, part.__doc__, text)
 
 
 if __name__ == "__main__":

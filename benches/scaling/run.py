@@ -129,7 +129,7 @@ def main() -> int:
     parser.add_argument("--only", choices=sections, nargs="+", default=list(sections))
     names = parser.parse_args().only
     print("# From three nodes to four, six and three\n")
-    print("`make bench-scaling` writes this page. {cpu}, {cores} cores for all nodes. Default settings.".format(**machine()))
+    print("Made by `make bench-scaling`. {cpu}, {cores} cores for all nodes. Default settings.".format(**machine()))
     results = [sections[name]() for name in names]
     return int(not all(results))
 

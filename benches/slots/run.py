@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Measures migrations of slots and the growth of a cluster, and writes RESULTS.md.
+"""Measures migrations of slots and the growth of a cluster. Prints Markdown.
 
     benches/slots/run.py --earlier PROGRAM             everything
-    benches/slots/run.py --only load --engines hash    some parts; the others keep their last figures
+    benches/slots/run.py --only load --engines hash    some parts
     benches/slots/run.py --megabytes 1 --fields 20000 --rates 2000 --seconds 1 --rounds 3 --output trial.md
 
 - load: slots migrate while all writes go to them: the clients' longest wait, and p99 beside that of before;
@@ -358,7 +358,7 @@ def main():
     parser.add_argument("--earlier", help="a build of kvorum that checks no ownership")
     parser.add_argument("--set", nargs=2, action="append", default=[], metavar=("SETTING", "VALUE"))
     parser.add_argument("--dir", help="where the servers keep their data")
-    parser.add_argument("--output", type=Path, default=HERE / "RESULTS.md")
+    parser.add_argument("--output", type=Path)
     options = parser.parse_args()
     names = options.only.split(",") if options.only else [name for name in PARTS if name != "check" or options.earlier]
     if "check" in names and not options.earlier:
@@ -366,10 +366,12 @@ def main():
     require("redis-benchmark")
     settings = ", ".join(f"`{name} {value}`" for name, value in options.set) or "the defaults"
     where = "{date}, {cores} cores of {cpu}, Linux {kernel}.".format(**machine())
+    print(HEADING, flush=True)
     for part in [PARTS.get(name) or parser.error(f"no part {name}") for name in names]:
         text = "\n".join([f"{where} Settings: {settings}.", "", *part(options), ""])
         print(f"## {part.__doc__}\n\n{text}", flush=True)
-        write_section(options.output, HEADING, PARTS, part.__doc__, text)
+        if options.output:
+            write_section(options.output, HEADING, PARTS, part.__doc__, text)
 
 
 if __name__ == "__main__":

@@ -73,7 +73,7 @@ def row(*cells: str) -> str:
 
 
 def verdict(is_met: bool) -> str:
-    return "met" if is_met else "**open**"
+    return "met" if is_met else "**missed**"
 
 
 def named(name: str, load: Callable[[], Figures]) -> Figures:

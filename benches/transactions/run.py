@@ -62,7 +62,7 @@ def print_report(report: Report) -> None:
         f"{NODES} nodes, {SHARDS} shards, default settings and values of {len(VALUE)} bytes. There are {CLIENTS} "
         "clients unless the row says otherwise, all at\none node and without a pipeline. Nodes and clients share the "
         "machine. CPU time is that of all nodes, per request. The last\nfive columns are the "
-        "[events](../../docs/operate/monitoring.md#transactions-across-shards) per 100 requests.",
+        "[events](../../docs/reference/metrics.md#transactions-across-shards) per 100 requests.",
         ["request", "1/s", "p50 ms", "p99 ms", "server CPU µs", *EVENTS],
         report.loads,
     )

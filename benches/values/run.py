@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures how long clients wait while a snapshot takes one very large value, and writes RESULTS.md.
+"""Measures how long clients wait while a snapshot takes one very large value. Prints Markdown.
 
     benches/values/run.py
     benches/values/run.py --elements 100000 --only hash --output trial.md
@@ -115,7 +115,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--elements", type=int, default=10_000_000, help=f"a multiple of {BATCH}")
     parser.add_argument("--only", default=",".join(KINDS), help="kinds of values, with commas between them")
-    parser.add_argument("--output", type=Path, default=HERE / "RESULTS.md")
+    parser.add_argument("--output", type=Path)
     options = parser.parse_args()
     host = machine()
     lines = [
@@ -132,7 +132,8 @@ def main():
     for kind in options.only.split(","):
         lines.append(measure(kind, options.elements))
         print(lines[-1], flush=True)
-    options.output.write_text("\n".join(lines) + "\n")
+    if options.output:
+        options.output.write_text("\n".join(lines) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-//! Runs the balancer on simulated clusters of up to a thousand nodes, and prints benches/balance/RESULTS.md.
+//! Runs the balancer on simulated clusters of up to a thousand nodes, and prints the results as Markdown.
 //!
 //! `make bench-balance` runs it; the argument is the file for the drawing.
 
@@ -19,7 +19,7 @@ const BUSIEST_MAX: f64 = 1.15;
 const HEAD: &str = "\
 # The balance at scale
 
-`make bench-balance` writes this, and [the plots](../../docs/operate/balance.md#simulation). [CLUSTER.md](CLUSTER.md) has real nodes.
+`make bench-balance` prints this. `benches/balance/run.py` measures real nodes.
 
 The planners are the server's, with the default settings. Each run lasts 90 simulated minutes. A node has 16 GiB, and
 receives 128 MiB a second. There are four shards for each node, 1024 at most, with three replicas each. The loads of the

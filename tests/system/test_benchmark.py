@@ -107,6 +107,8 @@ def test_the_pages_show_losses_and_origins(measured):
     assert "| SET | 1 | Redis | 100 / 100 | **1.00** | 0.90 to 1.10 | no | 4.00 / 5.00 | 2.00 / 1.00 | 1,000 |" in page
     assert "build abc1234" in page and "build def5678" in page
     assert "`disk`" in page.split("## Not measured")[1]
+    summary = files[ROOT / "docs/reference/performance.md"]
+    assert [summary.count(text) for text in ("build abc1234", "build def5678", "measured ratios")] == [1, 1, 1]
 
 
 def test_links_lead_to_files_and_plots_are_xml(measured):
