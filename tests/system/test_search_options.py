@@ -72,6 +72,14 @@ def test_sortable_fields_are_aggregated_in_lower_case_unless_loaded(server):
     assert last_values(node, "SORTBY 1 @color APPLY upper(@color) AS c LIMIT 0 11") == ["BLUE"] * 4 + ["RED"] * 7
 
 
+def test_the_fused_score_can_be_named_without_combine(server):
+    node = server()
+    node.call(*"FT.CREATE i SCHEMA t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2".split())
+    node.call("HSET", "d", "t", "red", "v", "aaa?")
+    reply = str(node.call(*"FT.HYBRID i SEARCH red VSIM @v $q YIELD_SCORE_AS near YIELD_SCORE_AS fused PARAMS 2 q aaa?".split()))
+    assert "'near'" in reply and "'fused'" in reply
+
+
 def test_words_end_at_typographic_punctuation(server):
     node = server()
     create(node)

@@ -69,13 +69,14 @@ impl<'a> Similarity<'a> {
             }
         }
         loop {
-            // A second FILTER is a step behind the fusion.
+            // A second FILTER is a step behind the fusion, and a second YIELD_SCORE_AS names the fused score.
             if parsed.filter.is_none() && args.accept("FILTER") {
                 let mut counted = args.0.first().is_some_and(is_count).then(|| args.counted("FILTER")).transpose()?;
                 parsed.filter = Some(counted.as_mut().unwrap_or(args).value("FILTER")?);
                 counted.map_or(Ok(()), |options| parsed.set_all("FILTER", options))?;
-            } else if let Some(word) = ["YIELD_SCORE_AS", "POLICY", "BATCH_SIZE"].into_iter().find(|it| args.accept(it))
-            {
+            } else if parsed.alias.is_none() && args.accept("YIELD_SCORE_AS") {
+                parsed.set("FILTER", "YIELD_SCORE_AS", args)?;
+            } else if let Some(word) = ["POLICY", "BATCH_SIZE"].into_iter().find(|it| args.accept(it)) {
                 parsed.set("FILTER", word, args)?;
             } else {
                 return Ok(parsed);
@@ -166,8 +167,8 @@ impl Hybrid {
                     _ => return unknown(&word),
                 }
             }
-            alias = args.accept("YIELD_SCORE_AS").then(|| args.value("YIELD_SCORE_AS")).transpose()?.or(alias);
         }
+        alias = args.accept("YIELD_SCORE_AS").then(|| args.value("YIELD_SCORE_AS")).transpose()?.or(alias);
         Ok((fusion, window, alias.map(<[u8]>::to_vec)))
     }
 
