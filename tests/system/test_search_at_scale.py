@@ -102,6 +102,24 @@ def test_migrated_keys_are_indexed_before_the_hand_over(cluster, engine):
     assert found(node, "@g:{sku1}") == ["d:1"]
 
 
+@pytest.mark.parametrize("step", ["before-give", "give-applied"])
+def test_each_document_counts_once_after_an_interrupted_migration(cluster, step):
+    made = cluster(shards=1, settings={"enable-debug-command": "yes"})
+    create(made.nodes[0])
+    load(made.nodes[0], 500)
+    victim, survivor, _ = made.nodes
+    victim.call("DEBUG", "FAIL", step, "KILL")
+    with ThreadPoolExecutor() as pool:
+        resharding = pool.submit(made.cli, "shards", 2, "--node", survivor.address)
+        while victim.process.poll() is None:
+            assert count_of(survivor) == 500 and not resharding.done()
+        victim.start()
+        while not resharding.done():
+            assert count_of(survivor) == 500
+        resharding.result()
+    assert [count_of(node) for node in made.nodes] == [500] * 3
+
+
 def test_a_replica_that_builds_its_index_asks_another(cluster):
     nodes = cluster(shards=1, settings={"read-policy": "follower"}).nodes
     create(nodes[0])
