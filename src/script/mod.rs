@@ -24,6 +24,7 @@ mod libraries;
 mod memory;
 mod server_commands;
 mod source;
+mod tokens;
 mod usage;
 mod vm;
 

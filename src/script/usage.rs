@@ -1,25 +1,28 @@
 //! Which commands about the server a text may call, as far as its string literals tell.
 //!
-//! The client's node prepares the replies of those before the script runs. A wrong guess costs time or gives the script an
+//! The client's node prepares the replies of these commands before the script runs. A wrong guess costs time or gives the script an
 //! error, but never makes replicas differ.
 
 use std::collections::BTreeSet;
 
-use memchr::memmem;
+use super::tokens::Token::{self, Name, String, Symbol};
+use super::tokens::{Tokens, is_in_name};
+use crate::command::{CommandSpec, Flags, Group, Handler, ServerCommand, find};
 
 /// Stands for all sections of INFO.
 const EVERYTHING: &[u8] = b"everything";
 /// A text that names more sections gets all.
 const SECTIONS_MAX: usize = 32;
-const SEARCHES: [&str; 7] =
-    ["ft._list", "ft.aggregate", "ft.aliaslist", "ft.hybrid", "ft.info", "ft.search", "ft.tagvals"];
-const FLUSHES: [&str; 2] = ["flushall", "flushdb"];
+/// How deep the scan follows code in strings, which `loadstring` may run.
+const NESTING_MAX: usize = 3;
 
 /// What a text may need of the server.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The sections of INFO that it names.
     sections: BTreeSet<Vec<u8>>,
+    /// The name of INFO may reach a call through a variable.
+    stores_info: bool,
     names_pubsub: bool,
     names_search: bool,
     names_flush: bool,
@@ -27,7 +30,7 @@ pub struct Usage {
     has_variable_commands: bool,
     /// It may call PUBLISH or SPUBLISH.
     pub may_publish: bool,
-    /// It may use the reply of one of those that it names.
+    /// It may use the reply of a PUBLISH or SPUBLISH that it names.
     counts_receivers: bool,
     /// It names a command about all keys.
     pub names_all_keys: bool,
@@ -35,54 +38,69 @@ pub struct Usage {
 
 impl Usage {
     pub(super) fn of(text: &[u8]) -> Self {
-        let text = text.to_ascii_lowercase();
-        let has_variable_commands = memmem::find_iter(&text, "call").any(|at| {
-            let arguments = text[at + "call".len()..].trim_ascii_start().strip_prefix(b"(");
-            arguments.is_some_and(|it| literal(it).is_none() && !it.trim_ascii_start().starts_with(b"function"))
-        });
-        let mut sections = BTreeSet::new();
-        for (before, behind) in uses(&text, "info") {
-            match before.strip_suffix(b"(").map(|callee| (callee.trim_ascii_end(), literal_arguments(behind))) {
-                Some((_, Some(names))) if names.is_empty() => sections.extend([b"default".to_vec()]),
-                Some((_, Some(names))) => sections.extend(names.into_iter().map(<[u8]>::to_vec)),
-                // Probably a log level.
-                Some((callee, None)) if !callee.ends_with(b"call") => {}
-                Some((_, None)) => sections.extend([EVERYTHING.to_vec()]),
-                None if has_variable_commands && may_become_command(before) => sections.extend([EVERYTHING.to_vec()]),
-                None => {}
+        let (mut usage, text) = (Self::default(), text.to_ascii_lowercase());
+        let loads_code = Tokens::of(&text).any(|token| matches!(token, Name(b"_g" | b"load" | b"loadstring")));
+        usage.scan(&text, if loads_code { NESTING_MAX } else { 0 });
+        usage.may_publish |= usage.has_variable_commands;
+        if usage.sections.len() > SECTIONS_MAX || (usage.stores_info && usage.has_variable_commands) {
+            usage.sections = BTreeSet::from([EVERYTHING.to_vec()]);
+        }
+        usage
+    }
+
+    fn scan(&mut self, text: &[u8], nesting: usize) {
+        let (mut tokens, mut before) = (Tokens::of(text), [Symbol(b";"); 2]);
+        // `is_statement` is about the last dotted name, such as `redis.call`.
+        let (mut is_statement, mut open_tables) = (false, 0);
+        while let Some(token) = tokens.next() {
+            match token {
+                Symbol(b"{") => open_tables += 1,
+                Symbol(b"}") => open_tables -= 1,
+                Symbol(b"(") if is_call(before[1]) => {
+                    self.has_variable_commands |=
+                        !matches!(tokens.peek(), [String(_), Symbol(b"," | b")")] | [Name(b"function"), _]);
+                }
+                Name(_) if before[1] != Symbol(b".") => is_statement = ends_statement(before[1], open_tables > 0),
+                String(word) => {
+                    self.note_literal(word, Role::after(before, is_statement), &tokens);
+                    if nesting > 0 {
+                        self.scan(word, nesting - 1);
+                    }
+                }
+                Name(_) | Symbol(_) => {}
             }
+            before = [before[1], token];
         }
-        if sections.len() > SECTIONS_MAX {
-            sections = BTreeSet::from([EVERYTHING.to_vec()]);
-        }
-        let names_pubsub =
-            uses(&text, "pubsub").any(|(before, _)| before.ends_with(b"(") || may_become_command(before));
-        let may_publish = has_variable_commands || memmem::find(&text, b"publish").is_some();
-        let counts_receivers =
-            uses(&text, "publish").chain(uses(&text, "spublish")).any(|(before, _)| !is_statement(before));
-        let names = |commands: &[&str]| commands.iter().any(|name| uses(&text, name).next().is_some());
-        let (names_search, names_flush) = (names(&SEARCHES), names(&FLUSHES));
-        let names_all_keys = names_flush || names(&["keys", "scan", "dbsize", "randomkey"]);
-        Self {
-            sections,
-            names_pubsub,
-            names_search,
-            names_flush,
-            has_variable_commands,
-            may_publish,
-            counts_receivers,
-            names_all_keys,
+    }
+
+    fn note_literal(&mut self, word: &[u8], role: Role, behind: &Tokens<'_>) {
+        let Some(spec) = find(word) else { return };
+        self.names_search |= is_search(spec);
+        self.names_flush |= spec.is_flush();
+        self.names_all_keys |= spec.is_about_all_keys() && !spec.is_swap();
+        self.may_publish |= spec.is_message();
+        self.counts_receivers |= spec.is_message() && role != Role::Command { drops_reply: true };
+        self.names_pubsub |= word == b"pubsub" && role != Role::Data;
+        if word == b"info" {
+            match (role, literal_arguments(behind.clone())) {
+                // An unknown function with variable arguments probably takes a log level.
+                (Role::Data, _) | (Role::FirstArgument, None) => {}
+                (Role::Stored, _) => self.stores_info = true,
+                (_, None) => self.sections.extend([EVERYTHING.to_vec()]),
+                (_, Some(names)) if names.is_empty() => self.sections.extend([b"default".to_vec()]),
+                (_, Some(names)) => self.sections.extend(names.into_iter().map(<[u8]>::to_vec)),
+            }
         }
     }
 
     /// Whether a call with these keys and arguments may use the reply of PUBLISH or SPUBLISH.
     pub fn may_count_receivers(&self, values: &[&[u8]]) -> bool {
-        self.counts_receivers || self.is_passed(values, b"publish") || self.is_passed(values, b"spublish")
+        self.counts_receivers || self.is_passed(values, CommandSpec::is_message)
     }
 
     /// The sections of INFO that a call with these keys and arguments may ask for.
     pub fn info_sections(&self, values: &[&[u8]]) -> Vec<&[u8]> {
-        if self.is_passed(values, b"info") {
+        if self.is_passed(values, |spec| matches!(spec.handler, Handler::Server(ServerCommand::Info))) {
             vec![EVERYTHING]
         } else {
             self.sections.iter().map(Vec::as_slice).collect()
@@ -91,71 +109,80 @@ impl Usage {
 
     /// Whether a call with these keys and arguments may call PUBSUB.
     pub fn may_call_pubsub(&self, values: &[&[u8]]) -> bool {
-        self.names_pubsub || self.is_passed(values, b"pubsub")
+        self.names_pubsub
+            || self.is_passed(values, |spec| matches!(spec.handler, Handler::Server(ServerCommand::Pubsub)))
     }
 
     /// Whether a call with these keys and arguments may call `FT.*`.
     pub fn may_search(&self, values: &[&[u8]]) -> bool {
-        self.names_search || SEARCHES.iter().any(|name| self.is_passed(values, name.as_bytes()))
+        self.names_search || self.is_passed(values, is_search)
     }
 
     /// The same for FLUSHALL and FLUSHDB.
     pub fn may_flush(&self, values: &[&[u8]]) -> bool {
-        self.names_flush || FLUSHES.iter().any(|name| self.is_passed(values, name.as_bytes()))
+        self.names_flush || self.is_passed(values, CommandSpec::is_flush)
     }
 
-    fn is_passed(&self, values: &[&[u8]], command: &[u8]) -> bool {
-        self.has_variable_commands && values.iter().any(|value| value.eq_ignore_ascii_case(command))
+    fn is_passed(&self, values: &[&[u8]], is_wanted: fn(&CommandSpec) -> bool) -> bool {
+        self.has_variable_commands && values.iter().any(|value| find(value).is_some_and(is_wanted))
     }
 }
 
-/// The text before and behind each string literal that is a word.
-fn uses<'t>(text: &'t [u8], word: &'t str) -> impl Iterator<Item = (&'t [u8], &'t [u8])> {
-    memmem::find_iter(text, word).filter_map(move |at| {
-        let start = at.checked_sub(1)?;
-        let quote = Some(text[start]).filter(|quote| matches!(quote, b'"' | b'\''))?;
-        Some((text[..start].trim_ascii_end(), text[at + word.len()..].strip_prefix(&[quote])?))
-    })
+/// The role of a string literal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// The first argument of `redis.call`, or of a function with a similar name.
+    Command {
+        drops_reply: bool,
+    },
+    /// The first argument of another function.
+    FirstArgument,
+    /// It is assigned, begins a table, or is passed on by `pcall`. It may become a command.
+    Stored,
+    Data,
 }
 
-/// Whether a literal behind this text is assigned, begins a table, or is passed on by `pcall`.
-fn may_become_command(before: &[u8]) -> bool {
-    before.ends_with(b"{") || before.ends_with(b"call,") || (before.ends_with(b"=") && !before.ends_with(b"=="))
+impl Role {
+    fn after(before: [Token<'_>; 2], is_statement: bool) -> Self {
+        match before {
+            [callee, Symbol(b"(")] | [_, callee] if is_call(callee) => Self::Command { drops_reply: is_statement },
+            [_, Symbol(b"(")] => Self::FirstArgument,
+            [_, Symbol(b"{" | b"=")] => Self::Stored,
+            [callee, Symbol(b",")] if is_call(callee) => Self::Stored,
+            _ => Self::Data,
+        }
+    }
 }
 
-/// Whether this text ends with the beginning of a call whose result is dropped.
-fn is_statement(before: &[u8]) -> bool {
-    const BEFORE_EXPRESSIONS: [&str; 9] = ["return", "if", "elseif", "while", "until", "and", "or", "not", "in"];
-    let last_word = |text: &[u8]| {
-        text.iter().rposition(|it| !it.is_ascii_alphanumeric() && !b"._".contains(it)).map_or(0, |at| at + 1)
-    };
-    let Some(callee) = before.strip_suffix(b"(").map(<[u8]>::trim_ascii_end) else { return false };
-    let (before, name) = callee.split_at(last_word(callee));
-    let before = before.trim_ascii_end();
-    let word = &before[last_word(before)..];
-    memmem::find(name, b"..").is_none()
-        && before.last().is_none_or(|it| it.is_ascii_alphanumeric() || b"_;)]}'\"".contains(it))
-        && !BEFORE_EXPRESSIONS.iter().any(|it| it.as_bytes() == word)
+fn is_call(token: Token<'_>) -> bool {
+    matches!(token, Name(name) if name.ends_with(b"call"))
 }
 
-/// Splits off a string literal that is one word.
-fn literal(text: &[u8]) -> Option<(&[u8], &[u8])> {
-    let [quote @ (b'"' | b'\''), rest @ ..] = text.trim_ascii_start() else { return None };
-    let (word, rest) =
-        rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count());
-    Some((word, rest.strip_prefix(&[*quote])?))
+fn is_search(spec: &CommandSpec) -> bool {
+    spec.group == Group::Search && !spec.flags.has(Flags::NOSCRIPT)
 }
 
-/// The remaining arguments of a call, if they are a few such literals.
-fn literal_arguments(mut rest: &[u8]) -> Option<Vec<&[u8]>> {
+/// Whether a name behind this token begins a statement.
+fn ends_statement(token: Token<'_>, is_in_table: bool) -> bool {
+    match token {
+        Name(b"return" | b"if" | b"elseif" | b"while" | b"until" | b"and" | b"or" | b"not" | b"in") => false,
+        Name(_) | String(_) | Symbol(b")" | b"]" | b"}") => true,
+        Symbol(symbol) => symbol == b";" && !is_in_table,
+    }
+}
+
+/// The remaining arguments of a call, if they are a few string literals of one word each.
+fn literal_arguments(mut tokens: Tokens<'_>) -> Option<Vec<&[u8]>> {
     let mut words = Vec::new();
-    while !rest.trim_ascii_start().starts_with(b")") {
-        let (word, behind) =
-            literal(rest.trim_ascii_start().strip_prefix(b",")?).filter(|_| words.len() < SECTIONS_MAX)?;
-        words.push(word);
-        rest = behind;
+    loop {
+        match (tokens.next()?, tokens.next()) {
+            (Symbol(b")"), _) => return Some(words),
+            (Symbol(b","), Some(String(word))) if words.len() < SECTIONS_MAX && word.iter().all(is_in_name) => {
+                words.push(word)
+            }
+            _ => return None,
+        }
     }
-    Some(words)
 }
 
 #[cfg(test)]
@@ -168,11 +195,31 @@ mod tests {
             Usage::of(format!("{before}redis.call('PUBLISH', c, m)").as_bytes()).may_count_receivers(&[])
         };
         assert!(
-            ["return ", "local n = ", "if ", "n = n + ", "f(", "t = {1, ", "s = s..", "s = s .. "]
-                .into_iter()
-                .all(counts)
+            [
+                "return ",
+                "local n = ",
+                "if ",
+                "n = n + ",
+                "f(",
+                "t = {1; ",
+                "t = { -- notify\n",
+                "t = {1, ",
+                "s = s..",
+                "s = s .. "
+            ]
+            .into_iter()
+            .all(counts)
         );
         assert!(!["", "f() ", "if x then ", "x = 1;\n", "x = 'a' "].into_iter().any(counts));
+    }
+
+    #[test]
+    fn no_comment_changes_the_usage() {
+        let text = "local n = redis . call ( 'publish' , c , m ) redis . call ( 'info' , 'cpu' ) return { n }";
+        for comment in ["-- it's\n", "--[[ redis.call(x) 'flushall' ]]", "--[=[ ]] ('pubsub') ]=]", "-- 'ft.search'\r"]
+        {
+            assert_eq!(Usage::of(text.replace(' ', comment).as_bytes()), Usage::of(text.as_bytes()), "{comment}");
+        }
     }
 
     #[test]
@@ -182,6 +229,8 @@ mod tests {
             ("rcall( \"info\", 'Server' , 'memory' )", "memory server"),
             ("redis.call('info', ARGV[1])", "everything"),
             ("pcall(redis.call, 'info')", "everything"),
+            ("return redis.call'info'", "everything"),
+            ("loadstring([[return redis.call('info', 'cpu')]])", "cpu"),
             ("redis.call('hget', KEYS[1], 'info')", ""),
             ("log('info', message) local info = 'info'", ""),
         ] {

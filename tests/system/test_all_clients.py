@@ -23,7 +23,7 @@ def members(nodes):
 
 
 def test_publish_counts_the_subscribers_of_all_nodes(sharded):
-    script = "redis.call('DEL', unpack(KEYS)) return redis.call('PUBLISH', 'ne' .. 'ws', 1)"
+    script = "redis.call('DEL', unpack(KEYS)) return -- the count\n redis.call('PUBLISH', 'ne' .. 'ws', 1)"
     with sharded[0].client() as client, sharded[1].client() as one, sharded[2].client() as other:
         changes = [(one, "SUBSCRIBE news", 1), (other, "PSUBSCRIBE n*", 2), (one, "UNSUBSCRIBE", 1)]
         for subscriber, command, count in changes:

@@ -14,7 +14,8 @@ mod redis;
 mod registration;
 mod strings;
 
-use super::analysis::may_name;
+use super::analysis::INDIRECT;
+use super::tokens::is_in_name;
 use super::vm::{GLOBALS, Lua, Standard};
 use base::protect;
 
@@ -31,6 +32,15 @@ const OPTIONAL: &[(&str, Open)] = &[
     ("cmsgpack", msgpack::open),
     ("struct", packing::open),
 ];
+
+/// Whether a script may use a global. Words in comments count too: an image's contents must stay the same for logged calls.
+fn may_name(text: &[u8], global: &str) -> bool {
+    let has_word = |word: &[u8]| {
+        let is_whole = |at: usize| !text[..at].last().into_iter().chain(text.get(at + word.len())).any(is_in_name);
+        memchr::memmem::find_iter(text, word).any(is_whole)
+    };
+    has_word(global.as_bytes()) || INDIRECT.into_iter().any(has_word)
+}
 
 /// Makes the globals for a text, and pushes their table. Code sees them through a read-only view.
 pub(super) fn open(lua: Lua<'_>, text: &[u8]) {
