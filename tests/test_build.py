@@ -16,7 +16,7 @@ pytestmark = pytest.mark.timeout(5400)
 # The Rust test binaries; `kvorum` is that of the library.
 TIMED = ("kvorum", "raft_group", "raft_log", "shard")
 # These wait for nothing, so they can run at low priority.
-COMPUTING = ("balance", "differential", "docs", "engine_conformance", "faults", "golden", "settings", "tidy", "walks")
+COMPUTING = ("balance", "differential", "docs", "engine_conformance", "faults", "golden", "plans", "settings", "tidy", "walks")
 
 
 @pytest.mark.builds("client_libraries")

@@ -7,7 +7,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::invocation::Invocation;
-use crate::command::split_keys;
 use crate::types::slot::hashed_part;
 
 const PLACES: usize = 1 << 14;
@@ -25,22 +24,16 @@ static TABLE: [AtomicU64; PLACES] = [const { AtomicU64::new(0) }; PLACES];
 pub enum Habit {
     /// Nothing is known, or the last call has stayed in its slots and an earlier one has not.
     New,
-    /// All calls have stayed in their slots, or this one will not be undone.
+    /// All calls have stayed in their slots.
     Stays,
     /// The last call has left them, or this one declares no keys and may use some.
     Leaves,
 }
 
 impl Habit {
-    /// The habit of a request that ends with an [`Invocation`].
-    pub fn of(args: &[&[u8]]) -> Self {
-        let Some((invocation, request)) = Invocation::split(args).filter(|(it, _)| it.is_undoable) else {
-            return Self::Stays;
-        };
-        match split_keys(request) {
-            Ok(([], _)) | Err(_) => Self::Leaves,
-            Ok((keys, _)) => HabitKey::new(&invocation, keys).habit(),
-        }
+    /// The habit of an undoable call with these declared keys.
+    pub fn of_call(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
+        if keys.is_empty() { Self::Leaves } else { HabitKey::new(invocation, keys).habit() }
     }
 }
 
@@ -92,8 +85,7 @@ mod tests {
     #[test]
     fn calls_with_a_hash_tag_have_a_habit_of_their_own() {
         let invocation = Invocation { is_undoable: true, source: [7; 32], ..Invocation::default() };
-        let encoded = invocation.encode();
-        let habit = |key: &[u8]| Habit::of(&[b"EVAL", b"name", b"1", key, &encoded]);
+        let habit = |key: &[u8]| Habit::of_call(&invocation, &[key]);
         assert_eq!(habit(b"a"), Habit::New);
         HabitKey::new(&invocation, &[b"b"]).note(false);
         assert_eq!(habit(b"a"), Habit::Stays);
@@ -101,6 +93,6 @@ mod tests {
         assert_eq!((habit(b"a"), habit(b"{a}b")), (Habit::Leaves, Habit::New));
         HabitKey::new(&invocation, &[b"b"]).note(false);
         assert_eq!(habit(b"a"), Habit::New);
-        assert_eq!(Habit::of(&[b"EVAL", b"name", b"0", &encoded]), Habit::Leaves);
+        assert_eq!(Habit::of_call(&invocation, &[]), Habit::Leaves);
     }
 }

@@ -26,16 +26,6 @@ impl KeyHash {
     pub fn of(key: &[u8]) -> Self {
         Self(crc16(key))
     }
-
-    /// Stand for the key's left and right end. One is awaited if a push there must be popped before anything follows it.
-    pub fn ends(self) -> [Self; 2] {
-        [Self(self.0 ^ 0x5555), Self(self.0 ^ 0xaaaa)]
-    }
-
-    /// Is awaited if a client moves the key's elements to another list.
-    pub fn moved(self) -> Self {
-        Self(!self.0)
-    }
 }
 
 /// Until when each key counts as awaited.

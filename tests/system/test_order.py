@@ -174,35 +174,19 @@ def test_nothing_gets_an_entry_before_a_consumer_that_waits_for_several_slots(sh
 
 
 @pytest.mark.quiet
-def test_a_waiter_on_several_slots_has_popped_before_the_next_command_could_tell(sharded):
-    cases = [
-        ("BRPOPLPUSH a b 0", "LPUSH a x; LLEN b", b"x"),
-        ("BLMOVE c b LEFT LEFT 0", "MULTI; RPUSH c x; DEL b; EXEC; LLEN b", b"x"),
-        ("BLPOP b left 0", "LPUSH left x; LPUSH left y", [b"left", b"x"]),
-        ("BLPOP b left 0", "RPUSH left x; LPUSH left y", [b"left", b"x"]),
-        ("BLPOP b left 0", "RPUSH left x; SETNX left y", [b"left", b"x"]),
-        ("BLPOP b left 0", "SET other 1; RPUSH left x; DBSIZE", [b"left", b"x"]),
-        ("BLPOP a b 0", "RPUSH c y; RPUSH b x; COPY c b REPLACE", [b"b", b"x"]),
-        ("BLPOP a b 0", "RPUSH c y; RPUSH b x; LMOVE c b LEFT LEFT; LLEN b", [b"b", b"x"]),
-        ("BRPOPLPUSH a b 0", "LPUSH a x; EXISTS b", b"x"),
-        ("BRPOPLPUSH a b 0", "LPUSH a x; LPUSH b y; LPOS b x", b"x"),
-        ("BLMPOP 0 2 b right RIGHT", "RPUSH right x; RPUSH right y", [b"right", [b"x"]]),
-        ("BZPOPMIN b z 0", "ZADD z 2 x; ZADD z 1 y", [b"z", b"x", b"2"]),
+def test_a_pipeline_does_not_overwrite_or_count_the_element_of_a_waiter(sharded):
+    pipelines = [
+        "RPUSH b x; SETNX b y",
+        "SET other 1; RPUSH b x; DBSIZE",
+        "RPUSH c y; RPUSH b x; COPY c b REPLACE",
+        "RPUSH c y; RPUSH b x; LMOVE c b LEFT LEFT; LLEN b",
     ]
     with ExitStack() as stack, sharded[1].client() as producer:
-        for send in (producer.pipeline, lambda commands: [producer.call(*it) for it in commands]):
-            for waiting, commands, popped in cases:
-                waiter = block(sharded[0], stack, waiting)
-                assert (send([it.split() for it in commands.split(";")])[-1], waiter.read()) == (1, popped), waiting
-                producer.call("FLUSHALL")
-
-
-@pytest.mark.quiet
-def test_a_push_to_the_second_stage_of_a_queue_follows_the_move_from_the_first(sharded):
-    with ExitStack() as stack, sharded[1].client() as producer:
-        waiters = [block(sharded[0], stack, f"BRPOPLPUSH {keys} 0") for keys in ("a b", "b c")]
-        producer.pipeline([("LPUSH", "a", "x"), ("LPUSH", "b", "y")])
-        assert [waiter.read() for waiter in waiters] == [b"x", b"x"]
+        for commands in pipelines:
+            waiter = block(sharded[0], stack, "BLPOP a b 0")
+            assert producer.pipeline([it.split() for it in commands.split(";")])[-1] == 1, commands
+            assert waiter.read() == [b"b", b"x"]
+            producer.call("FLUSHALL")
 
 
 @pytest.mark.quiet

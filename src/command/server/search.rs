@@ -1,4 +1,4 @@
-//! The declarations of the `FT.*` commands. `docs/develop/search.md` has their options.
+//! The declarations of the `FT.*` commands. `docs/reference/search.md` has their options.
 
 use std::sync::LazyLock;
 

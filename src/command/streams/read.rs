@@ -154,6 +154,20 @@ pub fn consumer_group(args: &[&[u8]]) -> Option<Vec<u8>> {
     Some(ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).ok()?.group?.0.to_vec())
 }
 
+/// A blocking read up to its keys, with only the options that all competing clients share.
+pub fn shared_options(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    let parsed = ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).unwrap_or_default();
+    let mut options = vec![args[0].to_ascii_uppercase(), b"BLOCK".to_vec(), b"0".to_vec()];
+    if let Some((group, _consumer)) = parsed.group {
+        options.extend([b"GROUP".to_vec(), group.to_vec(), Vec::new()]);
+    }
+    if let Some(idle_ms) = parsed.claim_ms {
+        options.extend([b"CLAIM".to_vec(), idle_ms.to_string().into_bytes()]);
+    }
+    options.push(b"STREAMS".to_vec());
+    options
+}
+
 /// The error of more keys than ids.
 fn unbalanced(groups: bool, level: Level) -> CommandError {
     let (name, ids) = match (level >= Level::REDIS_8, groups) {

@@ -18,8 +18,7 @@ use crate::resp::client::push_request;
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::cross_shard::Watched;
-use crate::server::dispatch::driven::Single;
-use crate::server::dispatch::gather::execute_batch;
+use crate::server::dispatch::execute::alone::{Single, execute_batch};
 use crate::server::dispatch::transaction::Watches;
 use crate::server::network::remote::{ErrorReply, Remote};
 use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
@@ -102,7 +101,7 @@ pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
     let router = call.server.router();
     let position = match router.route(spec("MIGRATE"), args) {
         Route::One(position) => Some(position),
-        Route::CrossSlot if call.server.crosses_shards(call.session) => None,
+        Route::CrossSlot if call.server.mode(&router, call.session).crosses_shards() => None,
         Route::NoShards => return Err(CommandError::Static(NO_SHARDS)),
         _ => return Err(CommandError::Static(CROSS_SLOT)),
     };

@@ -14,10 +14,9 @@ use crate::cluster::node::errors::says_executed;
 use crate::command::{CommandOutcome, Handler, ServerCommand};
 use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
-use crate::server::dispatch::driven::Single;
+use crate::server::dispatch::execute::alone::Single;
 use crate::server::dispatch::request::Request;
 use crate::server::dispatch::transaction::{Block, Exec, Queued};
-use crate::server::search::Caller;
 use crate::shard::{ExecuteOptions, Replies};
 
 /// Who hears the replies of a transaction.
@@ -67,7 +66,7 @@ fn may_begin_with_block(commands: &[Queued]) -> bool {
     let first = commands
         .iter()
         .find(|queued| !matches!(queued.spec.handler, Handler::Server(Echo | Ping | Select | Publish | Spublish)));
-    first.is_none_or(|queued| !matches!(queued.spec.handler, Handler::Server(_)))
+    first.is_none_or(Queued::is_in_block)
 }
 
 /// Is true if a block is known to have been executed, though its replies may have been too long.
@@ -101,7 +100,7 @@ impl Connection {
 
     async fn execute_commands(&mut self, transaction: Exec, audience: &mut Audience) {
         let Exec { commands, mut block, decides, has_messages } = transaction;
-        let is_block_alone = commands.iter().all(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
+        let is_block_alone = commands.iter().all(Queued::is_in_block);
         let mut block_replies = BlockReplies::default();
         if (decides || may_begin_with_block(&commands))
             && let Some(block) = block.take()
@@ -170,18 +169,13 @@ impl Connection {
         let mut steps =
             if batch.has_unscoped_write() { batch.requests() } else { Vec::new() }.into_iter().flat_map(|it| it.steps);
         let drops_indexes = steps.any(|step| server.drops_indexes((step.spec, step.db, &step.borrowed())));
-        let mailbox = self.session.client.mailbox.sibling();
         let options = ExecuteOptions { policy, ..self.session.options() };
-        let caller = shard.is_none().then(|| Caller::of(&self.session));
-        let (single, may_transact) = (
-            Single { batch, watches, mailbox, options, is_redirected: server.redirects(&self.session), caller },
-            server.may_transact(&self.session),
-        );
+        let single = Single { watches, options, ..Single::of(&server, &self.session, batch, shard.is_none()) };
         let executing = Box::pin(async move {
             let Some(shard) = shard else { return Box::pin(single.at_driver(&server)).await };
             // Only the shard of a watch can be missing. No other knows the watch, so any answers nil.
             let target = server.target_of(&router, shard).unwrap_or(Cow::Borrowed(router.target(0)));
-            single.at_shard(&server, &target, may_transact).await
+            single.at_shard(&server, &target).await
         });
         let replies = self.see_through(executing, audience).await;
         if drops_indexes

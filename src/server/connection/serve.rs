@@ -400,11 +400,12 @@ impl Connection {
         let heavy = self.batches.heavy();
         let dropped = drops_replies(&mut self.session);
         let mailbox = Arc::clone(&self.session.client.mailbox);
+        let mode = self.server.mode(&self.router, &self.session);
         let how = How {
             server: &self.server,
-            may_transact: self.server.may_transact(&self.session),
-            keeps_order: self.server.keeps_order(&self.session),
-            is_redirected: self.server.redirects(&self.session),
+            may_transact: mode.may_transact(),
+            keeps_order: mode.keeps_order(),
+            is_redirected: mode.is_redirected,
             router: &self.router,
             cluster: self.server.cluster.as_deref(),
             mailbox: &mailbox,

@@ -11,8 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::driven::Single;
-use super::gather::execute_limited;
+use super::execute::alone::{Single, execute_limited};
 use crate::cluster::forwarding;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::errors::{NO_LEADER, REPLIES_OVER_LIMIT, STILL_MIGRATING};
@@ -172,8 +171,7 @@ impl AllKeys {
         let (mut batch, mailbox) = (CommandBatch::default(), self.mailbox.sibling());
         batch.push(spec, self.db, args);
         let single = Single { batch, watches: Vec::new(), mailbox, options, is_redirected: false, caller: None };
-        let replies = single.at_driver(&self.server).await;
-        LateReply { is_error: replies.outcome.error().is_some(), bytes: replies.bytes.into_vec() }
+        single.at_driver(&self.server).await.into()
     }
 
     /// Flushes, as a transaction if it `is_locked`, and then drops the search indexes.

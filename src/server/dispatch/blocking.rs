@@ -27,6 +27,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::dispatcher::{Dispatcher, Outcome, Timed};
+use super::plan::Place;
 use super::request::Request;
 use crate::clock;
 use crate::command::error::CROSS_SLOT;
@@ -36,14 +37,14 @@ use crate::server::Server;
 use crate::server::connection::clients::Client;
 use crate::server::connection::waiter::Waiter;
 use crate::server::replies::LateReply;
-use crate::shard::{CommandBatch, ExecuteOptions};
+use crate::shard::{CommandBatch, ExecuteOptions, Step};
 use crate::types::Slot;
 use crate::types::slot::slot_of;
 use command::BlockingCommand;
 
 pub(in crate::server) const CALLED_OFF: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
-/// While it lives, others can end the client's wait.
+/// Lets CLIENT UNBLOCK and CLIENT KILL end a client's wait.
 pub(in crate::server) struct Shown(Arc<Client>);
 
 impl Shown {
@@ -73,20 +74,33 @@ impl Drop for Shown {
 }
 
 impl Dispatcher<'_> {
-    /// Executes a request that waits if there is nothing to answer.
-    pub(super) fn wait(&mut self, request: &Request<'_>, waiting: Waiting) -> Outcome {
-        let Request { spec, args, .. } = *request;
-        let blocking = self.begin_blocking(request, waiting);
+    /// Executes a command that blocks its client while there is no element.
+    pub(super) fn wait(&mut self, request: &Request<'_>, waiting: Waiting, place: Place) -> Outcome {
+        let (spec, db, args) = request.command();
+        self.begin_unlocked(request);
+        let blocking = Blocking {
+            server: Arc::clone(self.server),
+            client: Arc::clone(&request.session.client),
+            waiter: Arc::new(Waiter { request: args.iter().map(|arg| arg.to_vec()).collect(), ..Waiter::default() }),
+            spec,
+            options: request.session.options(),
+            user_generation: request.session.user_generation,
+            deadline: waiting.timeout_ms.and_then(|millis| clock::instant().checked_add(Duration::from_millis(millis))),
+        };
+        if place == Place::Driver {
+            let command = BlockingCommand::new(Step { spec, db, args: blocking.waiter.request.clone() }, waiting);
+            return Outcome::Wait(Box::pin(async move { blocking.reply(blocking.run_across_slots(command)).await }));
+        }
         let mut batch = CommandBatch::default();
         batch.tracker = request.session.client.mailbox.tracker();
-        batch.push(spec, request.session.db, args);
-        // What is wrong with the arguments any shard can say.
+        batch.push(spec, db, args);
+        // Any shard can report invalid arguments.
         let slot = waiting.keys(spec, args).first().map_or(Slot(0), |key| slot_of(key));
         let is_redirected = self.server.redirects(request.session);
         Outcome::Wait(Box::pin(async move {
             let wait = async {
                 match blocking.run_at_leader(slot, &mut batch).await {
-                    // One shard had all its keys when it came.
+                    // A split has separated the keys.
                     End::Failed(text) if text == CROSS_SLOT && !is_redirected && blocking.server.has_transactions() => {
                         let step = batch.single().expect("the batch has one command");
                         Box::pin(blocking.run_across_slots(BlockingCommand::new(step, waiting))).await
@@ -96,21 +110,6 @@ impl Dispatcher<'_> {
             };
             blocking.reply(wait).await
         }))
-    }
-
-    fn begin_blocking(&mut self, request: &Request<'_>, waiting: Waiting) -> Blocking {
-        self.begin(request);
-        self.release();
-        let args = request.args.iter().map(|arg| arg.to_vec()).collect();
-        Blocking {
-            server: Arc::clone(self.server),
-            client: Arc::clone(&request.session.client),
-            waiter: Arc::new(Waiter { request: args, ..Waiter::default() }),
-            spec: request.spec,
-            options: request.session.options(),
-            user_generation: request.session.user_generation,
-            deadline: waiting.timeout_ms.and_then(|millis| clock::instant().checked_add(Duration::from_millis(millis))),
-        }
     }
 }
 
@@ -146,7 +145,7 @@ impl Blocking {
             End::TimedOut | End::CalledOff => None,
             End::Failed(text) => Some(text),
         };
-        // Those that are served are counted already.
+        // A served command was counted where it ran.
         let args: Vec<&[u8]> = waiter.request.iter().map(Vec::as_slice).collect();
         Timed { spec: self.spec, started: clock::instant(), server, client }.over(&args, error.is_some());
         if let Some(text) = error {

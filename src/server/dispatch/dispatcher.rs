@@ -1,9 +1,4 @@
-//! Decides where each command of a connection is executed.
-//!
-//! [`crate::cluster::node::router`] says which shard a command belongs to. Reads run at once under the shard's read lock, unless a
-//! write of the same connection is waiting in a batch for that shard: then they join the batch, so that they see
-//! it. Writes join the batch of their shard. Everything else waits for all batches and is executed by
-//! [`crate::server::commands`], or here if several shards are to be read.
+//! Finds the command of each request, checks the client, and starts the request on [its way](super).
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -13,7 +8,8 @@ use std::time::Instant;
 use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
-use super::pending::PendingBatches;
+use super::pending::{LastPublisher, PendingBatches};
+use super::plan::Mode;
 use super::renames;
 use super::request::Request;
 use super::sampling::Sample;
@@ -42,26 +38,26 @@ use crate::storage::{Address, LookUp};
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
-/// What must happen before a command.
+/// Work that must finish before a command runs.
 pub type Prerequisite = futures_util::future::BoxFuture<'static, ()>;
 
 /// What became of a command.
 pub enum Outcome {
-    /// It is executed, or it is in the batch.
+    /// The command is executed, or is in a batch.
     Done,
-    /// It is in a batch, and the batches are to be submitted now.
+    /// The command is in a batch. Submit the batches now.
     Submit,
-    /// It must wait for the batches, which are to be submitted first; then it is to be dispatched again.
+    /// Execute the pending batches, then dispatch the command again.
     FlushFirst,
-    /// Dispatch it again after this.
+    /// Dispatch the command again after the prerequisite.
     After(Prerequisite),
-    /// Clients are paused: it is to be dispatched again when they are not.
+    /// Dispatch the command again when the pause of clients ends.
     Paused,
-    /// It has begun, and is to go on when the replies so far were sent and others had a turn.
+    /// Send the replies so far, and let other connections run.
     Yield,
-    /// It is in progress.
+    /// The command is in progress.
     Wait(Pending),
-    /// It is an EXEC, and its transaction is to be executed.
+    /// The connection executes this transaction.
     Exec(Box<Exec>),
 }
 
@@ -263,18 +259,45 @@ impl<'s> Dispatcher<'s> {
     fn dispatch_checked(&mut self, request: &mut Request<'_>) -> Outcome {
         let spec = request.spec;
         if let Some(sample) = &mut self.sample {
-            sample.add(self.server, request.session, spec, request.args);
+            sample.add(&self.server.mode(self.router, request.session), request.session, spec, request.args);
         }
         if let Some(outcome) = self.authorize(request) {
             outcome
         } else if let Some(outcome) = self.hold_if_busy(request) {
             outcome
+        } else if self.server.pause_concerns_request(spec, request.args) {
+            if request.batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst }
         } else if request.session.transaction.is_some() && !is_executed_at_once(spec) {
             self.queue(request)
         } else if spec.flags.has(Flags::SCRIPT) {
             self.script(request)
+        } else if let Handler::Server(command) = spec.handler {
+            self.dispatch_to_server(request, command)
         } else {
-            self.route(request)
+            self.execute(request)
+        }
+    }
+
+    /// Dispatches a command about the transaction, the session or the process.
+    #[inline(never)]
+    fn dispatch_to_server(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
+        use ServerCommand::{Discard, Exec, Multi, Publish, Spublish, Unwatch, Watch};
+        match command {
+            Multi | Exec | Discard | Watch | Unwatch => self.transact(request, command),
+            _ if !request.batches.is_empty() => Outcome::FlushFirst,
+            // An extra flush would use up CLIENT REPLY SKIP.
+            Publish | Spublish
+                if (request.batches.last_publisher == LastPublisher::Script
+                    || request.session.unannounced.is_some())
+                    && !request.session.skips_next() =>
+            {
+                Outcome::FlushFirst
+            }
+            Publish | Spublish => {
+                request.batches.last_publisher = LastPublisher::Client;
+                self.serve(request, command)
+            }
+            _ => self.await_prerequisite(request).unwrap_or_else(|| self.serve(request, command)),
         }
     }
 
@@ -344,13 +367,29 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Notes that a command begins, where others can see it.
     #[inline]
     pub(super) fn begin(&self, request: &Request<'_>) {
         self.begin_command(request.session, request.spec, request.args);
     }
 
-    /// The same for any command, such as one that a transaction has queued.
+    /// Begins a command that must not hold a store's lock.
+    #[inline(always)]
+    pub(super) fn begin_unlocked(&mut self, request: &Request<'_>) {
+        self.begin(request);
+        self.release();
+    }
+
+    /// Starts to time a command that no shard counts.
+    pub(super) fn timed<'a>(&'a self, request: &'a Request<'_>) -> Timed<'a> {
+        Timed { spec: request.spec, started: clock::instant(), server: self.server, client: &request.session.client }
+    }
+
+    #[inline]
+    pub(super) fn mode(&self, session: &Session) -> Mode<'s> {
+        self.server.mode(self.router, session)
+    }
+
+    /// Shows a command to CLIENT LIST, the audit trail, client-side caching and MONITOR.
     #[inline]
     pub(super) fn begin_command(&self, session: &Session, spec: &'static CommandSpec, args: &[&[u8]]) {
         session.client.note_command(spec);
@@ -368,9 +407,8 @@ impl<'s> Dispatcher<'s> {
     /// Executes a command that concerns the session or the process.
     pub(in crate::server) fn serve(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         let Request { spec, args, .. } = *request;
-        self.begin(request);
-        self.release();
-        // It may show the counters, or reset them.
+        self.begin_unlocked(request);
+        // The command may show the counters, or reset them.
         self.count();
         let started = clock::instant();
         let length = request.out.len();
@@ -379,7 +417,7 @@ impl<'s> Dispatcher<'s> {
         let timed = Timed { spec, started, server: self.server, client: &request.session.client };
         let shown = secretless.as_deref().unwrap_or(args);
         match result {
-            // It holds nobody up while it waits for the other nodes, so that time is not for the slow log.
+            // CONFIG blocks no client while it waits for other nodes, so the slow log omits that time.
             Ok(Some(pending)) if command == ServerCommand::Config => {
                 timed.answered(shown, false, 0);
                 Outcome::Wait(pending)
@@ -436,7 +474,7 @@ impl<'s> Dispatcher<'s> {
         self.busy_ns += nanos;
         self.tally.lease_reads += 1;
         if may_have_met_expired(spec, args, &context) && shard.has_due_keys(store, self.now) {
-            // The read met a key whose time has come: it is removed before the next command.
+            // The read met an expired key, which is removed before the next command.
             self.release();
             let shard = Arc::clone(shard);
             return Outcome::Wait(Box::pin(async move {
@@ -547,7 +585,7 @@ pub(super) fn full(batches: &PendingBatches) -> Outcome {
     }
 }
 
-/// Whether the replies of a batch or a pending command are to be dropped, and what follows from it.
+/// Whether to drop the replies of a batch or a pending command. This uses up CLIENT REPLY SKIP.
 pub fn drops_replies(session: &mut Session) -> bool {
     match session.reply_mode {
         ReplyMode::On => false,

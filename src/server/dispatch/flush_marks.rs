@@ -16,11 +16,10 @@ const USER_MAX_CHARS: usize = 128;
 
 impl Dispatcher<'_> {
     /// Answers `None` if a command, or the EXEC of the open transaction, may go on.
-    #[cold]
     pub(super) fn await_flush_mark(&self, request: &mut Request<'_>) -> Option<Outcome> {
         let backups = self.server.backups.get()?;
         // Without a transaction, a cluster with several shards refuses SWAPDB.
-        let is_atomic = self.crosses_shards(request.session) && Level::LONG_TRANSACTIONS.is_in_force();
+        let is_atomic = self.mode(request.session).crosses_shards() && Level::LONG_TRANSACTIONS.is_in_force();
         let swaps = |spec: &CommandSpec| {
             spec.is_swap() && (is_atomic || self.server.cluster.is_none() || self.router.len() == 1)
         };

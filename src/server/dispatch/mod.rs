@@ -1,33 +1,35 @@
 //! From a parsed request to its reply.
 //!
-//! The [`dispatcher`] executes reads at once, hands commands about the session or the process to [`commands`](super::commands), and
-//! gathers writes in [`pending`]. Reads of several shards are in [`gather`], MULTI and EXEC in [`transact`], BLPOP and its like in [`blocking`].
-//! Where slots can migrate, commands about all keys are in [`all_keys`].
-//! The steps pass one `Request` along; `route` has those that choose where it is executed.
-//! `across` chooses for requests with several slots, and [`driven`] gives a single request to the driver of transactions.
+//! 1. The [`dispatcher`] finds the command and checks the client. It queues the command after MULTI ([`transact`]), and gives a
+//!    command about the session or the process to [`commands`](super::commands).
+//! 2. Pure functions [`plan`] all other commands, scripts and blocks.
+//! 3. `admission` delays or refuses the request if its plan cannot run now.
+//! 4. `execute` has one executor for each plan. Most add the request to the connection's [`pending`] batches.
 
-mod across;
+mod admission;
 pub mod all_keys;
 pub mod all_shards;
 mod authorize;
 pub mod blocking;
-mod crossing;
 pub mod dispatcher;
-pub mod driven;
+pub(super) mod execute;
 mod flush_marks;
-pub mod gather;
 mod key_count;
 mod owner;
 pub(super) mod pause;
 pub mod pending;
+pub mod plan;
 mod prerequisites;
+mod read_policy;
 mod redirect;
 pub mod renames;
 pub(super) mod request;
-mod route;
 mod sampling;
-mod scoped;
 mod scripts;
 mod slot_scan;
 pub mod transact;
 pub mod transaction;
+
+// Paths of 0.6.0.
+#[doc(hidden)]
+pub use execute::{alone as driven, scatter as gather};

@@ -4,8 +4,8 @@
 //! answered, the replies are put in the order of the requests. As long as there is one batch only, which with one
 //! shard is always so, nothing of this is noted and the shard's replies are the connection's.
 //!
-//! To keep a connection's order, a few batches that do not interleave are executed one after the other, and all others as one
-//! transaction. Without that order, a read of a shard that has no batch is executed at once, and its reply is held.
+//! The [`Schedule`] keeps the connection's order.
+//! Without that order, a read of a shard that has no batch is executed at once, and its reply is held.
 //!
 //! Consecutive requests for the driver of transactions form a batch too, which is never pending beside one for a shard. The
 //! driver also gets what shards hand back, once all have answered.
@@ -19,6 +19,8 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
+pub use super::plan::Routed;
+use super::plan::{Barrier, Place, Schedule, schedule};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::merge::{Part, error_of_write, merge};
 use crate::cluster::node::router::{Args, Router, Split};
@@ -29,25 +31,9 @@ use crate::server::Server;
 use crate::server::dispatch::blocking::pipelines::Pushes;
 use crate::shard::{ExecuteOptions, Mailbox, wait_done};
 use crate::stats::Counters;
-use crate::types::{Db, ReadPolicy, Slot};
+use crate::types::{Db, ReadPolicy};
 use part::{ShardBatch, State, submit};
 pub use publisher::LastPublisher;
-
-/// Stands for the driver of transactions in the place of a shard's position.
-pub(super) const DRIVER: usize = usize::MAX;
-/// Stands for more than one position, and equals none.
-const SEVERAL: usize = DRIVER - 1;
-/// So many batches in a row take hardly longer than a transaction, and half as many log entries.
-const BATCHES_IN_TURN_MAX: usize = 3;
-
-/// What the router has found out about a command.
-#[derive(Clone, Copy)]
-pub struct Routed {
-    /// The position of its shard.
-    pub position: usize,
-    /// The slot of all its keys, if it is computed already.
-    pub slot: Option<Slot>,
-}
 
 /// What the execution of batches needs.
 pub struct How<'a> {
@@ -99,12 +85,8 @@ pub struct PendingBatches {
     commands: usize,
     /// Bytes that the commands may add to the data beyond their own.
     growth_bytes: u64,
-    /// The only position that more commands may be added for, if there is such a limit.
-    only: Option<usize>,
-    /// The position of the scripts that are expected to stay in their slots, or [`SEVERAL`].
-    scripts_at: Option<usize>,
-    /// No more writes may be added.
-    holds_writes: bool,
+    /// Limits the requests that may be added.
+    pub barrier: Barrier,
     were_many_driven: bool,
     pub(super) pushes: Option<Box<Pushes>>,
     /// Who has sent the connection's last messages.
@@ -121,7 +103,7 @@ impl PendingBatches {
     /// Notes that all requests so far have been executed.
     #[inline]
     pub fn end_pipeline(&mut self) {
-        self.pushes.take_if(|pushes| pushes.end_pipeline());
+        self.pushes = None;
     }
 
     /// Whether there is nothing to submit.
@@ -181,100 +163,75 @@ impl PendingBatches {
     /// Whether commands are pending for the shard at a position.
     #[inline(always)]
     pub fn concern(&self, position: usize) -> bool {
-        self.find(position).is_some()
+        self.find(Place::Shard(position)).is_some()
     }
 
-    /// Whether the batches have to be executed before a command for the shard at a position.
-    #[inline]
-    pub(super) fn exclude(&self, position: usize, is_script: bool) -> bool {
-        self.only.is_some_and(|only| only != position)
-            || (self.scripts_at.is_some_and(|at| at != position) && !is_script)
+    /// Whether a shard may hand a request back.
+    pub(super) fn may_be_handed_back(&self) -> bool {
+        self.parts[..self.active].iter().any(|part| part.batch.may_be_handed_back())
     }
 
-    /// The same for a request for the driver.
-    pub(super) fn exclude_driver(&self) -> bool {
-        !self.is_empty() && self.only != Some(DRIVER)
+    /// The place of the last request, if the request is in one batch.
+    pub(super) fn last_place(&self) -> Option<Place> {
+        match self.order.last() {
+            Some(&Item::ShardBatch(index)) => Some(self.parts[index].place),
+            None if !self.is_empty() => Some(self.parts[0].place),
+            _ => None,
+        }
     }
 
-    /// The same for a command that is split. Behind a script, its part could be handed back after the others were executed.
-    pub(super) fn exclude_split(&self) -> bool {
-        self.only.is_some() || self.parts[..self.active].iter().any(|part| part.batch.may_be_handed_back())
-    }
-
-    /// The same for any write.
-    #[inline]
-    pub(super) fn exclude_writes(&self) -> bool {
-        self.holds_writes
-    }
-
-    /// Makes later writes wait for the batches, which would be handed back if they had one behind their script.
-    pub(super) fn hold_writes(&mut self) {
-        self.holds_writes = !self.is_empty();
-    }
-
-    /// Makes later commands for other shards wait for the request that was added last, which may be handed back.
-    pub(super) fn hold_other_shards(&mut self) {
-        self.only = self.last_position().or(self.only);
-    }
-
-    /// The same for a script that has always stayed in its slots. Later scripts do not wait, so a pipeline of them takes one round.
-    pub(super) fn hold_other_shards_except_scripts(&mut self) {
-        let Some(position) = self.last_position() else { return };
-        self.scripts_at = Some(if self.scripts_at.is_some_and(|at| at != position) { SEVERAL } else { position });
-    }
-
-    /// The position of the last request, if it is in one batch.
-    fn last_position(&self) -> Option<usize> {
-        let index = match self.order.last() {
-            Some(&Item::ShardBatch(index)) => index,
-            None if !self.is_empty() => 0,
-            _ => return None,
-        };
-        Some(self.parts[index].position)
-    }
-
-    /// Adds a command.
+    /// Adds a command for a shard.
     #[inline]
     pub fn push(&mut self, Routed { position, slot }: Routed, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
-        let index = match self.find(position) {
-            Some(index) => index,
-            None => {
-                self.begin_order();
-                self.open(position)
-            }
-        };
-        self.add(index, spec, db, args);
+        let part = self.push_for(Place::Shard(position), spec, db, args);
         if let Some(slot) = slot {
-            self.parts[index].batch.note_slot(slot);
-        }
-        if self.active > 1 || !self.order.is_empty() {
-            self.order.push(Item::ShardBatch(index));
+            part.batch.note_slot(slot);
         }
     }
 
-    /// Adds a transaction.
-    pub fn push_transaction(&mut self, position: usize, commands: &[(&'static CommandSpec, Db, Args<'_>)]) {
-        let index = match self.find(position) {
-            Some(index) => index,
-            None => {
-                self.begin_order();
-                self.open(position)
-            }
-        };
+    #[inline(always)]
+    pub(super) fn push_for(
+        &mut self,
+        place: Place,
+        spec: &'static CommandSpec,
+        db: Db,
+        args: &[&[u8]],
+    ) -> &mut ShardBatch {
+        let index = self.begin_request(place);
+        self.add(index, spec, db, args);
+        &mut self.parts[index]
+    }
+
+    /// Adds a block.
+    pub(super) fn push_block(
+        &mut self,
+        place: Place,
+        commands: &[(&'static CommandSpec, Db, Args<'_>)],
+    ) -> &mut ShardBatch {
+        let index = self.begin_request(place);
         self.parts[index].batch.push_transaction(commands.len());
-        for (spec, db, args) in commands {
-            self.add(index, spec, *db, args);
-        }
+        commands.iter().for_each(|(spec, db, args)| self.add(index, spec, *db, args));
+        &mut self.parts[index]
+    }
+
+    /// Returns the part for a place, from which the next reply will come.
+    #[inline(always)]
+    fn begin_request(&mut self, place: Place) -> usize {
+        let index = self.find(place).unwrap_or_else(|| {
+            self.begin_order();
+            self.open(place)
+        });
         if self.active > 1 || !self.order.is_empty() {
             self.order.push(Item::ShardBatch(index));
         }
+        index
     }
 
-    /// Says what the read that was added to a shard's batch needs.
+    /// Raises the read policy of a shard's batch.
     #[inline]
     pub fn demand(&mut self, position: usize, policy: ReadPolicy) {
-        if let Some(index) = self.find(position) {
-            self.parts[index].policy = self.parts[index].policy.stricter(policy);
+        if let Some(index) = self.find(Place::Shard(position)) {
+            self.parts[index].demand(policy);
         }
     }
 
@@ -283,7 +240,7 @@ impl PendingBatches {
         self.begin_order();
         let mut parts: SmallVec<[(usize, u16); 8]> = SmallVec::new();
         for (position, args) in &split.parts {
-            let index = self.find(*position).unwrap_or_else(|| self.open(*position));
+            let index = self.find(Place::Shard(*position)).unwrap_or_else(|| self.open(Place::Shard(*position)));
             self.add(index, spec, db, args);
             parts.push((*position, index as u16));
         }
@@ -302,7 +259,7 @@ impl PendingBatches {
         result
     }
 
-    /// From here on it is noted where replies come from.
+    /// Starts to record the source of each reply.
     fn begin_order(&mut self) {
         if self.order.is_empty()
             && let Some(part) = self.parts[..self.active].first()
@@ -312,8 +269,8 @@ impl PendingBatches {
     }
 
     #[inline]
-    fn find(&self, position: usize) -> Option<usize> {
-        self.parts[..self.active].iter().position(|part| part.position == position)
+    fn find(&self, place: Place) -> Option<usize> {
+        self.parts[..self.active].iter().position(|part| part.place == place)
     }
 
     #[inline]
@@ -330,13 +287,13 @@ impl PendingBatches {
         self.commands += 1;
     }
 
-    fn open(&mut self, position: usize) -> usize {
+    fn open(&mut self, place: Place) -> usize {
         if self.active == self.parts.len() {
             self.parts.push(ShardBatch::default());
         }
-        self.parts[self.active].position = position;
-        if position == DRIVER {
-            self.only = Some(DRIVER);
+        self.parts[self.active].place = place;
+        if place == Place::Driver {
+            self.barrier.stop_requests_except(place);
         }
         self.active += 1;
         self.active - 1
@@ -363,7 +320,7 @@ impl PendingBatches {
         if self.order.is_empty() {
             let part = &mut self.parts[0];
             how.mailbox.limit_replies(self.replies_max_bytes);
-            part.state = submit((&mut part.batch, &mut part.lane), how, part.position, how.mailbox, false).await;
+            part.state = submit((&mut part.batch, &mut part.lane), how, part.place, how.mailbox, false).await;
             let handed_back = if matches!(part.state, State::Submitted) && wait_done(how.mailbox, out).await.is_some() {
                 if part.batch.may_be_handed_back() { how.mailbox.take_handed_back() } else { 0 }
             } else {
@@ -384,26 +341,28 @@ impl PendingBatches {
         }
     }
 
-    /// The same for replies that have more than one source.
+    /// Executes batches whose replies have to be interleaved.
     async fn execute_several(&mut self, how: &How<'_>, out: &mut ReplyBuffer) {
-        if !(how.keeps_order && self.can_be_reordered()) {
-            self.execute_parts(how, 0..self.active).await;
-        } else if self.active <= BATCHES_IN_TURN_MAX && self.parts_in_order().is_sorted() {
-            for index in 0..self.active {
-                self.execute_parts(how, index..index + 1).await;
-                if self.parts[index].is_handed_back() {
-                    break;
+        let schedule = schedule(self, how.keeps_order);
+        match schedule {
+            Schedule::Concurrent => self.execute_parts(how, 0..self.active).await,
+            Schedule::Serial => {
+                for index in 0..self.active {
+                    self.execute_parts(how, index..index + 1).await;
+                    if self.parts[index].is_handed_back() {
+                        break;
+                    }
                 }
             }
+            Schedule::Transaction => Box::pin(self.drive_unanswered(how)).await,
         }
-        // That includes the parts that were not submitted.
-        if self.parts[..self.active].iter().any(ShardBatch::is_handed_back) {
-            Box::pin(self.drive_handed_back(how)).await;
+        if schedule != Schedule::Transaction && self.parts[..self.active].iter().any(ShardBatch::is_handed_back) {
+            Box::pin(self.drive_unanswered(how)).await;
         }
         let others = self.parts[..self.active].iter().filter_map(|part| part.mailbox.as_deref());
         let work_ns = others.map(Mailbox::take_work_ns).fold(how.mailbox.take_work_ns(), u64::max);
         how.mailbox.note_work(Duration::from_nanos(work_ns));
-        // Where cut replies end is not known. The connection ends.
+        // Truncated replies cannot be interleaved. The connection ends.
         if self.held.is_cut() {
             out.append(&mut self.held);
         } else if let Some(part) = self.parts[..self.active].iter_mut().find(|part| part.replies.is_cut()) {
@@ -414,7 +373,7 @@ impl PendingBatches {
     }
 
     /// Whether anybody could tell if the batches were executed concurrently. A split command is alone, and stale reads promise nothing.
-    fn can_be_reordered(&self) -> bool {
+    pub(super) fn has_visible_order(&self) -> bool {
         let is_stale = |part: &ShardBatch| part.policy == ReadPolicy::Stale && part.batch.is_read_only();
         self.active > 1 && self.routes.is_empty() && !self.parts[..self.active].iter().all(is_stale)
     }
@@ -427,9 +386,9 @@ impl PendingBatches {
             let mailbox = if index == 0 { how.mailbox } else { part.mailbox.get_or_insert_with(own) };
             mailbox.limit_replies(self.replies_max_bytes);
             mailbox.set_tracker(how.mailbox.tracker());
-            part.state = submit((&mut part.batch, &mut part.lane), how, part.position, mailbox, true).await;
+            part.state = submit((&mut part.batch, &mut part.lane), how, part.place, mailbox, true).await;
         }
-        // Those on other nodes run concurrently.
+        // The parts for other nodes are sent concurrently.
         let finishing = parts.iter_mut().zip(range).map(|(part, index)| async move {
             let mailbox = if index == 0 { Some(how.mailbox) } else { part.mailbox.as_ref() };
             let mailbox = Arc::clone(mailbox.expect("it was made when the batch was submitted"));
@@ -499,7 +458,7 @@ impl PendingBatches {
         }
         self.parts.truncate(BATCHES_KEPT_MAX);
         self.held = ReplyBuffer::default();
-        (self.only, self.scripts_at, self.holds_writes) = (None, None, false);
+        self.barrier = Barrier::default();
         self.order.clear();
         self.routes.clear();
         self.order.shrink_to(REPLY_ORDER_KEPT_MAX);

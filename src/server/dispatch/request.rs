@@ -4,6 +4,7 @@ use super::pending::PendingBatches;
 use crate::command::CommandSpec;
 use crate::resp::ReplyBuffer;
 use crate::server::connection::session::Session;
+use crate::types::Db;
 
 /// A command that is being dispatched, and the state of its connection. It only borrows, and is passed by reference.
 pub(in crate::server) struct Request<'a> {
@@ -17,10 +18,12 @@ pub(in crate::server) struct Request<'a> {
     pub(in crate::server) out: &'a mut ReplyBuffer,
 }
 
-impl Request<'_> {
-    /// The command, for the admission check.
+/// A command with its database and arguments.
+pub(super) type Command<'a> = (&'static CommandSpec, Db, &'a [&'a [u8]]);
+
+impl<'a> Request<'a> {
     #[inline]
-    pub(super) fn as_write(&self) -> crate::shard::Write<'_> {
+    pub(super) fn command(&self) -> Command<'a> {
         (self.spec, self.session.db, self.args)
     }
 }

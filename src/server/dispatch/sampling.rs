@@ -1,7 +1,8 @@
 //! Finds out which requests of a turn would [cross shards](crate::stats::crossing) if there were many.
 
+use super::plan::Mode;
 use crate::command::{CommandSpec, Flags, Handler, ServerCommand, keys_of};
-use crate::server::Server;
+use crate::level::Level;
 use crate::server::connection::session::Session;
 use crate::stats::crossing::{CrossingStats, Requests};
 use crate::types::Slot;
@@ -52,7 +53,7 @@ impl Sample {
     }
 
     #[cold]
-    pub(super) fn add(&mut self, server: &Server, session: &Session, spec: &CommandSpec, args: &[&[u8]]) {
+    pub(super) fn add(&mut self, mode: &Mode<'_>, session: &Session, spec: &CommandSpec, args: &[&[u8]]) {
         let (span, count) = match &session.transaction {
             Some(transaction) if matches!(spec.handler, Handler::Server(ServerCommand::Exec)) => {
                 let spans = transaction.commands.iter().map(|queued| Span::of(queued.spec, &queued.borrowed()));
@@ -65,9 +66,9 @@ impl Sample {
             return;
         }
         self.requests.all += count;
-        if server.may_transact(session) {
+        if mode.may_transact() {
             self.requests.crossing += if span == Span::Several { count } else { 0 };
-            if server.wants_order(session) {
+            if mode.is_ordered && mode.level >= Level::ORDER {
                 self.ordered = self.ordered.and(span);
             }
         }

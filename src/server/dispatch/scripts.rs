@@ -10,6 +10,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::dispatcher::{Dispatcher, Outcome};
+use super::plan::{self, Reach, ScriptCall};
 use super::request::Request;
 use super::transaction::{Queued, Transaction};
 use crate::cluster::node::router::{Route, Router};
@@ -34,9 +35,7 @@ pub(super) struct Prepared {
     spec: &'static CommandSpec,
     program: Arc<Program>,
     invocation: Vec<u8>,
-    is_undoable: bool,
-    /// It has to run in the driver of transactions.
-    pub(super) may_search: bool,
+    pub(super) reach: Reach,
 }
 
 impl Prepared {
@@ -52,13 +51,6 @@ impl Prepared {
     }
 }
 
-/// What is executed together with a script.
-#[derive(Clone, Copy)]
-enum Company {
-    Alone,
-    Block { is_logged: bool },
-}
-
 /// What a script that runs long means for a command.
 enum Busy {
     /// The command waits.
@@ -71,9 +63,6 @@ impl Dispatcher<'_> {
     /// Dispatches a request that runs a script.
     pub(super) fn script(&mut self, request: &mut Request<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
-        if self.server.pause_concerns_request(spec, args) {
-            return if request.batches.is_empty() { Outcome::Paused } else { Outcome::FlushFirst };
-        }
         // Compiling may take long.
         self.release();
         let program = self.server.program(Kind::of(spec), args[1]);
@@ -92,60 +81,44 @@ impl Dispatcher<'_> {
                 return Outcome::After(counts);
             }
         }
-        match program.and_then(|program| {
-            self.server.prepare_script(self.router, request.session, program, (spec, args), Company::Alone)
-        }) {
-            Ok(prepared) => {
-                let args = prepared.request(args);
-                let mut call = Request {
-                    session: request.session,
-                    batches: request.batches,
-                    spec: prepared.spec,
-                    args: &args,
-                    out: request.out,
-                };
-                let outcome = if prepared.may_search {
-                    self.drive_search(&mut call)
-                } else if prepared.is_undoable {
-                    self.route_undoable(&mut call)
-                } else {
-                    self.route(&mut call)
-                };
-                if !prepared.spec.is_write() && !prepared.is_undoable && self.server.cluster.is_some() {
-                    // Followers do not run it, so they could not keep the replies of a batch in which a write follows.
-                    request.batches.hold_writes();
-                }
-                request.session.client.note_command(spec);
-                outcome
-            }
-            Err(error) => self.refuse_in_turn(request, &error),
-        }
+        let prepare = |program| self.server.prepare_script(self.router, request.session, program, (spec, args), None);
+        let prepared = match program.and_then(prepare) {
+            Ok(prepared) => prepared,
+            Err(error) => return self.refuse_in_turn(request, &error),
+        };
+        let (Request { session, batches, out, .. }, args) = (request, &prepared.request(args));
+        let call = &mut Request { session, batches, spec: prepared.spec, args, out };
+        let outcome = self.execute_script(call, prepared.reach);
+        session.client.note_command(spec);
+        outcome
     }
 
-    /// Routes a script that may leave the slots or the engine of its declared keys.
-    fn route_undoable(&mut self, request: &mut Request<'_>) -> Outcome {
-        let habit = Habit::of(request.args);
-        if habit == Habit::Leaves && !self.router.is_undivided() {
-            return if self.may_overtake_waiter(request) { Outcome::FlushFirst } else { self.to_driver(request) };
-        }
-        let commands = request.batches.len();
-        // The count may be that of an earlier batch.
-        request.session.client.mailbox.take_handed_back();
-        let outcome = self.route(request);
-        if request.session.client.mailbox.take_handed_back() > 0 {
-            // It only reads, and was run at once.
-            self.release();
-            return self.to_driver(request);
-        }
-        if request.batches.len() > commands {
-            if habit == Habit::New {
-                request.batches.hold_other_shards();
-            } else {
-                request.batches.hold_other_shards_except_scripts();
+    /// Executes a prepared script, and limits the requests that may follow it in the pending batches.
+    fn execute_script(&mut self, call: &mut Request<'_>, reach: Reach) -> Outcome {
+        let (earlier_commands, is_read_only) = (call.batches.len(), !call.spec.is_write());
+        let Reach::Undoable(habit) = reach else {
+            let outcome = self.plan_and_execute(call, reach);
+            if is_read_only && self.server.cluster.is_some() && !call.batches.is_empty() {
+                // Followers do not run the script, so they could not keep the replies of a batch in which a write follows.
+                call.batches.barrier.stop_writes();
             }
-            // The shard would hand these back if a write came behind them.
-            if !request.spec.is_write() || self.server.may_run_on_disk(request.session.db, request.args) {
-                request.batches.hold_writes();
+            return outcome;
+        };
+        // The count may be that of an earlier batch.
+        call.session.client.mailbox.take_handed_back();
+        let outcome = self.plan_and_execute(call, reach);
+        if call.session.client.mailbox.take_handed_back() > 0 {
+            // A read-only script was run at once, and has left its slots.
+            return self.plan_and_execute(call, Reach::Undoable(Habit::Leaves));
+        }
+        if let Some(place) = call.batches.last_place().filter(|_| call.batches.len() > earlier_commands) {
+            // The shard would hand such a script back if a write came behind it.
+            if is_read_only || self.server.may_run_on_disk(call.session.db, call.args) {
+                call.batches.barrier.stop_writes();
+            }
+            match habit {
+                Habit::Stays => call.batches.barrier.stop_commands_except(place),
+                Habit::New | Habit::Leaves => call.batches.barrier.stop_requests_except(place),
             }
         }
         outcome
@@ -183,16 +156,14 @@ impl Server {
         }
     }
 
-    /// Whether a queued command is a script that may search.
-    pub(super) fn may_search(&self, queued: &Queued) -> bool {
-        queued.spec.flags.has(Flags::SCRIPT) && {
-            let args = queued.borrowed();
-            self.program(Kind::of(queued.spec), args[1])
-                .is_ok_and(|program| program.source.usage().may_search(&args[3..]))
-        }
+    /// Whether a command is a script that may search.
+    pub(super) fn may_search(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
+        spec.flags.has(Flags::SCRIPT)
+            && self.program(Kind::of(spec), args[1]).is_ok_and(|it| it.source.usage().may_search(&args[3..]))
     }
 
-    /// Whether a pause holds a request up. It lets a script pass that has declared not to write.
+    /// Whether a pause holds a request up. A script that is declared `no-writes` counts as a read.
+    #[inline(always)]
     pub(super) fn pause_concerns_request(&self, spec: &CommandSpec, args: &[impl AsRef<[u8]>]) -> bool {
         let is_exempt = |kind: Kind| {
             !self.pause_concerns(kind.read_only().spec())
@@ -208,7 +179,7 @@ impl Server {
         session: &mut Session,
         program: Arc<Program>,
         (spec, args): (&'static CommandSpec, &[&[u8]]),
-        company: Company,
+        queued: Option<&Queued>,
     ) -> Result<Prepared, CommandError> {
         let kind = Kind::of(spec);
         if kind.is_function() && parse_i64(args[2]).is_none() {
@@ -231,29 +202,17 @@ impl Server {
         }
         let names_are_plain = !renames.is_some_and(|it| it.reuses_names());
         let only_reads = program.only_reads && names_are_plain;
-        let may_use_keys = !program.uses_no_keys || !names_are_plain;
         let is_read_only = !spec.is_write() || has(ScriptFlags::NO_WRITES) || only_reads;
-        let is_logged = match company {
-            Company::Alone => !is_read_only,
-            Company::Block { is_logged } => is_logged,
+        let (mode, may_flush) = (self.mode(router, session), program.source.usage().may_flush(&args[3..]));
+        let call = ScriptCall {
+            program: &program,
+            has_keys: !keys.is_empty(),
+            is_in_block: queued.is_some(),
+            is_logged: queued.map_or(!is_read_only, |queued| queued.spec.is_write()),
+            may_drop_indexes: may_flush && !self.catalog().is_empty(),
+            names_are_plain,
         };
-        // With one shard it has all slots, but in the log it can write to only one engine, and cannot drop search indexes.
-        let may_leave = !router.is_undivided()
-            || (is_logged && program.source.usage().may_flush(&args[3..]) && !self.catalog().is_empty())
-            || (self.has_several_engines()
-                && is_logged
-                && !(program.keeps_to_declared_keys && names_are_plain)
-                && Level::ENGINE_TRANSACTIONS.is_in_force());
-        // Redis Cluster holds a script with flags to one slot, unless they say otherwise.
-        let may_use_own_shards = || {
-            let is_free = !has(ScriptFlags::DECLARED) || has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS) || keys.is_empty();
-            (is_free || program.source.usage().names_all_keys)
-                && !program.keeps_to_declared_keys
-                && !(matches!(company, Company::Block { .. }) && self.has_several_engines())
-                && self.crosses_own_shards(session)
-        };
-        let is_undoable =
-            may_use_keys && may_leave && !router.is_empty() && (self.may_transact(session) || may_use_own_shards());
+        let is_undoable = plan::is_undoable(&mode, &call);
         let renames = renames.map(|it| it.encode());
         let is_over_memory = !has(ScriptFlags::ALLOW_OOM) && self.lacks_memory_for(router, session, keys);
         if is_over_memory && declares_writes {
@@ -281,12 +240,19 @@ impl Server {
             renames: renames.as_deref(),
             tracker: session.script_tracker().filter(|_| !(program.keeps_to_declared_keys && names_are_plain)),
         };
-        if !is_read_only && program.source.usage().may_flush(&args[3..]) {
+        if !is_read_only && may_flush {
             self.audit_flush(session, &[spec.name.as_bytes(), b"(a script that names FLUSHALL or FLUSHDB)"]);
         }
         let spec = if is_read_only { kind.read_only().spec() } else { spec };
-        let may_search = program.source.usage().may_search(&args[3..]) && self.drives_searches() && !router.is_empty();
-        Ok(Prepared { spec, invocation: invocation.encode(), program, is_undoable, may_search })
+        let reach = if program.source.usage().may_search(&args[3..]) && mode.drives(Level::SEARCH) && !router.is_empty()
+        {
+            Reach::Indexes
+        } else if is_undoable {
+            Reach::Undoable(Habit::of_call(&invocation, keys))
+        } else {
+            Reach::Declared
+        };
+        Ok(Prepared { spec, invocation: invocation.encode(), program, reach })
     }
 
     /// Whether a script that declares writes, or a FUNCTION that adds libraries, is refused in a transaction for lack of memory.
@@ -340,21 +306,21 @@ impl Server {
             };
             let uncached = program.as_ref().ok().filter(|_| staged.is_some() && kind.has_text());
             let script = uncached.map(|program| Arc::clone(&program.source));
-            let company = Company::Block { is_logged: queued.spec.is_write() };
             let mut invoked = match program
-                .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), company))
+                .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), Some(queued)))
             {
                 Ok(prepared) => {
                     // The transaction is planned already.
                     let prepared = Prepared { spec: queued.spec, ..prepared };
-                    let invoked = Queued::new(queued.spec, &prepared.request(&sent));
+                    let invoked = Queued::new(queued.spec, queued.db, &prepared.request(&sent));
                     all.push(prepared);
                     invoked
                 }
                 Err(error) => {
                     let text = error.to_string();
                     let refusal = Invocation { kind, refusal: text.as_bytes(), ..Invocation::default() }.encode();
-                    Queued::new(queued.spec, &[&[queued.spec.name.as_bytes()], &sent[1..], &[&refusal]].concat())
+                    let args = [&[queued.spec.name.as_bytes()], &sent[1..], &[&refusal]].concat();
+                    Queued::new(queued.spec, queued.db, &args)
                 }
             };
             drop(sent);
@@ -383,7 +349,7 @@ impl Server {
                 match router.route(spec, args) {
                     Route::One(at) => is_there(at),
                     Route::Split(_) | Route::CrossSlot if self.has_transactions() && !spec.keys.is_empty() => {
-                        super::across::positions_of(router, spec, args).into_iter().any(is_there)
+                        plan::positions_of(router, spec, args).into_iter().any(is_there)
                     }
                     _ => false,
                 }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
+use super::plan::Place;
 use crate::cluster::node::ask;
 use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, Flags, Group, Handler, ServerCommand, database, find, keys_of};
@@ -22,6 +23,8 @@ use crate::types::{Db, ReadPolicy, ShardId, Slot};
 /// A command that waits for EXEC.
 pub(in crate::server) struct Queued {
     pub(in crate::server) spec: &'static CommandSpec,
+    /// The database that is selected when its turn comes.
+    pub(super) db: Db,
     /// Its arguments, one after the other.
     bytes: Vec<u8>,
     lengths: SmallVec<[usize; 4]>,
@@ -32,14 +35,19 @@ pub(in crate::server) struct Queued {
 }
 
 impl Queued {
-    pub(super) fn new(spec: &'static CommandSpec, args: &[&[u8]]) -> Self {
+    pub(super) fn new(spec: &'static CommandSpec, db: Db, args: &[&[u8]]) -> Self {
         let lengths = args.iter().map(|arg| arg.len()).collect();
-        Self { spec, bytes: args.concat(), lengths, script: None, sent_as: None }
+        Self { spec, db, bytes: args.concat(), lengths, script: None, sent_as: None }
     }
 
     /// Bytes that it takes to keep a command and to borrow its arguments.
     pub(super) fn cost(args: &[&[u8]]) -> usize {
         size_of::<Self>() + args.iter().map(|arg| arg.len() + size_of::<(usize, &[u8])>()).sum::<usize>()
+    }
+
+    /// Whether a shard executes it, as part of the block.
+    pub(in crate::server) fn is_in_block(&self) -> bool {
+        !matches!(self.spec.handler, Handler::Server(_))
     }
 
     pub(in crate::server) fn borrowed(&self) -> Args<'_> {
@@ -64,6 +72,10 @@ pub struct Transaction {
 }
 
 impl Transaction {
+    pub(super) fn scripts(&self) -> impl Iterator<Item = &Queued> {
+        self.commands.iter().filter(|queued| queued.spec.flags.has(Flags::SCRIPT))
+    }
+
     /// The variant to queue for an `FT.*` command or one about all keys.
     #[cold]
     pub(super) fn place_search(
@@ -74,7 +86,7 @@ impl Transaction {
         has_watches: bool,
     ) -> &'static CommandSpec {
         if spec.group != Group::Search {
-            self.changes_indexes |= spec.is_write() && (spec.name != "FLUSHDB" || self.selected.unwrap_or(db) == Db(0));
+            self.changes_indexes |= spec.is_write() && (spec.name != "FLUSHDB" || db == Db(0));
         } else if spec.is_write() {
             let follows_block = has_watches
                 || self.commands.iter().any(|it| {
@@ -124,7 +136,7 @@ impl Transaction {
             let args = queued.borrowed();
             keys_of(queued.spec, &args).ok()?.first().map(|&(at, _)| slot_of(args[at]))
         };
-        let mut block = self.commands.iter().filter(|queued| !matches!(queued.spec.handler, Handler::Server(_)));
+        let mut block = self.commands.iter().filter(|queued| queued.is_in_block());
         let (has_all_keys, slot) = (may_have_any_key && block.clone().next().is_some(), block.find_map(first_slot));
         for queued in &mut self.commands {
             if is_memory(queued) && (has_all_keys || first_slot(queued) == slot) {
@@ -140,9 +152,9 @@ pub(in crate::server) struct Block {
     /// The shard that has its watch, or else its slot by the table. `None` for the driver of transactions.
     pub(in crate::server) shard: Option<ShardId>,
     pub(in crate::server) batch: CommandBatch,
-    /// What it depends on, for the driver.
+    /// The watches, for the driver.
     pub(in crate::server) watches: Vec<Watched>,
-    /// What its reads need.
+    /// The strictest policy of its reads.
     pub(in crate::server) policy: ReadPolicy,
 }
 
@@ -150,9 +162,9 @@ pub(in crate::server) struct Block {
 pub struct Exec {
     /// All commands, in order.
     pub(in crate::server) commands: Vec<Queued>,
-    /// Those of them that a shard executes.
+    /// The reads and writes among the commands.
     pub(in crate::server) block: Option<Block>,
-    /// Keys are watched: whether anything is executed the block decides.
+    /// Keys are watched: the block decides whether any command is executed.
     pub(in crate::server) decides: bool,
     /// The block includes PUBLISH and SPUBLISH.
     pub(in crate::server) has_messages: bool,
@@ -204,6 +216,11 @@ impl WatchList {
         let watched =
             |of: &OfShard| Watched { shard: of.shard, watch: of.watch, slots: of.slots.iter().copied().collect() };
         self.shards.iter().map(watched).collect()
+    }
+
+    /// Whether EXEC must reply nil. A block for one shard has watches at two only after a migration.
+    pub(super) fn is_lost_for(&self, place: Place) -> bool {
+        self.lost || (place != Place::Driver && self.shards.len() > 1)
     }
 
     /// Whether nothing is watched.

@@ -11,36 +11,21 @@ use std::time::Instant;
 use futures_util::future::join_all;
 
 use super::command::BlockingCommand;
-use super::polling::{note_awaited, poll, probe_owner, turn_of};
-use super::queues::Place;
+use super::polling::{poll, probe_owner, turn_of};
+use super::queues::QueueTicket;
 use super::{Blocking, End};
 use crate::clock;
 use crate::cluster::node::errors;
-use crate::command::{CommandOutcome, Group, Waiting, keys_of};
+use crate::command::{CommandOutcome, Group};
 use crate::runtime;
 use crate::server::cross_shard::Job;
-use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Timed};
-use crate::server::dispatch::gather::{as_one_reply, execute_limited};
-use crate::server::dispatch::request::Request;
+use crate::server::dispatch::dispatcher::Timed;
+use crate::server::dispatch::execute::alone::{as_one_reply, execute_limited};
+use crate::server::dispatch::plan::positions_of;
 use crate::shard::{self, CommandBatch, ExecuteOptions, Finding, Replies, Step};
 
 /// Probes of one client that are in flight at a time.
 const PROBES_IN_FLIGHT_MAX: usize = 64;
-
-impl Dispatcher<'_> {
-    /// Executes a request that may wait and has keys in several slots. The connection's batches must be flushed.
-    pub(in crate::server::dispatch) fn wait_across_slots(
-        &mut self,
-        request: &mut Request<'_>,
-        waiting: Waiting,
-    ) -> Outcome {
-        let spec = request.spec;
-        let blocking = self.begin_blocking(request, waiting);
-        let step = Step { spec, db: request.session.db, args: blocking.waiter.request.clone() };
-        let command = BlockingCommand::new(step, waiting);
-        Outcome::Wait(Box::pin(async move { blocking.reply(blocking.run_across_slots(command)).await }))
-    }
-}
 
 /// What the probes of a client's keys have shown.
 #[derive(Default)]
@@ -118,7 +103,6 @@ impl Blocking {
                 return End::TimedOut;
             }
             is_first = false;
-            place.ends().into_iter().for_each(|end| note_awaited(server, end));
             for topic in place.rest(is_deferred) {
                 runtime::spawn(poll(Arc::clone(server), topic));
             }
@@ -135,7 +119,7 @@ impl Blocking {
     async fn survey(
         &self,
         command: &mut BlockingCommand,
-        place: &Place<'_>,
+        place: &QueueTicket<'_>,
         is_first: bool,
         seen: Option<usize>,
     ) -> Result<Survey, &'static str> {
@@ -207,9 +191,7 @@ impl Blocking {
         let (server, router, started) = (&self.server, self.server.router(), clock::instant());
         let (mailbox, options) = (self.client.mailbox.sibling(), ExecuteOptions { count: false, ..self.options });
         mailbox.limit_replies(server.limits.replies_max_bytes.load(Ordering::Relaxed));
-        let keys = keys_of(step.spec, &step.borrowed()).unwrap_or_default();
-        let positions: Vec<usize> = keys.iter().map(|&(at, _)| router.position_of_key(&step.args[at])).collect();
-        if let Some(&position) = positions.first().filter(|&first| positions.iter().all(|other| other == first)) {
+        if let [position] = positions_of(&router, step.spec, &step.borrowed())[..] {
             let mut batch = CommandBatch::default();
             batch.push(step.spec, step.db, &step.borrowed());
             let replies = execute_limited(server, router.target(position), &mut batch, &mailbox, options, true).await;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::queues::Topic;
+use crate::command::streams::shared_options;
 use crate::command::{KeySpec, Waiting, keys_of};
 use crate::shard::{Probe, Step};
 use crate::stats::awaited::KeyHash;
@@ -75,66 +76,19 @@ impl BlockingCommand {
         is_changed
     }
 
-    /// What it waits for at each key.
+    /// The topic of each key.
     pub(super) fn topics(&self) -> Vec<Arc<Topic>> {
-        let (spec, db) = (self.step.spec, self.step.db);
-        let options = if self.kind == Kind::Stream { self.stream_options() } else { Vec::new() };
-        let topic = |position: usize| {
-            let key = self.step.args[self.keys_at + position].clone();
-            let hash = KeyHash::of(&key);
-            let args = match self.kind {
-                Kind::Stream => {
-                    let id = self.step.args[self.keys_at + self.key_count + position].clone();
-                    options.iter().cloned().chain([key, id]).collect()
-                }
+        let Step { spec, db, args } = &self.step;
+        let options = if self.kind == Kind::Stream { shared_options(&self.step.borrowed()) } else { Vec::new() };
+        let topic = |at: usize| {
+            let (key, slot) = (args[at].clone(), slot_of(&args[at]));
+            let command = match self.kind {
+                Kind::Stream => options.iter().cloned().chain([key, args[at + self.key_count].clone()]).collect(),
                 Kind::Zset => vec![b"BZPOPMIN".to_vec(), key, b"0".to_vec()],
                 _ => vec![b"BLPOP".to_vec(), key, b"0".to_vec()],
             };
-            Arc::new(Topic {
-                name: Arc::new((db, args)),
-                spec,
-                slot: self.slot(position),
-                key: hash,
-                ends: self.awaited_ends(hash),
-            })
+            Arc::new(Topic { name: Arc::new((*db, command)), spec, slot, key: KeyHash::of(&args[at]) })
         };
-        (0..self.key_count).map(topic).collect()
-    }
-
-    /// A second push at the end that it pops from would change its element. A move also shows at its destination.
-    fn awaited_ends(&self, key: KeyHash) -> Vec<KeyHash> {
-        let [left, right] = key.ends();
-        let end_at = |at: usize| {
-            if self.step.args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(b"RIGHT")) { right } else { left }
-        };
-        match self.step.spec.name {
-            "BLPOP" => vec![left],
-            "BRPOP" => vec![right],
-            "BLMPOP" => vec![end_at(self.keys_at + self.key_count)],
-            "BRPOPLPUSH" => vec![right, key.moved()],
-            "BLMOVE" => vec![end_at(3), key.moved()],
-            _ if self.kind == Kind::Zset => vec![left, right],
-            _ => Vec::new(),
-        }
-    }
-
-    /// The arguments of a read of streams up to its keys, without those that differ between competing clients.
-    fn stream_options(&self) -> Vec<Vec<u8>> {
-        let mut options = vec![self.step.spec.name.as_bytes().to_vec(), b"BLOCK".to_vec(), b"0".to_vec()];
-        let mut rest = self.step.args.get(1..self.keys_at).unwrap_or_default();
-        while let [name, value, ..] = rest {
-            let mut width = 2;
-            if name.eq_ignore_ascii_case(b"GROUP") {
-                options.extend([b"GROUP".to_vec(), value.clone(), Vec::new()]);
-                width = 3;
-            } else if name.eq_ignore_ascii_case(b"CLAIM") {
-                options.extend([b"CLAIM".to_vec(), value.clone()]);
-            } else if name.eq_ignore_ascii_case(b"NOACK") {
-                width = 1;
-            }
-            rest = rest.get(width..).unwrap_or_default();
-        }
-        options.push(b"STREAMS".to_vec());
-        options
+        (self.keys_at..self.keys_at + self.key_count).map(topic).collect()
     }
 }

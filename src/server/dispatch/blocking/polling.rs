@@ -74,9 +74,9 @@ pub(in crate::server) async fn probe_owner(
     }
 }
 
-pub(super) fn note_awaited(server: &Server, key: KeyHash) {
+fn note_awaited(server: &Server, key: KeyHash) {
     let (keys, now) = (&server.counters.awaited, clock::now());
-    if Level::ORDER.is_in_force() && keys.is_due(key, now) {
+    if keys.is_due(key, now) {
         keys.note(key, now);
         server.cluster.iter().for_each(|node| awaited::announce(node, key));
     }
@@ -92,7 +92,6 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
     while let Some(order) = server.wait_queues.first_waiter(&topic) {
         if turn_at(order).is_some() {
             note_awaited(&server, topic.key);
-            server.wait_queues.ends(&topic).into_iter().for_each(|end| note_awaited(&server, end));
         }
         // A client that arrives during this probe inherits its place.
         let wait = if order == OVERDUE { POLL_INTERVAL } else { PROBE_WAIT_MAX };

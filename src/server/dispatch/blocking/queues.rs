@@ -29,8 +29,6 @@ pub(super) struct Topic {
     pub(super) spec: &'static CommandSpec,
     pub(super) slot: Slot,
     pub(super) key: KeyHash,
-    /// The [ends](KeyHash::ends) that this client awaits, and whether it [moves](KeyHash::moved).
-    pub(super) ends: Vec<KeyHash>,
 }
 
 type Name = Arc<(Db, Vec<Vec<u8>>)>;
@@ -62,8 +60,6 @@ struct Queue {
     /// Tells the poller that a member has left or waits again.
     settled: Arc<Notify>,
     has_poller: bool,
-    /// Those of all who have waited in it.
-    ends: BTreeSet<KeyHash>,
 }
 
 #[derive(Default)]
@@ -79,7 +75,7 @@ pub(in crate::server) struct WaitQueues(Mutex<State>);
 
 impl WaitQueues {
     /// Enters a client behind all others. It counts as busy.
-    pub(super) fn enter(&self, topics: Vec<Arc<Topic>>) -> Place<'_> {
+    pub(super) fn enter(&self, topics: Vec<Arc<Topic>>) -> QueueTicket<'_> {
         let (mut state, wake) = (self.0.lock(), Arc::new(Notify::new()));
         state.last_order = arrival_order().max(state.last_order + 1);
         let order = state.last_order;
@@ -94,12 +90,7 @@ impl WaitQueues {
             woken_by: None,
         };
         state.members.insert(order, member);
-        Place { queues: self, order, wake }
-    }
-
-    /// The ends of a topic's key that are awaited.
-    pub(super) fn ends(&self, topic: &Topic) -> BTreeSet<KeyHash> {
-        self.0.lock().queues.get(&topic.name).map(|queue| queue.ends.clone()).unwrap_or_default()
+        QueueTicket { queues: self, order, wake }
     }
 
     /// Number of queues.
@@ -161,13 +152,13 @@ impl WaitQueues {
 }
 
 /// A client's place in the queues of its keys. Dropped, it passes its turn on.
-pub(super) struct Place<'a> {
+pub(super) struct QueueTicket<'a> {
     queues: &'a WaitQueues,
     pub(super) order: u64,
     wake: Arc<Notify>,
 }
 
-impl Place<'_> {
+impl QueueTicket<'_> {
     /// How many clients wait before it for the key at a position among its keys, counted up to `most`.
     pub(super) fn ahead(&self, position: usize, most: usize) -> usize {
         let (state, now) = (self.queues.0.lock(), clock::instant());
@@ -189,7 +180,6 @@ impl Place<'_> {
         for topic in &member.topics {
             let Some(queue) = queues.get_mut(&topic.name) else { continue };
             queue.waiters.insert(self.order);
-            queue.ends.extend(&topic.ends);
             if std::mem::replace(&mut queue.has_poller, true) {
                 queue.settled.notify_one();
             } else {
@@ -199,11 +189,6 @@ impl Place<'_> {
         unpolled
     }
 
-    /// The ends that it awaits.
-    pub(super) fn ends(&self) -> Vec<KeyHash> {
-        self.queues.0.lock().members[&self.order].topics.iter().flat_map(|topic| &topic.ends).copied().collect()
-    }
-
     /// Waits for its turn. Returns the position of the key that has something.
     pub(super) async fn woken(&self) -> Option<usize> {
         self.wake.notified().await;
@@ -211,7 +196,7 @@ impl Place<'_> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueTicket<'_> {
     fn drop(&mut self) {
         let mut state = self.queues.0.lock();
         let Some(member) = state.members.remove(&self.order) else { return };

@@ -19,8 +19,8 @@ impl PendingBatches {
         out.append(&mut replies.bytes);
     }
 
-    /// Executes what the parts have handed back, in the order of the pipeline, and completes their replies.
-    pub(super) async fn drive_handed_back(&mut self, how: &How<'_>) {
+    /// Executes the requests that have no reply yet, in the order of the pipeline.
+    pub(super) async fn drive_unanswered(&mut self, how: &How<'_>) {
         let mut of_parts: Vec<_> = Vec::with_capacity(self.active);
         for part in &self.parts[..self.active] {
             let requests = if part.is_handed_back() { part.batch.requests() } else { Vec::new() };
@@ -49,7 +49,7 @@ impl PendingBatches {
     }
 
     /// The part of each request, in the order of the pipeline. A command that was split has a request in several.
-    pub(super) fn parts_in_order(&self) -> Vec<usize> {
+    pub(in crate::server::dispatch) fn parts_in_order(&self) -> Vec<usize> {
         let (mut all, mut routes) = (Vec::with_capacity(self.order.len()), &self.routes[..]);
         for item in &self.order {
             match *item {
@@ -74,15 +74,7 @@ impl PendingBatches {
             self.parts[..self.active].iter().map(|part| part.policy).fold(ReadPolicy::Lease, ReadPolicy::stricter);
         let (mailbox, options) = (how.mailbox.sibling(), ExecuteOptions { policy, ..how.options });
         mailbox.limit_replies(self.replies_max_bytes);
-        how.server
-            .transact(Job {
-                requests,
-                watches: Vec::new(),
-                mailbox,
-                options,
-                is_redirected: how.is_redirected,
-                caller: None,
-            })
-            .await
+        let (watches, is_redirected) = (Vec::new(), how.is_redirected);
+        how.server.transact(Job { requests, watches, mailbox, options, is_redirected, caller: None }).await
     }
 }

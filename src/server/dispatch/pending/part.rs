@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use super::{DRIVER, How};
+use super::How;
 use crate::cluster::forwarding;
 use crate::cluster::node::lanes::Lane;
 use crate::cluster::node::router::Target;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::resp::ReplyBuffer;
-use crate::server::dispatch::driven::is_whole;
+use crate::server::dispatch::execute::alone::is_whole;
+use crate::server::dispatch::plan::Place;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::outcomes::Position;
 use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission};
@@ -28,11 +29,10 @@ pub(super) enum State {
 }
 
 /// One shard's part.
-pub(super) struct ShardBatch {
-    /// Position of the shard, or [`DRIVER`].
-    pub(super) position: usize,
+pub(in crate::server::dispatch) struct ShardBatch {
+    pub(super) place: Place,
     pub(super) batch: CommandBatch,
-    /// What its reads need: the strictest of what they asked for.
+    /// The strictest policy of its reads.
     pub(super) policy: ReadPolicy,
     /// Where the replies arrive; the first part uses the client's own mailbox.
     pub(super) mailbox: Option<Arc<Mailbox>>,
@@ -49,7 +49,7 @@ pub(super) struct ShardBatch {
 impl Default for ShardBatch {
     fn default() -> Self {
         Self {
-            position: 0,
+            place: Place::Driver,
             batch: CommandBatch::default(),
             policy: ReadPolicy::Stale,
             mailbox: None,
@@ -63,6 +63,11 @@ impl Default for ShardBatch {
 }
 
 impl ShardBatch {
+    #[inline]
+    pub(in crate::server::dispatch) fn demand(&mut self, policy: ReadPolicy) {
+        self.policy = self.policy.stricter(policy);
+    }
+
     /// The range of the next reply in the part's replies.
     pub(super) fn next(&mut self) -> std::ops::Range<usize> {
         let start = if self.taken == 0 { 0 } else { self.ends[self.taken - 1] };
@@ -79,21 +84,19 @@ impl ShardBatch {
     /// Whether [`finish`](Self::finish) will execute reads on this thread, which may take long.
     pub(super) fn reads_here(&self, how: &How<'_>) -> bool {
         let replica = if self.policy == ReadPolicy::Lease { Target::serving } else { Target::local };
-        self.batch.is_read_only() && how.router.targets().get(self.position).and_then(replica).is_some()
+        self.batch.is_read_only() && matches!(self.place, Place::Shard(at) if replica(how.router.target(at)).is_some())
     }
 
     /// Brings about the replies to commands that the replica here did not take. The driver's part gets none here: it is
     /// treated like a batch that was handed back whole.
     pub(super) async fn finish(&mut self, how: &How<'_>, mailbox: &Arc<Mailbox>) {
-        if self.position == DRIVER {
-            return;
-        }
+        let Place::Shard(position) = self.place else { return };
         let refusal = match (self.state, how.cluster) {
             (State::Refused(text), _) => text,
             // Only a shard that stops during its conversion to a cluster gives such a batch back.
             _ if self.batch.is_spent() => CANNOT_SERVE_TEXT,
             (State::Submitted | State::Elsewhere, Some(cluster)) => {
-                let target = how.router.target(self.position);
+                let target = how.router.target(position);
                 let options = ExecuteOptions { policy: self.policy, ..how.options };
                 // A batch that its guard has stopped need not go through the log again.
                 let bounced_by =
@@ -110,7 +113,7 @@ impl ShardBatch {
                 (self.replies, self.ends) = (delivered.bytes, delivered.ends);
                 return;
             }
-            (State::Submitted | State::Elsewhere, None) => match how.router.target(self.position).local() {
+            (State::Submitted | State::Elsewhere, None) => match how.router.target(position).local() {
                 // It may have met a lock, for which it waits there.
                 Some(shard) => {
                     let options = ExecuteOptions { policy: ReadPolicy::Lease, ..how.options };
@@ -138,11 +141,12 @@ impl ShardBatch {
 pub(super) async fn submit(
     (batch, lane): (&mut CommandBatch, &mut Option<Lane>),
     how: &How<'_>,
-    position: usize,
+    place: Place,
     mailbox: &Arc<Mailbox>,
     want_ends: bool,
 ) -> State {
-    let Some(shard) = how.router.targets().get(position).and_then(Target::serving) else { return State::Elsewhere };
+    let Place::Shard(position) = place else { return State::Elsewhere };
+    let Some(shard) = how.router.target(position).serving() else { return State::Elsewhere };
     // Reads alone would make an empty log entry.
     if batch.is_read_only()
         || shard.executes_alone(batch)

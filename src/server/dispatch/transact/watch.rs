@@ -40,7 +40,7 @@ impl Dispatcher<'_> {
     pub(super) fn watch(&mut self, request: &mut Request<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
         let slot = slot_of(args[1]);
-        let needs_one_slot = !self.router.is_undivided() && !self.crosses_shards(request.session);
+        let needs_one_slot = !self.router.is_undivided() && !self.mode(request.session).crosses_shards();
         let error = if self.router.is_empty() {
             request.session.watches.lock().lost = true;
             Some(CommandError::Static(NO_SHARDS))
@@ -55,8 +55,7 @@ impl Dispatcher<'_> {
         if let Some(error) = error {
             return self.refuse_in_turn(request, &error);
         }
-        self.begin(request);
-        self.release();
+        self.begin_unlocked(request);
         let session = &*request.session;
         let timed = Timed { spec, started: clock::instant(), server: self.server, client: &session.client };
         let (db, mut elsewhere) = (session.db, Vec::new());

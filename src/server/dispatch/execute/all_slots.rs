@@ -1,54 +1,39 @@
-//! The dispatcher's way into [`all_keys`](super::all_keys).
+//! Starts a command about [all keys](crate::server::dispatch::all_keys).
 
-use super::all_keys::AllKeys;
-use super::dispatcher::{Dispatcher, Outcome, Timed};
-use super::request::Request;
-use crate::clock;
 use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, Shards};
-use crate::level::Level;
 use crate::runtime;
 use crate::server::connection::session::Session;
+use crate::server::dispatch::all_keys::AllKeys;
+use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
+use crate::server::dispatch::plan::Isolation;
+use crate::server::dispatch::request::Request;
 use crate::server::replies::LateReply;
 use crate::shard::ExecuteOptions;
-use crate::types::{SLOT_COUNT, Slot, SlotSet};
+use crate::types::{ReadPolicy, SLOT_COUNT, Slot, SlotSet};
 
 const CUT_OFF: &str = "ERR outcome unknown: the server failed while the command was in flight; see its log";
 
 impl Dispatcher<'_> {
-    /// Whether a command about all keys is divided by slots. Until slots can migrate, the log has no scopes for a write.
-    #[inline]
-    pub(super) fn needs_scopes(&self, writes: bool, redirects: bool) -> bool {
-        let reads_parts = !writes && (redirects || !self.router.is_undivided());
-        (reads_parts || self.server.may_migrate_slots()) && !self.router.is_empty()
-    }
-
-    /// Executes such a command, behind all that came before it.
     #[cold]
-    pub(super) fn execute_in_scopes(&mut self, request: &mut Request<'_>) -> Outcome {
+    pub(super) fn execute_on_all_slots(
+        &mut self,
+        request: &Request<'_>,
+        isolation: Isolation,
+        policy: ReadPolicy,
+    ) -> Outcome {
         let Request { spec, args, .. } = *request;
-        if !request.batches.is_empty() {
-            return Outcome::FlushFirst;
-        }
-        let refusal =
-            || self.router.targets().iter().find_map(|target| self.server.refusal_without_keys(spec, Some(target)));
-        if let Some(error) = spec.is_write().then(refusal).flatten() {
-            return self.refuse_in_turn(request, &error);
-        }
-        self.begin(request);
-        self.release();
-        let timed = Timed { spec, started: clock::instant(), server: self.server, client: &request.session.client };
-        let options = ExecuteOptions { policy: self.policy(request), ..request.session.options() };
+        self.begin_unlocked(request);
+        let options = ExecuteOptions { policy, ..request.session.options() };
         let command = AllKeys::new(self.server, request.session.client.mailbox.sibling(), request.session.db, options);
         let slots = self.slots_concerned(request.session, spec);
         let kept: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
-        let drops_indexes = self.server.drops_indexes(request.as_write());
-        let is_atomic = self.locks_all_slots(request, options.policy);
+        let drops_indexes = self.server.drops_indexes(request.command());
         let executing = Box::pin(async move {
             let args: Args<'_> = kept.iter().map(Vec::as_slice).collect();
             match spec.shards {
-                _ if drops_indexes => command.flush_with_indexes(spec, &args, is_atomic).await,
-                Shards::All(combine) if is_atomic && !spec.is_write() && Level::FAILOVER.is_in_force() => {
+                _ if drops_indexes => command.flush_with_indexes(spec, &args, isolation == Isolation::Locked).await,
+                Shards::All(combine) if isolation == Isolation::Validated => {
                     command.validated((spec, combine), &args).await
                 }
                 Shards::All(combine) => command.combined((spec, combine), &args, slots).await,
@@ -57,7 +42,7 @@ impl Dispatcher<'_> {
             }
         });
         if !spec.is_write() {
-            return timed.until_the_end(args, executing);
+            return self.timed(request).until_the_end(args, executing);
         }
         // A write goes on if its client leaves. The shards count its parts.
         let executing = runtime::spawn(executing);

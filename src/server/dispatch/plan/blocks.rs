@@ -1,0 +1,154 @@
+//! Plans a *block*: the reads and writes between MULTI and EXEC.
+
+use super::commands::{Footprint, positions_of};
+use super::mode::{Mode, Place};
+use super::scripts::Reach;
+use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route};
+use crate::command::{CommandError, CommandSpec, Flags, Group, Handler, keys_of};
+use crate::level::Level;
+use crate::script::Habit;
+use crate::server::dispatch::pending::PendingBatches;
+use crate::types::slot::slot_of;
+use crate::types::{ShardId, Slot};
+
+const NO_SWAP: CommandError = CommandError::Static("ERR SWAPDB is not allowed in a transaction with several shards");
+const WATCHED_ELSEWHERE: CommandError =
+    CommandError::Static("CROSSSLOT the watched keys don't hash to the same slot as the keys of the transaction");
+
+/// The path of a block.
+#[derive(Clone, Copy, Debug)]
+pub struct BlockPlan {
+    /// The block's executor.
+    pub place: Place,
+    /// The block is added to the connection's pending batches. Otherwise the connection executes it alone.
+    pub is_pipelined: bool,
+    /// PUBLISH and SPUBLISH travel with the block, and are sent where it commits.
+    pub has_messages: bool,
+    /// A script may need other shards, so the shard may hand the block back.
+    pub may_leave_shard: bool,
+    /// The connection has work before or after the block.
+    needs_connection: bool,
+}
+
+impl BlockPlan {
+    /// Whether the block may be added while other requests are pending.
+    pub fn may_join(&self, pending: &PendingBatches, heavy_max: usize) -> bool {
+        self.is_pipelined
+            && pending.heavy() < heavy_max
+            && pending.barrier.admits(self.place, false, true)
+            && (self.place == Place::Driver || !self.may_leave_shard)
+    }
+
+    /// Adjusts the plan to one of its scripts. Preparing a script has side effects, so it follows the block's admission.
+    #[must_use]
+    pub fn with_script(mut self, reach: Reach) -> Self {
+        self.needs_connection |= reach == Reach::Indexes;
+        if reach == Reach::Indexes || (reach == Reach::Undoable(Habit::Leaves) && self.may_leave_shard) {
+            (self.place, self.is_pipelined) = (Place::Driver, !self.needs_connection);
+        }
+        self
+    }
+}
+
+/// An error that ends a transaction at EXEC, as Redis words it.
+pub fn abort_because(error: &CommandError) -> CommandError {
+    let text = error.to_string();
+    let why = text.strip_prefix("ERR ").unwrap_or(&text);
+    CommandError::Text(format!("EXECABORT Transaction discarded because of: {why}"))
+}
+
+/// The error for a read or write that no block can contain in this mode.
+pub fn refusal_in_block(mode: &Mode<'_>, spec: &'static CommandSpec, args: &[&[u8]]) -> Option<CommandError> {
+    if mode.crosses_shards() {
+        return (spec.is_swap() && mode.level < Level::LONG_TRANSACTIONS).then_some(NO_SWAP);
+    }
+    match mode.router.route(spec, args) {
+        Route::One(_) => None,
+        Route::NoShards => Some(CommandError::Static(NO_SHARDS)),
+        _ if spec.is_about_all_keys() && !spec.is_swap() && mode.crosses_own_shards() => None,
+        _ if !spec.keys.is_empty() => Some(CommandError::Static(CROSS_SLOT)),
+        _ => Some(CommandError::Text(format!(
+            "ERR {} involves all shards and is not allowed in a transaction, which is limited to one shard",
+            spec.name
+        ))),
+    }
+}
+
+/// Plans the queued commands. `watched` has each shard with a watch, and the slot of its first watched key.
+///
+/// # Errors
+/// The reply to EXEC, if the mode does not allow the block.
+pub fn block(
+    mode: &Mode<'_>,
+    queued: &[Footprint<'_>],
+    watched: &[(ShardId, Slot)],
+) -> Result<BlockPlan, CommandError> {
+    let commands = queued.iter().filter(|it| !matches!(it.spec.handler, Handler::Server(_)));
+    let any = |test: fn(&Footprint<'_>) -> bool| commands.clone().any(test);
+    if mode.router.is_empty() && any(|_| true) {
+        return Err(CommandError::Static(NO_SHARDS));
+    }
+    let (writes, searches) = (any(|it| it.spec.is_write()), any(|it| it.spec.is_driven_search()));
+    let (has_scripts, spans_engines) = (any(|it| it.spec.flags.has(Flags::SCRIPT)), any(|it| it.spans_engines));
+    // A leader evaluates a block across engines outside the log. It can neither undo a script there nor cover all keys.
+    let has_scripts_across_engines = has_scripts && mode.has_several_engines;
+    let position = if mode.crosses_shards() {
+        if mode.level < Level::LONG_TRANSACTIONS && any(|it| it.spec.is_swap()) {
+            return Err(abort_because(&NO_SWAP));
+        }
+        let is_wide = any(|it| it.spec.is_about_all_keys() || it.spec.sorts_across_slots(it.args));
+        only_shard(mode, commands.clone(), watched).filter(|_| !is_wide && !has_scripts_across_engines)
+    } else if mode.router.is_undivided() {
+        let is_wide = spans_engines && any(|it| keys_of(it.spec, it.args).is_ok_and(|keys| keys.is_empty()));
+        (!(is_wide && mode.may_transact() && mode.level >= Level::ENGINE_TRANSACTIONS)).then_some(0)
+    } else {
+        let is_wide = any(|it| it.spec.is_about_all_keys());
+        // The command was queued while transactions could cross shards. In a cluster, the guard stops it.
+        if is_wide && !mode.is_cluster {
+            return Err(CommandError::Static(CROSS_SLOT));
+        }
+        let slot = only_slot(commands.clone(), watched)?.filter(|_| !mode.router.is_empty());
+        (!(is_wide && mode.crosses_own_shards())).then(|| slot.map_or(0, |slot| mode.router.position_of(slot)))
+    };
+    let place = position.filter(|_| !searches).map_or(Place::Driver, Place::Shard);
+    let is_evaluated = place != Place::Driver && (spans_engines || has_scripts_across_engines);
+    // The connection executes server commands, gives searches its user, and drops the indexes after a flush.
+    let is_mixed = commands.clone().count() < queued.len() || searches || any(|it| it.drops_indexes);
+    let needs_connection = is_mixed || !watched.is_empty();
+    // A message must not pass a command that changes its receivers.
+    let keeps_receivers = || queued.iter().all(|it| it.spec.is_message() || it.spec.group != Group::Pubsub);
+    Ok(BlockPlan {
+        place,
+        is_pipelined: !needs_connection && !is_evaluated && (writes || place == Place::Driver),
+        has_messages: is_mixed && writes && !is_evaluated && mode.level >= Level::ORDER && keeps_receivers(),
+        may_leave_shard: has_scripts && mode.crosses_shards(),
+        needs_connection,
+    })
+}
+
+/// The position of the shard that has all keys and watches, if one does.
+fn only_shard<'a>(
+    mode: &Mode<'_>,
+    commands: impl Iterator<Item = &'a Footprint<'a>>,
+    watched: &[(ShardId, Slot)],
+) -> Option<usize> {
+    let of_watches = watched.iter().map(|&(shard, _)| mode.router.targets().iter().position(|it| it.id() == shard));
+    let mut positions = of_watches.chain(commands.flat_map(|it| positions_of(mode.router, it.spec, it.args)).map(Some));
+    let first = positions.next().unwrap_or(Some(0));
+    first.filter(|_| positions.all(|position| position == first))
+}
+
+/// The slot that all keys and watches must share; `None` without any.
+fn only_slot<'a>(
+    commands: impl Iterator<Item = &'a Footprint<'a>>,
+    watched: &[(ShardId, Slot)],
+) -> Result<Option<Slot>, CommandError> {
+    let mut only = None;
+    let mut differs = |slot| *only.get_or_insert(slot) != slot;
+    for Footprint { spec, args, .. } in commands {
+        if keys_of(spec, args).unwrap_or_default().iter().any(|&(at, _)| differs(slot_of(args[at]))) {
+            return Err(CommandError::Static(CROSS_SLOT));
+        }
+    }
+    if watched.iter().any(|&(_, slot)| differs(slot)) { Err(WATCHED_ELSEWHERE) } else { Ok(only) }
+}

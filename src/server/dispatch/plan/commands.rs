@@ -1,0 +1,154 @@
+//! Plans a command or a script outside MULTI.
+
+use smallvec::SmallVec;
+
+use super::mode::{Mode, Place, Routed};
+use super::scripts::Reach;
+use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
+use crate::command::{CommandSpec, Databases, KeySpec, Waiting, keys_of};
+use crate::level::Level;
+use crate::script::Habit;
+use crate::types::ReadPolicy;
+use crate::types::slot::slot_of;
+
+/// A command, with the facts that its arguments do not show.
+#[derive(Clone, Copy)]
+pub struct Footprint<'a> {
+    /// Its entry in the command table.
+    pub spec: &'static CommandSpec,
+    /// Its name and arguments.
+    pub args: &'a [&'a [u8]],
+    /// The keys that it may use.
+    pub reach: Reach,
+    /// Its keys are in different engines.
+    pub spans_engines: bool,
+    /// It flushes the database of existing search indexes.
+    pub drops_indexes: bool,
+    /// It concerns all keys, and a disk is too full to log locks for it.
+    pub lacks_room_for_locks: bool,
+    /// It concerns all keys, and slots may migrate meanwhile.
+    pub may_meet_migration: bool,
+}
+
+/// The path of a command or a script.
+pub enum Plan<'a> {
+    /// Add it to the connection's batch for a shard. A read runs at once if this node can serve it.
+    Shard(Routed),
+    /// Add it to the connection's batch for the driver.
+    Transaction,
+    /// Read all parts under the shards' read locks. If this node cannot, use a transaction.
+    ReadTogether(Box<Split<'a>>),
+    /// Send each shard its part, without atomicity.
+    Scatter(Box<Split<'a>>),
+    /// Execute it in a batch of its own: a write across engines, or a script that may have to wait for an index.
+    Alone(Place),
+    /// Execute it once for every slot, even during migrations.
+    AllKeys(Isolation),
+    /// Block the client at the leader of a shard. With [`Place::Driver`], it blocks on its own node.
+    Wait(Waiting, Place),
+    /// Reply with an error.
+    Refuse(&'static str),
+}
+
+/// How a command about all keys is isolated from transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Isolation {
+    /// It is atomic on each shard only.
+    PerShard,
+    /// It is repeated if a transaction has interfered.
+    Validated,
+    /// It locks all slots.
+    Locked,
+}
+
+/// The shortcut for GET, SET and most other commands, whose plan is [`Plan::Shard`] in every mode.
+#[inline(always)]
+pub fn one_key(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> Option<Routed> {
+    let uses_first_argument_only = matches!(spec.keys, [KeySpec::Range { first: 1, last: 1, .. }])
+        && matches!(spec.databases, Databases::Selected)
+        && !spec.sorts_across_slots(args);
+    if !uses_first_argument_only {
+        None
+    } else if router.is_undivided() {
+        Some(Routed { position: 0, slot: None })
+    } else {
+        let slot = slot_of(args[1]);
+        (!router.is_empty()).then(|| Routed { position: router.position_of(slot), slot: Some(slot) })
+    }
+}
+
+/// Plans a read, a write or a prepared script.
+pub fn command<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolicy) -> Plan<'a> {
+    let Footprint { spec, args, reach, .. } = *footprint;
+    if reach == Reach::Indexes {
+        return Plan::Alone(Place::Driver);
+    }
+    if reach == Reach::Undoable(Habit::Leaves) && !mode.router.is_undivided() {
+        return Plan::Transaction;
+    }
+    if spec.is_about_all_keys()
+        && !mode.router.is_empty()
+        && let Some(plan) = all_keys(mode, footprint, policy)
+    {
+        return plan;
+    }
+    let is_atomic = mode.crosses_shards() && !mode.splits_commands && policy != ReadPolicy::Stale;
+    let (waiting, mut slot) = (Waiting::of(spec, args), None);
+    let position = match mode.router.route_noting(spec, args, &mut slot) {
+        Route::One(position) => position,
+        Route::NoShards => return Plan::Refuse(NO_SHARDS),
+        Route::Split(split) if !is_atomic || spec.keys.is_empty() => return Plan::Scatter(split),
+        Route::Split(split) if !spec.is_write() && policy == ReadPolicy::Lease => return Plan::ReadTogether(split),
+        Route::Split(_) => return Plan::Transaction,
+        Route::CrossSlot if !mode.crosses_shards() => return Plan::Refuse(CROSS_SLOT),
+        Route::CrossSlot => match (waiting, &positions_of(mode.router, spec, args)[..]) {
+            (Some(waiting), _) => return Plan::Wait(waiting, Place::Driver),
+            (None, &[position]) => position,
+            (None, _) => return Plan::Transaction,
+        },
+    };
+    match waiting {
+        Some(waiting) => Plan::Wait(waiting, Place::Shard(position)),
+        None if mode.crosses_shards() && spec.sorts_across_slots(args) => Plan::Transaction,
+        None if spec.is_write() && footprint.spans_engines => Plan::Alone(Place::Shard(position)),
+        None => Plan::Shard(Routed { position, slot }),
+    }
+}
+
+/// `None` if the command can go to each shard as it is.
+fn all_keys<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolicy) -> Option<Plan<'a>> {
+    let spec = footprint.spec;
+    // A flush concerns all shards, even from a redirected client.
+    let wants_atomicity = if spec.is_flush() {
+        mode.router.len() > 1
+    } else {
+        mode.crosses_shards() && (spec.is_swap() || (spec.name == "KEYS" && policy != ReadPolicy::Stale))
+    };
+    let is_atomic = wants_atomicity && mode.drives(Level::LONG_TRANSACTIONS) && !footprint.lacks_room_for_locks;
+    let reads_parts = !spec.is_write() && (mode.is_redirected || !mode.router.is_undivided());
+    if !is_atomic {
+        (reads_parts || footprint.may_meet_migration || footprint.drops_indexes)
+            .then_some(Plan::AllKeys(Isolation::PerShard))
+    } else if footprint.drops_indexes {
+        Some(Plan::AllKeys(Isolation::Locked))
+    } else if !spec.is_write() && mode.level >= Level::FAILOVER {
+        Some(Plan::AllKeys(Isolation::Validated))
+    } else {
+        Some(Plan::Transaction)
+    }
+}
+
+/// The positions of the shards that hold a command's keys. The table must not be empty.
+pub fn positions_of(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> SmallVec<[usize; 4]> {
+    if spec.is_about_all_keys() {
+        return (0..router.len()).collect();
+    }
+    let mut positions = SmallVec::<[usize; 4]>::new();
+    for (index, _) in keys_of(spec, args).unwrap_or_default() {
+        let position = router.position_of_key(args[index]);
+        if !positions.contains(&position) {
+            positions.push(position);
+        }
+    }
+    positions
+}

@@ -1,0 +1,54 @@
+//! Decides how far a script may go beyond its declared keys.
+
+use super::mode::Mode;
+use crate::level::Level;
+use crate::script::{Habit, Program, ScriptFlags};
+
+/// The keys that a request may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// The keys of its own shard. This holds for all commands but scripts.
+    Declared,
+    /// Any keys. If the script leaves its declared slots or its engine, the shard undoes it and the driver runs it again.
+    Undoable(Habit),
+    /// Any keys, and search indexes. Only the driver can run such a script.
+    Indexes,
+}
+
+/// A call of a script or a function.
+pub struct ScriptCall<'a> {
+    /// The script or function.
+    pub program: &'a Program,
+    /// The call declares keys.
+    pub has_keys: bool,
+    /// The call is queued after MULTI.
+    pub is_in_block: bool,
+    /// The call may write, or its block does.
+    pub is_logged: bool,
+    /// The script may flush, and search indexes exist.
+    pub may_drop_indexes: bool,
+    /// No command is renamed to the name of another, so the script's text shows which commands it calls.
+    pub names_are_plain: bool,
+}
+
+/// Whether a call's reach is [`Reach::Undoable`].
+pub fn is_undoable(mode: &Mode<'_>, call: &ScriptCall<'_>) -> bool {
+    let (program, has) = (call.program, |flag| call.program.flags.has(flag));
+    if mode.router.is_empty() || (program.uses_no_keys && call.names_are_plain) {
+        return false;
+    }
+    if mode.router.is_undivided() {
+        // The shard has all slots, but a logged script can write to only one engine, and cannot drop search indexes.
+        let may_change_engine = mode.has_several_engines
+            && mode.level >= Level::ENGINE_TRANSACTIONS
+            && !(program.keeps_to_declared_keys && call.names_are_plain);
+        return mode.may_transact() && call.is_logged && (may_change_engine || call.may_drop_indexes);
+    }
+    // Redis Cluster limits a script with flags to one slot, unless the flags say otherwise.
+    let is_limited = has(ScriptFlags::DECLARED) && !has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS) && call.has_keys;
+    mode.may_transact()
+        || (mode.crosses_own_shards()
+            && (!is_limited || program.source.usage().names_all_keys)
+            && !program.keeps_to_declared_keys
+            && !(call.is_in_block && mode.has_several_engines))
+}
