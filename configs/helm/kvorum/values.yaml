@@ -1,4 +1,4 @@
-# docs/operate/containers.md explains these values.
+# docs/operate/containers.md and docs/reference/containers.md explain these values.
 
 image:
   # Required: build the repository's Dockerfile, and push the image to your registry.
@@ -9,7 +9,7 @@ image:
 
 # The number of pods. Change it with `helm upgrade` only, which moves the data off a pod before it is deleted.
 nodes: 3
-# These two apply when the cluster is created. 0 shards means that their number follows the nodes and their cores.
+# These two apply when the cluster is created. With 0 shards, the cluster chooses their number.
 replicasPerShard: 3
 shards: 0
 
