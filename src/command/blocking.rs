@@ -8,7 +8,9 @@ use super::context::WriteContext;
 use super::error::{CommandError, CommandResult};
 use super::key_positions::keys_of;
 use super::lists::{self, lmove, lmpop, parse_lmpop, rpoplpush};
-use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, TimeoutArg, Waits};
+use super::spec::{
+    Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, MultiKey, TimeoutArg, Waits,
+};
 use super::streams::block_ms;
 use super::zsets::{self, parse_zmpop, zmpop};
 use crate::level::Level;
@@ -28,6 +30,7 @@ const POP_OF_KEYS: CommandSpec = CommandSpec {
     arity: Arity::at_least(3),
     flags: POP,
     keys: &[KeySpec::Range { first: 1, last: -2, step: 1, access: Access::Take }],
+    multi_key: MultiKey::PopFirst,
     complexity: "O(N)",
     args: &[Arg::key("key").multiple(), TIMEOUT],
     ..CommandSpec::BASE
@@ -39,6 +42,7 @@ const POP_OF_COUNTED_KEYS: CommandSpec = CommandSpec {
     arity: Arity::at_least(5),
     flags: Flags::WRITE.or(Flags::BLOCKING).or(Flags::MOVABLEKEYS),
     keys: &[KeySpec::Counted { count_at: 2, access: Access::Take }],
+    multi_key: MultiKey::PopFirst,
     ..CommandSpec::BASE
 };
 
@@ -52,6 +56,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: POP.or(Flags::DENYOOM),
         keys: &[KeySpec::one(1, Access::Take), KeySpec::one(2, Access::Insert)],
         waits: Some(Waits { timeout: TimeoutArg::At(5), kind: Kind::List, keys_max: 1 }),
+        multi_key: MultiKey::MoveElement,
         summary: "Pops an element from one list and pushes it to another. Blocks until one is available.",
         complexity: "O(1)",
         args: &[
@@ -106,6 +111,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: POP.or(Flags::DENYOOM),
         keys: &[KeySpec::one(1, Access::Take), KeySpec::one(2, Access::Insert)],
         waits: Some(Waits { timeout: TimeoutArg::At(3), kind: Kind::List, keys_max: 1 }),
+        multi_key: MultiKey::MoveElement,
         summary: "Moves the last element of a list to the head of another. Blocks until one is available.",
         complexity: "O(1)",
         args: &[Arg::key("source"), Arg::key_at("destination", 1), TIMEOUT],

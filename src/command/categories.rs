@@ -28,9 +28,9 @@ static BUILT_IN: &[Category] = &[
     category("@keyspace", |_, flags| flags.has(Flags::KEYSPACE)),
     category("@read", |spec, flags| flags.has(Flags::READONLY) && is_data_access(spec)),
     category("@write", |spec, flags| flags.has(Flags::WRITE) && is_data_access(spec)),
-    category("@set", |spec, _| spec.group == Group::Set || is_sort(spec)),
-    category("@sortedset", |spec, _| spec.group == Group::SortedSet || is_sort(spec)),
-    category("@list", |spec, _| spec.group == Group::List || is_sort(spec)),
+    category("@set", |spec, _| spec.group == Group::Set || spec.is_sort()),
+    category("@sortedset", |spec, _| spec.group == Group::SortedSet || spec.is_sort()),
+    category("@list", |spec, _| spec.group == Group::List || spec.is_sort()),
     category("@hash", |spec, _| spec.group == Group::Hash),
     category("@string", |spec, _| spec.group == Group::String),
     category("@bitmap", |spec, _| spec.group == Group::Bitmap),
@@ -38,8 +38,7 @@ static BUILT_IN: &[Category] = &[
     category("@geo", |spec, _| spec.group == Group::Geo),
     category("@stream", |spec, _| spec.group == Group::Stream),
     category("@pubsub", |_, flags| flags.has(Flags::PUBSUB)),
-    // Redis has these in the category without the flag, which would hide them from MONITOR.
-    category("@admin", |spec, flags| flags.has(Flags::ADMIN) || matches!(spec.name, "FT._LIST" | "LASTSAVE" | "ROLE")),
+    category("@admin", |_, flags| flags.has(Flags::ADMIN) || flags.has(Flags::ADMIN_CATEGORY)),
     category("@fast", |_, flags| flags.has(Flags::FAST)),
     category("@slow", |_, flags| !flags.has(Flags::FAST)),
     category("@blocking", |_, flags| flags.has(Flags::BLOCKING)),
@@ -50,10 +49,6 @@ static BUILT_IN: &[Category] = &[
     category("@search", |spec, _| spec.group == Group::Search),
 ];
 
-fn is_sort(spec: &CommandSpec) -> bool {
-    matches!(spec.name, "SORT" | "SORT_RO")
-}
-
 fn is_scripting(spec: &CommandSpec) -> bool {
     spec.group == Group::Scripting
 }
@@ -61,9 +56,7 @@ fn is_scripting(spec: &CommandSpec) -> bool {
 /// As in Redis, the permission to read or to write includes neither scripts nor the management of indexes, except for
 /// dropping one, which can delete keys.
 fn is_data_access(spec: &CommandSpec) -> bool {
-    let manages_indexes =
-        matches!(spec.name, "FT._LIST" | "FT.ALTER" | "FT.CREATE" | "FT.INFO") || spec.name.starts_with("FT.ALIAS");
-    !spec.flags.has(Flags::SCRIPT) && !manages_indexes
+    !spec.flags.has(Flags::SCRIPT) && !spec.flags.has(Flags::MANAGES_INDEXES)
 }
 
 impl Category {

@@ -42,7 +42,12 @@ const RESTORE: CommandSpec = CommandSpec {
     since: "2.6.0",
     group: Group::Generic,
     arity: Arity::at_least(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::KEYSPACE).or(Flags::DANGEROUS),
+    flags: Flags::WRITE
+        .or(Flags::DENYOOM)
+        .or(Flags::KEYSPACE)
+        .or(Flags::DANGEROUS)
+        .or(Flags::UNBOUNDED_TIME)
+        .or(Flags::DESERIALIZES),
     keys: &[KeySpec::one(1, Access::Overwrite)],
     summary: "Creates a key from a value serialized by DUMP.",
     complexity: "O(N)",

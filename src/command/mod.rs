@@ -28,6 +28,7 @@ mod bitmaps;
 mod bloom;
 mod databases;
 mod dump;
+mod facts;
 mod full_keyspaces;
 mod gathered;
 mod geo;
@@ -67,6 +68,6 @@ pub use scripts::{SCRIPT_CALLS, split_keys};
 pub use sort::pattern::field_of_pattern;
 pub use spec::{
     Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, KeySpec,
-    ServerCommand, Shards, Subcommand, find_subcommand,
+    MultiKey, ServerCommand, Shards, Subcommand, find_subcommand,
 };
 pub use table::{find, looked_up_arguments};

@@ -31,6 +31,8 @@ pub struct CommandSpec {
     pub keys: &'static [KeySpec],
     /// How it is executed when it concerns several shards.
     pub shards: Shards,
+    /// How it combines its keys.
+    pub multi_key: MultiKey,
     /// What it changes outside the selected database.
     pub databases: Databases,
     /// What it waits for, if it may wait.
@@ -65,6 +67,7 @@ impl CommandSpec {
         flags: Flags::NONE,
         keys: &[],
         shards: Shards::One,
+        multi_key: MultiKey::Other,
         databases: Databases::Selected,
         waits: None,
         growth: Growth::Arguments,
@@ -132,6 +135,47 @@ pub enum Shards {
     InTurn,
     /// One of them, chosen at random.
     AnyOne,
+}
+
+/// How a command combines its keys. A transaction across shards uses this to avoid copying whole values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MultiKey {
+    /// The command has at most one key, or fits no other variant.
+    Other,
+    /// Gets or sets a string for each key.
+    Strings,
+    /// Gets one path from each JSON document.
+    GetDocuments,
+    /// Sets a path in each JSON document, or in none.
+    SetDocuments,
+    /// Reads each stream from its own ID.
+    ReadStreams,
+    /// Pops from the first key that exists.
+    PopFirst,
+    /// Moves an element between lists.
+    MoveElement,
+    /// Moves a member between sets.
+    MoveMember,
+    /// Returns or stores a union.
+    Union,
+    /// Returns or stores an intersection.
+    Intersection,
+    /// Counts the members of an intersection.
+    IntersectionSize,
+    /// Returns or stores a difference.
+    Difference,
+    /// May store a range or an area of a sorted set.
+    StoreRange,
+    /// Sorts a collection. Patterns may name further keys.
+    Sort,
+    /// Renames a key, and replaces the destination.
+    Rename,
+    /// Renames a key unless the destination exists.
+    RenameIfAbsent,
+    /// Moves a key to another database unless the destination exists.
+    Move,
+    /// Copies a whole value.
+    Copy,
 }
 
 /// How the replies of several shards become one.
@@ -382,7 +426,7 @@ impl Arity {
 
 /// A set of command flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Flags(u32);
+pub struct Flags(u64);
 
 #[expect(missing_docs, reason = "Redis's own names for its command flags")]
 impl Flags {
@@ -430,6 +474,32 @@ impl Flags {
     pub const DENYOOM_BELOW_REDIS_8: Self = Self(1 << 30);
     /// It runs a script. Not shown to clients.
     pub const SCRIPT: Self = Self(1 << 29);
+
+    // Clients see none of the following flags.
+    /// It adds the elements in its arguments to a key that clients can block on, and creates the key if necessary.
+    pub const PLAIN_PUSH: Self = Self(1 << 32);
+    /// Its outcome depends on whether a blocked consumer has already received a stream entry.
+    pub const SEES_DELIVERIES: Self = Self(1 << 33);
+    /// It can be slow even if the stored values are small.
+    pub const UNBOUNDED_TIME: Self = Self(1 << 34);
+    /// It creates a value of any type from a DUMP payload.
+    pub const DESERIALIZES: Self = Self(1 << 35);
+    /// It may allocate a copy of a stored string.
+    pub const COPIES_STRING: Self = Self(1 << 36);
+    /// Its reply has a key's TTL or an idle time in a stream, and so changes without a write.
+    pub const TIME_DEPENDENT: Self = Self(1 << 37);
+    /// A read for which Redis removes the named hash fields if they have expired.
+    pub const EXPIRES_FIELDS: Self = Self(1 << 38);
+    /// It publishes to a shard channel.
+    pub const SHARDED_MESSAGE: Self = Self(1 << 39);
+    /// ACL category `@admin` without [`Self::ADMIN`], which would hide the command from MONITOR.
+    pub const ADMIN_CATEGORY: Self = Self(1 << 40);
+    /// It defines or describes search indexes, and is in neither `@read` nor `@write`.
+    pub const MANAGES_INDEXES: Self = Self(1 << 41);
+    /// It reads only the names of search indexes.
+    pub const LISTS_INDEXES: Self = Self(1 << 42);
+    /// It is served while Redis's files are loaded. [`Self::LOADING`] is Redis's own flag, which more commands have.
+    pub const LOADING_FILES: Self = Self(1 << 43);
 
     /// Both sets.
     pub const fn or(self, other: Self) -> Self {

@@ -327,7 +327,7 @@ impl<'c> Commands<'c> {
         if self.subscriptions.is_none() {
             self.subscriptions = Subscriptions::decode(self.invocation.subscriptions?).ok().map(Box::new);
         }
-        self.subscriptions.as_ref()?.receivers(spec.name == "SPUBLISH", channel)
+        self.subscriptions.as_ref()?.receivers(spec.is_sharded_message(), channel)
     }
 
     fn answer(&mut self, command: ServerCommand, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {

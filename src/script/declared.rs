@@ -21,9 +21,7 @@ impl DeclaredSlots {
     pub(super) fn cover(&self, spec: &CommandSpec, args: &[&[u8]]) -> Result<bool, CommandError> {
         let keys = keys_of(spec, args)?;
         let has = |key: &[u8]| self.0.binary_search_by_key(&slot_of(key).0, |slot| slot.0).is_ok();
-        Ok(!keys.is_empty()
-            && keys.iter().all(|&(at, _)| has(args[at]))
-            && !(matches!(spec.name, "SORT" | "SORT_RO") && has_wide_pattern(args)))
+        Ok(!keys.is_empty() && keys.iter().all(|&(at, _)| has(args[at])) && !(spec.is_sort() && has_wide_pattern(args)))
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use super::Shard;
 use crate::clock;
-use crate::command::{CommandSpec, Group, ReadContext, keys_of};
+use crate::command::{CommandSpec, Flags, Group, ReadContext, keys_of};
 use crate::storage::store::Store;
 use crate::types::UnixMs;
 
@@ -75,7 +75,7 @@ impl Shard {
 #[inline]
 pub fn may_have_met_expired(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {
     (read.misses.get() > 0 && names_expired_key(spec, args, read))
-        || (read.hits.get() == 0 && matches!(spec.name, "SCAN" | "RANDOMKEY"))
+        || (read.hits.get() == 0 && spec.samples_keys())
         || (spec.group == Group::Hash && has_met_expired_field(spec, args, read))
 }
 
@@ -89,9 +89,7 @@ fn names_expired_key(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>)
 }
 
 fn has_met_expired_field(spec: &CommandSpec, args: &[&[u8]], read: &ReadContext<'_>) -> bool {
-    if !read.store.may_have_due_fields(read.db, read.now)
-        || !matches!(spec.name, "HGET" | "HMGET" | "HEXISTS" | "HSTRLEN")
-    {
+    if !read.store.may_have_due_fields(read.db, read.now) || !spec.flags.has(Flags::EXPIRES_FIELDS) {
         return false;
     }
     let at = read.at(args[1]);

@@ -83,7 +83,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "2.6.0",
         group: Group::Bitmap,
         arity: Arity::at_least(4),
-        flags: Flags::WRITE.or(Flags::DENYOOM),
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::COPIES_STRING),
         growth: Growth::Copy,
         keys: &[KeySpec::one(2, Access::Overwrite), KeySpec::rest(3, Access::Read)],
         summary: "Performs a bitwise operation on strings and stores the result.",

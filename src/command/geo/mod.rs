@@ -3,7 +3,7 @@
 mod points;
 mod search;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec, MultiKey};
 use points::{geoadd, geodist, geohash, geopos};
 use search::{georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore};
 
@@ -112,6 +112,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE),
         growth: Growth::Copy,
         keys: STORE_KEYS,
+        multi_key: MultiKey::StoreRange,
         summary: "Finds members within a distance of a point, and optionally stores them.",
         complexity: RADIUS_COMPLEXITY,
         args: &[
@@ -140,6 +141,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE),
         growth: Growth::Copy,
         keys: MEMBER_STORE_KEYS,
+        multi_key: MultiKey::StoreRange,
         summary: "Finds members within a distance of a member, and optionally stores them.",
         complexity: RADIUS_COMPLEXITY,
         args: &[
@@ -224,6 +226,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM),
         growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::one(2, Access::Read)],
+        multi_key: MultiKey::StoreRange,
         summary: "Stores the members within a circle, a rectangle or a polygon.",
         complexity: RADIUS_COMPLEXITY,
         args: &[

@@ -1,7 +1,9 @@
 //! The declarations of the `JSON.*` commands.
 
 use super::{arrays, get, inspect, remove, scalars, set};
-use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec, Subcommand};
+use crate::command::spec::{
+    Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec, MultiKey, Subcommand,
+};
 use crate::level::Level;
 use crate::types::extension::Extension;
 use crate::types::json::Document;
@@ -175,6 +177,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         name: "JSON.MGET",
         arity: Arity::at_least(3),
         keys: &[KeySpec::Range { first: 1, last: -2, step: 1, access: Access::Read }],
+        multi_key: MultiKey::GetDocuments,
         summary: "Returns the values at one path in several documents.",
         args: &[KEY.multiple(), PATH],
         handler: Handler::Read(get::mget),
@@ -185,6 +188,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(4),
         // Not `Shards::ByKey`: an error at one key must leave the keys of all shards unchanged.
         keys: &[KeySpec::Range { first: 1, last: -1, step: 3, access: Access::ReadWrite }],
+        multi_key: MultiKey::SetDocuments,
         summary: "Sets values in several documents atomically.",
         args: &[Arg::block("triple", &[KEY, PATH, VALUE]).multiple()],
         handler: Handler::Write(set::mset),
@@ -269,3 +273,11 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         ..READ
     },
 ];
+
+impl CommandSpec {
+    /// Whether the command works on JSON documents.
+    #[inline]
+    pub fn is_json(&self) -> bool {
+        self.group == READ.group
+    }
+}

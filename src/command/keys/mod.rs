@@ -14,7 +14,8 @@ mod walk;
 pub use transfer::database;
 
 use super::spec::{
-    Access, Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Growth, Handler, KeySpec, Shards, Subcommand,
+    Access, Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Growth, Handler, KeySpec, MultiKey, Shards,
+    Subcommand,
 };
 use basic::{del, exists, touch, type_of};
 use expire::{expire, expireat, expiretime, persist, pexpire, pexpireat, pexpiretime, pttl, ttl};
@@ -36,10 +37,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "6.2.0",
         group: Group::Generic,
         arity: Arity::at_least(3),
-        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::KEYSPACE),
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::KEYSPACE).or(Flags::COPIES_STRING),
         growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Read), KeySpec::one(2, Access::Overwrite)],
         databases: Databases::Destination(|db, databases, args| Ok(CopyOptions::parse(db, databases, args)?.db)),
+        multi_key: MultiKey::Copy,
         summary: "Copies the value of a key to another key.",
         complexity: "O(N)",
         args: &[
@@ -142,6 +144,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::FAST).or(Flags::KEYSPACE),
         keys: &[KeySpec::one(1, Access::ReadWrite)],
         databases: Databases::Destination(move_destination),
+        multi_key: MultiKey::Move,
         summary: "Moves a key to another database.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::integer("db")],
@@ -270,7 +273,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "2.6.0",
         group: Group::Generic,
         arity: Arity::exactly(2),
-        flags: Flags::READONLY.or(Flags::FAST).or(Flags::KEYSPACE),
+        flags: Flags::READONLY.or(Flags::FAST).or(Flags::KEYSPACE).or(Flags::TIME_DEPENDENT),
         keys: &[KeySpec::one(1, Access::Read)],
         summary: "Returns the time to live of a key, in milliseconds.",
         complexity: "O(1)",
@@ -299,6 +302,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::exactly(3),
         flags: Flags::WRITE.or(Flags::KEYSPACE),
         keys: &[KeySpec::one(1, Access::Take), KeySpec::one(2, Access::Overwrite)],
+        multi_key: MultiKey::Rename,
         summary: "Renames a key, overwriting the destination.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::key_at("newkey", 1)],
@@ -312,6 +316,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::exactly(3),
         flags: Flags::WRITE.or(Flags::FAST).or(Flags::KEYSPACE),
         keys: &[KeySpec::one(1, Access::Take), KeySpec::one(2, Access::Create)],
+        multi_key: MultiKey::RenameIfAbsent,
         summary: "Renames a key if the destination does not exist.",
         complexity: "O(1)",
         args: &[Arg::key("key"), Arg::key_at("newkey", 1)],
@@ -352,7 +357,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Generic,
         arity: Arity::exactly(2),
-        flags: Flags::READONLY.or(Flags::FAST).or(Flags::KEYSPACE),
+        flags: Flags::READONLY.or(Flags::FAST).or(Flags::KEYSPACE).or(Flags::TIME_DEPENDENT),
         keys: &[KeySpec::one(1, Access::Read)],
         summary: "Returns the time to live of a key, in seconds.",
         complexity: "O(1)",

@@ -7,7 +7,7 @@ mod push;
 mod read;
 mod transfer;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, MultiKey};
 use crate::storage::ListEnd;
 use edit::{linsert, lrem, lset, ltrim};
 use find::lpos;
@@ -79,6 +79,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::exactly(5),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::ANSWERS_VALUE).or(Flags::POLLS),
         keys: &[KeySpec::one(1, Access::Take), KeySpec::one(2, Access::Insert)],
+        multi_key: MultiKey::MoveElement,
         summary: "Pops an element from one list, pushes it to another and returns it.",
         complexity: "O(1)",
         args: &[
@@ -97,6 +98,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(4),
         flags: Flags::WRITE.or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE).or(Flags::POLLS),
         keys: &[KeySpec::Counted { count_at: 1, access: Access::Take }],
+        multi_key: MultiKey::PopFirst,
         summary: "Pops elements from the first non-empty list, and returns them with its key.",
         complexity: "O(N+M) where N is the number of keys and M the number of elements returned",
         args: &[
@@ -145,7 +147,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::List,
         arity: Arity::at_least(3),
-        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST).or(Flags::PUSHES),
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST).or(Flags::PUSHES).or(Flags::PLAIN_PUSH),
         keys: &[KeySpec::one(1, Access::Insert)],
         summary: "Prepends elements to a list, creating the key if it does not exist.",
         complexity: "O(1) for each element",
@@ -238,6 +240,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::exactly(3),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::ANSWERS_VALUE).or(Flags::POLLS),
         keys: &[KeySpec::one(1, Access::Take), KeySpec::one(2, Access::Insert)],
+        multi_key: MultiKey::MoveElement,
         summary: "Moves the last element of a list to the head of another and returns it.",
         complexity: "O(1)",
         args: &[Arg::key("source"), Arg::key_at("destination", 1)],
@@ -250,7 +253,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::List,
         arity: Arity::at_least(3),
-        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST).or(Flags::PUSHES),
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST).or(Flags::PUSHES).or(Flags::PLAIN_PUSH),
         keys: &[KeySpec::one(1, Access::Insert)],
         summary: "Appends elements to a list, creating the key if it does not exist.",
         complexity: "O(1) for each element",

@@ -13,7 +13,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
     since: "6.0.0",
     group: Group::Server,
     arity: Arity::at_least(2),
-    flags: Flags::BEYOND_MAXCLIENTS,
+    flags: Flags::BEYOND_MAXCLIENTS.or(Flags::LOADING_FILES),
     summary: "Manages users and their permissions.",
     complexity: "O(1)",
     subcommands: &[

@@ -56,7 +56,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::NO_AUTH)
             .or(Flags::ALLOW_BUSY)
             .or(Flags::CONNECTION)
-            .or(Flags::BEYOND_MAXCLIENTS),
+            .or(Flags::BEYOND_MAXCLIENTS)
+            .or(Flags::LOADING_FILES),
         summary: "Authenticates the connection.",
         complexity: "O(N)",
         args: &[Arg::string("username").optional(), Arg::string("password")],
@@ -68,7 +69,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.4.0",
         group: Group::Connection,
         arity: Arity::at_least(2),
-        flags: Flags::BEYOND_MAXCLIENTS.or(Flags::STATEFUL),
+        flags: Flags::BEYOND_MAXCLIENTS.or(Flags::STATEFUL).or(Flags::LOADING_FILES),
         summary: "Inspects and manages client connections.",
         complexity: "O(1)",
         subcommands: &[
@@ -325,7 +326,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Connection,
         arity: Arity::exactly(2),
-        flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST).or(Flags::CONNECTION),
+        flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST).or(Flags::CONNECTION).or(Flags::LOADING_FILES),
         summary: "Returns the given message.",
         complexity: "O(1)",
         args: &[Arg::string("message")],
@@ -345,7 +346,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::ALLOW_BUSY)
             .or(Flags::CONNECTION)
             .or(Flags::BEYOND_MAXCLIENTS)
-            .or(Flags::STATEFUL),
+            .or(Flags::STATEFUL)
+            .or(Flags::LOADING_FILES),
         summary: "Selects the protocol version, and optionally authenticates and names the connection.",
         complexity: "O(1)",
         args: &[Arg::block(
@@ -385,7 +387,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::FAST)
             .or(Flags::NO_AUTH)
             .or(Flags::CONNECTION)
-            .or(Flags::BEYOND_MAXCLIENTS),
+            .or(Flags::BEYOND_MAXCLIENTS)
+            .or(Flags::LOADING_FILES),
         summary: "Closes the connection.",
         complexity: "O(1)",
         deprecated: Some(Deprecation { since: "7.2.0", replaced_by: "just closing the connection" }),
@@ -404,7 +407,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::NO_AUTH)
             .or(Flags::ALLOW_BUSY)
             .or(Flags::CONNECTION)
-            .or(Flags::STATEFUL),
+            .or(Flags::STATEFUL)
+            .or(Flags::LOADING_FILES),
         summary: "Resets the connection to its initial state.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Reset),
@@ -415,7 +419,12 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Connection,
         arity: Arity::exactly(2),
-        flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST).or(Flags::CONNECTION).or(Flags::STATEFUL),
+        flags: Flags::LOADING
+            .or(Flags::STALE)
+            .or(Flags::FAST)
+            .or(Flags::CONNECTION)
+            .or(Flags::STATEFUL)
+            .or(Flags::LOADING_FILES),
         summary: "Selects the database of the connection.",
         complexity: "O(1)",
         args: &[Arg::integer("index")],

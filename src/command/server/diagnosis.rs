@@ -13,7 +13,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.13",
         group: Group::Server,
         arity: Arity::at_least(2),
-        flags: Flags::BEYOND_MAXCLIENTS,
+        flags: Flags::BEYOND_MAXCLIENTS.or(Flags::LOADING_FILES),
         summary: "Inspects the latency monitor.",
         complexity: "O(1)",
         subcommands: &[
@@ -105,7 +105,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
             .or(Flags::LOADING)
             .or(Flags::STALE)
             .or(Flags::BEYOND_MAXCLIENTS)
-            .or(Flags::STATEFUL),
+            .or(Flags::STATEFUL)
+            .or(Flags::LOADING_FILES),
         summary: "Streams every command that the server receives.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Monitor),
@@ -116,7 +117,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.2.12",
         group: Group::Server,
         arity: Arity::at_least(2),
-        flags: Flags::BEYOND_MAXCLIENTS,
+        flags: Flags::BEYOND_MAXCLIENTS.or(Flags::LOADING_FILES),
         summary: "Inspects the slow log.",
         complexity: "O(1)",
         subcommands: &[

@@ -33,7 +33,11 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.13",
         group: Group::Server,
         arity: Arity::at_least(1),
-        flags: Flags::LOADING.or(Flags::STALE).or(Flags::CONNECTION).or(Flags::BEYOND_MAXCLIENTS),
+        flags: Flags::LOADING
+            .or(Flags::STALE)
+            .or(Flags::CONNECTION)
+            .or(Flags::BEYOND_MAXCLIENTS)
+            .or(Flags::LOADING_FILES),
         summary: "Describes all commands.",
         complexity: "O(N)",
         tips: &["nondeterministic_output_order"],
@@ -127,7 +131,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.0.0",
         group: Group::Server,
         arity: Arity::at_least(2),
-        flags: Flags::BEYOND_MAXCLIENTS,
+        flags: Flags::BEYOND_MAXCLIENTS.or(Flags::LOADING_FILES),
         summary: "Reads and changes settings.",
         complexity: "O(1)",
         subcommands: &[
@@ -201,7 +205,11 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Server,
         arity: Arity::at_least(1),
-        flags: Flags::LOADING.or(Flags::STALE).or(Flags::DANGEROUS).or(Flags::BEYOND_MAXCLIENTS),
+        flags: Flags::LOADING
+            .or(Flags::STALE)
+            .or(Flags::DANGEROUS)
+            .or(Flags::BEYOND_MAXCLIENTS)
+            .or(Flags::LOADING_FILES),
         summary: "Returns information and statistics about the server.",
         complexity: "O(1)",
         args: &[Arg::string("section").optional().multiple()],
@@ -265,7 +273,12 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Server,
         arity: Arity::exactly(1),
-        flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST).or(Flags::DANGEROUS),
+        flags: Flags::LOADING
+            .or(Flags::STALE)
+            .or(Flags::FAST)
+            .or(Flags::DANGEROUS)
+            .or(Flags::ADMIN_CATEGORY)
+            .or(Flags::LOADING_FILES),
         summary: "Returns the Unix time of the last successful RDB save.",
         complexity: "O(1)",
         tips: &["nondeterministic_output"],
@@ -277,7 +290,13 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.12",
         group: Group::Server,
         arity: Arity::exactly(1),
-        flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST).or(Flags::DANGEROUS),
+        flags: Flags::NOSCRIPT
+            .or(Flags::LOADING)
+            .or(Flags::STALE)
+            .or(Flags::FAST)
+            .or(Flags::DANGEROUS)
+            .or(Flags::ADMIN_CATEGORY)
+            .or(Flags::LOADING_FILES),
         summary: "Returns the role of the server in replication.",
         complexity: "O(1)",
         handler: Handler::Server(ServerCommand::Role),
@@ -334,7 +353,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.6.0",
         group: Group::Server,
         arity: Arity::exactly(1),
-        flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
+        flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST).or(Flags::LOADING_FILES),
         summary: "Returns the time of the server.",
         complexity: "O(1)",
         tips: &["nondeterministic_output"],

@@ -20,8 +20,10 @@ const IN_BLOCK: CommandSpec = CommandSpec {
     }),
     ..CommandSpec::BASE
 };
-static IN_BLOCKS: [CommandSpec; 2] =
-    [CommandSpec { name: "PUBLISH", ..IN_BLOCK }, CommandSpec { name: "SPUBLISH", ..IN_BLOCK }];
+static IN_BLOCKS: [CommandSpec; 2] = [
+    CommandSpec { name: "PUBLISH", ..IN_BLOCK },
+    CommandSpec { name: "SPUBLISH", flags: PUBLISHES.or(Flags::SHARDED_MESSAGE), ..IN_BLOCK },
+];
 
 impl CommandSpec {
     /// Whether it is PUBLISH or SPUBLISH.
@@ -33,7 +35,7 @@ impl CommandSpec {
     /// The variant of a message that a block can include, since level 6; otherwise the command itself.
     #[inline]
     pub fn in_block(&'static self) -> &'static Self {
-        if self.is_message() { &IN_BLOCKS[usize::from(self.name == "SPUBLISH")] } else { self }
+        if self.is_message() { &IN_BLOCKS[usize::from(self.is_sharded_message())] } else { self }
     }
 }
 
@@ -132,7 +134,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         group: Group::Pubsub,
         level: Level::PROGRAMS,
         arity: Arity::exactly(3),
-        flags: PUBLISHES,
+        flags: PUBLISHES.or(Flags::SHARDED_MESSAGE),
         keys: &[KeySpec::one(1, Access::Channel)],
         summary: "Sends a message to the subscribers of a shard channel.",
         complexity: "O(N)",
@@ -145,6 +147,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.0",
         group: Group::Pubsub,
         arity: Arity::at_least(2),
+        flags: Flags::LOADING_FILES,
         summary: "Inspects the state of pub/sub.",
         complexity: "O(1)",
         subcommands: &[

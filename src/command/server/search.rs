@@ -34,7 +34,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT._LIST",
         arity: Arity::exactly(1),
-        flags: READ,
+        flags: READ.or(Flags::ADMIN_CATEGORY).or(Flags::MANAGES_INDEXES).or(Flags::LISTS_INDEXES),
         summary: "Lists the search indexes.",
         complexity: "O(N) where N is the number of indexes",
         ..SEARCH
@@ -51,7 +51,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT.ALIASADD",
         arity: Arity::exactly(3),
-        flags: DEFINE,
+        flags: DEFINE.or(Flags::MANAGES_INDEXES),
         summary: "Gives an index another name.",
         complexity: "O(1)",
         args: &[ALIAS, INDEX],
@@ -60,7 +60,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT.ALIASDEL",
         arity: Arity::exactly(2),
-        flags: REMOVE,
+        flags: REMOVE.or(Flags::MANAGES_INDEXES),
         summary: "Removes an alias.",
         complexity: "O(1)",
         args: &[ALIAS],
@@ -69,7 +69,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT.ALIASLIST",
         arity: Arity::exactly(2),
-        flags: READ,
+        flags: READ.or(Flags::MANAGES_INDEXES).or(Flags::LISTS_INDEXES),
         summary: "Lists the aliases of an index.",
         complexity: "O(N) where N is the number of aliases",
         args: &[INDEX],
@@ -78,7 +78,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT.ALIASUPDATE",
         arity: Arity::exactly(3),
-        flags: DEFINE,
+        flags: DEFINE.or(Flags::MANAGES_INDEXES),
         summary: "Adds an alias, or points it at another index.",
         complexity: "O(1)",
         args: &[ALIAS, INDEX],
@@ -87,7 +87,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT.ALTER",
         arity: Arity::at_least(6),
-        flags: DEFINE,
+        flags: DEFINE.or(Flags::MANAGES_INDEXES),
         summary: "Adds fields to an index.",
         complexity: "O(N) in the background, where N is the number of keys",
         args: &[INDEX, SCHEMA, Arg::word("add", "ADD"), FIELDS],
@@ -110,7 +110,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT.CREATE",
         arity: Arity::at_least(5),
-        flags: DEFINE,
+        flags: DEFINE.or(Flags::MANAGES_INDEXES),
         summary: "Creates a search index over hashes or JSON documents.",
         complexity: "O(N) in the background, where N is the number of keys",
         args: &[INDEX, OPTIONS, SCHEMA, FIELDS],
@@ -162,7 +162,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT.INFO",
         arity: Arity::exactly(2),
-        flags: READ,
+        flags: READ.or(Flags::MANAGES_INDEXES),
         summary: "Returns the definition, the size and the progress of an index.",
         complexity: "O(N) where N is the number of fields",
         args: &[INDEX],
@@ -191,7 +191,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
 /// Graphs differ between replicas, so only the driver of transactions executes these.
 static IN_TRANSACTION: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
     let handler = Handler::Read(|_, _, _| Err(CommandError::Static("ERR a shard cannot execute a search")));
-    let reads = COMMANDS.iter().filter(|spec| !spec.flags.has(Flags::NOSCRIPT));
+    let reads = COMMANDS.iter().filter(|spec| spec.reads_indexes());
     reads.map(|spec| CommandSpec { shards: Shards::AnyOne, handler, ..*spec }).collect()
 });
 

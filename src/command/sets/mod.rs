@@ -4,7 +4,7 @@ mod algebra;
 mod basic;
 mod random;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec, MultiKey};
 use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
 use basic::{sadd, scard, sismember, smembers, smismember, smove, srem, sscan};
 use random::{spop, srandmember};
@@ -44,6 +44,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(2),
         flags: Flags::READONLY,
         keys: &[KeySpec::rest(1, Access::Read)],
+        multi_key: MultiKey::Difference,
         summary: "Returns the difference of sets.",
         complexity: "O(N)",
         args: &[Arg::key("key").multiple()],
@@ -59,6 +60,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM),
         growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::rest(2, Access::Read)],
+        multi_key: MultiKey::Difference,
         summary: "Stores the difference of sets in a key.",
         complexity: "O(N)",
         args: &[Arg::key("destination"), Arg::key_at("key", 1).multiple()],
@@ -72,6 +74,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(2),
         flags: Flags::READONLY,
         keys: &[KeySpec::rest(1, Access::Read)],
+        multi_key: MultiKey::Intersection,
         summary: "Returns the intersection of sets.",
         complexity: "O(N*M)",
         args: &[Arg::key("key").multiple()],
@@ -86,6 +89,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(3),
         flags: Flags::READONLY.or(Flags::MOVABLEKEYS),
         keys: &[KeySpec::Counted { count_at: 1, access: Access::Read }],
+        multi_key: MultiKey::IntersectionSize,
         summary: "Returns the size of the intersection of sets.",
         complexity: "O(N*M)",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), Arg::integer("limit").after("LIMIT").optional()],
@@ -100,6 +104,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM),
         growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::rest(2, Access::Read)],
+        multi_key: MultiKey::Intersection,
         summary: "Stores the intersection of sets in a key.",
         complexity: "O(N*M)",
         args: &[Arg::key("destination"), Arg::key_at("key", 1).multiple()],
@@ -153,6 +158,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::exactly(4),
         flags: Flags::WRITE.or(Flags::FAST),
         keys: &[KeySpec::one(1, Access::Take), KeySpec::one(2, Access::Insert)],
+        multi_key: MultiKey::MoveMember,
         summary: "Moves a member from one set to another.",
         complexity: "O(1)",
         args: &[Arg::key("source"), Arg::key_at("destination", 1), Arg::string("member")],
@@ -178,7 +184,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "1.0.0",
         group: Group::Set,
         arity: Arity::at_least(2),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.or(Flags::UNBOUNDED_TIME),
         keys: &[KeySpec::one(1, Access::Read)],
         summary: "Returns random members of a set.",
         complexity: "O(N)",
@@ -205,7 +211,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.0",
         group: Group::Set,
         arity: Arity::at_least(3),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.or(Flags::UNBOUNDED_TIME),
         keys: &[KeySpec::one(1, Access::Read)],
         summary: "Iterates over the members of a set.",
         complexity: "O(N) where N is COUNT",
@@ -221,6 +227,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(2),
         flags: Flags::READONLY,
         keys: &[KeySpec::rest(1, Access::Read)],
+        multi_key: MultiKey::Union,
         summary: "Returns the union of sets.",
         complexity: "O(N)",
         args: &[Arg::key("key").multiple()],
@@ -236,6 +243,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM),
         growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::rest(2, Access::Read)],
+        multi_key: MultiKey::Union,
         summary: "Stores the union of sets in a key.",
         complexity: "O(N)",
         args: &[Arg::key("destination"), Arg::key_at("key", 1).multiple()],

@@ -19,7 +19,7 @@ use hashbrown::HashMap;
 
 use super::context::{ReadContext, Shared, WriteContext};
 use super::error::{CommandError, CommandResult};
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec, MultiKey};
 use super::text::reply_len;
 use crate::command::events::EventClass;
 use crate::level::Level;
@@ -53,6 +53,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             KeySpec::one(1, Access::Read),
             KeySpec::Keyword { word: "STORE", from: 2, limit: 0, access: Access::Overwrite },
         ],
+        multi_key: MultiKey::Sort,
         summary: "Sorts the elements of a list, a set or a sorted set, and optionally stores the result.",
         complexity: "O(N+M*log(M))",
         args: &[
@@ -74,6 +75,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(2),
         flags: Flags::READONLY.or(Flags::MOVABLEKEYS).or(Flags::DANGEROUS),
         keys: &[KeySpec::one(1, Access::Read)],
+        multi_key: MultiKey::Sort,
         summary: "Sorts the elements of a list, a set or a sorted set.",
         complexity: "O(N+M*log(M))",
         args: &[Arg::key("key"), BY, LIMIT, GET, Arg::ORDER, ALPHA],
@@ -93,10 +95,7 @@ impl CommandSpec {
     /// Whether the request is a SORT whose patterns may name keys of any slot.
     #[inline]
     pub fn sorts_across_slots(&self, args: &[&[u8]]) -> bool {
-        const WITH_A_PATTERN_ARGS_MIN: usize = 4;
-        args.len() >= WITH_A_PATTERN_ARGS_MIN
-            && self.name.starts_with("SORT")
-            && Options::leave_slot(args, self.is_write())
+        self.is_sort() && Options::leave_slot(args, self.is_write())
     }
 }
 

@@ -12,7 +12,7 @@ use super::range::{xlen, xrange, xrevrange};
 use super::read::xread;
 use super::release::xnack;
 use crate::command::spec::{
-    Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, Subcommand, TimeoutArg, Waits,
+    Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, MultiKey, Subcommand, TimeoutArg, Waits,
 };
 use crate::level::Level;
 use crate::storage::Kind;
@@ -70,7 +70,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "5.0.0",
         group: Group::Stream,
         arity: Arity::at_least(5),
-        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST).or(Flags::PLAIN_PUSH),
         keys: &[KeySpec::one(1, Access::Update)],
         summary: "Appends an entry to a stream, creating the key if it does not exist.",
         complexity: "O(1)",
@@ -165,7 +165,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "5.0.0",
         group: Group::Stream,
         arity: Arity::at_least(3),
-        flags: Flags::WRITE.or(Flags::FAST),
+        flags: Flags::WRITE.or(Flags::FAST).or(Flags::SEES_DELIVERIES),
         keys: &[KeySpec::one(1, Access::Remove)],
         summary: "Removes entries from a stream and returns the number removed.",
         complexity: "O(1)",
@@ -179,7 +179,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         level: Level::PROGRAMS,
         group: Group::Stream,
         arity: Arity::at_least(5),
-        flags: Flags::WRITE.or(Flags::FAST),
+        flags: Flags::WRITE.or(Flags::FAST).or(Flags::SEES_DELIVERIES),
         keys: &[KeySpec::one(1, Access::Remove)],
         summary: "Removes entries from a stream, with control over their references in consumer groups.",
         complexity: "O(1) for each ID and group",
@@ -192,7 +192,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "5.0.0",
         group: Group::Stream,
         arity: Arity::at_least(2),
-        flags: Flags::WRITE,
+        flags: Flags::WRITE.or(Flags::SEES_DELIVERIES),
         summary: "Manages consumer groups.",
         complexity: "O(1), and O(N) for DESTROY where N is the number of pending entries",
         subcommands: XGROUP,
@@ -218,7 +218,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "5.0.0",
         group: Group::Stream,
         arity: Arity::at_least(2),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.or(Flags::SEES_DELIVERIES).or(Flags::TIME_DEPENDENT),
         summary: "Inspects streams, consumer groups and consumers.",
         complexity: "O(1), and O(N) for STREAM key FULL",
         subcommands: XINFO,
@@ -267,7 +267,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "5.0.0",
         group: Group::Stream,
         arity: Arity::at_least(3),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.or(Flags::SEES_DELIVERIES).or(Flags::TIME_DEPENDENT),
         keys: &[KeySpec::one(1, Access::Read)],
         summary: "Returns a consumer group's pending entries: delivered, but not acknowledged.",
         complexity: "O(N)",
@@ -311,6 +311,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::READONLY.or(Flags::BLOCKING).or(Flags::MOVABLEKEYS),
         keys: &[KeySpec::Keyword { word: "STREAMS", from: 1, limit: 2, access: Access::Read }],
         waits: Some(Waits { timeout: TimeoutArg::Block, kind: Kind::Stream, keys_max: usize::MAX }),
+        multi_key: MultiKey::ReadStreams,
         summary: "Returns the entries of streams after the given IDs. Optionally blocks until there are any.",
         complexity: "O(N)",
         args: &[Arg::COUNT, BLOCK, STREAMS],
@@ -322,9 +323,15 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "5.0.0",
         group: Group::Stream,
         arity: Arity::at_least(7),
-        flags: Flags::WRITE.or(Flags::BLOCKING).or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE).or(Flags::POLLS),
+        flags: Flags::WRITE
+            .or(Flags::BLOCKING)
+            .or(Flags::MOVABLEKEYS)
+            .or(Flags::ANSWERS_VALUE)
+            .or(Flags::POLLS)
+            .or(Flags::SEES_DELIVERIES),
         keys: &[KeySpec::Keyword { word: "STREAMS", from: 4, limit: 2, access: Access::Read }],
         waits: Some(Waits { timeout: TimeoutArg::Block, kind: Kind::Stream, keys_max: usize::MAX }),
+        multi_key: MultiKey::ReadStreams,
         summary: "Returns new or pending entries of streams for a consumer in a group. Optionally blocks.",
         complexity: "O(M)",
         args: &[
@@ -374,7 +381,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         since: "5.0.0",
         group: Group::Stream,
         arity: Arity::at_least(4),
-        flags: Flags::WRITE,
+        flags: Flags::WRITE.or(Flags::SEES_DELIVERIES),
         keys: &[KeySpec::one(1, Access::Remove)],
         summary: "Removes the oldest entries of a stream.",
         complexity: "O(N)",

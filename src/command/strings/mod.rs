@@ -12,7 +12,7 @@ mod read;
 mod set;
 
 use super::spec::{
-    Access, Arg, Arity, Combine, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec, Shards,
+    Access, Arg, Arity, Combine, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec, MultiKey, Shards,
 };
 use crate::level::Level;
 use bounded::increx;
@@ -43,7 +43,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "2.0.0",
         group: Group::String,
         arity: Arity::exactly(3),
-        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST).or(Flags::COPIES_STRING),
         keys: &[KeySpec::one(1, Access::Insert)],
         summary: "Appends to a string, creating the key if it is absent.",
         complexity: "O(1)",
@@ -254,7 +254,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "7.0.0",
         group: Group::String,
         arity: Arity::at_least(3),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.or(Flags::UNBOUNDED_TIME),
         keys: &[KeySpec::Range { first: 1, last: 2, step: 1, access: Access::Read }],
         summary: "Finds the longest common subsequence of two strings.",
         complexity: "O(N*M)",
@@ -277,6 +277,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::READONLY.or(Flags::FAST),
         keys: &[KeySpec::rest(1, Access::Read)],
         shards: Shards::ByKey { width: 1, combine: Combine::Values },
+        multi_key: MultiKey::Strings,
         summary: "Returns the strings at several keys.",
         complexity: "O(N)",
         args: &[Arg::key("key").multiple()],
@@ -292,6 +293,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM),
         keys: &[KeySpec::Range { first: 1, last: -1, step: 2, access: Access::Overwrite }],
         shards: Shards::ByKey { width: 2, combine: Combine::Ok },
+        multi_key: MultiKey::Strings,
         summary: "Sets several keys to strings.",
         complexity: "O(N)",
         args: &[Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple()],
@@ -307,6 +309,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(4),
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLEKEYS),
         keys: &[KeySpec::CountedPairs { count_at: 1, access: Access::Overwrite }],
+        multi_key: MultiKey::Strings,
         summary: "Sets several keys to strings with one expiry.",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         complexity: "O(N)",
@@ -326,6 +329,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(3),
         flags: Flags::WRITE.or(Flags::DENYOOM),
         keys: &[KeySpec::Range { first: 1, last: -1, step: 2, access: Access::Create }],
+        multi_key: MultiKey::Strings,
         summary: "Sets several keys to strings only if none of them exists.",
         complexity: "O(N)",
         args: &[Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple()],

@@ -1,7 +1,7 @@
 //! Commands on multiple sorted sets.
 
 use super::algebra::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
-use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec};
+use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec, MultiKey};
 
 const WEIGHTS: Arg = Arg::integer("weight").after("WEIGHTS").optional().multiple();
 const AGGREGATE: Arg = Arg::one_of(
@@ -37,6 +37,7 @@ const STORES: CommandSpec = CommandSpec {
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZDIFF",
+        multi_key: MultiKey::Difference,
         summary: "Returns the difference of sorted sets.",
         complexity: "O(L + (N-K)log(N))",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), WITH_SCORES],
@@ -46,6 +47,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZDIFFSTORE",
         since: "6.2.0",
+        multi_key: MultiKey::Difference,
         summary: "Stores the difference of sorted sets in a key.",
         complexity: "O(L + (N-K)log(N))",
         args: &[Arg::key("destination"), Arg::integer("numkeys"), Arg::key_at("key", 1).multiple()],
@@ -54,6 +56,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "ZINTER",
+        multi_key: MultiKey::Intersection,
         summary: "Returns the intersection of sorted sets.",
         complexity: "O(N*K)+O(M*log(M))",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), WEIGHTS, AGGREGATE, WITH_SCORES],
@@ -63,6 +66,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZINTERCARD",
         since: "7.0.0",
+        multi_key: MultiKey::IntersectionSize,
         summary: "Returns the size of the intersection of sorted sets.",
         complexity: "O(N*K)",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), Arg::integer("limit").after("LIMIT").optional()],
@@ -71,6 +75,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "ZINTERSTORE",
+        multi_key: MultiKey::Intersection,
         summary: "Stores the intersection of sorted sets in a key.",
         complexity: "O(N*K)+O(M*log(M))",
         args: &[Arg::key("destination"), Arg::integer("numkeys"), Arg::key_at("key", 1).multiple(), WEIGHTS, AGGREGATE],
@@ -79,6 +84,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "ZUNION",
+        multi_key: MultiKey::Union,
         summary: "Returns the union of sorted sets.",
         complexity: "O(N)+O(M*log(M))",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), WEIGHTS, AGGREGATE, WITH_SCORES],
@@ -87,6 +93,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
     CommandSpec {
         name: "ZUNIONSTORE",
+        multi_key: MultiKey::Union,
         summary: "Stores the union of sorted sets in a key.",
         complexity: "O(N)+O(M*log(M))",
         args: &[Arg::key("destination"), Arg::integer("numkeys"), Arg::key_at("key", 1).multiple(), WEIGHTS, AGGREGATE],

@@ -24,7 +24,7 @@ pub(super) use out::{reply_whole, store};
 pub(super) use pop::{End, parse_zmpop, pop_with_key, zmpop};
 pub(super) use range_table::COMMANDS as RANGE_COMMANDS;
 
-use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
+use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, MultiKey};
 use add::{zadd, zincrby, zrem};
 use pop::{zpopmax, zpopmin};
 use read::{zcard, zcount, zlexcount, zmscore, zrandmember, zrank, zrevrank, zscan, zscore};
@@ -36,7 +36,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "1.2.0",
         group: Group::SortedSet,
         arity: Arity::at_least(4),
-        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST).or(Flags::PLAIN_PUSH),
         keys: &[KeySpec::one(1, Access::Update)],
         summary: "Adds members to a sorted set, or changes their scores.",
         complexity: "O(log(N))",
@@ -110,6 +110,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         arity: Arity::at_least(4),
         flags: Flags::WRITE.or(Flags::MOVABLEKEYS).or(Flags::ANSWERS_VALUE).or(Flags::POLLS),
         keys: &[KeySpec::Counted { count_at: 1, access: Access::Take }],
+        multi_key: MultiKey::PopFirst,
         summary: "Pops the members with the lowest or highest scores from the first non-empty sorted set.",
         complexity: "O(K) + O(M*log(N))",
         args: &[Arg::integer("numkeys"), Arg::key("key").multiple(), Arg::MIN_OR_MAX, Arg::COUNT],
@@ -160,7 +161,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "6.2.0",
         group: Group::SortedSet,
         arity: Arity::at_least(2),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.or(Flags::UNBOUNDED_TIME),
         keys: &[KeySpec::one(1, Access::Read)],
         summary: "Returns random members of a sorted set.",
         complexity: "O(N)",
@@ -217,7 +218,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.0",
         group: Group::SortedSet,
         arity: Arity::at_least(3),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.or(Flags::UNBOUNDED_TIME),
         keys: &[KeySpec::one(1, Access::Read)],
         summary: "Iterates over the members and scores of a sorted set.",
         complexity: "O(N) where N is COUNT",

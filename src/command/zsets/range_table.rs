@@ -4,7 +4,9 @@ use super::range::{
     zrange, zrangebylex, zrangebyscore, zrangestore, zremrangebylex, zremrangebyrank, zremrangebyscore, zrevrange,
     zrevrangebylex, zrevrangebyscore,
 };
-use crate::command::spec::{Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec};
+use crate::command::spec::{
+    Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Growth, Handler, KeySpec, MultiKey,
+};
 
 const SORT_BY: Arg = Arg::one_of("sortby", &[Arg::word("byscore", "BYSCORE"), Arg::word("bylex", "BYLEX")]).optional();
 const REVERSED: Arg = Arg::word("rev", "REV").optional();
@@ -57,6 +59,7 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
         flags: Flags::WRITE.or(Flags::DENYOOM),
         growth: Growth::Copy,
         keys: &[KeySpec::one(1, Access::Overwrite), KeySpec::one(2, Access::Read)],
+        multi_key: MultiKey::StoreRange,
         summary: "Stores the members in a range as another sorted set.",
         complexity: "O(log(N)+M)",
         args: &[

@@ -96,7 +96,7 @@ impl Server {
         spec: &CommandSpec,
         channel: &[u8],
     ) -> impl Future<Output = usize> + use<> {
-        let is_sharded = spec.name == "SPUBLISH";
+        let is_sharded = spec.is_sharded_message();
         let (remote, counting) = match self.cluster.as_ref() {
             Some(node) if is_sharded => node.count_remote_subscribers(channel),
             _ => (self.remote_receivers(session, channel), None),

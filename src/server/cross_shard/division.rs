@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::node::merge::{Merge, Part, merge};
 use crate::cluster::node::router::split_by_key;
-use crate::command::{CommandSpec, Databases, Flags, Shards, keys_of};
+use crate::command::{CommandSpec, Flags, Shards, keys_of};
 use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::shard::locks::Operation;
@@ -20,13 +20,7 @@ pub(super) fn is_divisible(spec: &CommandSpec, arg_count: usize, key_count: usiz
     match spec.shards {
         _ if spec.is_message() => true,
         Shards::ByKey { .. } => key_count > 0 && !spec.lacks_a_value(arg_count),
-        // The patterns of SORT name further keys.
-        Shards::One => {
-            key_count == 1
-                && matches!(spec.databases, Databases::Selected)
-                && !spec.flags.has(Flags::SCRIPT)
-                && !matches!(spec.name, "SORT" | "SORT_RO")
-        }
+        Shards::One => key_count == 1 && !spec.reaches_undeclared_keys() && !spec.flags.has(Flags::SCRIPT),
         Shards::All(_) => spec.is_write() && Level::LONG_TRANSACTIONS.is_in_force(),
         Shards::InTurn | Shards::AnyOne => false,
     }
@@ -62,8 +56,7 @@ impl Division {
     /// Adds a request whose commands are all [divisible](is_divisible).
     pub(super) fn add(&mut self, request: &Request, shard_of: &impl Fn(Slot) -> ShardId) -> Assembly {
         let commands = Vec::from_iter(request.steps.iter().map(|step| self.add_command(step, shard_of)));
-        let may_serve =
-            |step: &Step| (adds_elements(step.spec) || step.spec.name == "SWAPDB") && Level::ORDER.is_in_force();
+        let may_serve = |step: &Step| (adds_elements(step.spec) || step.spec.is_swap()) && Level::ORDER.is_in_force();
         let pushes = request.steps.iter().zip(&commands).filter(|(step, _)| may_serve(step));
         for (shard, _) in pushes.flat_map(|(_, command)| &command.parts) {
             let operations = self.operations.entry(*shard).or_default();

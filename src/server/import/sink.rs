@@ -63,7 +63,7 @@ pub(super) fn refused(args: &[&[u8]], why: &str) -> Fault {
 /// Whether a write may use several slots, and does not divide by key.
 fn needs_driver(router: &Router, spec: &'static CommandSpec, args: &[&[u8]]) -> bool {
     let swaps = spec.is_swap() && Level::LONG_TRANSACTIONS.is_in_force();
-    !router.is_undivided() && (swaps || spec.name == "SORT" || matches!(router.route(spec, args), Route::CrossSlot))
+    !router.is_undivided() && (swaps || spec.is_sort() || matches!(router.route(spec, args), Route::CrossSlot))
 }
 
 /// Adds a write to the parts of its shards.

@@ -128,7 +128,7 @@ fn reply(input: &mut Vec<u8>, out: &mut Vec<u8>) -> Next {
 }
 
 fn sets_up_connection(spec: &CommandSpec) -> bool {
-    spec.flags.has(Flags::STATEFUL) || matches!(spec.name, "AUTH" | "HELLO") || spec.name.ends_with("SUBSCRIBE")
+    spec.flags.has(Flags::STATEFUL) || matches!(spec.name, "AUTH" | "HELLO") || spec.changes_subscriptions()
 }
 
 #[cfg(test)]

@@ -47,8 +47,7 @@ fn is_bounded_by_values(spec: &CommandSpec) -> bool {
         && matches!(spec.growth, Growth::Arguments | Growth::Copy)
         && !spec.keys.is_empty()
         && !spec.flags.has(Flags::READS_BY_PATTERN)
-        && !matches!(spec.name, "LCS" | "RESTORE" | "RESTORE-ASKING" | "HSCAN" | "SSCAN" | "ZSCAN")
-        && !matches!(spec.name, "HRANDFIELD" | "SRANDMEMBER" | "ZRANDMEMBER")
+        && !spec.flags.has(Flags::UNBOUNDED_TIME)
 }
 
 /// Whether a command whose time depends on its values is quick on those that it finds now.
@@ -68,7 +67,8 @@ fn is_quick_on_disk(store: &Store, (spec, db, args): Write<'_>) -> bool {
             Group::Generic | Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::String
         )
         && !spec.keys.is_empty()
-        && !matches!(spec.name, "SPOP" | "RENAME" | "RENAMENX" | "MOVE");
+        && !spec.pops_random_members()
+        && !spec.moves_value();
     for_each_look_up(spec, args, |key, part| is_quick = is_quick && store.reads_quickly(Address::new(db, key), part));
     is_quick
 }

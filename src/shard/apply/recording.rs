@@ -30,10 +30,11 @@ pub(super) struct Labelled<'p> {
 impl Labelled<'_> {
     /// Notes a script's or a transaction's command, if it is PUBLISH or SPUBLISH.
     pub(super) fn note_message(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
-        if let ("PUBLISH" | "SPUBLISH", [_, channel, _]) = (spec.name, args)
+        if spec.is_message()
+            && let [_, channel, _] = args
             && self.channels.0.len() <= KEPT_REPLIES_MAX_BYTES
         {
-            self.channels.push(spec.name == "SPUBLISH", channel);
+            self.channels.push(spec.is_sharded_message(), channel);
         }
     }
 }

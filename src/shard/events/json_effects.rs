@@ -15,7 +15,7 @@ pub(super) fn push_edit(
     args: &[&[u8]],
 ) -> StorageResult<bool> {
     let &[_, key, path, ref operands @ ..] = args else { return Ok(false) };
-    if !spec.name.starts_with("JSON.") || spec.name == "JSON.MSET" || !is_plain(path) || context.meta(key)?.is_none() {
+    if !spec.is_json() || spec.name == "JSON.MSET" || !is_plain(path) || context.meta(key)?.is_none() {
         return Ok(false);
     }
     // Arithmetic is not among them: Redis rounds it in arrays that it has narrowed.

@@ -101,7 +101,7 @@ impl KeyChange {
 
 /// Whether a write may change nothing but the metadata of streams.
 pub(in crate::shard) fn may_keep_entries(spec: &CommandSpec) -> bool {
-    spec.group == Group::Stream && spec.name != "XADD"
+    spec.group == Group::Stream && !spec.is_plain_push()
 }
 
 fn stream_length(store: &Store, now: UnixMs, db: Db, key: &[u8]) -> Option<u64> {

@@ -213,6 +213,6 @@ impl Events {
 
     /// Sends the message of a script's PUBLISH or SPUBLISH.
     pub(in crate::shard) fn publish_for_script(&self, spec: &CommandSpec, args: &[&[u8]]) {
-        self.channels.publish_to(spec.name == "SPUBLISH", args[1], args[2]);
+        self.channels.publish_to(spec.is_sharded_message(), args[1], args[2]);
     }
 }

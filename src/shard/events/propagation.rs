@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::key_events::{ChangedKeys, changed_keys, used_keys};
 use crate::command::effects::{Effects, word};
-use crate::command::{CommandSpec, Databases, Group, WriteContext};
+use crate::command::{CommandSpec, Databases, Flags, Group, WriteContext};
 use crate::storage::{Address, StorageResult, StringValue, rdb};
 use crate::types::{Db, UnixMs};
 
@@ -63,7 +63,7 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
     let (db, key) = (context.db, args[1]);
     let find = |from: usize, option: &[u8]| (from..args.len()).find(|&at| args[at].eq_ignore_ascii_case(option));
     let written = || written_keys(context, spec, args).into_iter().map(|(_, key)| key);
-    if matches!(spec.name, "RENAME" | "RENAMENX" | "COPY" | "MOVE" | "RESTORE" | "RESTORE-ASKING") {
+    if spec.transfers_value() || spec.flags.has(Flags::DESERIALIZES) {
         let mut is_skipped = false;
         for (db, key) in written_keys(context, spec, args) {
             if effects.skip_unportable(context.store, Address::new(db, key), context.now)? {

@@ -53,7 +53,7 @@ impl Proposal {
             add(&mut offer.submitted, Subject::Waiter(position))?;
         }
         let mut channels = Channels::default();
-        self.messages.iter().for_each(|step| channels.push(step.spec.name == "SPUBLISH", &step.args[1]));
+        self.messages.iter().for_each(|step| channels.push(step.spec.is_sharded_message(), &step.args[1]));
         for (batch, replies) in &mut self.answers {
             let is_kept = replies.bytes.len() <= KEPT_REPLIES_MAX_BYTES && !replies.bytes.is_cut();
             // One without a reply was handed back, and has no effects.

@@ -544,7 +544,7 @@ impl Shard {
     fn is_too_large_for_keys(&self, batch: &CommandBatch, scope: &SlotSet) -> bool {
         self.keyspaces.has_row_engines() && {
             let store = self.replica();
-            let one_database = batch.single().filter(|step| step.spec.name == "FLUSHDB");
+            let one_database = batch.single().filter(|step| step.spec.flushes_one_database());
             scope.iter().map(|slot| store.slot_usage(slot).keys).sum::<u64>() > FLUSH_BY_KEY_MAX_KEYS
                 && one_database.is_none_or(|step| store.len(step.db) > FLUSH_BY_KEY_MAX_KEYS)
         }

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::{Access, CommandOutcome, CommandSpec, Group, Growth, keys_of};
+use crate::command::{Access, CommandOutcome, CommandSpec, Flags, Group, Growth, keys_of};
 use crate::level::Level;
 use crate::script::{Abort, Environment, Invocation};
 use crate::shard::events::key_events::{ChangedKeys, changed_keys};
@@ -56,8 +56,8 @@ pub(in crate::shard) struct ScriptGrowth<'s> {
 }
 
 fn copies(spec: &CommandSpec) -> bool {
-    // Those that are named unpack a value.
-    matches!(spec.growth, Growth::Copy) || matches!(spec.name, "RESTORE" | "RESTORE-ASKING" | "PFMERGE")
+    // PFMERGE unpacks sparse values.
+    matches!(spec.growth, Growth::Copy) || spec.flags.has(Flags::DESERIALIZES) || spec.name == "PFMERGE"
 }
 
 fn written_keys<'c>((spec, db, args): Command<'c>, databases: u16) -> impl Iterator<Item = (Db, &'c [u8])> {
@@ -89,7 +89,7 @@ impl<'s> ScriptGrowth<'s> {
             self.before = Some(before);
         } else if copies(spec) {
             self.before = Some(Size::default());
-        } else if !self.refunds.is_empty() && matches!(spec.name, "DEL" | "UNLINK") {
+        } else if !self.refunds.is_empty() && spec.deletes_keys() {
             for &key in &args[1..] {
                 if let Some(refund_bytes) = self.refunds.remove(&(db, key.to_vec())) {
                     // The value may have been renamed since.

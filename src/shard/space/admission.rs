@@ -100,8 +100,8 @@ impl<'a> Admission<'a> {
                 // The stored size includes the allocator's rounding.
                 if end > self.stored_bytes(write) / 2 { STRING_COPIES * end.min(u32::MAX.into()) } else { 0 }
             }
-            _ if matches!(spec.name, "APPEND" | "COPY" | "BITOP") => STRING_COPIES * self.stored_bytes(write),
-            _ if spec.name.starts_with("JSON.") => DOCUMENT_COPIES * self.stored_bytes(write),
+            _ if spec.flags.has(Flags::COPIES_STRING) => STRING_COPIES * self.stored_bytes(write),
+            _ if spec.is_json() => DOCUMENT_COPIES * self.stored_bytes(write),
             _ => 0,
         };
         REQUEST_COPIES * request_bytes + value_bytes

@@ -22,7 +22,7 @@ use crate::cluster::plan::evidence::Evidence;
 use crate::cluster::plan::ideal_shards;
 use crate::cluster::plan::sizing::{Facts, Load, Sizer};
 use crate::codec::{Decode, Encode};
-use crate::command::{CommandSpec, Flags, table};
+use crate::command::{CommandSpec, Flags, Handler, MultiKey, ServerCommand, table};
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 
@@ -42,13 +42,15 @@ struct Requests {
 fn requests(node: &ClusterNode) -> Requests {
     let (counters, forwarding) = (&node.factory.counters, &node.forwarding);
     let driven = [&counters.cross_shard.direct, &counters.cross_shard.locked, &counters.cross_shard.validated];
+    let is_exec = |spec: &CommandSpec| matches!(spec.handler, Handler::Server(ServerCommand::Exec));
     let is_compound = |spec: &&CommandSpec| {
         spec.flags.has(Flags::SCRIPT)
             || spec.keys.len() > 1
-            || matches!(spec.name, "EXEC" | "MGET" | "MSET" | "MSETNX" | "MSETEX" | "SINTER" | "SUNION" | "SDIFF")
-            || matches!(spec.name, "SINTERCARD" | "ZINTER" | "ZINTERCARD" | "ZUNION" | "ZDIFF")
+            || spec.multi_key == MultiKey::Strings
+            || spec.is_set_operation()
+            || is_exec(spec)
     };
-    let weight = |spec: &CommandSpec| if spec.name == "EXEC" { REQUESTS_PER_BLOCK } else { 1 };
+    let weight = |spec: &CommandSpec| if is_exec(spec) { REQUESTS_PER_BLOCK } else { 1 };
     Requests {
         plain: forwarding.requests(false),
         redirected: forwarding.requests(true),

@@ -160,7 +160,7 @@ impl Attempt {
     async fn publish(&self, messages: &[shard::Step]) {
         let server = &self.routes.server;
         for shard::Step { spec, args, .. } in messages {
-            server.pubsub.publish_to(spec.name == "SPUBLISH", &args[1], &args[2]);
+            server.pubsub.publish_to(spec.is_sharded_message(), &args[1], &args[2]);
         }
         if let Some(node) = server.cluster.as_ref().filter(|_| !messages.is_empty()) {
             node.flush_messages().await;

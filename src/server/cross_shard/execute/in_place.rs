@@ -9,6 +9,7 @@ use super::parts::Part;
 use super::sets::{collection, found, look_up};
 use super::whole::{Complete, Values, value_of};
 use super::{Command, Scene, failed, is_error};
+use crate::command::{Group, MultiKey};
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Value;
 use crate::storage::{Kind, Object};
@@ -107,11 +108,10 @@ impl Scene {
         &mut self,
         command @ (spec, db, args): Command<'c>,
     ) -> Result<Option<(usize, Kind, BTreeSet<&'c [u8]>)>, Stop> {
-        let kind = match spec.name {
-            "SUNIONSTORE" | "SDIFFSTORE" => Kind::Set,
-            "ZUNIONSTORE" | "ZDIFFSTORE" => Kind::Zset,
-            _ => return Ok(None),
-        };
+        if !spec.is_write() || !matches!(spec.multi_key, MultiKey::Union | MultiKey::Difference) {
+            return Ok(None);
+        }
+        let kind = if spec.group == Group::Set { Kind::Set } else { Kind::Zset };
         let is_small = self.replaced.get(&(db, args[1].to_vec())).is_some_and(|&bytes| bytes <= COPIED_MAX_BYTES);
         if is_small || !args[2..].contains(&args[1]) {
             return Ok(None);

@@ -8,7 +8,7 @@ use super::parts::{Part, kind_of};
 use super::sets::{collection, found, look_up, strings};
 use super::whole::{Values, value_of};
 use super::{Command, Key, Scene, is_error};
-use crate::command::field_of_pattern;
+use crate::command::{MultiKey, field_of_pattern};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Client;
@@ -37,13 +37,12 @@ impl Scene {
             return Ok(reply);
         }
         let mut count = None;
-        let narrowed = match spec.name {
-            "SINTER" | "SINTERCARD" | "SINTERSTORE" | "ZINTER" | "ZINTERCARD" | "ZINTERSTORE" | "SDIFF"
-            | "SDIFFSTORE" | "ZDIFF" | "ZDIFFSTORE" => {
+        let narrowed = match spec.multi_key {
+            MultiKey::Intersection | MultiKey::IntersectionSize | MultiKey::Difference => {
                 Narrowed { values: self.narrow_sets(command, &mut count).await?, args: None }
             }
-            "ZRANGESTORE" | "GEOSEARCHSTORE" | "GEORADIUS" | "GEORADIUSBYMEMBER" => self.narrow_range(command).await?,
-            "SORT" | "SORT_RO" => self.narrow_sort(command).await?,
+            MultiKey::StoreRange => self.narrow_range(command).await?,
+            MultiKey::Sort => self.narrow_sort(command).await?,
             _ => Narrowed::default(),
         };
         self.set_client(client);

@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 use super::parts::Part;
 use super::{Command, Scene, encoded, is_error};
-use crate::command::{Combine, Databases, Handler, Shards, keys_of};
+use crate::command::{Combine, Databases, Handler, MultiKey, Shards, keys_of};
 use crate::level::Level;
 use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::server::cross_shard::access::Stop;
@@ -55,7 +55,7 @@ pub(super) fn key_positions((spec, _, args): Command<'_>) -> Vec<usize> {
 
 /// Whether a command may read keys that a pattern names.
 pub(super) fn has_patterns((spec, _, args): Command<'_>) -> bool {
-    matches!(spec.name, "SORT" | "SORT_RO") && args[2..].iter().any(|arg| arg.contains(&b'*'))
+    spec.is_sort() && args[2..].iter().any(|arg| arg.contains(&b'*'))
 }
 
 impl Direct {
@@ -156,17 +156,17 @@ impl Scene {
             };
             return Plan::Direct(Direct { parts: positions.iter().map(part).collect(), join });
         }
-        match spec.name {
-            "LMOVE" | "BLMOVE" | "RPOPLPUSH" | "BRPOPLPUSH" => Plan::MoveElement,
-            "SMOVE" => Plan::MoveMember,
-            "BLPOP" | "BRPOP" | "LMPOP" | "BLMPOP" | "BZPOPMIN" | "BZPOPMAX" | "ZMPOP" | "BZMPOP" => Plan::PopFirst,
-            "XREAD" => Direct::by_stream(command).map_or(Plan::Malformed, Plan::Direct),
-            "JSON.MGET" => {
+        match spec.multi_key {
+            MultiKey::MoveElement => Plan::MoveElement,
+            MultiKey::MoveMember => Plan::MoveMember,
+            MultiKey::PopFirst => Plan::PopFirst,
+            MultiKey::ReadStreams if is_write => Plan::ReadGroup,
+            MultiKey::ReadStreams => Direct::by_stream(command).map_or(Plan::Malformed, Plan::Direct),
+            MultiKey::GetDocuments => {
                 let part = |&key| Part::read(db, &[args[0], key, args[args.len() - 1]]);
                 Plan::Direct(Direct { parts: keys.iter().map(part).collect(), join: Join::Values })
             }
-            "JSON.MSET" if args.len() % 3 == 1 && self.may_set_key_by_key(&keys) => Plan::SetDocuments,
-            "XREADGROUP" => Plan::ReadGroup,
+            MultiKey::SetDocuments if args.len() % 3 == 1 && self.may_set_key_by_key(&keys) => Plan::SetDocuments,
             _ => self.plan_combination(command, &keys),
         }
     }

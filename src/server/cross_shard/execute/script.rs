@@ -39,9 +39,6 @@ const THREADS_MAX: usize = 32;
 /// Where TIME begins within the transaction's millisecond. The shards' own scripts count from 0.
 const FIRST_MICROSECOND: u64 = 900;
 
-/// Reads whose replies change with the time alone.
-const TELL_TIME: [&str; 4] = ["TTL", "PTTL", "XINFO", "XPENDING"];
-
 /// No client sees it: the [`Stop`] takes its place.
 const STOPPED: &str = "ERR the run of the transaction was stopped";
 
@@ -195,7 +192,7 @@ impl Host for Run<'_> {
             return Ok(CommandOutcome::Failed(error));
         }
         // Without locks, each call is served at a later time.
-        if !self.scene.access.may_write() && TELL_TIME.contains(&spec.name) {
+        if !self.scene.access.may_write() && spec.flags.has(Flags::TIME_DEPENDENT) {
             return Err(self.abort(Stop::NeedsLocks));
         }
         if spec.is_write() && !std::mem::replace(&mut self.has_written, true) {

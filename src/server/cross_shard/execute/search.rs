@@ -31,7 +31,7 @@ impl Scene {
             let command = SearchCommand::new(server, (spec, args), caller, options);
             let result = if self.has_replaced_databases {
                 invalid("a search cannot follow a flush or SWAPDB in a script")
-            } else if spec.name.ends_with("LIST") {
+            } else if spec.lists_indexes() {
                 command.run().await
             } else {
                 match command.index(args[1]).await {

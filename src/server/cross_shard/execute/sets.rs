@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::parts::Part;
 use super::whole::{Values, value_of};
 use super::{Command, Scene, failed, is_error};
-use crate::command::{Access, keys_of};
+use crate::command::{Access, MultiKey, keys_of};
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::access::Stop;
 use crate::storage::{Kind, Object};
@@ -112,7 +112,7 @@ impl Scene {
             Ok(sources) => (Values::new(), sources),
             Err(stand_ins) => return Ok(stand_ins),
         };
-        if !spec.name.contains("DIFF") {
+        if spec.multi_key != MultiKey::Difference {
             sources.sort_by_key(|it| it.0);
         }
         let Some((&(base_count, base, kind), others)) = sources.split_first() else { return Ok(values) };
@@ -158,7 +158,8 @@ impl Scene {
         sources: &[Source<'_>],
         size: &mut Option<usize>,
     ) -> Result<Vec<Vec<u8>>, Stop> {
-        let (is_difference, only_counts) = (spec.name.contains("DIFF"), spec.name.ends_with("CARD"));
+        let is_difference = spec.multi_key == MultiKey::Difference;
+        let only_counts = spec.multi_key == MultiKey::IntersectionSize;
         let (mut page, mut cursor) = self.page(db, sources[0], b"0", FIRST_PAGE_MEMBERS).await?;
         let (mut kept, slot) = (Vec::from_iter(page.first().cloned()), slot_of(sources[0].1));
         if !only_counts && sources.iter().all(|it| self.access.shard_of(slot_of(it.1)) == self.access.shard_of(slot)) {

@@ -7,7 +7,7 @@ use super::parts::{Part, checked, kind_of};
 use super::plan::has_patterns;
 use super::{Command, Key, REPLY_TOO_LONG, Scene, failed};
 use crate::command::events::{EventClass, Notification};
-use crate::command::{Access, Databases, keys_of};
+use crate::command::{Access, Databases, Flags, keys_of};
 use crate::resp::ReplyBuffer;
 use crate::runtime::block_in_place;
 use crate::server::cross_shard::access::Stop;
@@ -108,7 +108,7 @@ impl Scene {
         loop {
             self.load(sources, std::mem::take(&mut destinations), &mut values).await?;
             // A value that only changes its name need not be decoded.
-            let is_transfer = matches!(command.0.name, "RENAME" | "RENAMENX" | "COPY" | "MOVE");
+            let is_transfer = command.0.transfers_value();
             let source = is_transfer.then(|| values.get_mut(&(command.1, command.2[1].to_vec()))?.as_mut()).flatten();
             let object =
                 source.map(|it| std::mem::replace(&mut it.object, value_of(&Object::String(Vec::new()), None).object));
@@ -162,8 +162,7 @@ impl Scene {
 
     /// Ends the run if a migration can spare it the copy of a large key.
     async fn stop_large_rename(&mut self, (spec, db, args): Command<'_>) -> Result<(), Stop> {
-        if !self.may_migrate || !matches!(spec.name, "RENAME" | "RENAMENX") || self.server.spans_engines(spec, db, args)
-        {
+        if !self.may_migrate || !spec.is_rename() || self.server.spans_engines(spec, db, args) {
             return Ok(());
         }
         if !self.access.may_write() {
@@ -258,7 +257,7 @@ impl Scene {
             Ok(Ok(Complete { ran, changes }))
         };
         let sizes = values.iter().map(|(key, value)| key.1.len() + value.as_ref().map_or(0, |it| it.object.len()));
-        // The time of LCS is quadratic.
-        if sizes.sum::<usize>() > QUICK_BYTES_MAX || command.0.name == "LCS" { block_in_place(run) } else { run() }
+        let is_slow = sizes.sum::<usize>() > QUICK_BYTES_MAX || command.0.flags.has(Flags::UNBOUNDED_TIME);
+        if is_slow { block_in_place(run) } else { run() }
     }
 }

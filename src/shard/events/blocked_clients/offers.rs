@@ -35,21 +35,17 @@ struct Supply {
 impl Supply {
     const UNKNOWN: Self = Self { clients: GUESSED_CLIENTS, is_guess: true };
 
-    /// Of a write to a key with so many arguments behind it.
-    fn of(spec: &CommandSpec, access: Access, behind: usize) -> Option<Self> {
-        let (clients, is_guess) = match (spec.name, spec.group, access) {
-            (_, _, Access::Take | Access::Remove | Access::Read | Access::ReadMeta) => return None,
-            ("LPUSH" | "RPUSH", ..) => (behind, false),
-            ("ZADD", ..) => (behind / 2, false),
-            ("XADD", ..) => (1, false),
-            ("XGROUP", ..) => return Some(Self::UNKNOWN),
+    /// The supply of one write to a key that `operands` arguments follow.
+    fn of(spec: &CommandSpec, access: Access, operands: usize) -> Option<Self> {
+        match (spec.group, access) {
+            (_, Access::Take | Access::Remove | Access::Read | Access::ReadMeta) => None,
+            _ if spec.is_plain_push() => Some(Self { clients: spec.pushed_elements(operands), is_guess: false }),
+            _ if spec.manages_consumer_groups() => Some(Self::UNKNOWN),
             // Such as XACK and EXPIRE.
-            (_, Group::Stream, _) | (_, Group::Generic, Access::Update) => return None,
-            (_, Group::List, _) if spec.flags.has(Flags::PUSHES) => (behind, true),
-            (_, Group::List, _) => (1, true),
-            _ => return Some(Self::UNKNOWN),
-        };
-        Some(Self { clients, is_guess })
+            (Group::Stream, _) | (Group::Generic, Access::Update) => None,
+            (Group::List, _) => Some(Self { clients: spec.pushed_elements(operands), is_guess: true }),
+            _ => Some(Self::UNKNOWN),
+        }
     }
 }
 

@@ -19,10 +19,8 @@ use crate::types::Db;
 #[inline]
 pub fn sees_elements(spec: &CommandSpec) -> bool {
     match spec.group {
-        Group::List | Group::SortedSet => spec.waits.is_none() && !matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD"),
-        Group::Stream => {
-            matches!(spec.name, "XREADGROUP" | "XGROUP" | "XDEL" | "XDELEX" | "XTRIM" | "XPENDING" | "XINFO")
-        }
+        Group::List | Group::SortedSet => spec.waits.is_none() && !spec.is_plain_push(),
+        Group::Stream => spec.flags.has(Flags::SEES_DELIVERIES),
         Group::Generic => !spec.keys.is_empty(),
         _ => false,
     }
@@ -32,14 +30,14 @@ pub fn sees_elements(spec: &CommandSpec) -> bool {
 pub fn adds_elements(spec: &CommandSpec) -> bool {
     match spec.group {
         Group::List | Group::SortedSet | Group::Geo | Group::Generic => {
-            spec.flags.has(Flags::DENYOOM) || matches!(spec.name, "RENAME" | "RENAMENX" | "MOVE")
+            spec.flags.has(Flags::DENYOOM) || spec.moves_value()
         }
-        Group::Stream => spec.name == "XADD",
+        Group::Stream => spec.is_plain_push(),
         _ => spec.flags.has(Flags::SCRIPT) && spec.is_write(),
     }
 }
 
-/// The declared keys to which it may add them.
+/// The declared keys to which a command may add elements.
 pub fn pushed_keys<'a>(spec: &CommandSpec, db: Db, args: &[&'a [u8]]) -> Vec<(Db, &'a [u8])> {
     if !adds_elements(spec) {
         return Vec::new();
@@ -149,7 +147,7 @@ fn wait_for(key: &[u8], kind: Kind, group: Option<&[u8]>) -> Vec<Vec<u8>> {
     args.iter().map(|arg| arg.to_vec()).collect()
 }
 
-/// Waits until those who have claimed the keys of a batch have had their turn.
+/// Waits until the clients that have claimed the keys of a batch have had their turn.
 pub(in crate::shard) async fn yield_to_claims(shard: &Arc<Shard>, batch: &CommandBatch) {
     let mut contested = Contested::default();
     for request in batch.requests() {

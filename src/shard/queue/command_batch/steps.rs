@@ -133,12 +133,7 @@ impl CommandBatch {
                 if matches!(access, Access::Take | Access::Remove | Access::Delete | Access::Read | Access::ReadMeta) {
                     continue;
                 }
-                let behind = args.len() - at - 1;
-                let elements_max = match kind {
-                    Kind::Zset => behind / 2,
-                    _ if spec.flags.has(Flags::PUSHES) => behind,
-                    _ => 1,
-                };
+                let elements_max = spec.pushed_elements(args.len() - at - 1);
                 let elements_max = if spec.flags.has(Flags::BLOCKING) { 1 } else { elements_max.max(1) };
                 pushes.push(Push { db, key: args[at].to_vec(), kind, elements_max });
             }

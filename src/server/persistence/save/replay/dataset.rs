@@ -14,7 +14,7 @@ use crate::clock;
 use crate::command::error::CommandResult;
 use crate::command::events::EventFilter;
 use crate::command::{
-    CommandError, CommandSpec, Flags, Group, Handler, ReadContext, Shared, WriteContext, find, keys_of,
+    CommandError, CommandSpec, Databases, Flags, Group, Handler, ReadContext, Shared, WriteContext, find, keys_of,
 };
 use crate::level::Level;
 use crate::limits::BULK_MAX_BYTES_MAX;
@@ -153,8 +153,8 @@ impl Dataset {
             return Err(CommandError::Text(format!("ERR {why}")));
         }
         self.admit(db.0.into());
-        if matches!(spec.name, "MOVE" | "COPY" | "SWAPDB") {
-            let destinations = &args[if spec.name == "SWAPDB" { 1 } else { 2 }..];
+        if spec.is_swap() || matches!(spec.databases, Databases::Destination(_)) {
+            let destinations = &args[if spec.is_swap() { 1 } else { 2 }..];
             destinations.iter().filter_map(|arg| parse_i64(arg)).for_each(|number| _ = self.admit(number));
         }
         if let Some(position) = distant_field_expiry(spec, args) {

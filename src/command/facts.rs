@@ -1,0 +1,131 @@
+//! Facts that follow from a command's declaration. Other layers ask for these instead of comparing names.
+//!
+//! `tests/docs/command_facts.txt` lists the commands of each fact.
+
+use super::spec::{Access, Combine, CommandSpec, Databases, Flags, Group, KeySpec, MultiKey, Shards};
+
+impl CommandSpec {
+    /// Whether the command only adds the elements in its arguments to a list, a sorted set or a stream.
+    #[inline]
+    pub fn is_plain_push(&self) -> bool {
+        self.flags.has(Flags::PLAIN_PUSH)
+    }
+
+    /// Whether the command may create, reposition or destroy a consumer group.
+    #[inline]
+    pub fn manages_consumer_groups(&self) -> bool {
+        self.group == Group::Stream && self.is_write() && !self.subcommands.is_empty()
+    }
+
+    /// Whether the command removes members that its arguments do not determine.
+    #[inline]
+    pub fn pops_random_members(&self) -> bool {
+        self.group == Group::Set && self.flags.has(Flags::POLLS)
+    }
+
+    /// Whether the command is a form of SORT, whose patterns may name further keys.
+    #[inline]
+    pub fn is_sort(&self) -> bool {
+        self.multi_key == MultiKey::Sort
+    }
+
+    /// Whether the command computes a union, an intersection or a difference.
+    #[inline]
+    pub fn is_set_operation(&self) -> bool {
+        use MultiKey::{Difference, Intersection, IntersectionSize, Union};
+        matches!(self.multi_key, Union | Intersection | IntersectionSize | Difference)
+    }
+
+    /// Whether the command renames a key within its database.
+    #[inline]
+    pub fn is_rename(&self) -> bool {
+        matches!(self.multi_key, MultiKey::Rename | MultiKey::RenameIfAbsent)
+    }
+
+    /// Whether the command moves a whole value to another key or database.
+    #[inline]
+    pub fn moves_value(&self) -> bool {
+        self.is_rename() || self.multi_key == MultiKey::Move
+    }
+
+    /// Whether the command moves or copies a whole value, whatever its type.
+    #[inline]
+    pub fn transfers_value(&self) -> bool {
+        self.moves_value() || self.multi_key == MultiKey::Copy
+    }
+
+    /// Whether options can lead the command to keys in another database, or to keys that a pattern names.
+    #[inline]
+    pub fn reaches_undeclared_keys(&self) -> bool {
+        self.is_sort() || matches!(self.databases, Databases::Destination(_))
+    }
+
+    /// Whether every argument is a key to delete.
+    #[inline]
+    pub fn deletes_keys(&self) -> bool {
+        self.keys == [KeySpec::rest(1, Access::Delete)]
+    }
+
+    /// Whether the command returns all matching keys of a database in one reply.
+    #[inline]
+    pub fn lists_all_keys(&self) -> bool {
+        self.shards == Shards::All(Combine::Concatenated)
+    }
+
+    /// Whether the command visits some keys of a database without naming them.
+    #[inline]
+    pub fn samples_keys(&self) -> bool {
+        matches!(self.shards, Shards::InTurn | Shards::AnyOne) && self.group == Group::Generic
+    }
+
+    /// Whether the command empties only the selected database.
+    #[inline]
+    pub fn flushes_one_database(&self) -> bool {
+        self.is_flush() && matches!(self.databases, Databases::Whole(_))
+    }
+
+    /// Whether the command publishes to a shard channel.
+    #[inline]
+    pub fn is_sharded_message(&self) -> bool {
+        self.flags.has(Flags::SHARDED_MESSAGE)
+    }
+
+    /// Whether the command subscribes or unsubscribes.
+    #[inline]
+    pub fn changes_subscriptions(&self) -> bool {
+        self.flags.has(Flags::PUBSUB.or(Flags::NOSCRIPT))
+    }
+
+    /// Whether the command is served while Redis's files are loaded.
+    #[inline]
+    pub fn is_served_while_loading(&self) -> bool {
+        self.flags.has(Flags::PUBSUB) || self.flags.has(Flags::LOADING_FILES)
+    }
+
+    /// Whether the command is a read of search indexes that a block or a script can include.
+    #[inline]
+    pub fn reads_indexes(&self) -> bool {
+        self.group == Group::Search && !self.flags.has(Flags::NOSCRIPT)
+    }
+
+    /// Whether the command reads only the names of search indexes.
+    #[inline]
+    pub fn lists_indexes(&self) -> bool {
+        self.flags.has(Flags::LISTS_INDEXES)
+    }
+
+    /// Whether the command drops a search index, and possibly its documents.
+    #[inline]
+    pub fn drops_index(&self) -> bool {
+        self.group == Group::Search && self.is_write() && !self.flags.has(Flags::MANAGES_INDEXES)
+    }
+
+    /// The most elements that a push adds, given the number of arguments after its key.
+    pub fn pushed_elements(&self, operands: usize) -> usize {
+        match self.group {
+            Group::SortedSet | Group::Geo => operands / 2,
+            _ if self.flags.has(Flags::PUSHES) => operands,
+            _ => 1,
+        }
+    }
+}
