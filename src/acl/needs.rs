@@ -6,7 +6,7 @@
 use smallvec::SmallVec;
 
 use super::denial::{Denial, Reason};
-use crate::command::{Access, CommandSpec, Databases, Handler, Subcommand, keys_of};
+use crate::command::{Access, CommandSpec, Databases, Handler, SortOption, Subcommand, keys_of};
 use crate::limits::DATABASES_MAX;
 use crate::types::Db;
 use crate::types::number::parse_i64;
@@ -90,7 +90,10 @@ pub(super) fn needs_of<'a>(
             let number = parse_i64(args[1]).and_then(|number| u16::try_from(number).ok());
             needs.extend(number.map(Db).map(Need::Database));
         }
-        ("SORT" | "SORT_RO", _) => add_sort_patterns(&args[2..], &mut needs),
+        _ if spec.is_sort() => needs.extend(SortOption::all(args).filter_map(|(option, _)| {
+            let reason = if matches!(option, SortOption::By(_)) { Reason::SortBy } else { Reason::SortGet };
+            Some(Need::AllKeys(reason, option.key_pattern()?))
+        })),
         ("KEYRANGE" | "KEYCOUNT", _) => {
             let read = args[3..].iter().any(|arg| arg.eq_ignore_ascii_case(b"withvalues"));
             needs.push(Need::Range([args[1], args[2]], Rights { read, write: false }));
@@ -118,16 +121,4 @@ fn add_declared<'a>(spec: &CommandSpec, db: Db, args: &[&'a [u8]], needs: &mut N
         Databases::All => needs.push(Need::AllDatabases),
     }
     needs.extend(keys.into_iter().map(|(index, access)| Need::Key(args[index], Rights::of(access))));
-}
-
-/// A pattern without a star names no key.
-fn add_sort_patterns<'a>(mut options: &[&'a [u8]], needs: &mut Needs<'a>) {
-    while let [option, value, ..] = *options {
-        let is = |word: &[u8]| option.eq_ignore_ascii_case(word);
-        let has_pattern = is(b"by") || is(b"get");
-        if has_pattern && value.contains(&b'*') {
-            needs.push(Need::AllKeys(if is(b"by") { Reason::SortBy } else { Reason::SortGet }, value));
-        }
-        options = &options[if has_pattern || is(b"store") { 2 } else { 1 }..];
-    }
 }

@@ -7,7 +7,7 @@
 use super::context::WriteContext;
 use super::error::{CommandError, CommandResult};
 use super::key_positions::keys_of;
-use super::lists::{self, lmove, lmpop, parse_lmpop, rpoplpush};
+use super::lists::{self, lmove, lmpop, move_ends, parse_lmpop};
 use super::spec::{
     Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, MultiKey, TimeoutArg, Waits,
 };
@@ -265,11 +265,7 @@ fn bzpopmax(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -
 
 /// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
 fn blmove(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    for end in &args[3..5] {
-        if !end.eq_ignore_ascii_case(b"left") && !end.eq_ignore_ascii_case(b"right") {
-            return Err(super::error::SYNTAX);
-        }
-    }
+    move_ends(args)?;
     check_timeout(ctx, args[5])?;
     lmove(ctx, &args[..5], reply)
 }
@@ -277,7 +273,7 @@ fn blmove(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
 /// `BRPOPLPUSH source destination timeout`
 fn brpoplpush(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     check_timeout(ctx, args[3])?;
-    rpoplpush(ctx, &args[..3], reply)
+    lmove(ctx, &args[..3], reply)
 }
 
 /// `BLMPOP timeout numkeys key … LEFT|RIGHT [COUNT count]`; the time-out is checked last.

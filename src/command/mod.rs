@@ -62,9 +62,13 @@ pub use error::{CommandError, CommandOutcome};
 pub use full_keyspaces::{FullKeyspaces, adds_to_full_keyspace};
 pub use key_positions::{keys_of, slot_of_only_key};
 pub use keys::{database, slot_walk};
+pub(crate) use lists::move_ends;
 pub use look_ups::for_each_look_up;
+pub(crate) use ranges::Options as KeyRangeOptions;
 pub use ranges::visit_key_range;
+pub(crate) use scan::Options as ScanOptions;
 pub use scripts::{SCRIPT_CALLS, split_keys};
+pub use sort::options::SortOption;
 pub use sort::pattern::field_of_pattern;
 pub use spec::{
     Access, Arg, ArgKind, Arity, Combine, CommandSpec, Databases, Deprecation, Flags, Group, Growth, Handler, KeySpec,

@@ -172,14 +172,16 @@ fn reply_value(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, reply: &mut Reply<
     Ok(())
 }
 
-struct Options {
-    limit: usize,
-    reverse: bool,
-    with_values: bool,
+/// The options of KEYRANGE.
+#[derive(Default)]
+pub(crate) struct Options {
+    pub(crate) limit: usize,
+    pub(crate) reverse: bool,
+    pub(crate) with_values: bool,
 }
 
 impl Options {
-    fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
+    pub(crate) fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
         const NEGATIVE: CommandError = CommandError::Static("ERR LIMIT can't be negative");
         let mut options = Self { limit: usize::MAX, reverse: false, with_values: false };
         let mut cursor = Cursor::new(args, 3);

@@ -43,15 +43,17 @@ pub(super) enum Scanned {
 }
 
 /// `[MATCH pattern] [COUNT count]`, and one of `[TYPE type]`, `[NOVALUES]` and `[NOSCORES]`.
-pub(super) struct Options<'a> {
+pub(crate) struct Options<'a> {
     /// The pattern, unless it matches everything.
     pub(super) pattern: Option<glob::Pattern>,
-    /// What every name that matches it begins with.
+    /// The argument of MATCH.
+    pub(crate) pattern_text: Option<&'a [u8]>,
+    /// The prefix of all names that match.
     pub(super) prefix: Vec<u8>,
     /// About how many elements to visit.
     pub(super) count: usize,
     /// Name of a type; only SCAN takes it.
-    pub(super) kind: Option<&'a [u8]>,
+    pub(crate) kind: Option<&'a [u8]>,
     /// Leave values or scores out.
     pub(super) no_values: bool,
 }
@@ -62,11 +64,22 @@ impl<'a> Options<'a> {
         Self::parse(Cursor::new(args, 2), Scanned::Keys, level)
     }
 
+    /// Parses the arguments after SCAN's cursor.
+    pub(crate) fn after_cursor(options: &'a [&'a [u8]]) -> Result<Self, CommandError> {
+        Self::parse(Cursor::new(options, 0), Scanned::Keys, Level::REDIS_8)
+    }
+
     fn parse(mut cursor: Cursor<'a>, scanned: Scanned, level: Level) -> Result<Self, CommandError> {
         const ONLY_HSCAN: CommandError = CommandError::Static("ERR NOVALUES option can only be used in HSCAN");
         let is_redis_8 = level >= Level::REDIS_8;
-        let mut options =
-            Self { pattern: None, prefix: Vec::new(), count: COUNT_DEFAULT, kind: None, no_values: false };
+        let mut options = Self {
+            pattern: None,
+            pattern_text: None,
+            prefix: Vec::new(),
+            count: COUNT_DEFAULT,
+            kind: None,
+            no_values: false,
+        };
         while cursor.remaining() > 0 {
             if (is_redis_8 || scanned != Scanned::Keys) && cursor.accept("NOVALUES") {
                 if is_redis_8 && scanned != Scanned::Hash {
@@ -86,6 +99,7 @@ impl<'a> Options<'a> {
             } else if cursor.accept("MATCH") {
                 let pattern = cursor.required()?;
                 options.pattern = (pattern != b"*").then(|| glob::Pattern::new(pattern, false));
+                options.pattern_text = Some(pattern);
                 options.prefix = glob::literal_prefix(pattern);
             } else if scanned == Scanned::Keys && cursor.accept("TYPE") {
                 options.kind = Some(cursor.required()?);
@@ -100,7 +114,7 @@ impl<'a> Options<'a> {
     }
 
     /// Whether SCAN returns a key.
-    pub(super) fn passes(&self, key: &[u8], kind: Kind) -> bool {
+    pub(crate) fn passes(&self, key: &[u8], kind: Kind) -> bool {
         self.matches(key) && self.kind.is_none_or(|name| name.eq_ignore_ascii_case(kind.name().as_bytes()))
     }
 

@@ -3,9 +3,8 @@
 use smallvec::SmallVec;
 
 use super::errors::says_executed;
-use crate::command::Combine;
+use crate::command::{Combine, KeyRangeOptions};
 use crate::resp::{Protocol, Reply, ReplyReader};
-use crate::types::number::parse_u64;
 
 /// How replies are put together. If one is an error, so is the whole; of writes see [`error_of_write`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,10 +42,8 @@ impl Merge {
 
     /// How replies to a KEYRANGE are put together; its options are checked by the shards.
     pub fn range(args: &[&[u8]]) -> Self {
-        let has = |word: &[u8]| args.iter().skip(3).rposition(|arg| arg.eq_ignore_ascii_case(word));
-        let limit = has(b"LIMIT").and_then(|index| args.get(index + 4)).and_then(|arg| parse_u64(arg));
-        let limit = limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
-        Self::Range { limit, reverse: has(b"REV").is_some(), with_values: has(b"WITHVALUES").is_some() }
+        let KeyRangeOptions { limit, reverse, with_values } = KeyRangeOptions::parse(args).unwrap_or_default();
+        Self::Range { limit, reverse, with_values }
     }
 }
 

@@ -4,6 +4,7 @@ use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_INTEGER, SYNTAX, not_between};
 use crate::command::events::EventClass;
+use crate::command::spec::{CommandSpec, MultiKey};
 use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::{Address, Kind, StorageResult};
@@ -126,6 +127,16 @@ impl CopyOptions {
             }
         }
         if options.db == db && args[1] == args[2] { Err(SAME) } else { Ok(options) }
+    }
+}
+
+impl CommandSpec {
+    /// Whether a request to move or copy a value does nothing if its destination exists.
+    pub fn keeps_destination(&self, db: Db, databases: u16, args: &[&[u8]]) -> bool {
+        match self.multi_key {
+            MultiKey::Copy => CopyOptions::parse(db, databases, args).is_ok_and(|options| !options.replace),
+            other => matches!(other, MultiKey::RenameIfAbsent | MultiKey::Move),
+        }
     }
 }
 

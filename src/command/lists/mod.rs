@@ -15,7 +15,8 @@ pub(super) use pop::{lmpop, parse_lmpop, pop_with_key};
 use pop::{lpop, rpop};
 use push::{lpush, lpushx, rpush, rpushx};
 use read::{lindex, llen, lrange};
-pub(super) use transfer::{lmove, rpoplpush};
+pub(super) use transfer::lmove;
+pub(crate) use transfer::move_ends;
 
 /// The end that `LEFT` or `RIGHT` names.
 fn end_of(word: &[u8]) -> Option<ListEnd> {
@@ -245,7 +246,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         complexity: "O(1)",
         args: &[Arg::key("source"), Arg::key_at("destination", 1)],
         deprecated: Some(Deprecation { since: "6.2.0", replaced_by: "`LMOVE` with the `RIGHT` and `LEFT` arguments" }),
-        handler: Handler::Write(rpoplpush),
+        handler: Handler::Write(lmove),
         ..CommandSpec::BASE
     },
     CommandSpec {

@@ -4,32 +4,23 @@ use super::end_of;
 use super::pop::pop_event;
 use super::push::push_event;
 use crate::command::context::WriteContext;
-use crate::command::error::{CommandResult, SYNTAX};
+use crate::command::error::{CommandError, CommandResult, SYNTAX};
 use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::{ListEnd, StorageResult};
 
-/// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
+/// The ends that LMOVE, RPOPLPUSH or their blocking forms pop from and push to.
+pub(crate) fn move_ends(args: &[&[u8]]) -> Result<(ListEnd, ListEnd), CommandError> {
+    match args {
+        [_, _, _, from, to, ..] => end_of(from).zip(end_of(to)).ok_or(SYNTAX),
+        _ => Ok((ListEnd::Tail, ListEnd::Head)),
+    }
+}
+
+/// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT` and `RPOPLPUSH source destination`
 pub(in crate::command) fn lmove(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let (from, to) = (end_of(args[3]).ok_or(SYNTAX)?, end_of(args[4]).ok_or(SYNTAX)?);
-    move_and_reply(ctx, (args[1], from), (args[2], to), reply)
-}
-
-/// `RPOPLPUSH source destination`
-pub(in crate::command) fn rpoplpush(
-    ctx: &mut WriteContext<'_>,
-    args: &[&[u8]],
-    reply: &mut Reply<'_>,
-) -> CommandResult {
-    move_and_reply(ctx, (args[1], ListEnd::Tail), (args[2], ListEnd::Head), reply)
-}
-
-fn move_and_reply(
-    ctx: &mut WriteContext<'_>,
-    source: (&[u8], ListEnd),
-    destination: (&[u8], ListEnd),
-    reply: &mut Reply<'_>,
-) -> CommandResult {
+    let (from, to) = move_ends(args)?;
+    let (source, destination) = ((args[1], from), (args[2], to));
     match move_element(ctx, source, destination)? {
         Some(element) => {
             // Redis counts a move once, and names the push first.

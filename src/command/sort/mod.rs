@@ -8,7 +8,7 @@
 //! have in the list or sorted set. A set has no order of its own that others would agree on, so `BY nosort` with
 //! `STORE` sorts it by bytes, as in Redis.
 
-mod options;
+pub(super) mod options;
 mod order;
 pub(super) mod pattern;
 
@@ -28,7 +28,7 @@ use crate::resp::Reply;
 use crate::storage::store::Store;
 use crate::storage::{Address, Kind, Object, StorageError, StorageResult};
 use crate::types::{Db, UnixMs};
-use options::{By, Options};
+use options::{By, Options, SortOption};
 
 const BY: Arg = Arg::pattern("by-pattern").after("BY").optional();
 const LIMIT: Arg = Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")]).after("LIMIT").optional();
@@ -92,6 +92,11 @@ impl Shared {
 }
 
 impl CommandSpec {
+    /// The patterns with which a request names further keys. Only SORT has any.
+    pub fn key_patterns<'a>(&self, args: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
+        SortOption::all(if self.is_sort() { args } else { &[] }).filter_map(|(option, _)| option.key_pattern())
+    }
+
     /// Whether the request is a SORT whose patterns may name keys of any slot.
     #[inline]
     pub fn sorts_across_slots(&self, args: &[&[u8]]) -> bool {

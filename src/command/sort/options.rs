@@ -3,33 +3,83 @@
 use std::ops::Range;
 
 use super::pattern::Pattern;
-use crate::command::cursor::Cursor;
-use crate::command::error::{CommandError, SYNTAX};
+use crate::command::error::{CommandError, NOT_INTEGER, SYNTAX};
+use crate::types::number::parse_i64;
 
 const BY_DENIED: &str = "ERR BY option of SORT denied in cluster mode.";
 const GET_DENIED: &str = "ERR GET option of SORT denied in cluster mode.";
 
-/// What elements are ordered by.
+/// One option of SORT.
+#[expect(missing_docs, reason = "each is the option of its name")]
+pub enum SortOption<'a> {
+    Asc,
+    Desc,
+    Alpha,
+    Limit {
+        offset: i64,
+        count: i64,
+    },
+    Store(&'a [u8]),
+    By(&'a [u8]),
+    Get(&'a [u8]),
+    /// A word that begins no valid option.
+    Invalid(CommandError),
+}
+
+impl<'a> SortOption<'a> {
+    /// The options of a request, each with its arguments. Parsing continues after an invalid word.
+    pub fn all<'r>(args: &'r [&'a [u8]]) -> impl Iterator<Item = (Self, &'r [&'a [u8]])> {
+        let mut rest = args.get(2..).unwrap_or_default();
+        std::iter::from_fn(move || {
+            let (word, operands) = rest.split_first()?;
+            let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+            let (option, width) = match *operands {
+                _ if is("ASC") => (Self::Asc, 1),
+                _ if is("DESC") => (Self::Desc, 1),
+                _ if is("ALPHA") => (Self::Alpha, 1),
+                [offset, count, ..] if is("LIMIT") => match parse_i64(offset).zip(parse_i64(count)) {
+                    Some((offset, count)) => (Self::Limit { offset, count }, 3),
+                    None => (Self::Invalid(NOT_INTEGER), 1),
+                },
+                [key, ..] if is("STORE") => (Self::Store(key), 2),
+                [pattern, ..] if is("BY") => (Self::By(pattern), 2),
+                [pattern, ..] if is("GET") => (Self::Get(pattern), 2),
+                _ => (Self::Invalid(SYNTAX), 1),
+            };
+            Some((option, rest.split_off(..width)?))
+        })
+    }
+
+    /// The pattern of BY or GET, if it names keys. A pattern without `*` names none.
+    pub fn key_pattern(&self) -> Option<&'a [u8]> {
+        match *self {
+            Self::By(pattern) | Self::Get(pattern) if pattern.contains(&b'*') => Some(pattern),
+            _ => None,
+        }
+    }
+}
+
+/// The sort key.
 pub(super) enum By<'a> {
-    /// Themselves.
+    /// The element itself.
     Elements,
-    /// What they name.
+    /// The value that a pattern names for the element.
     Pattern(Pattern<'a>),
-    /// Nothing: they stay as they are.
+    /// The elements keep their stored order.
     Nothing,
 }
 
-/// What SORT is told to do.
+/// The options of one SORT.
 pub(super) struct Options<'a> {
     pub(super) by: By<'a>,
-    /// What is answered for each element, in the place of the element itself.
+    /// The patterns whose values replace each element in the result.
     pub(super) get: Vec<Pattern<'a>>,
     pub(super) descending: bool,
     /// Whether texts are compared; else they are numbers.
     pub(super) alpha: bool,
     pub(super) store: Option<&'a [u8]>,
     offset: i64,
-    /// All that are left if it is negative.
+    /// A negative count means all remaining elements.
     count: i64,
 }
 
@@ -46,36 +96,23 @@ impl<'a> Options<'a> {
             offset: 0,
             count: -1,
         };
-        let mut cursor = Cursor::new(args, 2);
-        while cursor.remaining() > 0 {
-            let behind = cursor.remaining() - 1;
-            if cursor.accept("ASC") {
-                options.descending = false;
-            } else if cursor.accept("DESC") {
-                options.descending = true;
-            } else if cursor.accept("ALPHA") {
-                options.alpha = true;
-            } else if behind >= 2 && cursor.accept("LIMIT") {
-                options.offset = cursor.integer()?;
-                options.count = cursor.integer()?;
-            } else if may_store && behind >= 1 && cursor.accept("STORE") {
-                options.store = Some(cursor.required()?);
-            } else if behind >= 1 && cursor.accept("BY") {
-                let text = cursor.required()?;
-                let pattern = Pattern::new(text);
-                if !one_shard && !pattern.stays_in_slot_of(args[1]) {
-                    return Err(CommandError::Static(BY_DENIED));
+        let is_denied = |text| !one_shard && !Pattern::new(text).stays_in_slot_of(args[1]);
+        for (option, _) in SortOption::all(args) {
+            match option {
+                SortOption::Asc => options.descending = false,
+                SortOption::Desc => options.descending = true,
+                SortOption::Alpha => options.alpha = true,
+                SortOption::Limit { offset, count } => (options.offset, options.count) = (offset, count),
+                SortOption::Store(key) if may_store => options.store = Some(key),
+                SortOption::Store(_) => return Err(SYNTAX),
+                SortOption::By(text) if is_denied(text) => return Err(CommandError::Static(BY_DENIED)),
+                SortOption::Get(text) if is_denied(text) => return Err(CommandError::Static(GET_DENIED)),
+                // A BY pattern without `*` disables sorting.
+                SortOption::By(_) => {
+                    options.by = option.key_pattern().map(Pattern::new).map_or(By::Nothing, By::Pattern)
                 }
-                // What names the same for every element gives no order.
-                options.by = if text.contains(&b'*') { By::Pattern(pattern) } else { By::Nothing };
-            } else if behind >= 1 && cursor.accept("GET") {
-                let pattern = Pattern::new(cursor.required()?);
-                if !one_shard && !pattern.stays_in_slot_of(args[1]) {
-                    return Err(CommandError::Static(GET_DENIED));
-                }
-                options.get.push(pattern);
-            } else {
-                return Err(SYNTAX);
+                SortOption::Get(text) => options.get.push(Pattern::new(text)),
+                SortOption::Invalid(error) => return Err(error),
             }
         }
         Ok(options)

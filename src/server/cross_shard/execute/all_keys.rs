@@ -6,8 +6,8 @@ use super::parts::{Part, checked, kind_of};
 use super::read_ahead::{ReadAhead, Walked};
 use super::{Command, Scene, encoded, failed, is_error};
 use crate::cluster::node::merge::{Merge, merge};
-use crate::command::Replacement;
 use crate::command::slot_walk::{Place, Step, step_start};
+use crate::command::{Replacement, ScanOptions};
 use crate::level::Level;
 use crate::resp::{Reply, ReplyReader};
 use crate::server::cross_shard::access::Stop;
@@ -30,11 +30,6 @@ fn position_of(place: Place) -> Position {
         // The order within a slot is the engine's own, so the slot starts over.
         Place::Hash(_) => position_of(Place::before(place.slot())),
     }
-}
-
-/// The last value of an option among pairs of words and values.
-fn option<'a>(options: &[&'a [u8]], word: &[u8]) -> Option<&'a [u8]> {
-    options.chunks(2).rfind(|pair| pair[0].eq_ignore_ascii_case(word)).and_then(|pair| pair.get(1).copied())
 }
 
 fn read_keys(mut reader: ReplyReader<'_>) -> impl Iterator<Item = Vec<u8>> {
@@ -181,7 +176,8 @@ impl Scene {
 
     /// One step through the stored keys, with the options of SCAN.
     async fn walk_stored(&mut self, db: Db, from: Position, wanted: usize, options: &[&[u8]]) -> Result<Walked, Stop> {
-        let filter = (db, [&b"MATCH"[..], b"TYPE"].map(|word| option(options, word).map(<[u8]>::to_vec)));
+        let ScanOptions { pattern_text, kind, .. } = ScanOptions::after_cursor(options).map_err(failed)?;
+        let filter = (db, [pattern_text, kind].map(|text| text.map(<[u8]>::to_vec)));
         let count = match self.read_ahead.as_ref().filter(|it| it.filter == filter) {
             Some(ahead) if ahead.covers(from) => return Ok(ahead.step(from, wanted)),
             Some(ahead) => ahead.count_for(from, wanted),
@@ -209,8 +205,7 @@ impl Scene {
         self.update_overlay(from, stop).await?;
         keys.retain(|key| !self.overlay.hides(db, key));
         let mut stops = Vec::from_iter(stop);
-        let pattern = option(options, b"MATCH").filter(|&it| it != b"*").map(|it| Pattern::new(it, false));
-        let (kind_name, mut last) = (option(options, b"TYPE"), None);
+        let (filter, mut last) = (ScanOptions::after_cursor(options).map_err(failed)?, None);
         for (visited, (at, key, kind)) in self.overlay.added_from(db, from).enumerate() {
             let at = step_start(at, Level::in_force());
             if visited >= count && last != Some(at) {
@@ -218,9 +213,7 @@ impl Scene {
                 break;
             }
             last = Some(at);
-            if pattern.as_ref().is_none_or(|pattern| pattern.matches(key))
-                && kind_name.is_none_or(|name| name.eq_ignore_ascii_case(kind.name().as_bytes()))
-            {
+            if filter.passes(key, kind) {
                 keys.push(key.to_vec());
             }
         }

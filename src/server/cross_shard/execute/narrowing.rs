@@ -8,7 +8,7 @@ use super::parts::{Part, kind_of};
 use super::sets::{collection, found, look_up, strings};
 use super::whole::{Values, value_of};
 use super::{Command, Key, Scene, is_error};
-use crate::command::{MultiKey, field_of_pattern};
+use crate::command::{MultiKey, SortOption, field_of_pattern};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Client;
@@ -93,10 +93,10 @@ impl Scene {
     /// Of the keys that the patterns of SORT name, only strings and some fields of hashes matter.
     pub(super) async fn narrow_named_keys(
         &mut self,
-        (_, _, args): Command<'_>,
+        (spec, _, args): Command<'_>,
         keys: Vec<Key>,
     ) -> Result<Values, Stop> {
-        let fields = BTreeSet::from_iter(args[2..].iter().filter_map(|arg| field_of_pattern(arg)));
+        let fields = BTreeSet::from_iter(spec.key_patterns(args).filter_map(field_of_pattern));
         let mut probes = Vec::new();
         for (db, key) in &keys {
             probes.push(Part::read(*db, &[b"GET", key]));
@@ -119,18 +119,16 @@ impl Scene {
     /// With LIMIT and without weights in other keys, the source's shard can sort.
     async fn narrow_sort<'c>(&mut self, (_, db, args): Command<'c>) -> Result<Narrowed<'c>, Stop> {
         let (mut read, mut rest) = (vec![&b"SORT_RO"[..], args[1]], vec![args[0], args[1], b"BY", b"nosort"]);
-        let (mut options, mut is_limited, mut is_unsorted) = (&args[2..], false, false);
-        while let Some(&word) = options.first() {
-            let (to, width) = match options {
-                [_, _, _, ..] if is(word, "LIMIT") => (&mut read, 3),
-                [_, pattern, ..] if is(word, "BY") && !pattern.contains(&b'*') => (&mut read, 2),
-                [_, _, ..] if is(word, "GET") || is(word, "STORE") => (&mut rest, 2),
-                _ if ["ASC", "DESC", "ALPHA"].iter().any(|it| is(word, it)) => (&mut read, 1),
-                _ => return Ok(Narrowed::default()),
-            };
-            to.extend(&options[..width]);
-            (options, is_limited, is_unsorted) =
-                (&options[width..], is_limited || width == 3, is_unsorted || is(word, "BY"));
+        let (mut is_limited, mut is_unsorted) = (false, false);
+        for (option, words) in SortOption::all(args) {
+            is_limited |= matches!(option, SortOption::Limit { .. });
+            is_unsorted |= matches!(option, SortOption::By(_));
+            match option {
+                SortOption::Invalid(_) => return Ok(Narrowed::default()),
+                SortOption::By(_) if option.key_pattern().is_some() => return Ok(Narrowed::default()),
+                SortOption::Get(_) | SortOption::Store(_) => rest.extend(words),
+                _ => read.extend(words),
+            }
         }
         if !is_limited {
             return Ok(Narrowed::default());

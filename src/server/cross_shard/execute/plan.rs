@@ -53,11 +53,6 @@ pub(super) fn key_positions((spec, _, args): Command<'_>) -> Vec<usize> {
     keys_of(spec, args).unwrap_or_default().iter().map(|&(at, _)| at).collect()
 }
 
-/// Whether a command may read keys that a pattern names.
-pub(super) fn has_patterns((spec, _, args): Command<'_>) -> bool {
-    spec.is_sort() && args[2..].iter().any(|arg| arg.contains(&b'*'))
-}
-
 impl Direct {
     /// Divides an XREAD or XREADGROUP by stream. `None` if its arguments cannot be right.
     pub(super) fn by_stream(command: Command<'_>) -> Option<Self> {
@@ -132,7 +127,7 @@ impl Scene {
                 Plan::Malformed
             };
         }
-        if has_patterns(command) {
+        if spec.key_patterns(args).next().is_some() {
             return Plan::Whole;
         }
         let is_write = matches!(spec.handler, Handler::Write(_));

@@ -8,23 +8,19 @@ use super::plan::{Direct, key_positions};
 use super::whole::Ran;
 use super::{Command, Scene, failed, is_error};
 use crate::command::streams::consumer_group;
-use crate::command::{KeySpec, find};
+use crate::command::{KeySpec, find, move_ends};
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::access::Stop;
-use crate::storage::{Address, Kind, Object};
+use crate::storage::{Address, Kind, ListEnd, Object};
 
 impl Scene {
     /// LMOVE and its like, between two keys.
     pub(super) async fn move_element(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
-        let (spec, db, args) = command;
+        let (_, db, args) = command;
         let (source, destination) = (args[1], args[2]);
-        let (from_head, to_head) = if spec.name.ends_with("RPOPLPUSH") {
-            (false, true)
-        } else {
-            (args[3].eq_ignore_ascii_case(b"LEFT"), args[4].eq_ignore_ascii_case(b"LEFT"))
-        };
-        let (index, pop) = if from_head { ("0", "LPOP") } else { ("-1", "RPOP") };
-        let push = if to_head { "LPUSH" } else { "RPUSH" };
+        let Ok((from, to)) = move_ends(args) else { return self.reply_without_keys(command) };
+        let (index, pop) = if from == ListEnd::Head { ("0", "LPOP") } else { ("-1", "RPOP") };
+        let push = if to == ListEnd::Head { "LPUSH" } else { "RPUSH" };
         let look = Part::read(db, &[b"LINDEX", source, index.as_bytes()]);
         let (ran, element) = self.try_move(command, look, Object::List(vec![Vec::new()])).await?;
         if ran.changed_keys().is_empty() {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::parts::{Part, checked, kind_of};
-use super::plan::has_patterns;
 use super::{Command, Key, REPLY_TOO_LONG, Scene, failed};
 use crate::command::events::{EventClass, Notification};
 use crate::command::{Access, Databases, Flags, keys_of};
@@ -57,12 +56,6 @@ fn may_name(pattern: &[u8], key: &[u8]) -> bool {
     pattern.iter().position(|&byte| byte == b'*').is_some_and(|star| key.starts_with(&pattern[..star]))
 }
 
-/// Whether a command leaves its source alone if its destination exists.
-fn spares_destination((spec, _, args): Command<'_>) -> bool {
-    let replaces = || args[3..].iter().any(|arg| arg.eq_ignore_ascii_case(b"REPLACE"));
-    matches!(spec.name, "RENAMENX" | "MOVE") || (spec.name == "COPY" && !replaces())
-}
-
 impl Scene {
     pub(super) fn scratch(&self) -> Scratch {
         Scratch::new(&self.server.settings.encoding(), self.access.time(), self.shared)
@@ -95,7 +88,7 @@ impl Scene {
     pub(super) async fn on_whole_values(&mut self, command: Command<'_>, mut values: Values) -> Result<Vec<u8>, Stop> {
         let (mut sources, mut destinations) = self.sources_and_destinations(command);
         sources.retain(|key| !values.contains_key(key));
-        if spares_destination(command) {
+        if command.0.keeps_destination(command.1, self.shared.databases, command.2) {
             destinations.extend_from_slice(&sources);
             self.load(Vec::new(), std::mem::take(&mut destinations), &mut values).await?;
             if let Ok(Complete { ran, changes }) = self.run_on_values(command, &values)?
@@ -129,7 +122,7 @@ impl Scene {
                 Err(_) if is_transfer => {
                     return Err(failed("a command read an undeclared key, which is a bug in kvorum"));
                 }
-                Err(asked) if has_patterns(command) => {
+                Err(asked) if command.0.is_sort() => {
                     sources = Vec::new();
                     values.extend(self.narrow_named_keys(command, asked).await?);
                 }
@@ -200,9 +193,8 @@ impl Scene {
                 destinations.insert((other, args[last].to_vec()));
             }
         } else {
-            let has_patterns = has_patterns(command);
             for (at, access) in keys {
-                let is_named = has_patterns && args[2..].iter().any(|pattern| may_name(pattern, args[at]));
+                let is_named = spec.key_patterns(args).any(|pattern| may_name(pattern, args[at]));
                 let is_replaced = matches!(access, Access::Overwrite | Access::Create) && !is_named;
                 let class = if is_replaced { &mut destinations } else { &mut sources };
                 class.insert((db, args[at].to_vec()));
