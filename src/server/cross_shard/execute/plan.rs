@@ -3,7 +3,8 @@
 use smallvec::SmallVec;
 
 use super::parts::Part;
-use super::{Command, Scene, encoded, is_error};
+use super::{Command, Scene, is_error};
+use crate::cluster::node::merge::{Merge, merge};
 use crate::command::{Combine, Databases, Handler, MultiKey, Shards, keys_of};
 use crate::level::Level;
 use crate::resp::{Protocol, Reply, ReplyReader};
@@ -41,10 +42,9 @@ pub(super) struct Direct {
 /// How the replies of parts become one. The first error among them is the whole reply.
 #[derive(Clone, Copy)]
 enum Join {
-    First,
-    Sum,
-    /// Arrays of one value each.
-    Values,
+    /// The command has one part.
+    Single,
+    Merged(Merge),
     Streams,
 }
 
@@ -69,25 +69,24 @@ impl Direct {
     }
 
     fn one(part: Part) -> Self {
-        Self { parts: vec![part], join: Join::First }
+        Self { parts: vec![part], join: Join::Single }
     }
 }
 
 impl Join {
-    fn write(self, replies: &[Vec<u8>], reply: &mut Reply<'_>) {
+    fn write(self, replies: &[Vec<u8>], protocol: Protocol, out: &mut Vec<u8>) {
+        let mut reply = Reply::new(out, protocol);
         if let Some(error) = replies.iter().find(|part| is_error(part)) {
             return reply.raw(error);
         }
         match self {
-            Self::First => reply.raw(&replies[0]),
-            Self::Sum => reply.integer(replies.iter().map(|part| ReplyReader::new(part).integer()).sum()),
-            Self::Values => {
-                reply.array(replies.len());
-                replies.iter().for_each(|part| reply.raw(elements(part)));
+            Self::Single => reply.raw(&replies[0]),
+            Self::Merged(how) => {
+                merge(how, &[], &Vec::from_iter(replies.iter().map(|part| (0, part.as_slice()))), protocol, out);
             }
             Self::Streams => {
                 let found: Vec<_> = replies.iter().filter(|part| !ReplyReader::new(part).is_nil()).collect();
-                match (found.len(), reply.protocol()) {
+                match (found.len(), protocol) {
                     (0, _) => reply.null_array(),
                     (count, Protocol::Resp2) => reply.array(count),
                     (count, Protocol::Resp3) => reply.map(count),
@@ -144,11 +143,9 @@ impl Scene {
             let part = |&(at, _): &(usize, _)| {
                 Part::of_key(db, &[&args[..1], &args[at..at + width]].concat(), args[at], is_write)
             };
-            let join = match combine {
-                Combine::Ok => Join::First,
-                Combine::Sum => Join::Sum,
-                Combine::Values | Combine::Concatenated | Combine::Ordered => Join::Values,
-            };
+            // The parts are already in the order of the keys.
+            let join =
+                Join::Merged(if combine == Combine::Values { Merge::Concatenated } else { Merge::of(combine, args) });
             return Plan::Direct(Direct { parts: positions.iter().map(part).collect(), join });
         }
         match spec.multi_key {
@@ -159,7 +156,7 @@ impl Scene {
             MultiKey::ReadStreams => Direct::by_stream(command).map_or(Plan::Malformed, Plan::Direct),
             MultiKey::GetDocuments => {
                 let part = |&key| Part::read(db, &[args[0], key, args[args.len() - 1]]);
-                Plan::Direct(Direct { parts: keys.iter().map(part).collect(), join: Join::Values })
+                Plan::Direct(Direct { parts: keys.iter().map(part).collect(), join: Join::Merged(Merge::Concatenated) })
             }
             MultiKey::SetDocuments if args.len() % 3 == 1 && self.may_set_key_by_key(&keys) => Plan::SetDocuments,
             _ => self.plan_combination(command, &keys),
@@ -187,11 +184,12 @@ impl Scene {
 
     /// Executes one command, and returns its reply.
     pub(super) async fn run_one(&mut self, Direct { parts, join }: Direct) -> Result<Vec<u8>, Stop> {
-        let mut replies = self.execute(parts, true).await?;
-        Ok(match (join, replies.len()) {
-            (Join::First, 1) => replies.swap_remove(0),
-            _ => encoded(self.client.protocol(), |reply| join.write(&replies, reply)),
-        })
+        let (mut replies, mut out) = (self.execute(parts, true).await?, Vec::new());
+        match join {
+            Join::Single => out = replies.swap_remove(0),
+            _ => join.write(&replies, self.client.protocol(), &mut out),
+        }
+        Ok(out)
     }
 
     /// Executes commands in one round trip, and appends their replies.
@@ -202,10 +200,10 @@ impl Scene {
             all.extend(parts);
         }
         let replies = self.execute(all, true).await?;
-        let (mut rest, mut reply) = (replies.as_slice(), Reply::new(out, self.client.protocol()));
+        let mut rest = replies.as_slice();
         for (count, join) in joins {
             let (own, behind) = rest.split_at(count);
-            join.write(own, &mut reply);
+            join.write(own, self.client.protocol(), out);
             rest = behind;
         }
         Ok(())
