@@ -42,7 +42,7 @@ impl PlantedPanic {
         Some(Self { when: *when, key: key.to_vec() })
     }
 
-    /// To be called with each key whose time has come.
+    /// To be called with each expired key.
     #[cold]
     pub(super) fn panic_if_expiry_is_meant(&self, key: &[u8]) {
         assert!(self.when != PanicWhen::Expiry || self.key != key, "DEBUG PLANT: this removal was to panic");

@@ -19,7 +19,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::Shard;
 use super::apply::Execution;
-use super::lifecycle::tasks::Turn;
+use super::lifecycle::tasks::SingleFlightGuard;
 use super::locks::Mode;
 use super::log_entry::Encoder;
 use super::write::cross_engine::Engines;
@@ -174,7 +174,7 @@ pub(super) fn start_if_due(shard: &Arc<Shard>) {
     }
     let shard = Arc::clone(shard);
     runtime::spawn(async move {
-        let Some(_turn) = Turn::take(&shard.keyspaces.running) else { return };
+        let Some(_guard) = SingleFlightGuard::take(&shard.keyspaces.running) else { return };
         while shard.leads() && !shard.space.is_full() {
             let began = clock::instant();
             let step = step(&shard).await;

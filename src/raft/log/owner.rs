@@ -215,7 +215,7 @@ impl GroupLog {
         self.write_synced(|group, inner, bytes| {
             inner.begin_anew();
             group.is_untrusted.store(true, Release);
-            record::put_anew(bytes, group.id);
+            record::put_reset(bytes, group.id);
             record::put_untrusted(bytes, group.id, true);
         })
         .await?;

@@ -197,8 +197,8 @@ pub(super) struct Framer {
     seed: crc32fast::Hasher,
 }
 
-/// Appends the end of everything that the group had, but for its vote.
-pub(super) fn put_anew(out: &mut Vec<u8>, group: u32) {
+/// Appends a record that discards the group's entries and keeps its vote.
+pub(super) fn put_reset(out: &mut Vec<u8>, group: u32) {
     frame(out, group, KIND_ANEW, |_| {});
 }
 
@@ -312,7 +312,7 @@ impl Framer {
     /// Finds the first sound record at or behind `from`.
     pub(super) fn find(&self, bytes: &[u8], from: usize) -> Option<usize> {
         (from..bytes.len().saturating_sub(HEAD_BYTES)).find(|&at| {
-            // Most of what is no record is told by its length: that takes a fraction of what a check takes.
+            // Reject impossible lengths before computing a checksum.
             let length = bytes[at..].first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize);
             (BODY_MIN_BYTES..=bytes.len() - at - HEAD_BYTES).contains(&length) && self.read(&bytes[at..]).is_ok()
         })
@@ -382,7 +382,7 @@ mod tests {
         put_purge(&mut out, 4, &id(2));
         put_opened(&mut out, &[9; 16]);
         put_synced(&mut out, Position { segment: 1, offset: 2 });
-        put_anew(&mut out, 4);
+        put_reset(&mut out, 4);
         put_untrusted(&mut out, 4, true);
         put_early(&mut out, false);
         let expected = [

@@ -435,7 +435,7 @@ pub(super) fn create(
         // What may be lacking because of a hole is found at each start, until it is settled.
         if !inner.doubt.is_any() {
             if inner.has_begun_anew() {
-                record::put_anew(&mut state, group.id);
+                record::put_reset(&mut state, group.id);
             }
             record::put_untrusted(&mut state, group.id, group.is_untrusted.load(Acquire));
         }

@@ -54,19 +54,19 @@ pub(super) fn replconf(call: &mut Call<'_>) -> Executed {
     if call.args.len().is_multiple_of(2) {
         return Err(SYNTAX);
     }
-    let mut wishes = call.session.wishes;
+    let mut options = call.session.wishes;
     for at in (2..call.args.len()).step_by(2) {
         match lossy(call.args[at - 1]).to_ascii_lowercase().as_str() {
-            "listening-port" => wishes.port = call.integer_at(at)?.try_into().or(Err(NOT_INTEGER))?,
-            "rdb-only" => wishes.only_copy = call.integer_at(at)? != 0,
-            "rdb-filter-only" if call.is_word(at, "functions") => wishes.only_functions = true,
+            "listening-port" => options.port = call.integer_at(at)?.try_into().or(Err(NOT_INTEGER))?,
+            "rdb-only" => options.only_copy = call.integer_at(at)? != 0,
+            "rdb-filter-only" if call.is_word(at, "functions") => options.only_functions = true,
             "capa" | "ip-address" => {}
-            "version" => wishes.is_valkey = true,
+            "version" => options.is_valkey = true,
             other => return Err(CommandError::Text(format!("ERR Unrecognized REPLCONF option: {other}"))),
         }
     }
-    wishes.only_copy |= wishes.only_functions;
-    call.session.wishes = wishes;
+    options.only_copy |= options.only_functions;
+    call.session.wishes = options;
     call.ok()
 }
 

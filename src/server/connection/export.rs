@@ -14,7 +14,7 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::clients::Client;
-use super::redis_replica::{RedisReplica, Wishes};
+use super::redis_replica::{RedisReplica, ReplicaOptions};
 use super::session::Session;
 use super::socket::Socket;
 use crate::clock;
@@ -45,10 +45,10 @@ struct Export<'c> {
 
 /// Serves a Redis replica until its connection has to end.
 pub(super) async fn export(server: &Arc<Server>, session: &Session, socket: &mut Socket) {
-    let (client, wishes) = (&*session.client, session.wishes);
+    let (client, options) = (&*session.client, session.wishes);
     let limit = usize::try_from(server.settings.output_buffer_limits().replica.hard_bytes).ok();
     let feed = Feed::new(limit.filter(|&bytes| bytes > 0).unwrap_or(FEED_MAX_BYTES));
-    let replica = client.replica.get_or_init(|| RedisReplica::new(wishes.port, &feed, clock::now().0));
+    let replica = client.replica.get_or_init(|| RedisReplica::new(options.port, &feed, clock::now().0));
     server.check_again(client, session.user_generation);
     if client.is_killed() {
         return;
@@ -58,18 +58,18 @@ pub(super) async fn export(server: &Arc<Server>, session: &Session, socket: &mut
     let mut export = Export { server, client, socket, replica, parser: RequestParser::new(), input: Vec::new() };
     // A cluster tool syncs from every primary.
     let scope = if session.kind.is_member() { Scope::Only(server.own_shards()) } else { Scope::All };
-    if let Err(why) = export.run(&feed, wishes, &scope).await {
+    if let Err(why) = export.run(&feed, options, &scope).await {
         tracing::info!(client = %client.peer, %why, "closing the connection to a Redis replica");
         client.kill();
     }
 }
 
 impl Export<'_> {
-    async fn run(&mut self, feed: &Arc<Feed>, wishes: Wishes, scope: &Scope) -> io::Result<()> {
+    async fn run(&mut self, feed: &Arc<Feed>, options: ReplicaOptions, scope: &Scope) -> io::Result<()> {
         let server = self.server;
         let libraries = server.known_scripts().libraries.clone();
-        let feed_of_copy = (!wishes.only_copy).then(|| Arc::clone(feed));
-        let mut copying = pin!(server.copy_for_replica(libraries.clone(), wishes, scope, feed_of_copy));
+        let feed_of_copy = (!options.only_copy).then(|| Arc::clone(feed));
+        let mut copying = pin!(server.copy_for_replica(libraries.clone(), options, scope, feed_of_copy));
         let copy = loop {
             match self.attend(timeout(TICK, &mut copying)).await? {
                 Ok(copy) => break copy,
@@ -85,7 +85,7 @@ impl Export<'_> {
                 return self.send(format!("-ERR full sync failed: {error}\r\n").as_bytes()).await;
             }
         };
-        if wishes.is_psync {
+        if options.is_psync {
             // Redis takes equal ids and offsets for equal data, and every feed counts from 0.
             self.send(format!("+FULLRESYNC {} 0\r\n", random_id()?).as_bytes()).await?;
         }
@@ -95,7 +95,7 @@ impl Export<'_> {
             self.send(&chunk[..count]).await?;
         }
         drop(file);
-        if wishes.only_copy { Ok(()) } else { self.stream(feed, libraries).await }
+        if options.only_copy { Ok(()) } else { self.stream(feed, libraries).await }
     }
 
     async fn stream(&mut self, feed: &Feed, mut sent: Libraries) -> io::Result<()> {

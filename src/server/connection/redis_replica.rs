@@ -6,9 +6,12 @@ use std::sync::{Arc, Weak};
 
 use crate::shard::Feed;
 
+#[doc(hidden)]
+pub use ReplicaOptions as Wishes;
+
 /// The choices of REPLCONF, SYNC and PSYNC.
 #[derive(Clone, Copy, Default)]
-pub struct Wishes {
+pub struct ReplicaOptions {
     /// The port on which the replica serves its own clients.
     pub port: u16,
     /// No stream follows the copy.

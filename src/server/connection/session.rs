@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
 use super::clients::Client;
-use super::redis_replica::Wishes;
+use super::redis_replica::ReplicaOptions;
 use crate::acl::{Channels, DEFAULT_USER, User};
 use crate::command::CommandSpec;
 use crate::limits::{BATCH_HEAVY_AT_FIRST, BATCH_WORK_MAX_NS, COMMANDS_PER_TURN_MAX, OUTPUT_TURN_BYTES};
@@ -87,7 +87,7 @@ pub struct Session {
     /// Whether it is a cluster client.
     pub(in crate::server) kind: ClientKind,
     /// Its choices as a Redis replica.
-    pub wishes: Wishes,
+    pub wishes: ReplicaOptions,
     /// What others see of it.
     pub client: Arc<Client>,
 }
@@ -117,7 +117,7 @@ impl Session {
             transaction: None,
             watches: Watches::default(),
             kind: ClientKind::default(),
-            wishes: Wishes::default(),
+            wishes: ReplicaOptions::default(),
             client,
         }
     }

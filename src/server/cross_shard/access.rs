@@ -35,11 +35,11 @@ const STRAYED_SLOTS_MAX: usize = 2048;
 /// Why a run does not go on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// It needs locks that it does not have.
+    /// The run needs locks that it does not have.
     NeedsLocks,
-    /// It is void, and has to begin again.
+    /// The run is void, and must be retried.
     Retry,
-    /// It would copy a large key to rename it.
+    /// The run would copy a large key to rename it.
     Apart(Apart),
     /// This request gets this error, and nothing of it is written.
     Failed(String),
@@ -48,14 +48,14 @@ pub(super) enum Stop {
 /// The slots that a run has used.
 #[derive(Default)]
 pub(super) struct Usage {
-    /// Those of a trial that are not locked.
+    /// The slots that a trial has used without their locks.
     pub(super) unlocked: BTreeSet<Slot>,
     pub(super) is_all: bool,
 }
 
-/// What the runs of a transaction pass on to each other.
+/// The findings of earlier runs of a transaction, which guide the next run.
 #[derive(Default)]
-pub(super) struct Lessons {
+pub(super) struct RetryHints {
     pub(super) predictions: Predictions,
     /// A command about all keys follows a write.
     pub(super) needs_overlay: bool,
@@ -85,10 +85,10 @@ pub(super) struct Access {
     trial: Option<Trial>,
     /// The watches of reads without locks.
     watches: BTreeMap<ShardId, WatchId>,
-    /// The latest time at which a shard has served one of them.
+    /// The latest time at which a shard has served a read without locks.
     observed_at: UnixMs,
     usage: Usage,
-    pub(super) lessons: Lessons,
+    pub(super) hints: RetryHints,
     mirrors: Mirrors,
     /// The client of the calls that are not sent yet.
     deferring_client: Client,
@@ -113,7 +113,7 @@ impl Access {
             watches: BTreeMap::new(),
             observed_at: UnixMs::default(),
             usage: Usage::default(),
-            lessons: Lessons::default(),
+            hints: RetryHints::default(),
             mirrors: Mirrors::default(),
             deferring_client: Client::default(),
             calls: 0,
@@ -127,7 +127,7 @@ impl Access {
     }
 
     /// For a trial, which counts only if it stays within the attempt's locks.
-    pub(super) fn locked(attempt: &Attempt, run: u32, has_many_calls: bool, mut lessons: Lessons) -> Self {
+    pub(super) fn locked(attempt: &Attempt, run: u32, has_many_calls: bool, mut hints: RetryHints) -> Self {
         let (lock_entries, locked, replicas) = (attempt.lock_entries(), attempt.locked_slots(), BTreeMap::new());
         let trial = Trial {
             id: attempt.id,
@@ -139,8 +139,8 @@ impl Access {
             replicas,
         };
         let access = Self::unlocked(attempt.routes.clone(), attempt.deadline);
-        lessons.predictions.begin_run();
-        Self { trial: Some(trial), time: attempt.time().unwrap_or(access.time), lessons, ..access }
+        hints.predictions.begin_run();
+        Self { trial: Some(trial), time: attempt.time().unwrap_or(access.time), hints, ..access }
     }
 
     pub(super) fn begin_request(&mut self) {
@@ -150,7 +150,7 @@ impl Access {
     /// Runs actions: in order on each shard, and on all shards at once. Answers their outcomes in the order of the actions. With
     /// `may_predict` these count only after [`check_predictions`](Self::check_predictions).
     pub(super) async fn act(&mut self, actions: Vec<(Slot, Action)>, may_predict: bool) -> Result<Vec<Outcome>, Stop> {
-        if self.failure.is_some() || self.lessons.predictions.is_futile() {
+        if self.failure.is_some() || self.hints.predictions.is_futile() {
             return Err(Stop::Retry);
         }
         self.calls += 1;

@@ -127,12 +127,12 @@ async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, pr
 }
 
 /// The slots of a group in flight. However its task ends, they pass to the next groups.
-struct Turn {
+struct GroupGuard {
     server: Arc<Server>,
     slots: Vec<Slot>,
 }
 
-impl Turn {
+impl GroupGuard {
     /// Passes some of its slots, which are sorted, to a group of their own.
     fn split_off(&mut self, slots: Vec<Slot>) -> Self {
         self.slots.retain(|slot| slots.binary_search(slot).is_err());
@@ -141,7 +141,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for GroupGuard {
     fn drop(&mut self) {
         let next = self.server.driver.groups.lock().finish(&self.slots);
         for group in next {
@@ -161,10 +161,11 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>) {
         renew_deadlines(&mut members);
     }
     runtime.spawn(async move {
-        let (mut turn, is_shared) = (Turn { server, slots }, counts_by_client(members.make_contiguous()).len() > 1);
-        let held_up = run(&turn, members, is_shared).await;
+        let (mut guard, is_shared) =
+            (GroupGuard { server, slots }, counts_by_client(members.make_contiguous()).len() > 1);
+        let held_up = run(&guard, members, is_shared).await;
         for members in unrelated(held_up.into()) {
-            let own = turn.split_off(slots_of(&members));
+            let own = guard.split_off(slots_of(&members));
             runtime::spawn(async move { drop(run(&own, members.into(), false).await) });
         }
     });
@@ -214,7 +215,11 @@ async fn outwait_pause(server: &Server) {
 }
 
 /// A group that `is_shared` by several clients does not wait long for a lock, and returns the members that are left then.
-async fn run(Turn { server, slots }: &Turn, mut pending: VecDeque<Member>, is_shared: bool) -> VecDeque<Member> {
+async fn run(
+    GroupGuard { server, slots }: &GroupGuard,
+    mut pending: VecDeque<Member>,
+    is_shared: bool,
+) -> VecDeque<Member> {
     // Bounds on the next batches, the last one first, after a failure that may be due to their company.
     let mut counts_max: Vec<usize> = Vec::new();
     let mut is_first = true;

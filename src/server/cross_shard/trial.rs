@@ -1,9 +1,9 @@
-//! Runs the members of a group on a scene, one after the other. Nothing is written.
+//! Runs the members of a group in a trial, one after the other. Nothing is written.
 
 use std::sync::Arc;
 
 use super::access::{Access, Stop};
-use super::execute::{Results, Scene};
+use super::execute::{Results, TrialExecutor};
 use super::failure::{Failure, KILLED, is_shared_limit};
 use super::member::{Answered, Member};
 use crate::clock;
@@ -31,20 +31,21 @@ pub(super) async fn run(
     is_checked: bool,
 ) -> (Access, Result<Ran, Failure>) {
     let last_begin = clock::instant() + server.counters.cross_shard.overdue_after() / TIME_SHARE;
-    let methods = |access: &Access| (access.lessons.needs_overlay, access.lessons.copies_documents);
-    let (mut members_max, methods_before) = (access.lessons.members_max, methods(&access));
-    let mut scene = Scene::new(Arc::clone(server), access, watched.iter().flatten().flatten().cloned().collect());
+    let methods = |access: &Access| (access.hints.needs_overlay, access.hints.copies_documents);
+    let (mut members_max, methods_before) = (access.hints.members_max, methods(&access));
+    let mut executor =
+        TrialExecutor::new(Arc::clone(server), access, watched.iter().flatten().flatten().cloned().collect());
     let (mut answers, mut stop) = (Vec::new(), None);
     for (member, keys) in members.iter().zip(watched).take(members_max.unwrap_or(usize::MAX)) {
         let begun = clock::instant();
         // Only the commit shows which watched keys a flush or a swap changes.
-        if !answers.is_empty() && (begun >= last_begin || scene.has_replaced_databases) {
+        if !answers.is_empty() && (begun >= last_begin || executor.has_replaced_databases) {
             members_max = Some(answers.len());
             break;
         }
-        let holds = keys.as_ref().is_some_and(|keys| keys.iter().all(|key| scene.is_unchanged(key)));
+        let holds = keys.as_ref().is_some_and(|keys| keys.iter().all(|key| executor.is_unchanged(key)));
         let reply = if holds {
-            scene.run(member, (members.len() > 1).then_some(answers.len())).await
+            executor.run(member, (members.len() > 1).then_some(answers.len())).await
         } else {
             Ok(member.nil())
         };
@@ -56,16 +57,16 @@ pub(super) async fn run(
             }
         }
     }
-    let (mut access, results) = scene.finish();
+    let (mut access, results) = executor.finish();
     let stop = stop.or(access.check_predictions().await.err());
-    access.lessons.members_max = members_max;
+    access.hints.members_max = members_max;
     if let Some(failure) = access.take_failure() {
         return (access, Err(failure));
     }
     results.writes.iter().for_each(|&(slot, _)| access.note_slot(slot));
     let used = access.take_usage();
     let unlocked: Vec<Slot> = used.unlocked.into_iter().filter(|_| is_checked).collect();
-    let is_void = access.lessons.predictions.is_wrong() || methods(&access) != methods_before;
+    let is_void = access.hints.predictions.is_wrong() || methods(&access) != methods_before;
     let ran = match stop {
         // Other errors may come from keys that have changed during the run, because their slots are not locked.
         Some(Stop::Failed(text)) if text == KILLED || (!is_void && (unlocked.is_empty() || is_shared_limit(&text))) => {

@@ -66,7 +66,7 @@ async fn read_batch(server: &Arc<Server>, batch: &[Member]) -> Result<Vec<Answer
     loop {
         let read = match rounds.next(server, &slots, deadline).await {
             Ok(routes) if batch.iter().all(|member| member.is_divisible) => read_divided(routes, batch).await,
-            Ok(routes) => read_on_scene(server, routes, batch).await,
+            Ok(routes) => read_by_trial(server, routes, batch).await,
             Err(failure) => Err(failure),
         };
         let failure = match read {
@@ -85,7 +85,7 @@ async fn read_batch(server: &Arc<Server>, batch: &[Member]) -> Result<Vec<Answer
     }
 }
 
-async fn read_on_scene(server: &Arc<Server>, routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
+async fn read_by_trial(server: &Arc<Server>, routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
     let watched = vec![Some(WatchedKeys::new()); batch.len()];
     let (access, ran) = trial::run(server, Access::unlocked(routes, deadline_of(batch)), batch, &watched, true).await;
     let ran = ran?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::access::{Access, Lessons};
+use super::access::{Access, RetryHints};
 use super::attempt::{Attempt, Proposal};
 use super::division::{Assembly, Division};
 use super::failure::{Failure, REPLY_LOST, too_large};
@@ -79,7 +79,7 @@ impl Locking {
     }
 }
 
-/// What lasts from one attempt of a batch to the next.
+/// The state that lasts from one attempt of a batch to the next.
 struct Transaction<'a> {
     server: &'a Arc<Server>,
     batch: &'a mut Vec<Member>,
@@ -90,9 +90,9 @@ struct Transaction<'a> {
     has_conflicted: bool,
     failed_attempts: u32,
     runs: u32,
-    /// Those that have left their locks, although their predictions were right.
+    /// The runs that have left their locks, although their predictions were right.
     strayed_runs: u32,
-    lessons: Lessons,
+    hints: RetryHints,
 }
 
 /// Executes a batch as one transaction. Answers for its first members, one at least; the others are not executed. A transient
@@ -114,7 +114,7 @@ pub(super) async fn drive(
         failed_attempts: 0,
         runs: 0,
         strayed_runs: 0,
-        lessons: Lessons::default(),
+        hints: RetryHints::default(),
     };
     let (mut rounds, begun) = (Rounds::default(), clock::instant());
     loop {
@@ -256,7 +256,7 @@ impl Transaction<'_> {
         let Ran { mut answers, results } = loop {
             let ran = self.run_within_locks(attempt).await?;
             let Some(position) = ran.results.overtaking.first(attempt).await else { break ran };
-            self.lessons.members_max = Some(position);
+            self.hints.members_max = Some(position);
             self.batch[position..].iter_mut().for_each(|it| it.deferrals_left = it.deferrals_left.saturating_sub(1));
         };
         FailPoint::DriverTried.reach();
@@ -296,10 +296,10 @@ impl Transaction<'_> {
             let watched = attempt.check_watches(batch, attempt.time().unwrap_or_else(clock::now)).await?;
             let (locked, begun) = (attempt.locked_slots(), clock::instant());
             let access =
-                Access::locked(attempt, self.runs, has_script || batch.len() > 1, std::mem::take(&mut self.lessons));
+                Access::locked(attempt, self.runs, has_script || batch.len() > 1, std::mem::take(&mut self.hints));
             let is_checked = self.strayed_runs > 0 || !server.counters.planted.has(Bug::FirstRunCounts);
             let (access, ran) = trial::run(server, access, batch, &watched, is_checked).await;
-            self.lessons = access.lessons;
+            self.hints = access.hints;
             self.runs += 1;
             // The deadline limits waiting, not work. It still ends a transaction that fails again and again.
             if self.failed_attempts < EXCUSED_ATTEMPTS_MAX {
@@ -314,7 +314,7 @@ impl Transaction<'_> {
             if found.as_ref().is_some_and(Vec::is_empty) {
                 continue;
             }
-            self.strayed_runs += u32::from(!self.lessons.predictions.is_wrong());
+            self.strayed_runs += u32::from(!self.hints.predictions.is_wrong());
             let found = found.filter(|_| self.strayed_runs < RUNS_MAX);
             let found = found.unwrap_or_else(|| SlotSet::all().difference(&locked).iter().collect());
             self.slots.extend_from_slice(&found);

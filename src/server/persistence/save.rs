@@ -36,7 +36,7 @@ use crate::datadir::UNFINISHED_RDB_PREFIX;
 use crate::runtime;
 use crate::script::Libraries;
 use crate::server::Server;
-use crate::server::connection::redis_replica::Wishes;
+use crate::server::connection::redis_replica::ReplicaOptions;
 use crate::settings::Setting;
 use crate::shard::Feed;
 use crate::storage::rdb::Dialect;
@@ -107,24 +107,24 @@ impl Server {
     pub(in crate::server) async fn copy_for_replica(
         self: &Arc<Self>,
         libraries: Libraries,
-        wishes: Wishes,
+        options: ReplicaOptions,
         scope: &Scope,
         feed: Option<Arc<Feed>>,
     ) -> io::Result<File> {
         let turn = Arc::clone(&self.saves.copying).lock_owned().await;
-        let images = if wishes.only_functions {
+        let images = if options.only_functions {
             Images::default()
         } else {
             self.complete_images(scope, feed.as_ref()).await.map_err(io::Error::other)?
         };
         // A Redis replica does not tell its version.
-        let dialect = if wishes.is_valkey { Dialect::Valkey } else { Dialect::Redis70 };
+        let dialect = if options.is_valkey { Dialect::Valkey } else { Dialect::Redis70 };
         let server = Arc::clone(self);
         let writing = runtime::spawn_blocking(move || {
             let _turn = turn;
             let file = tempfile::tempfile_in(server.data_dir.path())?;
             // Replicas send PSYNC. `redis-cli --rdb` sends SYNC, and its file is a backup.
-            let replica = feed.as_deref().filter(|_| wishes.is_psync);
+            let replica = feed.as_deref().filter(|_| options.is_psync);
             let mut file = write_file(file, ("", dialect), &libraries, images, replica, &server)?;
             file.rewind()?;
             Ok(file)

@@ -52,8 +52,8 @@ use crate::types::{NodeId, ShardId};
 
 /// How often memory, rates and idle clients are looked at.
 const HOUSEKEEPING: Duration = Duration::from_millis(100);
-/// How often it is looked whether the process can still do its work.
-const BROKEN_LOOK: Duration = Duration::from_millis(500);
+/// How often the process checks for a fatal error.
+const FATAL_ERROR_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long Redis replicas get to read the last writes when the process ends.
 const FAREWELL: Duration = Duration::from_millis(50);
 /// How long one step of the end may take on a disk that does not answer.
@@ -216,7 +216,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     if log.is_stalled().is_none()
         && let Err(error) = data_dir.note_boot()
     {
-        // The next start has doubts that it need not have.
+        // The next start may wrongly assume a power loss.
         tracing::warn!(%error, "cannot record the machine's boot ID");
     }
     let rules = Arc::new(settings.keyspace_rules());
@@ -376,7 +376,7 @@ fn straggler(server: &Server) -> Option<Arc<Shard>> {
 /// Waits until the process cannot do its work any more, and says why. Its supervisor should start it again.
 async fn until_broken(server: &Server) -> anyhow::Error {
     loop {
-        tokio::time::sleep(BROKEN_LOOK).await;
+        tokio::time::sleep(FATAL_ERROR_POLL_INTERVAL).await;
         if let Some(stop) = server.cluster.as_ref().and_then(|node| node.must_stop()) {
             return stop.into();
         }

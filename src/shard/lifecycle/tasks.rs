@@ -1,19 +1,19 @@
-//! Work of which one instance runs at a time. Its [`Turn`] ends also when the work panics or is cancelled.
+//! Work of which one instance runs at a time. Its [`SingleFlightGuard`] is also released when the work panics or is cancelled.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The right to do what is done by one at a time, until it is dropped.
-pub(in crate::shard) struct Turn<'a>(&'a AtomicBool);
+/// Keeps a second instance of a task from starting, until the guard is dropped.
+pub(in crate::shard) struct SingleFlightGuard<'a>(&'a AtomicBool);
 
-impl<'a> Turn<'a> {
-    /// `None` while somebody else has it.
+impl<'a> SingleFlightGuard<'a> {
+    /// `None` while another instance runs.
     pub(in crate::shard) fn take(is_taken: &'a AtomicBool) -> Option<Self> {
-        // Constructed lazily: dropping an unused `Turn` would release the holder's flag.
+        // Constructed lazily: dropping an unused `SingleFlightGuard` would release the holder's flag.
         (!is_taken.swap(true, Ordering::AcqRel)).then(|| Self(is_taken))
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for SingleFlightGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }

@@ -18,7 +18,7 @@ pub enum Record<'a> {
         /// The database it runs in.
         db: Db,
     },
-    /// Remove keys whose time has come.
+    /// Remove expired keys.
     Expire {
         /// Those that expire before this.
         until: UnixMs,

@@ -41,7 +41,7 @@ use crate::level::Level;
 use crate::raft::{MembershipError, ProposeError, SnapshotError};
 use crate::runtime;
 use crate::shard::Shard;
-use crate::shard::lifecycle::tasks::Turn;
+use crate::shard::lifecycle::tasks::SingleFlightGuard;
 use crate::shard::log_entry::{Encoder, HEADER_BYTES, Header, ROWS_OF};
 use crate::storage::StorageResult;
 use crate::types::{LogIndex, NodeId, UnixMs};
@@ -181,7 +181,7 @@ impl Shard {
         let shard = Arc::clone(self);
         runtime::spawn(async move {
             let history = &shard.recovery.history;
-            let Some(_turn) = Turn::take(&history.is_busy) else { return };
+            let Some(_guard) = SingleFlightGuard::take(&history.is_busy) else { return };
             let reconciliation = Reconciliation { shard: &shard, history };
             if let Err(problem) = reconciliation.run().await {
                 tracing::warn!(shard = shard.id.0, problem, "the replicas have not agreed on one state yet");

@@ -250,7 +250,7 @@ impl Capture {
         }
     }
 
-    /// Captures the removal of a field whose time has come.
+    /// Captures the removal of an expired field.
     pub(in crate::shard) fn remove_field(&mut self, db: Db, key: &[u8], field: &[u8]) {
         if self.slots.contains(slot_of(key)) {
             self.push(ITEM_ARGS, |data| {

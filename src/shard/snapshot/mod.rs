@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::Shard;
-use super::lifecycle::tasks::Turn;
+use super::lifecycle::tasks::SingleFlightGuard;
 use crate::clock;
 use crate::raft::SnapshotError;
 use crate::runtime;
@@ -81,12 +81,12 @@ impl Shard {
     /// # Errors
     /// When one is being taken already, or its file cannot be written.
     pub async fn snapshot(&self) -> Result<LogIndex, SnapshotError> {
-        let turn = Turn::take(&self.snapshots.running).ok_or(SnapshotError::InProgress)?;
+        let guard = SingleFlightGuard::take(&self.snapshots.running).ok_or(SnapshotError::InProgress)?;
         self.stats.snapshot_begins(clock::now());
         let bytes_before = self.snapshots.applied_bytes.load(Ordering::Relaxed);
         self.snapshots.is_requested.store(false, Ordering::Relaxed);
         let result = self.group().snapshot().await;
-        drop(turn);
+        drop(guard);
         if let Ok(index) = &result {
             self.snapshots.applied_bytes.fetch_sub(bytes_before, Ordering::Relaxed);
             self.snapshots.last_index.store(index.0, Ordering::Relaxed);

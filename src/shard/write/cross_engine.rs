@@ -94,7 +94,7 @@ enum Stop {
 }
 
 /// The values that a dry run works on.
-struct Scene<'a> {
+struct WorkingSet<'a> {
     store: &'a Store,
     now: UnixMs,
     scratch: Store,
@@ -220,7 +220,7 @@ impl DryRun<'_> {
         if store.is_in_cluster() && store.owns_all() {
             scratch.join_cluster();
         }
-        let mut scene = Scene { store, now, scratch, before: BTreeMap::new(), changed: BTreeSet::new() };
+        let mut working_set = WorkingSet { store, now, scratch, before: BTreeMap::new(), changed: BTreeSet::new() };
         let mut plan = Plan::default();
         let fails = |error: crate::storage::StorageError| Stop::Fails(error.to_string());
         for (position, CrossEngineWrite { steps, transaction, submitted, .. }) in waiting.iter().enumerate() {
@@ -237,7 +237,7 @@ impl DryRun<'_> {
                     plan.replies.push(Replies::single(replies, CommandOutcome::Nothing));
                     continue;
                 }
-                if shard.events.watches().keys(watch).iter().any(|key| scene.changed.contains(key)) {
+                if shard.events.watches().keys(watch).iter().any(|key| working_set.changed.contains(key)) {
                     // Whether it holds is seen when those before it are applied.
                     break;
                 }
@@ -248,17 +248,17 @@ impl DryRun<'_> {
                 keys.into_iter().map(|(index, _)| (step.db, args[index].to_vec())).collect::<Vec<Key>>()
             });
             for key in named.chain(asked.iter().cloned()) {
-                scene.load(key).map_err(|error| stops(fails(error)))?;
+                working_set.load(key).map_err(|error| stops(fails(error)))?;
             }
             let seed = seed.wrapping_add((position as u64) << 32);
             let is_transaction = transaction.is_some();
             // What a handler leaves behind when it panics is on the scratch store only.
             let executed = catch_unwind(AssertUnwindSafe(|| {
                 let reply = replies.reply(submitted.protocol);
-                ScratchRun::new(shard, &mut scene.scratch, now).run_steps(seed, steps, is_transaction, reply)
+                ScratchRun::new(shard, &mut working_set.scratch, now).run_steps(seed, steps, is_transaction, reply)
             }));
             let Ok(executed) = executed else {
-                std::mem::forget(scene.scratch);
+                std::mem::forget(working_set.scratch);
                 let name = steps.first().map_or("", |step| step.spec.name);
                 tracing::error!(shard = shard.id().0, command = name, "a command panicked; it was not executed");
                 return Err((position, Stop::Fails(format!("{name} failed: this is a bug in kvorum"))));
@@ -267,8 +267,8 @@ impl DryRun<'_> {
             if let Some(text) = changes.interruption {
                 return Err(stops(Stop::Refused(text)));
             }
-            let more: BTreeSet<Key> = scene.scratch.take_asked();
-            let more: BTreeSet<Key> = more.into_iter().filter(|key| !scene.before.contains_key(key)).collect();
+            let more: BTreeSet<Key> = working_set.scratch.take_asked();
+            let more: BTreeSet<Key> = more.into_iter().filter(|key| !working_set.before.contains_key(key)).collect();
             if more.iter().any(|(_, key)| !store.owns(slot_of(key))) {
                 return Err(stops(Stop::Refused(NOT_OWNED)));
             }
@@ -282,21 +282,21 @@ impl DryRun<'_> {
                 return Err(stops(Stop::Left));
             }
             // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
-            if shard.counters.budget.is_full() && changes.keys.iter().any(|key| scene.grows_in_memory(key)) {
+            if shard.counters.budget.is_full() && changes.keys.iter().any(|key| working_set.grows_in_memory(key)) {
                 return Err(stops(Stop::Refused(OUT_OF_MEMORY)));
             }
-            scene.changed.extend(changes.keys);
+            working_set.changed.extend(changes.keys);
             plan.replies.push(Replies::single(replies, outcome));
             plan.dirty += changes.count;
             plan.messages.extend(changes.messages);
             plan.notifications.extend(changes.notifications);
             let waiting_bytes: usize = plan.replies.iter().map(|replies| replies.bytes.len()).sum();
-            let value_bytes = scene.scratch.hash_engine().usage().memory_bytes;
+            let value_bytes = working_set.scratch.hash_engine().usage().memory_bytes;
             if value_bytes >= ENTRY_TARGET_BYTES as u64 || waiting_bytes >= OUTPUT_TURN_BYTES {
                 break;
             }
         }
-        plan.effects = scene.effects().map_err(|error| (0, fails(error)))?;
+        plan.effects = working_set.effects().map_err(|error| (0, fails(error)))?;
         // Even a RENAME logs its whole value.
         let bytes_of = |effect: &Effect| if let Effect::Put { object, .. } = effect { object.len() } else { 0 };
         let bytes: usize = plan.effects.iter().map(bytes_of).sum();
@@ -478,7 +478,7 @@ impl<'a> ScratchRun<'a> {
     }
 }
 
-impl Scene<'_> {
+impl WorkingSet<'_> {
     /// Puts the value of a key on the scratch store, unless it is there.
     fn load(&mut self, key: Key) -> StorageResult<()> {
         if self.before.contains_key(&key) {

@@ -1,7 +1,7 @@
 //! What expires, in order of time: the keys of a database, its hashes with fields that expire, and the fields of a hash.
 //!
 //! A sweep removes only so many, and every replica must remove the same ones. So names that expire in one millisecond go in the order
-//! of their [`Turn`]s, and those that were made to share one in the order of the names themselves.
+//! of their [`Tiebreaker`]s, and names with colliding hashes in byte order.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::collections::btree_set::BTreeSet;
@@ -18,18 +18,18 @@ use crate::types::{Slot, UnixMs};
 /// Average bytes that one expiry takes in the tree.
 pub(super) const DUE_BYTES: usize = 36;
 
-/// Seed of the turns. At feature level 1 all replicas must remove in the order that it gives.
-pub(super) const TURN_SEED: u64 = 0x6b76_6f72_756d_0001;
+/// Seed of the tiebreakers. At feature level 1 all replicas must remove in the order that it gives.
+pub(super) const TIEBREAKER_SEED: u64 = 0x6b76_6f72_756d_0001;
 
-/// What orders names that expire in the same millisecond: 48 bits that are the same on every replica.
+/// Orders names that expire in the same millisecond: 48 bits that are the same on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Turn([u8; 6]);
+pub(super) struct Tiebreaker([u8; 6]);
 
-impl Turn {
-    /// That of a key or a field.
+impl Tiebreaker {
+    /// Hashes the name of a key or a field.
     pub(super) fn of(name: &[u8]) -> Self {
-        let [turn @ .., _, _] = XxHash3_64::oneshot_with_seed(TURN_SEED, name).to_be_bytes();
-        Self(turn)
+        let [tiebreaker @ .., _, _] = XxHash3_64::oneshot_with_seed(TIEBREAKER_SEED, name).to_be_bytes();
+        Self(tiebreaker)
     }
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Due {
     pub(super) at: UnixMs,
     /// Its slot.
     pub(super) slot: Slot,
-    turn: Turn,
+    tiebreaker: Tiebreaker,
 }
 
 // It fills what would be padding.
@@ -49,7 +49,7 @@ const _: () = assert!(size_of::<Due>() == 16);
 impl Due {
     /// That of a key.
     pub(super) fn of(at: UnixMs, slot: Slot, key: &[u8]) -> Self {
-        Self { at, slot, turn: Turn::of(key) }
+        Self { at, slot, tiebreaker: Tiebreaker::of(key) }
     }
 }
 
@@ -58,36 +58,36 @@ impl Due {
 pub(super) struct FieldDue {
     /// When the field expires.
     pub(super) at: UnixMs,
-    turn: Turn,
+    tiebreaker: Tiebreaker,
 }
 
 impl FieldDue {
     /// That of a field.
     pub(super) fn of(at: UnixMs, field: &[u8]) -> Self {
-        Self { at, turn: Turn::of(field) }
+        Self { at, tiebreaker: Tiebreaker::of(field) }
     }
 }
 
 impl TreeKey for Due {
     fn to_position(self) -> u128 {
-        FieldDue { at: self.at, turn: self.turn }.to_position() | (u128::from(self.slot.0) << 48)
+        FieldDue { at: self.at, tiebreaker: self.tiebreaker }.to_position() | (u128::from(self.slot.0) << 48)
     }
 
     fn from_position(position: u128) -> Self {
-        let FieldDue { at, turn } = FieldDue::from_position(position);
-        Self { at, slot: Slot((position >> 48) as u16), turn }
+        let FieldDue { at, tiebreaker } = FieldDue::from_position(position);
+        Self { at, slot: Slot((position >> 48) as u16), tiebreaker }
     }
 }
 
 impl TreeKey for FieldDue {
     fn to_position(self) -> u128 {
-        let turn = self.turn.0.iter().fold(0, |number, &byte| (number << 8) | u128::from(byte));
-        (u128::from(self.at.0.abs_diff(i64::MIN)) << 64) | turn
+        let tiebreaker = self.tiebreaker.0.iter().fold(0, |number, &byte| (number << 8) | u128::from(byte));
+        (u128::from(self.at.0.abs_diff(i64::MIN)) << 64) | tiebreaker
     }
 
     fn from_position(position: u128) -> Self {
-        let [_, _, turn @ ..] = (position as u64).to_be_bytes();
-        Self { at: UnixMs(i64::MIN.wrapping_add_unsigned((position >> 64) as u64)), turn: Turn(turn) }
+        let [_, _, tiebreaker @ ..] = (position as u64).to_be_bytes();
+        Self { at: UnixMs(i64::MIN.wrapping_add_unsigned((position >> 64) as u64)), tiebreaker: Tiebreaker(tiebreaker) }
     }
 }
 

@@ -50,7 +50,7 @@
 //! - A hash that has become large stays so until its key goes.
 //!
 //! Each process hashes with a secret of its own, and nothing of this follows from the hashes: what expires in one
-//! millisecond goes in the order of `expiry::Turn` and of the names.
+//! millisecond goes in the order of `expiry::Tiebreaker` and of the names.
 
 mod access;
 mod allocation;

@@ -12,10 +12,10 @@ use crate::types::ShardId;
 impl Access {
     /// Whether a shard's part of the trial runs on another node, and its calls are sent in batches.
     fn is_deferred(&self, shard: ShardId) -> bool {
-        let trial = self.trial.as_ref().filter(|trial| trial.has_many_calls && self.lessons.predictions.is_on());
+        let trial = self.trial.as_ref().filter(|trial| trial.has_many_calls && self.hints.predictions.is_on());
         trial.is_some_and(|trial| match trial.replicas.get(&shard) {
             Some((replica, _)) => matches!(replica, Replica::At(_)),
-            None => self.lessons.predictions.has_unsent_for(shard) || self.routes.participants().local(shard).is_none(),
+            None => self.hints.predictions.has_unsent_for(shard) || self.routes.participants().local(shard).is_none(),
         })
     }
 
@@ -37,12 +37,12 @@ impl Access {
             (BTreeMap::<ShardId, Vec<Action>>::new(), Vec::new(), BTreeMap::new());
         for (shard, action) in actions {
             if *choices.entry(shard).or_insert_with(|| self.is_deferred(shard)) {
-                remote.push((shard, self.lessons.predictions.tag(&action), action));
+                remote.push((shard, self.hints.predictions.tag(&action), action));
             } else {
                 shares.entry(shard).or_default().push(action);
             }
         }
-        let predictions = &mut self.lessons.predictions;
+        let predictions = &mut self.hints.predictions;
         // A mirror must see every action, also those that wait for their outcomes.
         let mirrored = Vec::from_iter(remote.iter().map(|it| self.mirrors.run(&it.2, self.client.protocol())));
         let predicted: Option<Vec<Outcome>> = (remote.iter_mut().zip(mirrored))
@@ -56,14 +56,14 @@ impl Access {
         let mut outcomes = self.act_on_shards(shares).await?;
         for ((shard, tag, action), outcome) in remote.into_iter().zip(predicted) {
             outcomes.entry(shard).or_default().push(outcome.clone());
-            self.lessons.predictions.defer(shard, action, tag, Some(outcome));
+            self.hints.predictions.defer(shard, action, tag, Some(outcome));
         }
         Ok(outcomes)
     }
 
     /// Sends the calls whose outcomes were predicted. The predictions then know whether the run is void.
     pub(in crate::server::cross_shard) async fn check_predictions(&mut self) -> Result<(), Stop> {
-        if !self.lessons.predictions.has_unsent() || self.failure.is_some() {
+        if !self.hints.predictions.has_unsent() || self.failure.is_some() {
             return Ok(());
         }
         let client = std::mem::replace(&mut self.client, self.deferring_client);
@@ -77,15 +77,15 @@ impl Access {
         mut shares: BTreeMap<ShardId, Vec<Action>>,
         has_predicted: bool,
     ) -> Result<BTreeMap<ShardId, Vec<Outcome>>, Stop> {
-        shares.append(&mut self.lessons.predictions.take_unsent());
+        shares.append(&mut self.hints.predictions.take_unsent());
         match self.act_on_shards(shares).await {
             Ok(mut outcomes) => {
-                self.lessons.predictions.check(&mut outcomes);
+                self.hints.predictions.check(&mut outcomes);
                 Ok(outcomes)
             }
             // The cause may be a wrong guess, or the size of the batch.
             Err(Stop::Failed(_)) if has_predicted => {
-                self.lessons.predictions.give_up();
+                self.hints.predictions.give_up();
                 Err(Stop::Retry)
             }
             Err(stop) => Err(stop),
@@ -94,7 +94,7 @@ impl Access {
 
     /// Copies the key of an action if its replies are hard to guess.
     async fn mirror(&mut self, shard: ShardId, action: &Action) -> Result<(), Stop> {
-        let Some(wrong_calls) = self.lessons.predictions.wants_mirror(action) else { return Ok(()) };
+        let Some(wrong_calls) = self.hints.predictions.wants_mirror(action) else { return Ok(()) };
         let Some(command) = simple_command(action).filter(|it| self.mirrors.lack(it.db, it.args[1])) else {
             return Ok(());
         };
@@ -114,8 +114,8 @@ impl Access {
 
     /// Runs an action that only serves predictions, behind the calls that are not sent yet.
     async fn ask(&mut self, shard: ShardId, action: Action) -> Result<Outcome, Stop> {
-        let tag = self.lessons.predictions.tag(&action);
-        self.lessons.predictions.defer(shard, action, tag, None);
+        let tag = self.hints.predictions.tag(&action);
+        self.hints.predictions.defer(shard, action, tag, None);
         self.send_deferred(BTreeMap::new(), true).await?.get_mut(&shard).and_then(Vec::pop).ok_or(Stop::Retry)
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::parts::Part;
 use super::sets::{collection, found, look_up};
 use super::whole::{Complete, Values, value_of};
-use super::{Command, Scene, failed, is_error};
+use super::{Command, TrialExecutor, failed, is_error};
 use crate::command::{Group, MultiKey};
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Value;
@@ -24,7 +24,7 @@ const DESTINATION_RATIO_MIN: usize = 4;
 /// The most arguments of one look-up or write. It is even, for ZADD.
 const PART_MAX_ARGS: usize = 1024;
 
-/// With their scores, which are 1 in a set.
+/// Members with their scores, which are 1 in a set.
 type Members = BTreeMap<Vec<u8>, f64>;
 
 fn members_of(value: &Value) -> Result<Members, Stop> {
@@ -47,7 +47,7 @@ fn edits(db: Db, key: &[u8], kind: Kind, before: &Members, after: &Members) -> V
         added.extend((kind == Kind::Zset).then(|| format_f64(score).as_bytes().to_vec()));
         added.push(member.clone());
     }
-    // Together they count as a change for WATCH and client tracking, as the command does even if no member changes.
+    // EXPIRE and PERSIST count as a change for WATCH and client tracking, as the command does even if no member changes.
     let mut parts = vec![Part::write(db, &[b"EXPIRE", key, b"1000000000"]), Part::write(db, &[b"PERSIST", key])];
     let names: [&[u8]; 2] = if kind == Kind::Set { [b"SREM", b"SADD"] } else { [b"ZREM", b"ZADD"] };
     for (name, args) in names.into_iter().zip([removed, added]) {
@@ -58,7 +58,7 @@ fn edits(db: Db, key: &[u8], kind: Kind, before: &Members, after: &Members) -> V
     parts
 }
 
-impl Scene {
+impl TrialExecutor {
     /// Returns the reply, or `None` if the command has to run another way.
     pub(super) async fn store_in_place(
         &mut self,
@@ -77,7 +77,7 @@ impl Scene {
         for (members, reply) in named.chunks(PART_MAX_ARGS).zip(replies) {
             before.extend(found(members, &reply)?);
         }
-        // They keep it the largest source, which decides the rounding of sums. Two different scores reveal a weight or COUNT.
+        // Fillers keep the destination the largest source, which decides the rounding of sums. Two different scores reveal a weight or COUNT.
         // Their length rules out the compact encoding, which has no -0.
         let seed = self.seeds.next_u64();
         let filler = |number| {

@@ -1,4 +1,4 @@
-//! Executes commands and scripts for one run of a transaction, and collects what it has to write.
+//! Executes commands and scripts for one run of a transaction, and collects the run's writes.
 //!
 //! | commands | file | method |
 //! |---|---|---|
@@ -7,12 +7,12 @@
 //! | intersections, differences, stored ranges | `narrowing.rs`, `sets.rs` | as in `whole.rs`, on the elements that matter |
 //! | unions and differences that replace their large source | `in_place.rs` | the same, then parts that write the changes |
 //! | all others with keys | `whole.rs` | the handler runs here, on copies of the values |
-//! | about all keys | `all_keys.rs` | the shards' stores, corrected by `overlay.rs` |
+//! | about all keys | `databases.rs` | the shards' stores, corrected by `overlay.rs` |
 //! | searches | `search.rs` | the shards' indexes, and one of the written keys |
 //! | scripts and functions | `script.rs` | each of their commands as above |
 
-mod all_keys;
 mod calls;
+mod databases;
 mod in_place;
 mod narrowing;
 mod overlay;
@@ -56,7 +56,7 @@ type Key = (Db, Vec<u8>);
 /// A command with its database and its arguments, the name first.
 type Command<'c> = (&'static CommandSpec, Db, &'c [&'c [u8]]);
 
-/// What a run leaves to the commit.
+/// The effects of a run, which the commit applies.
 #[derive(Default)]
 pub(super) struct Results {
     /// The operations to prepare, in order.
@@ -77,14 +77,14 @@ pub(super) struct Results {
     pub overtaking: Overtaking,
 }
 
-/// The keys as one run of a transaction sees them. After an error, nothing of it counts.
-pub(super) struct Scene {
+/// Executes one run of a transaction without changing any store. An error voids the whole run.
+pub(super) struct TrialExecutor {
     server: Arc<Server>,
     access: Access,
     shared: Shared,
-    /// Who gets the replies of the current command.
+    /// The client that gets the replies of the current command.
     client: Client,
-    /// Who has sent the current request, if that may search.
+    /// The sender of the current request, if the request may search.
     caller: Option<Arc<Caller>>,
     /// Gives each script its seed.
     seeds: Rng,
@@ -93,17 +93,17 @@ pub(super) struct Scene {
     results: Results,
     /// The watched keys that have not changed.
     unchanged: BTreeSet<Key>,
-    /// If the current client is redirected, the slots that it has declared. Beyond them it sees only those that this node leads.
+    /// If the current client is redirected, the slots that it has declared. The only other slots that it sees are the ones that this node leads.
     declared: Option<Vec<Slot>>,
     /// Whether a slot may migrate for the current request, to rename a large key.
     may_migrate: bool,
-    /// The slots that it watches.
+    /// The slots that the current request watches.
     watched: Vec<Slot>,
-    /// Whether it has flushed or swapped a database as a whole.
+    /// Whether the run has flushed or swapped a database as a whole.
     pub(super) has_replaced_databases: bool,
     /// Replacements and removals that the shards have not tried. Each goes ahead of the next action on its key.
     noted: BTreeMap<Key, Action>,
-    /// The bytes of all that it has replaced. A loop that adds to one would need a run for each turn, so their values are not predicted.
+    /// The size of each replaced value. These are not predicted: a loop that adds to one would need a run for each iteration.
     replaced: BTreeMap<Key, usize>,
     overlay: Overlay,
     read_ahead: Option<ReadAhead>,
@@ -113,7 +113,7 @@ pub(super) struct Scene {
     written_bytes: u64,
 }
 
-impl Scene {
+impl TrialExecutor {
     pub(super) fn new(server: Arc<Server>, access: Access, watched: BTreeSet<Key>) -> Self {
         Self {
             shared: server.shared(),

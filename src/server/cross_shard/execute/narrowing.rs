@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use super::parts::{Part, kind_of};
 use super::sets::{collection, found, look_up, strings};
 use super::whole::{Values, value_of};
-use super::{Command, Key, Scene, is_error};
+use super::{Command, Key, TrialExecutor, is_error};
 use crate::command::{MultiKey, SortOption, field_of_pattern};
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Client;
 use crate::storage::{Kind, Object};
 
-/// What stands in for some sources, and the arguments to run on them if those differ.
+/// Stand-ins for some sources, and the arguments for the handler if they differ from the request.
 #[derive(Default)]
 struct Narrowed<'c> {
     values: Values,
@@ -25,7 +25,7 @@ fn is(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
 }
 
-impl Scene {
+impl TrialExecutor {
     pub(super) async fn on_narrowed_values(
         &mut self,
         command @ (spec, db, args): Command<'_>,
@@ -81,7 +81,7 @@ impl Scene {
             members.push(first);
         }
         if name != "ZRANGE" {
-            // One of them may name the centre.
+            // An argument may name the member at the centre.
             members.extend(args.iter().map(|arg| arg.to_vec()));
         }
         let reply = self.probe(vec![look_up(db, source, Kind::Zset, &members)]).await?.swap_remove(0);

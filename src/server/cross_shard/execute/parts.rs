@@ -2,7 +2,7 @@
 
 use smallvec::{SmallVec, smallvec};
 
-use super::{Command, Key, Scene, failed};
+use super::{Command, Key, TrialExecutor, failed};
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::{Action, Event, Operation, Outcome, Value};
@@ -115,10 +115,10 @@ fn repeatable(args: Vec<Vec<u8>>, reply: &[u8]) -> Vec<Vec<u8>> {
     [b"SREM".to_vec(), args[1].clone()].into_iter().chain((0..count).map(|_| reader.bulk().to_vec())).collect()
 }
 
-impl Scene {
+impl TrialExecutor {
     /// Executes commands as the client's own. Answers their replies.
     pub(super) async fn execute(&mut self, parts: Vec<Part>, may_predict: bool) -> Result<Vec<Vec<u8>>, Stop> {
-        let needs_keys = self.access.lessons.needs_overlay || !self.unchanged.is_empty();
+        let needs_keys = self.access.hints.needs_overlay || !self.unchanged.is_empty();
         let mut writes = SmallVec::<[_; 1]>::new();
         for part in &parts {
             let keys = &part.keys[..if needs_keys { part.written } else { 0 }];
@@ -207,7 +207,7 @@ impl Scene {
             if has_changed {
                 self.unchanged.remove(&key);
             }
-            if self.access.lessons.needs_overlay {
+            if self.access.hints.needs_overlay {
                 self.overlay.note_write(key);
             }
         }
@@ -232,9 +232,7 @@ impl Scene {
                     self.access.note_slot(key_slot);
                 }
                 // Once the trial has written a key, no action tells how it is stored.
-                if (is_write || noted.is_some())
-                    && self.access.lessons.needs_overlay
-                    && self.overlay.is_first_write(&key)
+                if (is_write || noted.is_some()) && self.access.hints.needs_overlay && self.overlay.is_first_write(&key)
                 {
                     actions.push((key_slot, Part::type_of(key.0, &key.1).action));
                     purposes.push(Purpose::StoredKind(key));

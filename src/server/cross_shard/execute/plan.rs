@@ -1,9 +1,9 @@
-//! Chooses how a command is executed, and executes those whose parts do not depend on each other.
+//! Chooses how a command is executed, and executes commands whose parts do not depend on each other.
 
 use smallvec::SmallVec;
 
 use super::parts::Part;
-use super::{Command, Scene, is_error};
+use super::{Command, TrialExecutor, is_error};
 use crate::cluster::node::merge::{Merge, merge};
 use crate::command::{Combine, Databases, Handler, MultiKey, Shards, keys_of};
 use crate::level::Level;
@@ -24,9 +24,9 @@ pub(super) enum Plan {
     ReadGroup,
     /// JSON.MSET.
     SetDocuments,
-    /// On copies of its values.
+    /// The handler runs on copies of the values.
     Whole,
-    /// Its arguments are refused before it looks at a key.
+    /// The handler refuses the arguments before reading a key.
     Malformed,
     AllKeys,
     /// PUBLISH or SPUBLISH.
@@ -104,7 +104,7 @@ fn elements(reply: &[u8]) -> &[u8] {
     reader.rest()
 }
 
-impl Scene {
+impl TrialExecutor {
     pub(super) fn plan(&self, command: Command<'_>) -> Plan {
         let (spec, db, args) = command;
         if spec.is_about_all_keys() {
@@ -166,7 +166,7 @@ impl Scene {
     /// JSON.MSET checks every path against the documents as they were before it, so no key may be in two parts.
     fn may_set_key_by_key(&self, keys: &[&[u8]]) -> bool {
         Level::LONG_TRANSACTIONS.is_in_force()
-            && !self.access.lessons.copies_documents
+            && !self.access.hints.copies_documents
             && keys.chunk_by(|one, next| one == next).count() == std::collections::BTreeSet::from_iter(keys).len()
     }
 

@@ -6,14 +6,14 @@
 use super::parts::{Part, kind_of};
 use super::plan::{Direct, key_positions};
 use super::whole::Ran;
-use super::{Command, Scene, failed, is_error};
+use super::{Command, TrialExecutor, failed, is_error};
 use crate::command::streams::consumer_group;
 use crate::command::{KeySpec, find, move_ends};
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::access::Stop;
 use crate::storage::{Address, Kind, ListEnd, Object};
 
-impl Scene {
+impl TrialExecutor {
     /// LMOVE and its like, between two keys.
     pub(super) async fn move_element(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let (_, db, args) = command;
@@ -104,8 +104,8 @@ impl Scene {
         let triples = args[1..].as_chunks::<3>().0.chunk_by(|one, next| one[0] == next[0]);
         let parts = triples.map(|of_key| Part::write(db, &[&args[..1], of_key.as_flattened()].concat())).collect();
         let mut replies = self.execute(parts, true).await?;
-        self.access.lessons.copies_documents = replies.iter().any(|reply| is_error(reply));
-        if self.access.lessons.copies_documents { Err(Stop::Retry) } else { Ok(replies.swap_remove(0)) }
+        self.access.hints.copies_documents = replies.iter().any(|reply| is_error(reply));
+        if self.access.hints.copies_documents { Err(Stop::Retry) } else { Ok(replies.swap_remove(0)) }
     }
 
     /// XREADGROUP checks all its streams before it changes one.

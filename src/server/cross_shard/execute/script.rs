@@ -1,4 +1,4 @@
-//! Runs a script whose commands are executed on a scene.
+//! Runs a script whose commands are executed in a trial.
 //!
 //! Lua is synchronous, so the script keeps a thread, which waits for the shards. Its memory comes from a pool that the scripts of
 //! shards do not use, so no shard waits for it.
@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::plan::key_positions;
-use super::{Command, Scene, encoded};
+use super::{Command, TrialExecutor, encoded};
 use crate::clock;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, Flags};
 use crate::level::Level;
@@ -47,7 +47,7 @@ static THREADS: [Semaphore; 2] = [const { Semaphore::const_new(THREADS_MAX) }; 2
 
 /// One call of a script.
 struct Run<'r> {
-    scene: &'r mut Scene,
+    executor: &'r mut TrialExecutor,
     runtime: Handle,
     invocation: Invocation<'r>,
     request: &'r [&'r [u8]],
@@ -62,7 +62,7 @@ struct Run<'r> {
     stop: Option<Stop>,
 }
 
-impl Scene {
+impl TrialExecutor {
     /// Runs a request that ends with an [`Invocation`]. Answers its reply. After an error of the script its writes stay.
     pub(super) async fn script(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
         let begun = clock::instant();
@@ -95,7 +95,7 @@ impl Scene {
         buffer.limit(self.reply_max_bytes());
         let (runtime, begun) = (Handle::current(), clock::instant());
         let mut run = Run {
-            scene: self,
+            executor: self,
             runtime,
             invocation,
             request,
@@ -147,18 +147,18 @@ impl Run<'_> {
         if now - self.reviewed.0 >= REVIEW_INTERVAL {
             self.review(now).map_err(|stop| self.abort(stop))?;
         }
-        if now > self.scene.access.deadline() { Err(self.abort(self.scene.access.overdue())) } else { Ok(()) }
+        if now > self.executor.access.deadline() { Err(self.abort(self.executor.access.overdue())) } else { Ok(()) }
     }
 
     /// A wrong guess can lead into an endless loop that makes no further call for another node.
     fn review(&mut self, now: Instant) -> Result<(), Stop> {
-        let access = &mut self.scene.access;
-        let calls = access.lessons.predictions.calls();
+        let access = &mut self.executor.access;
+        let calls = access.hints.predictions.calls();
         if std::mem::replace(&mut self.reviewed, (now, calls)).1 < calls {
             return Ok(());
         }
         self.runtime.block_on(access.check_predictions())?;
-        if access.lessons.predictions.is_wrong() { Err(Stop::Retry) } else { Ok(()) }
+        if access.hints.predictions.is_wrong() { Err(Stop::Retry) } else { Ok(()) }
     }
 
     fn become_long(&self) -> Arc<LongScript> {
@@ -172,7 +172,7 @@ impl Run<'_> {
             is_logged: false,
             is_killed: false.into(),
         });
-        self.scene.server.counters.scripts.begin(&script);
+        self.executor.server.counters.scripts.begin(&script);
         script
     }
 }
@@ -188,27 +188,27 @@ impl Host for Run<'_> {
         let begun = clock::instant();
         self.check_time(begun)?;
         let command = (spec, db, args);
-        if let Some(error) = self.scene.refusal_of_member(command) {
+        if let Some(error) = self.executor.refusal_of_member(command) {
             return Ok(CommandOutcome::Failed(error));
         }
         // Without locks, each call is served at a later time.
-        if !self.scene.access.may_write() && spec.flags.has(Flags::TIME_DEPENDENT) {
+        if !self.executor.access.may_write() && spec.flags.has(Flags::TIME_DEPENDENT) {
             return Err(self.abort(Stop::NeedsLocks));
         }
         if spec.is_write() && !std::mem::replace(&mut self.has_written, true) {
             // As in Redis, only a script's first write counts, and none with `allow-oom`.
             let adds_data = spec.judged_as(args).flags.has(Flags::DENYOOM);
-            self.scene.results.needs_memory |= adds_data && self.invocation.obeys_keyspace_limits;
+            self.executor.results.needs_memory |= adds_data && self.invocation.obeys_keyspace_limits;
         }
-        let client = self.scene.client;
+        let client = self.executor.client;
         // A reply that is only somewhat too long ends the script at `script-max-memory`, as on one shard.
         let reply_max_bytes = self.invocation.budget.memory_bytes.saturating_mul(2);
-        self.scene.set_client(Client::new(reply.protocol(), client.touch(), client.tracker(), reply_max_bytes));
-        let plan = self.scene.plan(command);
-        let result = self.runtime.block_on(self.scene.follow(plan, command));
+        self.executor.set_client(Client::new(reply.protocol(), client.touch(), client.tracker(), reply_max_bytes));
+        let plan = self.executor.plan(command);
+        let result = self.runtime.block_on(self.executor.follow(plan, command));
         self.command_ns = begun.elapsed().as_nanos() as u64;
         let bytes = result.map_err(|stop| self.abort(stop))?;
-        self.scene.results.drops_indexes |= self.scene.server.drops_indexes(command) && !super::is_error(&bytes);
+        self.executor.results.drops_indexes |= self.executor.server.drops_indexes(command) && !super::is_error(&bytes);
         reply.raw(&bytes);
         Ok(match ReplyReader::new(&bytes).error() {
             Some(text) => CommandOutcome::Failed(CommandError::Text(String::from_utf8_lossy(text).into_owned())),
@@ -225,16 +225,16 @@ impl Host for Run<'_> {
     }
 
     fn track(&mut self, tracker: u64, key: &[u8]) {
-        self.scene.server.pubsub.tracking.note_script_read(TrackerId(tracker), key);
+        self.executor.server.pubsub.tracking.note_script_read(TrackerId(tracker), key);
     }
 
     fn note(&mut self, event: Event<'_>) {
         if matches!(event, Event::Executed(spec, ..) if spec.name == "TIME") {
-            let ahead = Duration::from_millis((FIRST_MICROSECOND + self.scene.scripts_begun) / 1000 + 1);
-            self.scene.results.not_before = Some(self.scene.begun + ahead);
+            let ahead = Duration::from_millis((FIRST_MICROSECOND + self.executor.scripts_begun) / 1000 + 1);
+            self.executor.results.not_before = Some(self.executor.begun + ahead);
         }
         let nanos = std::mem::take(&mut self.command_ns);
-        self.scene.results.calls.note(&self.scene.server, event, nanos);
+        self.executor.results.calls.note(&self.executor.server, event, nanos);
     }
 
     fn poll(&mut self) -> Result<(), Abort> {
@@ -245,7 +245,7 @@ impl Host for Run<'_> {
 impl Drop for Run<'_> {
     fn drop(&mut self) {
         if let Some(script) = &self.long {
-            self.scene.server.counters.scripts.end(script);
+            self.executor.server.counters.scripts.end(script);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::parts::{Part, kind_of};
-use super::{Command, Key, Scene, encoded, failed};
+use super::{Command, Key, TrialExecutor, encoded, failed};
 use crate::runtime::block_in_place;
 use crate::script::NO_SEARCH;
 use crate::search::{Definition, SearchError, invalid};
@@ -17,7 +17,7 @@ use crate::shard::ExecuteOptions;
 use crate::shard::search::Uncommitted;
 use crate::types::{Db, ReadPolicy};
 
-impl Scene {
+impl TrialExecutor {
     pub(super) fn search<'s>(&'s mut self, (spec, _, args): Command<'s>) -> BoxFuture<'s, Result<Vec<u8>, Stop>> {
         Box::pin(async move {
             let caller = self.caller.clone().ok_or_else(|| Stop::Failed(NO_SEARCH.to_string()))?;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::parts::Part;
 use super::whole::{Values, value_of};
-use super::{Command, Scene, failed, is_error};
+use super::{Command, TrialExecutor, failed, is_error};
 use crate::command::{Access, MultiKey, keys_of};
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::access::Stop;
@@ -74,7 +74,7 @@ pub(super) fn collection(kind: Kind, members: BTreeMap<Vec<u8>, f64>) -> Object 
     Object::Zset(members)
 }
 
-impl Scene {
+impl TrialExecutor {
     /// The sources of a command. If one has another type, the inner error has stand-ins on which the command fails too.
     pub(super) async fn count_sources<'c>(
         &mut self,
@@ -101,7 +101,7 @@ impl Scene {
         Ok(Err(values))
     }
 
-    /// What stands in for the large sources. If only the size of the result is wanted and they lack members of it, that size
+    /// Stand-ins for the large sources. If the command only counts and the stand-ins lack members of the result, the count
     /// goes to `size`.
     pub(super) async fn narrow_sets(
         &mut self,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::parts::{Part, checked, kind_of};
-use super::{Command, Key, REPLY_TOO_LONG, Scene, failed};
+use super::{Command, Key, REPLY_TOO_LONG, TrialExecutor, failed};
 use crate::command::events::{EventClass, Notification};
 use crate::command::{Access, Databases, Flags, keys_of};
 use crate::resp::ReplyBuffer;
@@ -22,10 +22,10 @@ const QUICK_BYTES_MAX: usize = 16 << 10;
 /// A larger key would hold up its shards for longer than a hand-over holds up one slot.
 const RENAMED_COPY_MAX_BYTES: u64 = 8 << 20;
 
-/// What is known of a command's keys; `None` for an absent one.
+/// The known values of a command's keys; `None` for an absent key.
 pub(super) type Values = BTreeMap<Key, Option<Value>>;
 
-/// What a command has done on a scratch store.
+/// The reply and the events of a command on a scratch store.
 pub(super) struct Ran {
     pub(super) reply: Vec<u8>,
     notifications: Vec<Notification>,
@@ -56,7 +56,7 @@ fn may_name(pattern: &[u8], key: &[u8]) -> bool {
     pattern.iter().position(|&byte| byte == b'*').is_some_and(|star| key.starts_with(&pattern[..star]))
 }
 
-impl Scene {
+impl TrialExecutor {
     pub(super) fn scratch(&self) -> Scratch {
         Scratch::new(&self.server.settings.encoding(), self.access.time(), self.shared)
     }
@@ -67,7 +67,7 @@ impl Scene {
         buffer.limit(self.reply_max_bytes());
         let protocol = self.client.protocol();
         let Ok(ran) = catch_unwind(AssertUnwindSafe(|| scratch.run(command, &mut buffer.reply(protocol)))) else {
-            // It may be half changed, and dropping it may panic again.
+            // The store may be half changed, and dropping it may panic again.
             std::mem::forget(std::mem::replace(scratch, self.scratch()));
             tracing::error!(command = command.0.name, "a command panicked; it was not executed");
             return Err(failed(format_args!("{} failed, which is a bug in kvorum", command.0.name)));

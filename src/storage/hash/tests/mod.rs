@@ -196,22 +196,22 @@ fn expiry_goes_by_time_and_database() {
     assert_eq!((engine.expires(DB), engine.expires(Db(1))), (1, 0));
 }
 
-/// Names of one slot that were made to share a turn: XXH3 mixes the first eight bytes with its secret and the seed, and multiplies the
+/// Names of one slot that were made to share a tiebreaker: XXH3 mixes the first eight bytes with its secret and the seed, and multiplies the
 /// next eight by the result, which is zero.
-fn of_one_turn(number: u64) -> Vec<u8> {
+fn colliding_name(number: u64) -> Vec<u8> {
     const PUBLIC_SECRET: u64 = 0xbe4b_a423_396c_feb8;
-    let zero = PUBLIC_SECRET.wrapping_add(expiry::TURN_SEED).to_le_bytes();
+    let zero = PUBLIC_SECRET.wrapping_add(expiry::TIEBREAKER_SEED).to_le_bytes();
     [&zero[..], format!("{number:08}").as_bytes(), b"{slot}0123456789"].concat()
 }
 
 #[test]
-fn names_that_share_a_turn_expire_in_their_own_order() {
-    assert_eq!(expiry::Turn::of(&of_one_turn(1)), expiry::Turn::of(&of_one_turn(2)));
+fn colliding_names_expire_in_byte_order() {
+    assert_eq!(expiry::Tiebreaker::of(&colliding_name(1)), expiry::Tiebreaker::of(&colliding_name(2)));
     let (mut engine, mut rng) = (engine(), Rng::new(1));
     let hash = at("hash");
     let mut expected: BTreeSet<(UnixMs, Vec<u8>)> = BTreeSet::new();
     for _ in 0..5000 {
-        let name = of_one_turn(rng.below(60));
+        let name = colliding_name(rng.below(60));
         let key = Address::new(DB, &name);
         expected.retain(|(_, other)| *other != name);
         match rng.below(20) {
@@ -243,7 +243,7 @@ fn names_that_share_a_turn_expire_in_their_own_order() {
 #[test]
 fn what_a_sweep_leaves_does_not_depend_on_the_secret_of_the_process() {
     let mut engine = engine();
-    let names: Vec<_> = (0..1001).map(of_one_turn).collect();
+    let names: Vec<_> = (0..1001).map(colliding_name).collect();
     for name in &names {
         engine.hash_set(at("hash"), &[(name, b"v")], NOW).unwrap();
         engine.set_field_expiry(at("hash"), name, Some(NOW), NOW).unwrap();

@@ -1,10 +1,10 @@
-//! Commands about all keys, in a run that holds all slots.
+//! Commands on whole databases, in a run that holds all slots. They see the run's uncommitted writes.
 //!
-//! A walk goes by positions, which belong to keys alone. Every shard and the plain SCAN can go on at one.
+//! A cursor is a position, which depends only on a key's name. So every shard and the plain SCAN can resume from it.
 
 use super::parts::{Part, checked, kind_of};
 use super::read_ahead::{ReadAhead, Walked};
-use super::{Command, Scene, encoded, failed, is_error};
+use super::{Command, TrialExecutor, encoded, failed, is_error};
 use crate::cluster::node::merge::{Merge, merge};
 use crate::command::slot_walk::{Place, Step, step_start};
 use crate::command::{Replacement, ScanOptions};
@@ -41,7 +41,7 @@ fn write_keys(keys: &[Vec<u8>], reply: &mut Reply<'_>) {
     keys.iter().for_each(|key| reply.bulk(key));
 }
 
-impl Scene {
+impl TrialExecutor {
     pub(super) async fn about_all_keys(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let ((spec, db, args), protocol) = (command, self.client.protocol());
         if (spec.is_key_range() || spec.is_swap()) && !Level::ENGINE_TRANSACTIONS.is_in_force() {
@@ -59,7 +59,7 @@ impl Scene {
         self.check_deadline()?;
         // Few runs need the overlay, which doubles the cost of a write.
         let lacks_overlay =
-            !self.results.writes.is_empty() && !std::mem::replace(&mut self.access.lessons.needs_overlay, true);
+            !self.results.writes.is_empty() && !std::mem::replace(&mut self.access.hints.needs_overlay, true);
         self.access.need_all_slots()?;
         if lacks_overlay {
             return Err(Stop::Retry);
@@ -199,7 +199,7 @@ impl Scene {
         Ok(self.read_ahead.insert(ahead).step(from, wanted))
     }
 
-    /// The same with the run's writes. The stores and the overlay yield about `count` keys each, up to where the first has stopped.
+    /// One step that includes the run's writes. The stores and the overlay yield about `count` keys each, up to the earliest cursor.
     async fn walk(&mut self, db: Db, from: Position, count: usize, options: &[&[u8]]) -> Result<Walked, Stop> {
         let (mut keys, stop) = self.walk_stored(db, from, count, options).await?;
         self.update_overlay(from, stop).await?;
