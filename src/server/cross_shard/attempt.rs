@@ -90,10 +90,9 @@ impl Attempt {
         self.routes.server.driver.renewals.begin(self.id)
     }
 
-    /// Notes that the slots are held by a transaction which is making progress. Waiting for that is not limited.
-    fn outwait(&mut self, slots: &[Slot]) {
+    /// Extends the deadline: the wait for a transaction that is making progress has no limit.
+    fn outwait(&mut self) {
         self.deadline = self.deadline.max(clock::instant() + LOCK_WAIT_MAX);
-        self.routes.server.driver.note_contention(slots);
     }
 
     /// Gives the id up. A shard without a leader gets its `Abort` later, and holds up nobody.
@@ -116,17 +115,13 @@ impl Attempt {
         u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Takes note of why a shard has not given these slots.
-    fn refusal(&self, shard: ShardId, slots: &[Slot], answer: Answer) -> Failure {
+    /// Notes the epoch of a shard that has refused its slots, and returns the failure.
+    fn refusal(&self, shard: ShardId, answer: Answer) -> Failure {
         let server = &self.routes.server;
         if let Answer::Busy { epoch } | Answer::Refused { epoch } = answer {
             server.driver.epochs.lock().insert(shard, epoch);
         }
-        if !matches!(answer, Answer::Busy { .. }) {
-            return Failure::Void;
-        }
-        server.driver.note_contention(slots);
-        Failure::Conflict
+        if matches!(answer, Answer::Busy { .. }) { Failure::Conflict } else { Failure::Void }
     }
 
     fn count_conflict(&self) {

@@ -56,7 +56,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -65,14 +65,12 @@ pub(in crate::server) use settling::settle_forever;
 use crate::clock;
 use crate::shard::locks::TransactionId;
 use crate::shard::{ExecuteOptions, Mailbox, Request, WatchId};
-use crate::types::{NodeId, ShardId, Slot, SlotSet};
+use crate::types::{NodeId, ShardId, Slot};
 use early_replies::EarlyReplies;
 use groups::Groups;
 use member::Member;
 use renewing::Renewals;
 
-/// How long a conflict on a slot is remembered at most.
-const CONTENTION_LASTS: Duration = Duration::from_millis(250);
 /// How long a shutdown waits for the transactions in flight, and how often it looks.
 const FINISH_MAX: Duration = Duration::from_secs(1);
 const FINISH_POLL: Duration = Duration::from_millis(5);
@@ -109,8 +107,6 @@ pub(in crate::server) struct Driver {
     groups: Mutex<Groups<Vec<Member>>>,
     /// The lock epoch that each shard has told last.
     epochs: Mutex<BTreeMap<ShardId, u64>>,
-    /// The slots that were found locked, and since when they are collected.
-    contended: Mutex<Option<(Instant, SlotSet)>>,
     gathering: gathering::Gathering,
     renewals: Renewals,
     is_ending: AtomicBool,
@@ -124,7 +120,6 @@ impl Default for Driver {
             attempts: AtomicU64::default(),
             groups: Mutex::new(Groups::new()),
             epochs: Mutex::default(),
-            contended: Mutex::default(),
             gathering: gathering::Gathering::default(),
             renewals: Renewals::default(),
             is_ending: AtomicBool::default(),
@@ -136,19 +131,6 @@ impl Default for Driver {
 impl Driver {
     fn next_id(&self, node: NodeId) -> TransactionId {
         TransactionId::new(node, self.random, self.attempts.fetch_add(1, Relaxed))
-    }
-
-    fn note_contention(&self, slots: &[Slot]) {
-        let mut contended = self.contended.lock();
-        contended.take_if(|(since, _)| since.elapsed() >= CONTENTION_LASTS);
-        contended.get_or_insert_with(|| (clock::instant(), SlotSet::new())).1.extend(slots.iter().copied());
-    }
-
-    /// Whether an attempt that does not wait for these slots would probably fail, and only hold up the others.
-    fn is_contended(&self, slots: &[Slot]) -> bool {
-        self.contended.lock().as_ref().is_some_and(|(since, contended)| {
-            slots.iter().any(|&slot| contended.contains(slot)) && since.elapsed() < CONTENTION_LASTS
-        })
     }
 
     /// Begins no more transactions, and waits briefly for those in flight.

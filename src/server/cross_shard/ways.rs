@@ -55,27 +55,10 @@ impl Need {
     fn of_batch(batch: &[Member]) -> Self {
         Self::of(batch.iter().map(|member| (member.is_divisible, !member.watches.is_empty(), member.client)))
     }
-}
 
-/// The shards that are locked before `Prepare`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Locking {
-    Direct,
-    /// The lower of two. Transactions on hot keys queue there, and hold the slots for one round less than with both.
-    Lower,
-    All,
-}
-
-impl Locking {
-    fn choose(need: Need, shards: usize, is_contended: bool, failed_attempts: u32) -> Self {
-        match shards {
-            _ if need != Need::Nothing || failed_attempts >= OPTIMISTIC_ATTEMPTS_MAX => Self::All,
-            _ if !is_contended => Self::Direct,
-            // The `Prepare` on an only shard waits for its turn.
-            0 | 1 => Self::Direct,
-            2 => Self::Lower,
-            _ => Self::All,
-        }
+    /// Whether an attempt locks its slots before `Prepare`. On a single shard, `Prepare` itself can wait in line.
+    fn locks_first(self, shards: usize, has_conflicted: bool, failed_attempts: u32) -> bool {
+        self != Self::Nothing || failed_attempts >= OPTIMISTIC_ATTEMPTS_MAX || (has_conflicted && shards > 1)
     }
 }
 
@@ -157,10 +140,9 @@ impl Transaction<'_> {
         let (server, wanted) = (self.server, attempt.routes.divide(self.slots.iter().copied()));
         let mut need = Need::of_batch(self.batch);
         attempt.lag_max = stalls_of(self.batch).map(stalls::lag_max);
-        let is_contended = self.has_conflicted || server.driver.is_contended(&self.slots);
-        let locking = Locking::choose(need, wanted.len(), is_contended, self.failed_attempts);
-        if locking != Locking::Direct {
-            if is_contended {
+        let locks_first = need.locks_first(wanted.len(), self.has_conflicted, self.failed_attempts);
+        if locks_first {
+            if self.has_conflicted {
                 let lowest: BTreeMap<_, _> = wanted.clone().pop_first().into_iter().collect();
                 attempt.lock(&lowest).await?;
             } else {
@@ -169,9 +151,7 @@ impl Transaction<'_> {
             self.grow();
             attempt.lag_max = stalls_of(self.batch).map(stalls::lag_max);
             need = Need::of_batch(self.batch);
-            if locking == Locking::All || need != Need::Nothing {
-                attempt.lock(&wanted).await?;
-            }
+            attempt.lock(&wanted).await?;
             FailPoint::DriverLocked.reach();
         }
         let answers = match need {
@@ -179,7 +159,7 @@ impl Transaction<'_> {
             Need::Nothing | Need::Locks => self.commit_untried(attempt, wanted).await?,
         };
         let counters = &server.counters.cross_shard;
-        let way = if locking == Locking::Direct { &counters.direct } else { &counters.locked };
+        let way = if locks_first { &counters.locked } else { &counters.direct };
         way.fetch_add(answers.len() as u64, Relaxed);
         Ok(answers)
     }
@@ -357,11 +337,10 @@ mod tests {
 
     #[test]
     fn conflicts_lead_to_locks() {
-        assert_eq!(Locking::choose(Need::Nothing, 8, false, 1), Locking::Direct);
-        assert_eq!(Locking::choose(Need::Nothing, 1, true, 1), Locking::Direct);
-        assert_eq!(Locking::choose(Need::Nothing, 2, true, 0), Locking::Lower);
-        assert_eq!(Locking::choose(Need::Nothing, 3, true, 1), Locking::All);
-        assert_eq!(Locking::choose(Need::Nothing, 2, true, 2), Locking::All);
-        assert_eq!(Locking::choose(Need::Locks, 2, false, 0), Locking::All);
+        assert!(!Need::Nothing.locks_first(8, false, 1));
+        assert!(!Need::Nothing.locks_first(1, true, 1));
+        assert!(Need::Nothing.locks_first(2, true, 1));
+        assert!(Need::Nothing.locks_first(1, true, 2));
+        assert!(Need::Locks.locks_first(2, false, 0));
     }
 }

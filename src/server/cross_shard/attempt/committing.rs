@@ -23,7 +23,7 @@ use crate::{runtime, shard};
 
 /// The time that the votes get, and then the commits, however late the request is. It covers an election or a short stall.
 const FINISH_MIN: Duration = Duration::from_secs(5);
-/// How long a `Prepare` waits for its turn while another shard may be prepared already.
+/// How long a `Prepare` waits in line for its slots.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
 /// How long a `Commit` that nobody waits for may wait for another entry of its shard.
 const COMMIT_DELAY_MS: u64 = 5;
@@ -241,7 +241,7 @@ impl Attempt {
                 }
                 Response::Unknown => None,
                 Response::Occupied => {
-                    self.outwait(&proposal.slots[&shard]);
+                    self.outwait();
                     votes.failure = Some(Failure::Conflict.or_worse(votes.failure.take()));
                     Some(Answer::No)
                 }
@@ -256,7 +256,7 @@ impl Attempt {
             };
             match vote {
                 Some(answer @ (Answer::Busy { .. } | Answer::Refused { .. } | Answer::NotOwned)) => {
-                    let failure = self.refusal(shard, &proposal.slots[&shard], answer);
+                    let failure = self.refusal(shard, answer);
                     votes.failure = Some(failure.or_worse(votes.failure.take()));
                 }
                 Some(Answer::No) => {}

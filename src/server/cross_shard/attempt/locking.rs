@@ -96,7 +96,7 @@ impl Attempt {
         let (mut busy, mut failure) = (None, None);
         for (shard, response) in responses {
             if response == Response::Occupied {
-                self.outwait(&wanted[&shard]);
+                self.outwait();
                 busy = busy.or(Some(shard));
                 continue;
             }
@@ -118,7 +118,7 @@ impl Attempt {
                 Answer::Done => {
                     self.abortable.remove(&shard);
                 }
-                answer => match self.refusal(shard, slots, answer) {
+                answer => match self.refusal(shard, answer) {
                     Failure::Conflict => busy = busy.or(Some(shard)),
                     other => failure = Some(other.or_worse(failure)),
                 },
