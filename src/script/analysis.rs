@@ -2,7 +2,7 @@
 
 use super::tokens::Token::{Name, String, Symbol};
 use super::tokens::Tokens;
-use crate::command::{CommandSpec, Databases, Flags, Group, Handler, KeySpec, ServerCommand, find};
+use crate::command::{CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand, find};
 
 /// With these, a script can reach a global without naming it.
 pub(super) const INDIRECT: [&[u8]; 3] = [b"_G", b"load", b"loadstring"];
@@ -37,10 +37,7 @@ pub(super) fn keeps_to_declared_keys(text: &[u8]) -> bool {
             return false;
         };
         match (spec.keys, next) {
-            // MOVE and SORT_RO reach other keys through their further arguments.
-            ([KeySpec::Range { first: 1, last: 1, .. }], Symbol(b",")) => {
-                matches!(spec.databases, Databases::Selected) && spec.name != "SORT_RO"
-            }
+            ([KeySpec::Range { first: 1, last: 1, .. }], Symbol(b",")) => !spec.reaches_undeclared_keys(),
             ([KeySpec::Range { first: 1, .. }], Symbol(b")")) => true,
             _ => false,
         }

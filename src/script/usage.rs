@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::tokens::Token::{self, Name, String, Symbol};
 use super::tokens::{Tokens, is_in_name};
-use crate::command::{CommandSpec, Flags, Group, Handler, ServerCommand, find};
+use crate::command::{CommandSpec, Handler, ServerCommand, find};
 
 /// Stands for all sections of INFO.
 const EVERYTHING: &[u8] = b"everything";
@@ -75,9 +75,9 @@ impl Usage {
 
     fn note_literal(&mut self, word: &[u8], role: Role, behind: &Tokens<'_>) {
         let Some(spec) = find(word) else { return };
-        self.names_search |= is_search(spec);
+        self.names_search |= spec.reads_indexes();
         self.names_flush |= spec.is_flush();
-        self.names_all_keys |= spec.is_about_all_keys() && !spec.is_swap();
+        self.names_all_keys |= spec.is_about_all_keys() && !spec.is_swap() && !spec.is_key_range();
         self.may_publish |= spec.is_message();
         self.counts_receivers |= spec.is_message() && role != Role::Command { drops_reply: true };
         self.names_pubsub |= word == b"pubsub" && role != Role::Data;
@@ -115,7 +115,7 @@ impl Usage {
 
     /// Whether a call with these keys and arguments may call `FT.*`.
     pub fn may_search(&self, values: &[&[u8]]) -> bool {
-        self.names_search || self.is_passed(values, is_search)
+        self.names_search || self.is_passed(values, CommandSpec::reads_indexes)
     }
 
     /// The same for FLUSHALL and FLUSHDB.
@@ -156,10 +156,6 @@ impl Role {
 
 fn is_call(token: Token<'_>) -> bool {
     matches!(token, Name(name) if name.ends_with(b"call"))
-}
-
-fn is_search(spec: &CommandSpec) -> bool {
-    spec.group == Group::Search && !spec.flags.has(Flags::NOSCRIPT)
 }
 
 /// Whether a name behind this token begins a statement.

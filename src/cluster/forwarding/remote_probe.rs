@@ -10,7 +10,7 @@ use crate::cluster::node::router::Target;
 use crate::cluster::node::slow_peers::CHECK_INTERVAL;
 use crate::cluster::node::{ClusterNode, errors, services};
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX, REMOTE_WAITS_MAX};
-use crate::shard::{Probe, Probed, Shard, Turn};
+use crate::shard::{Probe, Probed, QueuePosition, Shard};
 use crate::types::{NodeId, ShardId};
 use crate::{codec, runtime};
 
@@ -39,7 +39,8 @@ fn serve_one(node: &Arc<ClusterNode>, service: u8, room: Arc<Semaphore>) {
                         services::KEY_TURN => codec::decode_large(&incoming.payload),
                         _ => codec::decode_large(&incoming.payload).map(|probe| (probe, None)),
                     };
-                    let (mut probe, turn): (Probe, Option<Turn>) = decoded.map_err(|error| error.to_string())?;
+                    let (mut probe, turn): (Probe, Option<QueuePosition>) =
+                        decoded.map_err(|error| error.to_string())?;
                     let permit = if probe.wait_ms > 0 { room.try_acquire().ok() } else { None };
                     if permit.is_none() {
                         probe.wait_ms = 0;
@@ -64,7 +65,7 @@ struct Claimant<'a> {
     leader: Arc<ClusterNode>,
     shard: &'a Arc<Shard>,
     probe: &'a Probe,
-    turn: Turn,
+    turn: QueuePosition,
 }
 
 impl Drop for Claimant<'_> {
@@ -95,7 +96,7 @@ pub(crate) async fn ask(
     node: &ClusterNode,
     (target, leader): (&Target, NodeId),
     probe: &Probe,
-    turn: Option<Turn>,
+    turn: Option<QueuePosition>,
 ) -> Result<Probed, &'static str> {
     let (service, payload) = match turn {
         Some(_) => (services::KEY_TURN, codec::encode(&(probe, turn))),

@@ -11,8 +11,8 @@ Generated from the command table by `make docs`; do not edit.
 
 This page lists every command and subcommand. [Compatibility](compatibility.md) describes the differences from Redis and the
 [commands that only kvorum has](compatibility.md#commands-that-only-kvorum-has). See also
-[range queries](engines.md#range-queries) for the bounds of KEYRANGE and KEYCOUNT, and
-[read consistency](guarantees.md#read-consistency) for CLIENT READ-POLICY.
+[range queries](../operate/engines.md#range-queries) for the bounds of KEYRANGE and KEYCOUNT, and
+[read consistency](../develop/guarantees.md#read-consistency) for CLIENT READ-POLICY.
 
 | notation | meaning |
 |---|---|
@@ -23,7 +23,7 @@ This page lists every command and subcommand. [Compatibility](compatibility.md) 
 | N, M, K, L | as in Redis's documentation: the number of keys, elements or bytes that a command names, compares or returns |
 | n | the size of the value at the key, in elements or, for a string, in bytes |
 
-A cost applies to all three [engines](engines.md) unless it names them. `hash` finds a key, a hash field or a set member in O(1).
+A cost applies to all three [engines](../operate/engines.md) unless it names them. `hash` finds a key, a hash field or a set member in O(1).
 `lsm` and `btree` store each key, string, element, and node of a list or sorted set as one row, and their costs count the rows
 read or written. Each row takes O(log R) in an engine with R rows; this factor is omitted. A write is logged as the command
 itself, however much data it changes.

@@ -116,7 +116,7 @@ async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member
 
 /// Likewise waits for blocked clients, whose pops may need the same slots. Members do so only once.
 async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, probes: Vec<Probe>) {
-    let turn = Some(shard::Turn::behind_all());
+    let turn = Some(shard::QueuePosition::behind_all());
     members.iter_mut().for_each(|member| (member.yields, member.gathering) = (false, None));
     let waits =
         Vec::from_iter(probes.iter().filter_map(|probe| Some(probe_owner(&server, probe.slot()?, probe, turn))));

@@ -34,13 +34,6 @@ fn needs_whole_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
         || (reaches_data(spec, args) && !spec.flags.has(Flags::PUBSUB))
 }
 
-/// Is true for a command that is served while Redis's files are loaded.
-fn is_served_while_loading(spec: &CommandSpec) -> bool {
-    const NAMES: &str = "ACL AUTH CLIENT COMMAND CONFIG DISCARD ECHO EXEC HELLO INFO LASTSAVE LATENCY MONITOR MULTI PUBSUB \
-                         QUIT RESET ROLE SELECT SLOWLOG TIME UNWATCH WATCH";
-    spec.flags.has(Flags::PUBSUB) || NAMES.split(' ').any(|name| name == spec.name)
-}
-
 impl Dispatcher<'_> {
     /// Answers `None` if the request may be executed or queued. For a user without restrictions that is one relaxed load.
     #[inline]
@@ -64,7 +57,7 @@ impl Dispatcher<'_> {
                 return Some(outcome);
             }
             closed = self.server.restore_refusal(&request.session.client).filter(|_| needs_whole_data(spec, args));
-            if self.server.saves.is_loading.load(Relaxed) && !is_served_while_loading(spec) {
+            if self.server.saves.is_loading.load(Relaxed) && !spec.is_served_while_loading() {
                 closed = Some(LOADING);
             }
         }

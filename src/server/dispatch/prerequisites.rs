@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::dispatcher::{Dispatcher, Outcome, Prerequisite};
 use super::request::Request;
-use crate::command::{Handler, ServerCommand};
+use crate::command::{Flags, Handler, ServerCommand};
+use crate::script::Kind;
 use crate::server::commands::remote_redirect::{locate_target, named_target};
 
 impl Dispatcher<'_> {
@@ -55,7 +56,9 @@ impl Dispatcher<'_> {
                 return Some(Box::pin(Arc::clone(self.server).announce_monitor(node)));
             }
             Handler::Server(ServerCommand::Script) if args[1].eq_ignore_ascii_case(b"EXISTS") => &args[2..],
-            _ if spec.name.starts_with("EVALSHA") => &args[1..2],
+            _ if spec.flags.has(Flags::SCRIPT) && !Kind::of(spec).has_text() && !Kind::of(spec).is_function() => {
+                &args[1..2]
+            }
             _ => return None,
         };
         let missing =

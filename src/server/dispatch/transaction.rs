@@ -56,12 +56,12 @@ impl Queued {
     }
 }
 
-/// What was queued since MULTI.
+/// The commands that were queued since MULTI.
 #[derive(Default)]
 pub struct Transaction {
     pub(super) commands: Vec<Queued>,
     pub(super) bytes: usize,
-    /// A command was refused: EXEC will be.
+    /// A command was refused, so EXEC will fail.
     pub(super) aborted: bool,
     /// The database of the next command, if a SELECT is queued.
     pub(super) selected: Option<Db>,
@@ -86,7 +86,7 @@ impl Transaction {
         has_watches: bool,
     ) -> &'static CommandSpec {
         if spec.group != Group::Search {
-            self.changes_indexes |= spec.is_write() && (spec.name != "FLUSHDB" || db == Db(0));
+            self.changes_indexes |= spec.is_write() && (!spec.flushes_one_database() || db == Db(0));
         } else if spec.is_write() {
             let follows_block = has_watches
                 || self.commands.iter().any(|it| {
@@ -94,8 +94,8 @@ impl Transaction {
                         || !matches!(it.spec.handler, Handler::Server(command) if command != ServerCommand::Memory)
                 });
             self.changes_indexes |= follows_block;
-            self.has_searched |= follows_block && spec.name.starts_with("FT.DROP");
-        } else if spec.name.ends_with("LIST") {
+            self.has_searched |= follows_block && spec.drops_index();
+        } else if spec.lists_indexes() {
             return spec;
         } else if may_join && !self.changes_indexes {
             return spec.in_transaction();
@@ -184,11 +184,11 @@ pub(super) struct OfShard {
 pub(in crate::server) struct WatchList {
     pub(super) shards: Vec<OfShard>,
     pub(super) keys: usize,
-    /// Something that was watched is lost, or could not be watched: EXEC answers nil.
+    /// A watch is lost or could not be set, so EXEC replies nil.
     pub(in crate::server) lost: bool,
 }
 
-/// What a session watches, also for the commands of it that are in progress.
+/// A session's watches, shared with its commands in flight.
 pub(in crate::server) type Watches = Arc<Mutex<WatchList>>;
 
 impl WatchList {
@@ -197,7 +197,7 @@ impl WatchList {
         self.shards.iter().find(|of| of.shard == shard).map(|of| of.watch)
     }
 
-    /// Notes what a shard has answered when it was asked to watch keys, of which there is at least one.
+    /// Records a shard's answer to a WATCH of one or more keys.
     pub(super) fn note(&mut self, shard: ShardId, watch: Option<WatchId>, keys: &[impl AsRef<[u8]>]) {
         self.keys += keys.len();
         let slots = keys.iter().map(|key| slot_of(key.as_ref()));
@@ -283,7 +283,7 @@ impl WatchList {
             if target.serving().is_none() {
                 let (server, target) = (Arc::clone(server), target.into_owned());
                 let question = ask::Question::Unwatch { shard: shard.0, watch: (watch.origin, watch.number) };
-                // If it is lost, or the runtime is going down, the leader forgets the watch in time.
+                // If the message is lost, or the runtime is stopping, the leader's watch expires.
                 if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                     runtime.spawn(async move {
                         let _ = server.ask_leader(&target, &question).await;

@@ -27,10 +27,10 @@ use crate::shard::{self, CommandBatch, ExecuteOptions, Finding, Replies, Step};
 /// Probes of one client that are in flight at a time.
 const PROBES_IN_FLIGHT_MAX: usize = 64;
 
-/// What the probes of a client's keys have shown.
+/// The results of probing a client's keys.
 #[derive(Default)]
 struct Survey {
-    /// The keys for an attempt. Those whose elements will all go to earlier clients are left out.
+    /// The keys for an attempt. A key is left out if earlier clients will take all its elements.
     keys: Vec<usize>,
     /// The first key that has something for the client, and whether earlier clients wait for it.
     ready: Option<(usize, bool)>,
@@ -55,7 +55,7 @@ impl Blocking {
         let mut must_run = command.reads_in_group();
         // A type error after the client has waited. It counts only if a key is still ready.
         let mut wrong_type: Option<Attempt> = None;
-        // A key that was seen to have an element. If those before it are empty afterwards, it is the one to pop.
+        // A key that was seen to have an element. It is popped if the keys before it are empty afterwards.
         let mut candidate = None;
         loop {
             let seen = candidate.take().filter(|_| command.is_divisible);
@@ -186,7 +186,7 @@ impl Blocking {
         }
     }
 
-    /// Executes the command once. Nothing interrupts this: what it pops would be nobody's.
+    /// Executes the command once. An interruption would lose the popped element.
     async fn attempt(&self, step: Step) -> Attempt {
         let (server, router, started) = (&self.server, self.server.router(), clock::instant());
         let (mailbox, options) = (self.client.mailbox.sibling(), ExecuteOptions { count: false, ..self.options });
@@ -196,7 +196,7 @@ impl Blocking {
             batch.push(step.spec, step.db, &step.borrowed());
             let replies = execute_limited(server, router.target(position), &mut batch, &mailbox, options, true).await;
             let bytes = as_one_reply(server, replies, options).bytes.into_vec();
-            // Without a reply it was handed back: its slots are on several shards by now.
+            // An empty reply means that the shard has handed the command back, because its slots have migrated.
             if !bytes.is_empty() {
                 // Shards count writes whatever the options say, and the error is counted too.
                 return Attempt { is_counted: step.spec.is_write() || bytes.starts_with(b"-"), bytes, started };

@@ -19,9 +19,9 @@ use crate::shard::outcomes::Fate;
 use crate::shard::{Blocked, CommandBatch, Moved, Replies, SentTo, Unserved};
 use crate::types::{LogIndex, Slot};
 
-/// A leader at which a client waited for so long did lead.
-const WAITED_WELL: Duration = Duration::from_secs(1);
-/// How long it takes at least until a leader without room is asked again.
+/// A replica that keeps a client waiting for this long was the leader.
+const LEADERSHIP_PROOF: Duration = Duration::from_secs(1);
+/// The minimum interval between requests to a leader that has no room for more waiters.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 /// How long a lost answer is searched for. Giving up may lose an element, so a pop has more time than other writes.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,7 +44,7 @@ enum Reroute {
 struct Wait<'a> {
     blocking: &'a Blocking,
     batch: &'a mut CommandBatch,
-    /// Its place among those who wait.
+    /// The client's position in the leader's queue.
     order: Option<u64>,
     /// When a leader was last known to have the client.
     attended_at: Instant,
@@ -124,8 +124,8 @@ impl Wait<'_> {
                     continue;
                 }
             };
-            // Once its time is over it waits for a last look only.
-            if asked.elapsed() > WAITED_WELL && deadline.is_none_or(|at| at > asked) {
+            // After the timeout, a request only checks the keys once more.
+            if asked.elapsed() > LEADERSHIP_PROOF && deadline.is_none_or(|at| at > asked) {
                 self.attended_at = clock::instant();
             }
             match blocked {

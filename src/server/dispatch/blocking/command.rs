@@ -18,7 +18,7 @@ pub(super) struct BlockingCommand {
     /// Where the keys that it waits for begin among the arguments. The ids of streams follow them.
     keys_at: usize,
     key_count: usize,
-    /// It pops from the first of its keys that has something, so keys can be left out.
+    /// The command pops from its first non-empty key, so other keys can be left out.
     pub(super) is_divisible: bool,
 }
 

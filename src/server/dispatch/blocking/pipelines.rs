@@ -11,7 +11,7 @@ use crate::command::{Flags, keys_of};
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::Dispatcher;
 use crate::server::dispatch::request::{Command, Request};
-use crate::shard::{Finding, Probe, Turn, arrival_order, pushed_keys};
+use crate::shard::{Finding, Probe, QueuePosition, arrival_order, pushed_keys};
 use crate::stats::awaited::KeyHash;
 use crate::types::Db;
 use crate::types::slot::slot_of;
@@ -46,7 +46,7 @@ impl Pushes {
         let is_pushed = |&(at, _): &(usize, _)| self.keys.contains(&(db, args[at].to_vec()));
         let may_use_any_key = spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys();
         !self.keys.is_empty()
-            && !matches!(spec.name, "LPUSH" | "RPUSH" | "ZADD" | "XADD")
+            && !spec.is_plain_push()
             && (may_use_any_key || keys_of(spec, args).unwrap_or_default().iter().any(is_pushed))
     }
 
@@ -60,8 +60,10 @@ impl Pushes {
         }
         self.since.get_or_insert_with(arrival_order);
         let ask = |(db, key): Key| async move {
-            let found = probe_owner(server, slot_of(&key), &Probe::of_claims(db, &key), Some(Turn::behind_all())).await;
-            ((db, key), if let Ok(Finding::FirstWaiter(order)) = found { order } else { Turn::NOBODY })
+            let found =
+                probe_owner(server, slot_of(&key), &Probe::of_claims(db, &key), Some(QueuePosition::behind_all()))
+                    .await;
+            ((db, key), if let Ok(Finding::FirstWaiter(order)) = found { order } else { QueuePosition::NOBODY })
         };
         for (key, first) in join_all(std::mem::take(&mut self.keys).into_iter().map(ask)).await {
             let known = self.first_waiters.entry(key).or_default();

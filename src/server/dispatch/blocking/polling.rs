@@ -16,7 +16,7 @@ use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::server::Server;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::locks::SLOTS_LOCKED;
-use crate::shard::{Finding, Moved, PATIENCE, PROBE_WAIT_MAX, Probe, Probed, SentTo, Turn};
+use crate::shard::{Finding, Moved, PATIENCE, PROBE_WAIT_MAX, Probe, Probed, QueuePosition, SentTo};
 use crate::stats::awaited::KeyHash;
 use crate::types::Slot;
 
@@ -28,9 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);
 
 /// The turn of a client that came at `order`.
-pub(super) fn turn_of(server: &Server, order: u64, claim: Option<u64>) -> Option<Turn> {
+pub(super) fn turn_of(server: &Server, order: u64, claim: Option<u64>) -> Option<QueuePosition> {
     let node = server.cluster.as_ref().map_or(0, |node| node.number.0);
-    Level::ORDER.is_in_force().then_some(Turn { node, order, claim })
+    Level::ORDER.is_in_force().then_some(QueuePosition { node, order, claim })
 }
 
 /// Sends a probe to the leader that owns a slot. The error is the text for a client.
@@ -38,7 +38,7 @@ pub(in crate::server) async fn probe_owner(
     server: &Server,
     slot: Slot,
     probe: &Probe,
-    turn: Option<Turn>,
+    turn: Option<QueuePosition>,
 ) -> Result<Finding, &'static str> {
     let (until, mut hints) = (clock::instant() + FORWARD_TIMEOUT, Hints::default());
     loop {
@@ -98,7 +98,7 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
         probe.wait_ms = wait.as_millis() as u64;
         let asked = clock::instant();
         let found = match probe_owner(&server, topic.slot, &probe, turn_at(order)).await {
-            Ok(Finding::Elements(elements)) => Some((elements, Turn::NOBODY)),
+            Ok(Finding::Elements(elements)) => Some((elements, QueuePosition::NOBODY)),
             Ok(Finding::Granted(elements, before)) => Some((elements, before)),
             _ => None,
         };
@@ -114,7 +114,7 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
             let _ = tokio::time::timeout(PATIENCE, settled.notified()).await;
         }
     }
-    if let Some(turn) = turn_at(Turn::NOBODY) {
+    if let Some(turn) = turn_at(QueuePosition::NOBODY) {
         // If this is lost, the claim expires.
         let _ = probe_owner(&server, topic.slot, &probe, Some(turn)).await;
     }

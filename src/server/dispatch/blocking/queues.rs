@@ -15,16 +15,16 @@ use tokio::sync::Notify;
 
 use crate::clock;
 use crate::command::CommandSpec;
-use crate::shard::{PATIENCE, Turn, arrival_order};
+use crate::shard::{PATIENCE, QueuePosition, arrival_order};
 use crate::stats::awaited::KeyHash;
 use crate::types::{Db, Slot};
 
 /// The place of clients whose attempts take too long.
-pub(super) const OVERDUE: u64 = Turn::NOBODY - 1;
+pub(super) const OVERDUE: u64 = QueuePosition::NOBODY - 1;
 
-/// What clients wait for at one key.
+/// A key with the type and the consumer group that clients wait for.
 pub(super) struct Topic {
-    /// The database, and a blocking command that waits for just that. It is the same for all clients that compete.
+    /// The database, and a blocking command that waits for this topic alone. Competing clients share the name.
     pub(super) name: Name,
     pub(super) spec: &'static CommandSpec,
     pub(super) slot: Slot,
@@ -36,16 +36,16 @@ type Name = Arc<(Db, Vec<Vec<u8>>)>;
 struct Member {
     topics: Vec<Arc<Topic>>,
     wake: Arc<Notify>,
-    /// Since when it probes or makes an attempt; `None` while it waits.
+    /// The start of the client's probes or attempt; `None` while the client waits.
     busy_since: Option<Instant>,
-    /// There was nothing for it once.
+    /// The client has found all its keys empty at least once.
     has_slept: bool,
-    /// The position of the topic that has woken it.
+    /// The position of the topic that has woken the client.
     woken_by: Option<usize>,
 }
 
 impl Member {
-    /// Such a client, perhaps held up by another shard, does not hold up those behind it.
+    /// An overdue client, perhaps delayed by another shard, does not block later clients.
     fn is_overdue(&self, now: Instant) -> bool {
         self.busy_since.is_some_and(|since| now.saturating_duration_since(since) >= PATIENCE)
     }
@@ -55,7 +55,7 @@ impl Member {
 struct Queue {
     /// By order of arrival.
     members: BTreeSet<u64>,
-    /// Those that newcomers must not overtake: they have slept, or are deferred.
+    /// The members that have slept or are deferred. Newcomers must not overtake them.
     waiters: BTreeSet<u64>,
     /// Tells the poller that a member has left or waits again.
     settled: Arc<Notify>,
@@ -113,8 +113,7 @@ impl WaitQueues {
         first
     }
 
-    /// Wakes those whose turn it is at a key with so many elements. Returns what the poller then waits for, if anybody has
-    /// waited since `before`.
+    /// Wakes the next clients for a key's elements, unless all arrived after `before`. Returns the signal that one has finished.
     pub(super) fn wake(&self, topic: &Topic, elements: usize, before: u64) -> Option<Arc<Notify>> {
         let (mut state, now) = (self.0.lock(), clock::instant());
         let State { members, queues, .. } = &mut *state;
@@ -151,7 +150,7 @@ impl WaitQueues {
     }
 }
 
-/// A client's place in the queues of its keys. Dropped, it passes its turn on.
+/// A client's place in the queues of its keys. Dropping the ticket lets the next client run.
 pub(super) struct QueueTicket<'a> {
     queues: &'a WaitQueues,
     pub(super) order: u64,
@@ -159,7 +158,7 @@ pub(super) struct QueueTicket<'a> {
 }
 
 impl QueueTicket<'_> {
-    /// How many clients wait before it for the key at a position among its keys, counted up to `most`.
+    /// The number of earlier waiters for one of the client's keys, up to `most`.
     pub(super) fn ahead(&self, position: usize, most: usize) -> usize {
         let (state, now) = (self.queues.0.lock(), clock::instant());
         let topic = &state.members[&self.order].topics[position];
@@ -189,7 +188,7 @@ impl QueueTicket<'_> {
         unpolled
     }
 
-    /// Waits for its turn. Returns the position of the key that has something.
+    /// Waits for its turn. Returns the position of the key that has an element.
     pub(super) async fn woken(&self) -> Option<usize> {
         self.wake.notified().await;
         self.queues.0.lock().members.get_mut(&self.order)?.woken_by.take()

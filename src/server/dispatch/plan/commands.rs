@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::mode::{Mode, Place, Routed};
 use super::scripts::Reach;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Router, Split};
-use crate::command::{CommandSpec, Databases, KeySpec, Waiting, keys_of};
+use crate::command::{CommandSpec, KeySpec, Waiting, keys_of};
 use crate::level::Level;
 use crate::script::Habit;
 use crate::types::ReadPolicy;
@@ -64,9 +64,8 @@ pub enum Isolation {
 /// The shortcut for GET, SET and most other commands, whose plan is [`Plan::Shard`] in every mode.
 #[inline(always)]
 pub fn one_key(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> Option<Routed> {
-    let uses_first_argument_only = matches!(spec.keys, [KeySpec::Range { first: 1, last: 1, .. }])
-        && matches!(spec.databases, Databases::Selected)
-        && !spec.sorts_across_slots(args);
+    let uses_first_argument_only =
+        matches!(spec.keys, [KeySpec::Range { first: 1, last: 1, .. }]) && !spec.reaches_undeclared_keys();
     if !uses_first_argument_only {
         None
     } else if router.is_undivided() {
@@ -122,7 +121,7 @@ fn all_keys<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolicy) 
     let wants_atomicity = if spec.is_flush() {
         mode.router.len() > 1
     } else {
-        mode.crosses_shards() && (spec.is_swap() || (spec.name == "KEYS" && policy != ReadPolicy::Stale))
+        mode.crosses_shards() && (spec.is_swap() || (spec.lists_all_keys() && policy != ReadPolicy::Stale))
     };
     let is_atomic = wants_atomicity && mode.drives(Level::LONG_TRANSACTIONS) && !footprint.lacks_room_for_locks;
     let reads_parts = !spec.is_write() && (mode.is_redirected || !mode.router.is_undivided());

@@ -25,9 +25,9 @@ pub fn arrival_order() -> u64 {
     ((micros / 1000) << 20) | ((micros % 1000) << 10)
 }
 
-/// For whom a probe asks. It crosses the bus.
+/// A client's position among the waiters of a key. Probes carry it over the bus.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
-pub struct Turn {
+pub struct QueuePosition {
     /// The client's node, which orders its clients itself.
     pub node: u64,
     /// The client's [place](arrival_order), or [`Self::NOBODY`].
@@ -36,8 +36,8 @@ pub struct Turn {
     pub claim: Option<u64>,
 }
 
-impl Turn {
-    /// As the place of a claim, it withdraws that.
+impl QueuePosition {
+    /// A claim with this order is withdrawn.
     pub const NOBODY: u64 = u64::MAX;
 
     /// The turn of a command that does not block, and arrives now.
@@ -50,7 +50,7 @@ impl Turn {
 pub(super) type Wanted<'w> = (Db, &'w [u8], Kind, Option<&'w [u8]>);
 
 struct Claim {
-    turn: Turn,
+    turn: QueuePosition,
     kind: Kind,
     group: Option<Vec<u8>>,
     until: Instant,
@@ -81,7 +81,7 @@ impl Claims {
             .into_iter()
             .flatten()
             .filter(|it| it.kind == kind && it.group.as_deref() == group && Some(it.turn.node) != except);
-        rivals.map(|claim| claim.turn.order).min().unwrap_or(Turn::NOBODY)
+        rivals.map(|claim| claim.turn.order).min().unwrap_or(QueuePosition::NOBODY)
     }
 }
 
@@ -96,7 +96,7 @@ impl BlockedClients {
         let state = self.state.lock();
         let competes = |client: &BlockedClient| client.kind == kind && client.group.as_deref() == group;
         let first = state.keys.get(db, key).into_iter().flatten().find(|order| competes(&state.clients[order]));
-        state.claims.first(at, Some(node)).min(first.copied().unwrap_or(Turn::NOBODY))
+        state.claims.first(at, Some(node)).min(first.copied().unwrap_or(QueuePosition::NOBODY))
     }
 
     /// The earliest place of all who wait to take from a key, for any type or group. Without a claim, none needs a pause.
@@ -104,7 +104,7 @@ impl BlockedClients {
         let state = self.state.lock();
         let claimed = state.claims.0.get(&(db, key.to_vec())).into_iter().flatten().map(|claim| claim.turn.order).min();
         let own = state.keys.get(db, key).into_iter().flatten().find(|order| !state.clients[order].is_read);
-        claimed.map_or(Turn::NOBODY, |claimed| own.map_or(claimed, |&own| own.min(claimed)))
+        claimed.map_or(QueuePosition::NOBODY, |claimed| own.map_or(claimed, |&own| own.min(claimed)))
     }
 
     /// Removes the claims of silent nodes. Returns their keys.
@@ -120,12 +120,12 @@ impl BlockedClients {
 }
 
 /// Makes, moves or withdraws a claim. Its node must renew it soon after `until`.
-pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind, group): Wanted<'_>, turn: Turn, until: Instant) {
+pub(super) fn claim(shard: &Arc<Shard>, (db, key, kind, group): Wanted<'_>, turn: QueuePosition, until: Instant) {
     let (blocked, at) = (&shard.events.blocked, (db, key.to_vec()));
     let mut state = blocked.state.lock();
     let claims = state.claims.0.entry(at.clone()).or_default();
     let before = claims.extract_if(.., |it| it.turn.claim == turn.claim).next();
-    if turn.order != Turn::NOBODY {
+    if turn.order != QueuePosition::NOBODY {
         claims.push(Claim { turn, kind, group: group.map(<[u8]>::to_vec), until: until + PATIENCE });
     }
     blocked.has_claims.store(true, Relaxed);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::claims::{IdleClaim, PATIENCE, Turn, claim};
+use super::claims::{IdleClaim, PATIENCE, QueuePosition, claim};
 use super::may_claim;
 use super::serving::available;
 use super::yielding::Contested;
@@ -175,14 +175,14 @@ impl Probe {
     }
 
     /// The claim that the probe has left with a turn.
-    pub fn idle_claim(&self, shard: &Arc<Shard>, turn: Turn) -> Option<IdleClaim> {
+    pub fn idle_claim(&self, shard: &Arc<Shard>, turn: QueuePosition) -> Option<IdleClaim> {
         let id = turn.claim?;
         IdleClaim::find(shard, (self.db, parse(self)?.1), id)
     }
 
     /// Answers the probe at a replica of its shard. With a `turn`, it finds elements only after those who came earlier. The
     /// future may be dropped at any time.
-    pub async fn answer(&self, shard: &Arc<Shard>, turn: Option<Turn>) -> Probed {
+    pub async fn answer(&self, shard: &Arc<Shard>, turn: Option<QueuePosition>) -> Probed {
         let [key] = &self.args[..] else { return self.find(shard, turn).await };
         if !shard.is_leader() {
             return Probed::NotLeader(shard.leader());
@@ -192,7 +192,7 @@ impl Probe {
     }
 
     /// Answers a probe that has a command.
-    pub(super) async fn find(&self, shard: &Arc<Shard>, turn: Option<Turn>) -> Probed {
+    pub(super) async fn find(&self, shard: &Arc<Shard>, turn: Option<QueuePosition>) -> Probed {
         let Some((step, key, kind)) = parse(self) else { return Probed::Found(Finding::Error) };
         if self.is_first && kind != Kind::Stream && shard.wrong_arguments(&step, Protocol::Resp2).is_some() {
             return Probed::Found(Finding::Error);
@@ -207,7 +207,7 @@ impl Probe {
         let claimant = turn.filter(|turn| turn.claim.is_some() && shard.is_leader());
         if let Some(turn) = claimant {
             claim(shard, at, turn, until);
-            if turn.order == Turn::NOBODY {
+            if turn.order == QueuePosition::NOBODY {
                 return Probed::Found(Finding::Nothing);
             }
         }
@@ -236,14 +236,17 @@ impl Probe {
                 continue;
             };
             let now = clock::instant();
-            let rival = turn.map_or(Turn::NOBODY, |turn| shard.events.blocked.first_rival(at, turn.node));
+            let rival = turn.map_or(QueuePosition::NOBODY, |turn| shard.events.blocked.first_rival(at, turn.node));
             let is_behind = matches!(finding, Finding::Elements(_)) && turn.is_some_and(|turn| rival < turn.order);
             behind_since = is_behind.then(|| behind_since.unwrap_or(now));
             let next = match (finding, claimant) {
                 _ if behind_since.is_some_and(|since| now < since + PATIENCE) => now + RECHECK,
                 (Finding::Elements(count), Some(turn)) => {
                     claim(shard, at, turn, now);
-                    return Probed::Found(Finding::Granted(count, if is_behind { Turn::NOBODY } else { rival }));
+                    return Probed::Found(Finding::Granted(
+                        count,
+                        if is_behind { QueuePosition::NOBODY } else { rival },
+                    ));
                 }
                 (finding, _) if finding != Finding::Nothing || now >= until => return Probed::Found(finding),
                 _ if may_claim(&step) || shard.counters.import.is_held() => until.min(now + RECHECK),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::BlockedClients;
-use super::claims::Turn;
+use super::claims::QueuePosition;
 use super::probes::Probe;
 use super::serving::available;
 use crate::clock;
@@ -104,7 +104,7 @@ impl Contested {
 
     /// Waits until the earlier clients have had their turn.
     pub(in crate::shard) async fn outwait(self, shard: &Arc<Shard>) {
-        let (turn, probes) = (Turn::behind_all(), self.probes(shard, true).await);
+        let (turn, probes) = (QueuePosition::behind_all(), self.probes(shard, true).await);
         let waits = Vec::from_iter(probes.iter().map(|probe| probe.find(shard, Some(turn))));
         futures_util::future::join_all(waits).await;
     }
@@ -166,9 +166,9 @@ pub(super) async fn yield_to_consumers(shard: &Arc<Shard>, batch: &CommandBatch)
     let Some(group) = consumer_group(&args) else { return };
     for (at, _) in keys_of(step.spec, &args).unwrap_or_default() {
         let first = shard.events.blocked.state.lock().claims.first((db, args[at], Kind::Stream, Some(&group)), None);
-        if first != Turn::NOBODY {
+        if first != QueuePosition::NOBODY {
             let probe = Probe { db, args: wait_for(args[at], Kind::Stream, Some(&group)), is_first: false, wait_ms: 0 };
-            probe.find(shard, Some(Turn::behind_all())).await;
+            probe.find(shard, Some(QueuePosition::behind_all())).await;
         }
     }
 }
