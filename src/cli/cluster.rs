@@ -336,6 +336,8 @@ fn create(
     let mut connection = Connection::open(maker, credentials, CHANGE_TIMEOUT)?;
     connection.call(&args)?;
     let status = connection.call(&["CLUSTER", "STATUS"])?.text();
-    let tls = if credentials.uses_tls { " --tls" } else { "" };
+    let mut tls = String::from(if credentials.uses_tls { " --tls" } else { "" });
+    tls.extend(credentials.authority.as_ref().map(|_| " --cacert FILE"));
+    tls.extend(credentials.identity.as_ref().map(|_| " --cert FILE --key FILE"));
     Ok(format!("{status}\nconnect with: redis-cli{tls} -p {}\n", connection::split(&nodes[0])?.1))
 }

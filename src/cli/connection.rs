@@ -62,6 +62,8 @@ pub enum AdminError {
 pub struct Connection {
     address: String,
     stream: BufReader<Box<dyn Transport>>,
+    /// The connection is unencrypted, and no reply has arrived yet.
+    may_need_tls: bool,
 }
 
 /// Host and port of an address.
@@ -91,7 +93,11 @@ impl Connection {
                     stream.set_read_timeout(Some(timeout)).map_err(io_error)?;
                     stream.set_write_timeout(Some(timeout)).map_err(io_error)?;
                     let stream = credentials.secure(host, stream).map_err(io_error)?;
-                    let mut connection = Self { address: address.to_owned(), stream: BufReader::new(stream) };
+                    let mut connection = Self {
+                        address: address.to_owned(),
+                        stream: BufReader::new(stream),
+                        may_need_tls: !credentials.uses_tls,
+                    };
                     if let Some(password) = &credentials.password {
                         let args = ["AUTH"].into_iter().chain(credentials.user.as_deref()).chain([password.as_str()]);
                         connection.call(&args.collect::<Vec<_>>()).map_err(|error| match error {
@@ -154,7 +160,9 @@ impl Connection {
     /// Reads the next reply, which may be an error reply.
     pub(super) fn read(&mut self, limits: ReplyLimits) -> Result<Value, AdminError> {
         let reply = ReplyDecoder::new(limits).read_from(&mut self.stream).map_err(|error| self.io_error(error))?;
-        reply.map_err(|error| self.strange(&error.to_string()))
+        let hint =
+            if std::mem::take(&mut self.may_need_tls) { "; if this is a TLS port, pass --tls or --cacert" } else { "" };
+        reply.map_err(|error| self.strange(&format!("{error}{hint}")))
     }
 }
 

@@ -58,7 +58,9 @@ def test_one_self_signed_certificate_serves_clients_the_bus_and_the_cli(server):
     assert admits(nodes[0], "self") and admits(nodes[0], "self", ssl.TLSVersion.TLSv1_2)
     addresses = ",".join(f"{HOST}:{node.settings['tls-port']}" for node in nodes)
     created = kvorum("cluster", "create", "--nodes", addresses, "--shards", 1)
-    assert created.returncode == 0, created
+    assert created.returncode == 0 and "redis-cli --tls --cacert" in created.stdout, created
+    plain = [kvorum_binary(), "cluster", "status", "--node", addresses.partition(",")[0]]
+    assert "pass --tls" in subprocess.run(plain, capture_output=True, text=True, timeout=120, check=False).stderr
     wait_until("a replicated write", lambda: nodes[0].call("SET", "k", "v"))
     assert wait_until("a read", lambda: nodes[1].call("GET", "k")) == b"v"
 
