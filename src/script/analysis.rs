@@ -59,7 +59,9 @@ fn only_calls(text: &[u8], mut is_fit: impl FnMut(&CommandSpec, &Tokens<'_>) -> 
                 _ => false,
             },
             Name(name) => !INDIRECT.contains(&name),
-            String(_) | Symbol(_) => true,
+            // Lua takes a NUL byte in a number for an exponent, whose sign can hide a `--`.
+            Symbol(symbol) => symbol != b"\0",
+            String(_) => true,
         };
         if !is_harmless {
             return false;
@@ -119,6 +121,7 @@ mod tests {
             "redis.call(ARGV[1])",
             "local call = redis.call",
             "local r = redis",
+            "local x = 1\0--1 redis.call('del', 'k')",
             "local s = '--' redis.call('del', 'k')",
             "-- it's\nredis.call('del', 'k') -- '",
             "redis. call('del', 'k')",

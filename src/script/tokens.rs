@@ -1,6 +1,6 @@
 //! Splits Lua 5.1 text into tokens, without comments, white space and the `#!` line.
 //!
-//! The tokens are exact for a text that compiles. Any other text yields some tokens, in linear time.
+//! The tokens are exact for a text that compiles and has no NUL byte in a number. Any text is read in linear time.
 
 /// A token of Lua.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

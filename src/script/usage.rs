@@ -13,7 +13,7 @@ use crate::command::{CommandSpec, Handler, ServerCommand, find};
 const EVERYTHING: &[u8] = b"everything";
 /// A text that names more sections gets all.
 const SECTIONS_MAX: usize = 32;
-/// How deep the scan follows code in strings, which `loadstring` may run.
+/// How deep the scan looks into strings, which may hold code for `loadstring` or a command in JSON.
 const NESTING_MAX: usize = 3;
 
 /// What a text may need of the server.
@@ -38,9 +38,8 @@ pub struct Usage {
 
 impl Usage {
     pub(super) fn of(text: &[u8]) -> Self {
-        let (mut usage, text) = (Self::default(), text.to_ascii_lowercase());
-        let loads_code = Tokens::of(&text).any(|token| matches!(token, Name(b"_g" | b"load" | b"loadstring")));
-        usage.scan(&text, if loads_code { NESTING_MAX } else { 0 });
+        let mut usage = Self::default();
+        usage.scan(&text.to_ascii_lowercase(), NESTING_MAX);
         usage.may_publish |= usage.has_variable_commands;
         if usage.sections.len() > SECTIONS_MAX || (usage.stores_info && usage.has_variable_commands) {
             usage.sections = BTreeSet::from([EVERYTHING.to_vec()]);
@@ -50,8 +49,8 @@ impl Usage {
 
     fn scan(&mut self, text: &[u8], nesting: usize) {
         let (mut tokens, mut before) = (Tokens::of(text), [Symbol(b";"); 2]);
-        // `is_statement` is about the last dotted name, such as `redis.call`.
-        let (mut is_statement, mut open_tables) = (false, 0);
+        // The two tokens before the last dotted name, such as `redis.call`.
+        let (mut before_name, mut open_tables) = (before, 0);
         while let Some(token) = tokens.next() {
             match token {
                 Symbol(b"{") => open_tables += 1,
@@ -60,8 +59,13 @@ impl Usage {
                     self.has_variable_commands |=
                         !matches!(tokens.peek(), [String(_), Symbol(b"," | b")")] | [Name(b"function"), _]);
                 }
-                Name(_) if before[1] != Symbol(b".") => is_statement = ends_statement(before[1], open_tables > 0),
+                Name(_) if before[1] != Symbol(b".") => before_name = before,
+                // The scan follows only aliases with a name like `rcall`.
+                Name(b"call" | b"pcall") if !matches!(tokens.peek(), [Symbol(b"(") | String(_)]) => {
+                    self.has_variable_commands |= !is_call(before_name[0]);
+                }
                 String(word) => {
+                    let is_statement = ends_statement(before_name[1], open_tables > 0);
                     self.note_literal(word, Role::after(before, is_statement), &tokens);
                     if nesting > 0 {
                         self.scan(word, nesting - 1);
@@ -207,6 +211,14 @@ mod tests {
             .all(counts)
         );
         assert!(!["", "f() ", "if x then ", "x = 1;\n", "x = 'a' "].into_iter().any(counts));
+    }
+
+    #[test]
+    fn commands_are_found_behind_aliases_and_in_json() {
+        let flushes = |text: &str, value: &[u8]| Usage::of(text.as_bytes()).may_flush(&[value]);
+        assert!(flushes(r#"redis.call(unpack(cjson.decode('["flushall"]')))"#, b""));
+        assert!(flushes("local r = redis.call r(ARGV[1])", b"flushall"));
+        assert!(!flushes("local rcall = redis.call rcall('get', ARGV[1])", b"flushall"));
     }
 
     #[test]
