@@ -174,7 +174,7 @@ def test_nothing_gets_an_entry_before_a_consumer_that_waits_for_several_slots(sh
 
 
 @pytest.mark.quiet
-def test_a_pipeline_does_not_overwrite_or_count_the_element_of_a_waiter(sharded):
+def test_a_pusher_does_not_overwrite_or_count_the_element_of_a_waiter(sharded):
     pipelines = [
         "RPUSH b x; SETNX b y",
         "SET other 1; RPUSH b x; DBSIZE",
@@ -182,11 +182,11 @@ def test_a_pipeline_does_not_overwrite_or_count_the_element_of_a_waiter(sharded)
         "RPUSH c y; RPUSH b x; LMOVE c b LEFT LEFT; LLEN b",
     ]
     with ExitStack() as stack, sharded[1].client() as producer:
-        for commands in pipelines:
-            waiter = block(sharded[0], stack, "BLPOP a b 0")
-            assert producer.pipeline([it.split() for it in commands.split(";")])[-1] == 1, commands
-            assert waiter.read() == [b"b", b"x"]
-            producer.call("FLUSHALL")
+        for send in (producer.pipeline, lambda commands: [producer.call(*it) for it in commands]):
+            for commands in pipelines:
+                waiter = block(sharded[0], stack, "BLPOP a b 0")
+                assert (send([it.split() for it in commands.split(";")])[-1], waiter.read()) == (1, [b"b", b"x"]), commands
+                producer.call("FLUSHALL")
 
 
 @pytest.mark.quiet

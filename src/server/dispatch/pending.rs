@@ -103,7 +103,7 @@ impl PendingBatches {
     /// Notes that all requests so far have been executed.
     #[inline]
     pub fn end_pipeline(&mut self) {
-        self.pushes = None;
+        self.pushes.take_if(|pushes| pushes.end_pipeline());
     }
 
     /// Whether there is nothing to submit.

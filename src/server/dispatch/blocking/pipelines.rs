@@ -7,23 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 
 use super::polling::probe_owner;
-use crate::command::{Flags, keys_of};
+use crate::command::{CommandSpec, Flags, keys_of};
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::Dispatcher;
 use crate::server::dispatch::request::{Command, Request};
-use crate::shard::{Finding, Probe, QueuePosition, arrival_order, pushed_keys};
+use crate::shard::{Finding, Probe, QueuePosition, adds_elements, arrival_order, pushed_keys, sees_elements};
 use crate::stats::awaited::KeyHash;
 use crate::types::Db;
 use crate::types::slot::slot_of;
 
 /// After so many interruptions that leave the same waiter first, the pipeline is assumed to bring it nothing.
 const FUTILE_MAX: u8 = 3;
-/// Bounds the memory of a pipeline that never ends.
+/// Bounds a connection's memory.
 const KEYS_MAX: usize = 1024;
 
 type Key = (Db, Vec<u8>);
 
-/// A pipeline's pushes to [awaited keys](crate::stats::awaited).
+/// A connection's pushes to [awaited keys](crate::stats::awaited).
 #[derive(Default)]
 pub(in crate::server::dispatch) struct Pushes {
     /// The keys that were pushed to since the last interruption.
@@ -36,6 +36,12 @@ pub(in crate::server::dispatch) struct Pushes {
 }
 
 impl Pushes {
+    /// Lets the next pipeline serve new waiters. Returns whether no push is left to remember.
+    pub(in crate::server::dispatch) fn end_pipeline(&mut self) -> bool {
+        (self.first_waiters, self.since) = Default::default();
+        self.keys.is_empty()
+    }
+
     fn may_serve(&self, key: &Key) -> bool {
         let known = self.first_waiters.get(key).zip(self.since);
         known.is_none_or(|(&(first, times), since)| first < since && times < FUTILE_MAX)
@@ -56,7 +62,7 @@ impl Pushes {
             return;
         }
         if self.first_waiters.len() >= KEYS_MAX {
-            (self.first_waiters, self.since) = Default::default();
+            self.end_pipeline();
         }
         self.since.get_or_insert_with(arrival_order);
         let ask = |(db, key): Key| async move {
@@ -72,6 +78,11 @@ impl Pushes {
     }
 }
 
+/// Whether the leader holds a command back behind an executed push. It does not at the destination of a move.
+fn waits_at_leader(spec: &CommandSpec) -> bool {
+    spec.flags.has(Flags::SCRIPT) || ((sees_elements(spec) || spec.waits.is_some()) && !adds_elements(spec))
+}
+
 impl Dispatcher<'_> {
     /// Whether a command, or the block of an EXEC, must wait for the pending batches. If not, its own pushes are noted.
     #[inline]
@@ -84,10 +95,11 @@ impl Dispatcher<'_> {
         if !self.mode(request.session).keeps_order() {
             return false;
         }
-        let (command, pushes) = (request.command(), &mut request.batches.pushes);
+        let (command, is_first, pushes) = (request.command(), request.batches.is_empty(), &mut request.batches.pushes);
         let (mut follows, mut pushed) = (false, Vec::new());
         let mut examine = |command @ (spec, db, args): Command<'_>| {
-            follows |= pushes.as_ref().is_some_and(|pushes| pushes.are_seen_by(command));
+            follows |= !(is_first && waits_at_leader(spec))
+                && pushes.as_ref().is_some_and(|pushes| pushes.are_seen_by(command));
             let is_awaited = |(_, key): &(Db, &[u8])| self.server.counters.awaited.has(KeyHash::of(key), self.now);
             pushed.extend(pushed_keys(spec, db, args).into_iter().filter(is_awaited).map(|it| (it.0, it.1.to_vec())));
         };
@@ -100,7 +112,10 @@ impl Dispatcher<'_> {
         if follows || !pushed.is_empty() {
             let pushes = pushes.get_or_insert_default();
             pushed.retain(|key| !follows && pushes.may_serve(key));
-            pushes.keys.extend(pushed.into_iter().take(KEYS_MAX - pushes.keys.len()));
+            if pushes.keys.len() >= KEYS_MAX && !follows {
+                pushes.keys.clear();
+            }
+            pushes.keys.extend(pushed);
             pushes.is_interrupted = follows;
         }
         follows
