@@ -18,7 +18,7 @@ use crate::resp::client::push_request;
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::cross_shard::Watched;
-use crate::server::dispatch::execute::alone::{Single, execute_batch};
+use crate::server::dispatch::driven::{Single, execute_batch};
 use crate::server::dispatch::transaction::Watches;
 use crate::server::network::remote::{ErrorReply, Remote};
 use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};

@@ -14,7 +14,7 @@ use crate::cluster::node::errors::says_executed;
 use crate::command::{CommandOutcome, Handler, ServerCommand};
 use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
-use crate::server::dispatch::execute::alone::Single;
+use crate::server::dispatch::driven::Single;
 use crate::server::dispatch::request::Request;
 use crate::server::dispatch::transaction::{Block, Exec, Queued};
 use crate::shard::{ExecuteOptions, Replies};

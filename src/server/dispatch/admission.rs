@@ -55,7 +55,7 @@ impl Dispatcher<'_> {
             && matches!(*plan, Plan::Shard(routed) if !spec.is_write() && self.prefetches(routed.position));
         let heavy_max = if is_prefetch_full { 0 } else { request.session.batch_heavy_max };
         let keeps_order = || self.mode(request.session).keeps_order();
-        plan::may_join(request.batches, plan, (spec, args.len(), policy), heavy_max, keeps_order)
+        plan::may_join(&*request.batches, plan, (spec, args.len(), policy), heavy_max, keeps_order)
     }
 
     /// The error for a write that does not fit into memory or onto a disk, or that meets an import.

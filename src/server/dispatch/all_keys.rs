@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::execute::alone::{Single, execute_limited};
+use super::driven::{Single, execute_limited};
 use crate::cluster::forwarding;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::errors::{NO_LEADER, REPLIES_OVER_LIMIT, STILL_MIGRATING};

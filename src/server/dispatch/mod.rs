@@ -12,7 +12,8 @@ pub mod all_shards;
 mod authorize;
 pub mod blocking;
 pub mod dispatcher;
-pub(super) mod execute;
+pub mod driven;
+mod execute;
 mod flush_marks;
 mod key_count;
 mod owner;
@@ -26,10 +27,11 @@ pub mod renames;
 pub(super) mod request;
 mod sampling;
 mod scripts;
+mod settings;
 mod slot_scan;
 pub mod transact;
 pub mod transaction;
 
-// Paths of 0.6.0.
+// A path of 0.6.0.
 #[doc(hidden)]
-pub use execute::{alone as driven, scatter as gather};
+pub use execute::scatter as gather;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 pub use super::plan::Routed;
-use super::plan::{Barrier, Place, Schedule, schedule};
+use super::plan::{Barrier, Pipeline, Place, Schedule, schedule};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::merge::{Part, error_of_write, merge};
 use crate::cluster::node::router::{Args, Router, Split};
@@ -164,11 +164,6 @@ impl PendingBatches {
     #[inline(always)]
     pub fn concern(&self, position: usize) -> bool {
         self.find(Place::Shard(position)).is_some()
-    }
-
-    /// Whether a shard may hand a request back.
-    pub(super) fn may_be_handed_back(&self) -> bool {
-        self.parts[..self.active].iter().any(|part| part.batch.may_be_handed_back())
     }
 
     /// The place of the last request, if the request is in one batch.
@@ -372,12 +367,6 @@ impl PendingBatches {
         }
     }
 
-    /// Whether anybody could tell if the batches were executed concurrently. A split command is alone, and stale reads promise nothing.
-    pub(super) fn has_visible_order(&self) -> bool {
-        let is_stale = |part: &ShardBatch| part.policy == ReadPolicy::Stale && part.batch.is_read_only();
-        self.active > 1 && self.routes.is_empty() && !self.parts[..self.active].iter().all(is_stale)
-    }
-
     /// Executes some parts concurrently.
     async fn execute_parts(&mut self, how: &How<'_>, range: std::ops::Range<usize>) {
         let parts = &mut self.parts[range.clone()];
@@ -464,6 +453,34 @@ impl PendingBatches {
         self.order.shrink_to(REPLY_ORDER_KEPT_MAX);
         self.routes.shrink_to(REPLY_ORDER_KEPT_MAX);
         (self.active, self.heavy, self.bytes, self.commands, self.growth_bytes) = (0, 0, 0, 0, 0);
+    }
+}
+
+impl Pipeline for PendingBatches {
+    #[inline]
+    fn barrier(&self) -> &Barrier {
+        &self.barrier
+    }
+
+    #[inline]
+    fn heavy(&self) -> usize {
+        self.heavy
+    }
+
+    #[inline]
+    fn concern(&self, position: usize) -> bool {
+        Self::concern(self, position)
+    }
+
+    fn may_be_handed_back(&self) -> bool {
+        self.parts[..self.active].iter().any(|part| part.batch.may_be_handed_back())
+    }
+
+    fn visible_order(&self) -> Option<Vec<usize>> {
+        // In an ordered pipeline, a split command is alone. Stale reads promise no order.
+        let is_stale = |part: &ShardBatch| part.policy == ReadPolicy::Stale && part.batch.is_read_only();
+        let is_visible = self.active > 1 && self.routes.is_empty() && !self.parts[..self.active].iter().all(is_stale);
+        is_visible.then(|| self.parts_in_order())
     }
 }
 

@@ -22,7 +22,7 @@ use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
 use crate::server::commands::scripts::LibraryChange;
 use crate::server::cross_shard::Job;
-use crate::server::dispatch::execute::alone::execute_batch;
+use crate::server::dispatch::driven::execute_batch;
 use crate::server::replies::lossy;
 use crate::shard::{Admission, CommandBatch, ExecuteOptions, Mailbox, Moved};
 use crate::storage::rdb;

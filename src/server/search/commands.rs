@@ -16,7 +16,7 @@ use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::search::{Arguments, Definition, Result, SearchError, TIME_MAX, invalid, quoted};
 use crate::server::Server;
 use crate::server::connection::session::Session;
-use crate::server::dispatch::execute::alone::execute_batch;
+use crate::server::dispatch::driven::execute_batch;
 use crate::server::replies::{LateReply, Pending, lossy};
 use crate::settings::Setting;
 use crate::shard::search::{KEYS_PER_ANSWER, Output, Task, Uncommitted};

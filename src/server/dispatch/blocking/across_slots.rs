@@ -20,7 +20,7 @@ use crate::command::{CommandOutcome, Group};
 use crate::runtime;
 use crate::server::cross_shard::Job;
 use crate::server::dispatch::dispatcher::Timed;
-use crate::server::dispatch::execute::alone::{as_one_reply, execute_limited};
+use crate::server::dispatch::driven::{as_one_reply, execute_limited};
 use crate::server::dispatch::plan::positions_of;
 use crate::shard::{self, CommandBatch, ExecuteOptions, Finding, Replies, Step};
 

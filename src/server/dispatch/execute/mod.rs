@@ -1,7 +1,7 @@
 //! Plans a command or a script, admits it, and gives it to the executor of its [`Plan`].
 
 mod all_slots;
-pub mod alone;
+mod alone;
 mod batch;
 pub mod scatter;
 

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures_util::future::join_all;
 use smallvec::SmallVec;
 
-use super::alone::execute_limited;
 use crate::clock::Tick;
 use crate::cluster::node::errors::REPLIES_OVER_LIMIT;
 use crate::cluster::node::merge::merge;
@@ -16,6 +15,7 @@ use crate::command::CommandOutcome;
 use crate::resp::ReplyBuffer;
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, full};
+use crate::server::dispatch::driven::execute_limited;
 use crate::server::dispatch::request::Request;
 use crate::server::replies::LateReply;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Together, sees_elements};

@@ -49,7 +49,7 @@ impl PendingBatches {
     }
 
     /// The part of each request, in the order of the pipeline. A command that was split has a request in several.
-    pub(in crate::server::dispatch) fn parts_in_order(&self) -> Vec<usize> {
+    pub(super) fn parts_in_order(&self) -> Vec<usize> {
         let (mut all, mut routes) = (Vec::with_capacity(self.order.len()), &self.routes[..]);
         for item in &self.order {
             match *item {

@@ -9,7 +9,7 @@ use crate::cluster::node::router::Target;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::resp::ReplyBuffer;
-use crate::server::dispatch::execute::alone::is_whole;
+use crate::server::dispatch::driven::is_whole;
 use crate::server::dispatch::plan::Place;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::outcomes::Position;

@@ -2,12 +2,12 @@
 
 use super::commands::{Footprint, positions_of};
 use super::mode::{Mode, Place};
+use super::pipelines::Pipeline;
 use super::scripts::Reach;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route};
 use crate::command::{CommandError, CommandSpec, Flags, Group, Handler, keys_of};
 use crate::level::Level;
 use crate::script::Habit;
-use crate::server::dispatch::pending::PendingBatches;
 use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot};
 
@@ -32,10 +32,10 @@ pub struct BlockPlan {
 
 impl BlockPlan {
     /// Whether the block may be added while other requests are pending.
-    pub fn may_join(&self, pending: &PendingBatches, heavy_max: usize) -> bool {
+    pub fn may_join(&self, pending: &impl Pipeline, heavy_max: usize) -> bool {
         self.is_pipelined
             && pending.heavy() < heavy_max
-            && pending.barrier.admits(self.place, false, true)
+            && pending.barrier().admits(self.place, false, true)
             && (self.place == Place::Driver || !self.may_leave_shard)
     }
 

@@ -17,5 +17,5 @@ mod scripts;
 pub use blocks::{BlockPlan, abort_because, block, refusal_in_block};
 pub use commands::{Footprint, Isolation, Plan, command, one_key, positions_of};
 pub use mode::{Mode, Place, Routed};
-pub use pipelines::{Barrier, Schedule, may_join, schedule};
+pub use pipelines::{Barrier, Pipeline, Schedule, may_join, schedule};
 pub use scripts::{Reach, ScriptCall, is_undoable};

@@ -3,12 +3,25 @@
 use super::commands::Plan;
 use super::mode::{Place, Routed};
 use crate::command::{CommandSpec, Flags, Handler};
-use crate::server::dispatch::pending::PendingBatches;
 use crate::shard::is_heavy;
 use crate::types::ReadPolicy;
 
 /// So many batches in a row take hardly longer than a transaction, and half as many log entries.
 const SERIAL_BATCHES_MAX: usize = 3;
+
+/// The planner's view of a connection's pending batches.
+pub trait Pipeline {
+    /// The limits on further requests.
+    fn barrier(&self) -> &Barrier;
+    /// The number of [heavy](is_heavy) commands.
+    fn heavy(&self) -> usize;
+    /// Whether the shard at a position has a batch.
+    fn concern(&self, position: usize) -> bool;
+    /// Whether a shard may hand a request back.
+    fn may_be_handed_back(&self) -> bool;
+    /// The batch of each request, numbered by first use. `None` if no client could observe the order of the batches.
+    fn visible_order(&self) -> Option<Vec<usize>>;
+}
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Places {
@@ -64,13 +77,13 @@ impl Barrier {
 /// Whether a command may be added while others are pending. At most `heavy_max` [heavy](is_heavy) commands share a round.
 #[inline(always)]
 pub fn may_join(
-    pending: &PendingBatches,
+    pending: &impl Pipeline,
     plan: &Plan<'_>,
     (spec, arg_count, policy): (&CommandSpec, usize, ReadPolicy),
     heavy_max: usize,
     keeps_order: impl Fn() -> bool,
 ) -> bool {
-    let (barrier, writes) = (&pending.barrier, matches!(spec.handler, Handler::Write(_)));
+    let (barrier, writes) = (pending.barrier(), matches!(spec.handler, Handler::Write(_)));
     let has_room = pending.heavy() < heavy_max || (writes && !is_heavy(spec, arg_count));
     match *plan {
         Plan::Shard(Routed { position, .. }) => {
@@ -102,10 +115,10 @@ pub enum Schedule {
 }
 
 /// Chooses the cheapest schedule that keeps the pipeline's order, if the client wants that order.
-pub fn schedule(pending: &PendingBatches, keeps_order: bool) -> Schedule {
-    if !keeps_order || !pending.has_visible_order() {
-        return Schedule::Concurrent;
+pub fn schedule(pending: &impl Pipeline, keeps_order: bool) -> Schedule {
+    match keeps_order.then(|| pending.visible_order()).flatten() {
+        None => Schedule::Concurrent,
+        Some(batches) if batches.is_sorted() && batches.last() < Some(&SERIAL_BATCHES_MAX) => Schedule::Serial,
+        Some(_) => Schedule::Transaction,
     }
-    let parts = pending.parts_in_order();
-    if parts.is_sorted() && parts.last() < Some(&SERIAL_BATCHES_MAX) { Schedule::Serial } else { Schedule::Transaction }
 }

@@ -65,7 +65,7 @@ impl Dispatcher<'_> {
             return Err(if is_first { Outcome::Paused } else { Outcome::FlushFirst });
         }
         let may_join = |plan: BlockPlan| {
-            plan.may_join(request.batches, session.batch_heavy_max)
+            plan.may_join(&*request.batches, session.batch_heavy_max)
                 && !session.watches.lock().lost
                 && !transaction.scripts().any(|it| self.server.may_search(it.spec, &it.borrowed()))
         };

@@ -22,7 +22,7 @@ use crate::resp::{Protocol, ReplyReader};
 use crate::runtime;
 use crate::server::Server;
 use crate::server::commands::scripts::LibraryChange;
-use crate::server::dispatch::execute::alone::execute_batch;
+use crate::server::dispatch::driven::execute_batch;
 use crate::server::replies::lossy;
 use crate::settings::Setting;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Step};

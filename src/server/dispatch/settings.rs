@@ -1,0 +1,53 @@
+//! Reads the settings that concern requests across shards.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use super::plan::Mode;
+use crate::cluster::node::router::Router;
+use crate::level::Level;
+use crate::server::Server;
+use crate::server::connection::session::Session;
+use crate::settings::Setting;
+
+impl Server {
+    /// Copies the settings of transactions across shards to where requests read them without a lock.
+    pub(in crate::server) fn apply_cross_shard_settings(&self) {
+        let (routing, settings) = (&self.routing, &self.settings);
+        routing.has_transactions.store(settings.bool(Setting::CrossShardTransactions), Relaxed);
+        routing.splits.store(settings.word(Setting::MultiKeyCommands) == "split", Relaxed);
+        routing.is_ordered.store(settings.bool(Setting::OrderedPipelines), Relaxed);
+        self.counters.cross_shard.max_ms.store(settings.unsigned(Setting::CrossShardMaxMs), Relaxed);
+    }
+
+    /// Whether transactions across shards are enabled, and their level is in force.
+    #[inline]
+    pub(in crate::server) fn has_transactions(&self) -> bool {
+        self.routing.has_transactions.load(Relaxed) && Level::TRANSACTIONS.is_in_force()
+    }
+
+    /// The circumstances of a client's requests, for the planner.
+    #[inline]
+    pub(in crate::server) fn mode<'r>(&self, router: &'r Router, session: &Session) -> Mode<'r> {
+        Mode {
+            router,
+            level: Level::in_force(),
+            is_cluster: self.cluster.is_some(),
+            is_redirected: self.redirects(session),
+            allows_transactions: self.routing.has_transactions.load(Relaxed),
+            splits_commands: self.splits_commands(),
+            is_ordered: session.is_ordered.unwrap_or_else(|| self.routing.is_ordered.load(Relaxed)),
+            has_several_engines: self.has_several_engines(),
+        }
+    }
+
+    /// Whether commands that divide by key are executed shard by shard.
+    pub(in crate::server) fn splits_commands(&self) -> bool {
+        self.routing.splits.load(Relaxed)
+    }
+
+    /// `cross-shard-max-ms` and `cross-shard-max-bytes`.
+    pub(in crate::server) fn cross_shard_limits(&self) -> (Duration, u64) {
+        (self.counters.cross_shard.time_max(), self.settings.unsigned(Setting::CrossShardMaxBytes))
+    }
+}
