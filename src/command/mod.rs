@@ -29,6 +29,7 @@ mod bloom;
 mod databases;
 mod dump;
 mod facts;
+mod flags;
 mod full_keyspaces;
 mod gathered;
 mod geo;
@@ -50,6 +51,7 @@ mod sets;
 mod sort;
 pub mod streams;
 mod strings;
+mod syntax;
 mod text;
 mod zsets;
 
