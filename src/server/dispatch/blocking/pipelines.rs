@@ -12,9 +12,9 @@ use crate::server::Server;
 use crate::server::dispatch::dispatcher::Dispatcher;
 use crate::server::dispatch::request::{Command, Request};
 use crate::shard::{Finding, Probe, QueuePosition, adds_elements, arrival_order, pushed_keys, sees_elements};
-use crate::stats::awaited::KeyHash;
-use crate::types::Db;
+use crate::stats::awaited::{AwaitedKeys, KeyHash};
 use crate::types::slot::slot_of;
+use crate::types::{Db, UnixMs};
 
 /// After so many interruptions that leave the same waiter first, the pipeline is assumed to bring it nothing.
 const FUTILE_MAX: u8 = 3;
@@ -40,6 +40,19 @@ impl Pushes {
     pub(in crate::server::dispatch) fn end_pipeline(&mut self) -> bool {
         (self.first_waiters, self.since) = Default::default();
         self.keys.is_empty()
+    }
+
+    fn remember(&mut self, mut pushed: Vec<Key>) {
+        pushed.retain(|key| self.may_serve(key));
+        while self.keys.len() >= KEYS_MAX {
+            self.keys.pop_first();
+        }
+        self.keys.extend(pushed);
+    }
+
+    /// An old push must not make the connection wait for a leader that it no longer needs.
+    fn forget_lapsed(&mut self, awaited: &AwaitedKeys, now: UnixMs) {
+        self.keys.retain(|(_, key)| awaited.has(KeyHash::of(key), now));
     }
 
     fn may_serve(&self, key: &Key) -> bool {
@@ -111,13 +124,29 @@ impl Dispatcher<'_> {
         follows &= !request.session.skips_next();
         if follows || !pushed.is_empty() {
             let pushes = pushes.get_or_insert_default();
-            pushed.retain(|key| !follows && pushes.may_serve(key));
-            if pushes.keys.len() >= KEYS_MAX && !follows {
-                pushes.keys.clear();
+            if follows {
+                pushes.forget_lapsed(&self.server.counters.awaited, self.now);
+            } else {
+                pushes.remember(pushed);
             }
-            pushes.keys.extend(pushed);
             pushes.is_interrupted = follows;
         }
         follows
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pushes_are_forgotten_one_by_one_and_when_nobody_waits() {
+        let (mut pushes, awaited) = (Pushes::default(), AwaitedKeys::default());
+        (0..=KEYS_MAX).for_each(|number| pushes.remember(vec![(Db(0), number.to_string().into_bytes())]));
+        assert_eq!(pushes.keys.len(), KEYS_MAX);
+        awaited.note(KeyHash::of(b"7"), UnixMs(0));
+        awaited.note(KeyHash::of(b"8"), UnixMs(60_000));
+        pushes.forget_lapsed(&awaited, UnixMs(60_000));
+        assert_eq!(Vec::from_iter(pushes.keys), [(Db(0), b"8".to_vec())]);
     }
 }
