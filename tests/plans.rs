@@ -5,7 +5,7 @@ use kvorum::command::{CommandSpec, Flags, Handler, find, table};
 use kvorum::level::Level;
 use kvorum::script::{Habit, Program};
 use kvorum::server::dispatch::pending::PendingBatches;
-use kvorum::server::dispatch::plan::{self, Footprint, Mode, Place, Plan, Reach, ScriptCall};
+use kvorum::server::dispatch::plan::{self, Footprint, Mode, PendingScript, Place, Plan, Reach, ScriptCall};
 use kvorum::types::slot::slot_of;
 use kvorum::types::{Db, ReadPolicy, ShardId};
 
@@ -71,7 +71,6 @@ impl Case<'_> {
             b"keyless" => "return 1",
             b"declared" => "redis.call('incr', KEYS[1])",
             b"flagged" => "#!lua\nredis.call('incr', ARGV[1])",
-            b"searching" if self.mode.drives(Level::SEARCH) && !self.mode.router.is_empty() => return Reach::Indexes,
             _ => "redis.call('incr', ARGV[1])",
         };
         let call = ScriptCall {
@@ -80,10 +79,14 @@ impl Case<'_> {
             is_in_block,
             is_logged: spec.is_write(),
             may_drop_indexes: self.facts.contains("indexes"),
+            may_search: args[1] == b"searching",
             names_are_plain: true,
         };
-        let habit = if self.facts.contains("left before") || !call.has_keys { Habit::Leaves } else { Habit::New };
-        if plan::is_undoable(&self.mode, &call) { Reach::Undoable(habit) } else { Reach::Declared }
+        plan::reach(&self.mode, &call, || match self.facts {
+            "left before" => Habit::Leaves,
+            "always stayed" => Habit::Stays,
+            _ => Habit::New,
+        })
     }
 
     fn policy(&self, spec: &CommandSpec) -> ReadPolicy {
@@ -143,12 +146,14 @@ impl Case<'_> {
                 Plan::Shard(routed) => {
                     pending.push(routed, spec, Db(0), args);
                     pending.demand(routed.position, policy);
-                    match reach {
-                        Reach::Declared => {}
-                        _ if self.facts == "always stayed" => {
-                            pending.barrier.stop_commands_except(Place::Shard(routed.position))
-                        }
-                        _ => pending.barrier.stop_requests_except(Place::Shard(routed.position)),
+                    if spec.flags.has(Flags::SCRIPT) {
+                        let script = PendingScript {
+                            reach,
+                            is_read_only: !spec.is_write(),
+                            is_replicated: self.mode.is_cluster,
+                            may_run_on_disk: self.facts == "on disk",
+                        };
+                        pending.barrier.close_behind_script(Place::Shard(routed.position), script);
                     }
                 }
                 Plan::Scatter(split) => pending.push_split(&split, spec, Db(0)),

@@ -33,7 +33,7 @@ pub enum Habit {
 impl Habit {
     /// The habit of an undoable call with these declared keys.
     pub fn of_call(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
-        if keys.is_empty() { Self::Leaves } else { HabitKey::new(invocation, keys).habit() }
+        HabitKey::new(invocation, keys).habit()
     }
 }
 
@@ -93,6 +93,5 @@ mod tests {
         assert_eq!((habit(b"a"), habit(b"{a}b")), (Habit::Leaves, Habit::New));
         HabitKey::new(&invocation, &[b"b"]).note(false);
         assert_eq!(habit(b"a"), Habit::New);
-        assert_eq!(Habit::of_call(&invocation, &[]), Habit::Leaves);
     }
 }

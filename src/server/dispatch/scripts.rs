@@ -10,7 +10,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::dispatcher::{Dispatcher, Outcome};
-use super::plan::{self, Reach, ScriptCall};
+use super::plan::{self, PendingScript, Reach, ScriptCall};
 use super::request::Request;
 use super::transaction::{Queued, Transaction};
 use crate::cluster::node::router::{Route, Router};
@@ -95,31 +95,24 @@ impl Dispatcher<'_> {
 
     /// Executes a prepared script, and limits the requests that may follow it in the pending batches.
     fn execute_script(&mut self, call: &mut Request<'_>, reach: Reach) -> Outcome {
-        let (earlier_commands, is_read_only) = (call.batches.len(), !call.spec.is_write());
-        let Reach::Undoable(habit) = reach else {
-            let outcome = self.plan_and_execute(call, reach);
-            if is_read_only && self.server.cluster.is_some() && !call.batches.is_empty() {
-                // Followers do not run the script, so they could not keep the replies of a batch in which a write follows.
-                call.batches.barrier.stop_writes();
-            }
-            return outcome;
-        };
-        // The count may be that of an earlier batch.
-        call.session.client.mailbox.take_handed_back();
+        let (earlier_commands, is_undoable) = (call.batches.len(), matches!(reach, Reach::Undoable(_)));
+        if is_undoable {
+            // The count may be that of an earlier batch.
+            call.session.client.mailbox.take_handed_back();
+        }
         let outcome = self.plan_and_execute(call, reach);
-        if call.session.client.mailbox.take_handed_back() > 0 {
+        if is_undoable && call.session.client.mailbox.take_handed_back() > 0 {
             // A read-only script was run at once, and has left its slots.
             return self.plan_and_execute(call, Reach::Undoable(Habit::Leaves));
         }
         if let Some(place) = call.batches.last_place().filter(|_| call.batches.len() > earlier_commands) {
-            // The shard would hand such a script back if a write came behind it.
-            if is_read_only || self.server.may_run_on_disk(call.session.db, call.args) {
-                call.batches.barrier.stop_writes();
-            }
-            match habit {
-                Habit::Stays => call.batches.barrier.stop_commands_except(place),
-                Habit::New | Habit::Leaves => call.batches.barrier.stop_requests_except(place),
-            }
+            let script = PendingScript {
+                reach,
+                is_read_only: !call.spec.is_write(),
+                is_replicated: self.server.cluster.is_some(),
+                may_run_on_disk: is_undoable && self.server.may_run_on_disk(call.session.db, call.args),
+            };
+            call.batches.barrier.close_behind_script(place, script);
         }
         outcome
     }
@@ -210,6 +203,7 @@ impl Server {
             is_in_block: queued.is_some(),
             is_logged: queued.map_or(!is_read_only, |queued| queued.spec.is_write()),
             may_drop_indexes: may_flush && !self.catalog().is_empty(),
+            may_search: program.source.usage().may_search(&args[3..]),
             names_are_plain,
         };
         let is_undoable = plan::is_undoable(&mode, &call);
@@ -244,14 +238,7 @@ impl Server {
             self.audit_flush(session, &[spec.name.as_bytes(), b"(a script that names FLUSHALL or FLUSHDB)"]);
         }
         let spec = if is_read_only { kind.read_only().spec() } else { spec };
-        let reach = if program.source.usage().may_search(&args[3..]) && mode.drives(Level::SEARCH) && !router.is_empty()
-        {
-            Reach::Indexes
-        } else if is_undoable {
-            Reach::Undoable(Habit::of_call(&invocation, keys))
-        } else {
-            Reach::Declared
-        };
+        let reach = plan::reach(&mode, &call, || Habit::of_call(&invocation, keys));
         Ok(Prepared { spec, invocation: invocation.encode(), program, reach })
     }
 

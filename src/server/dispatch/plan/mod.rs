@@ -3,9 +3,10 @@
 //! | function | decides |
 //! |---|---|
 //! | [`command`] | the [`Plan`] of a command or a script, from its [`Footprint`] |
-//! | [`is_undoable`] | whether a script may leave its declared keys |
+//! | [`reach`] | whether a script may leave its declared keys |
 //! | [`refusal_in_block`], [`block`] | whether a command can be queued after MULTI, and the [`BlockPlan`] at EXEC |
 //! | [`may_join`], [`BlockPlan::may_join`] | whether the connection's pending batches must be executed first |
+//! | [`Barrier::close_behind_script`] | which requests may follow a script |
 //! | [`schedule`] | how the batches for several shards are executed |
 
 mod blocks;
@@ -17,5 +18,5 @@ mod scripts;
 pub use blocks::{BlockPlan, abort_because, block, refusal_in_block};
 pub use commands::{Footprint, Isolation, Plan, command, one_key, positions_of};
 pub use mode::{Mode, Place, Routed};
-pub use pipelines::{Barrier, Pipeline, Schedule, may_join, schedule};
-pub use scripts::{Reach, ScriptCall, is_undoable};
+pub use pipelines::{Barrier, PendingScript, Pipeline, Schedule, may_join, schedule};
+pub use scripts::{Reach, ScriptCall, is_undoable, reach};

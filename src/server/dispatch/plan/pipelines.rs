@@ -2,7 +2,9 @@
 
 use super::commands::Plan;
 use super::mode::{Place, Routed};
+use super::scripts::Reach;
 use crate::command::{CommandSpec, Flags, Handler};
+use crate::script::Habit;
 use crate::shard::is_heavy;
 use crate::types::ReadPolicy;
 
@@ -42,6 +44,19 @@ impl Places {
     }
 }
 
+/// A script in the pending batches.
+#[derive(Clone, Copy)]
+pub struct PendingScript {
+    /// The keys that it may use.
+    pub reach: Reach,
+    /// It is not logged.
+    pub is_read_only: bool,
+    /// Its shard belongs to a cluster.
+    pub is_replicated: bool,
+    /// It may use a disk engine. This matters only if it is undoable.
+    pub may_run_on_disk: bool,
+}
+
 /// The requests that may follow the pending ones. The driver runs last, so no request may pass one that it could get.
 #[derive(Clone, Copy, Default)]
 pub struct Barrier {
@@ -57,14 +72,20 @@ impl Barrier {
         self.scripts.narrow(place);
     }
 
-    /// Stops commands for all other places. Scripts pass, so that a pipeline of scripts takes one round.
-    pub fn stop_commands_except(&mut self, place: Place) {
-        self.commands.narrow(place);
-    }
-
-    /// Stops writes to shards.
-    pub fn stop_writes(&mut self) {
-        self.stops_writes = true;
+    /// Limits the requests that may follow a script that was added for a place.
+    pub fn close_behind_script(&mut self, place: Place, script: PendingScript) {
+        let Reach::Undoable(habit) = script.reach else {
+            // Followers do not run a read-only script, so they could not keep the replies of a batch in which a write follows.
+            self.stops_writes |= script.is_read_only && script.is_replicated;
+            return;
+        };
+        // The shard would hand such a script back if a write came behind it.
+        self.stops_writes |= script.is_read_only || script.may_run_on_disk;
+        match habit {
+            // Scripts pass, so that a pipeline of scripts takes one round.
+            Habit::Stays => self.commands.narrow(place),
+            Habit::New | Habit::Leaves => self.stop_requests_except(place),
+        }
     }
 
     #[inline]

@@ -27,11 +27,24 @@ pub struct ScriptCall<'a> {
     pub is_logged: bool,
     /// The script may flush, and search indexes exist.
     pub may_drop_indexes: bool,
+    /// The script may query a search index.
+    pub may_search: bool,
     /// No command is renamed to the name of another, so the script's text shows which commands it calls.
     pub names_are_plain: bool,
 }
 
-/// Whether a call's reach is [`Reach::Undoable`].
+/// The reach of a call. `habit` tells what earlier calls with keys have done.
+pub fn reach(mode: &Mode<'_>, call: &ScriptCall<'_>, habit: impl FnOnce() -> Habit) -> Reach {
+    if call.may_search && mode.drives(Level::SEARCH) && !mode.router.is_empty() {
+        Reach::Indexes
+    } else if is_undoable(mode, call) {
+        Reach::Undoable(if call.has_keys { habit() } else { Habit::Leaves })
+    } else {
+        Reach::Declared
+    }
+}
+
+/// Whether a call is undone, and not refused, if it leaves its declared keys.
 pub fn is_undoable(mode: &Mode<'_>, call: &ScriptCall<'_>) -> bool {
     let (program, has) = (call.program, |flag| call.program.flags.has(flag));
     if mode.router.is_empty() || (program.uses_no_keys && call.names_are_plain) {
