@@ -160,8 +160,11 @@ impl Connection {
     /// Reads the next reply, which may be an error reply.
     pub(super) fn read(&mut self, limits: ReplyLimits) -> Result<Value, AdminError> {
         let reply = ReplyDecoder::new(limits).read_from(&mut self.stream).map_err(|error| self.io_error(error))?;
-        let hint =
-            if std::mem::take(&mut self.may_need_tls) { "; if this is a TLS port, pass --tls or --cacert" } else { "" };
+        let hint = if std::mem::take(&mut self.may_need_tls) {
+            "; if this is a TLS port, pass --tls or --cacert (in a URL, use rediss://)"
+        } else {
+            ""
+        };
         reply.map_err(|error| self.strange(&format!("{error}{hint}")))
     }
 }
