@@ -78,6 +78,8 @@ def test_the_fused_score_can_be_named_without_combine(server):
     node.call("HSET", "d", "t", "red", "v", "aaa?")
     reply = str(node.call(*"FT.HYBRID i SEARCH red VSIM @v $q YIELD_SCORE_AS near YIELD_SCORE_AS fused PARAMS 2 q aaa?".split()))
     assert "'near'" in reply and "'fused'" in reply
+    with pytest.raises(ReplyError, match="before the YIELD_SCORE_AS"):
+        node.call(*"FT.HYBRID i SEARCH red VSIM @v $q YIELD_SCORE_AS a YIELD_SCORE_AS b COMBINE RRF 0 PARAMS 2 q aaa?".split())
 
 
 def test_words_end_at_typographic_punctuation(server):

@@ -169,6 +169,9 @@ impl Hybrid {
             }
         }
         alias = args.accept("YIELD_SCORE_AS").then(|| args.value("YIELD_SCORE_AS")).transpose()?.or(alias);
+        if args.accept("COMBINE") {
+            return invalid("COMBINE can appear only once, and before the YIELD_SCORE_AS of the fused score");
+        }
         Ok((fusion, window, alias.map(<[u8]>::to_vec)))
     }
 
