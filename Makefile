@@ -236,7 +236,8 @@ simulate: setup-build ## simulate raft groups under seeded faults (SIMULATIONS=5
 
 .PHONY: bench
 # The published figures are those of a single codegen unit, whatever the number of cores.
-bench: export CODEGEN_UNITS := 1
+# All published results come from the same program.
+bench bench-search bench-transactions bench-shards bench-large: export CODEGEN_UNITS := 1
 bench: setup build ## throughput, CPU and memory beside Valkey, Redis and Kvrocks; writes the performance pages
 	benches/compare/run.py $(ARGS)
 

@@ -6,7 +6,6 @@ otherwise 77 if one was skipped because its peer is unavailable. A missed target
 """
 
 import argparse
-import hashlib
 import os
 import subprocess
 import sys
@@ -17,7 +16,8 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 sys.path[:1] = [str(HERE.parent), str(HERE.parents[1] / "scripts")]
-from harness import CANNOT_RUN, ROOT, Disconnected, ReplyError, cache_dir, kvorum_binary, machine
+from builds import build_name
+from harness import CANNOT_RUN, ROOT, Disconnected, ReplyError, cache_dir, machine
 from peers import Unavailable
 
 from compare import pages, results
@@ -66,16 +66,6 @@ def parse_options() -> argparse.Namespace:
     if options.trial and options.pages_only:
         parser.error("--pages-only cannot be a trial")
     return options
-
-
-def build_name() -> str:
-    """The commit, unless the program may come from somewhere else."""
-    program = Path(kvorum_binary())
-    if "KVORUM_BIN" in os.environ or not (ROOT / ".git").exists():
-        return f"sha256:{hashlib.sha256(program.read_bytes()).hexdigest()[:12]}"
-    commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, text=True).strip()
-    changes = subprocess.check_output(["git", "status", "--porcelain", "src", "Cargo.*"], cwd=ROOT)
-    return commit + (" with uncommitted changes" if changes else "")
 
 
 def cpu_seconds_of_others() -> float:

@@ -15,10 +15,11 @@ sys.path[:1] = [str(HERE.parent), str(HERE.parents[1] / "scripts")]
 from compare.contenders import Bench, Contender
 from compare.paired import ratio
 from compare.results import BTREE, HASH, KVROCKS, LSM, Run
-from compare.run import PIPELINES, build_name, cpu_seconds_of_others, names
+from compare.run import PIPELINES, cpu_seconds_of_others, names
 from compare.workload import CLIENTS, Failed, timed
 from extensions import loads
 from extensions.loads import LARGE_FILTER, MANY_FILTERS, MOST_REQUESTS, SMALL_FILTER, Load
+from builds import build_name
 from harness import CANNOT_RUN, cache_dir, machine
 from peers import Unavailable
 

@@ -24,7 +24,7 @@ def write(measured: dict, folder: Path):
     lines = [
         "# A data set larger than memory",
         "",
-        "Written by `make bench-large` (`benches/larger_than_memory/run.py`); do not edit.",
+        f"Written by `make bench-large` for build {measured['build']}.",
         "",
         f"Measured {machine['date']} on {machine['cores']} cores ({machine['cpu']}), Linux {machine['kernel']}. "
         f"{first['keys']:,} values of {measured['value_bytes']} bytes that cannot be compressed. Memory of the server: "

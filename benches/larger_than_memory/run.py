@@ -27,6 +27,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent.parent / "scripts")]
 import report  # noqa: E402
+from builds import build_name  # noqa: E402
 from harness import Client, Disconnected, ReplyError, Server, cache_dir, info, machine, require  # noqa: E402
 from limit import MemoryLimit  # noqa: E402
 
@@ -415,7 +416,7 @@ def main() -> int:
         for engine in options.engines:
             measured[engine] = one_engine(engine, options, folder)
     if not options.no_report:
-        measured |= {"machine": machine(), "clients": options.clients, "flood_clients": FLOOD_CLIENTS, "value_bytes": VALUE_BYTES}
+        measured |= {"build": build_name(), "machine": machine(), "clients": options.clients, "flood_clients": FLOOD_CLIENTS, "value_bytes": VALUE_BYTES}
         place.write_text(json.dumps(measured, indent=1))
         report.write(measured, HERE)
         print(f"written: {HERE / 'RESULTS.md'}")

@@ -14,12 +14,12 @@ HERE = Path(__file__).resolve().parent
 sys.path[:1] = [str(HERE.parent), str(HERE.parents[1] / "scripts")]
 import faiss
 import numpy as np
+from builds import build_name
 from harness import Server, cache_dir, machine
 from matplotlib import pyplot
 
 from compare.contenders import Bench, Contender, cpu_seconds, field_of
 from compare.results import HASH, KVROCKS, REDIS, Run
-from compare.run import build_name
 from compare.workload import Failed, timed
 from search import embeddings
 from search.queries import EF_CONSTRUCTION, LINKS, Data, Measured, create, feed, figure, in_faiss, knn, vsim, wait_linked

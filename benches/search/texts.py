@@ -16,11 +16,11 @@ from statistics import median, quantiles
 HERE = Path(__file__).resolve().parent
 sys.path[:1] = [str(HERE.parent), str(HERE.parents[1] / "scripts")]
 import tantivy
+from builds import build_name
 from harness import Server, cache_dir, machine
 
 from compare.contenders import Bench, field_of
 from compare.results import HASH
-from compare.run import build_name
 from compare.workload import WITHIN_S, Failed
 from search.embeddings import glosses
 

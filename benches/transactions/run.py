@@ -15,6 +15,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path[1:1] = [str(ROOT / "scripts"), str(ROOT / "tests/clients")]
+from builds import build_name
 from harness import Disconnected, ReplyError, machine
 from instructions import instructions
 from measure import CLIENTS, EVENTS, LOAD, NODES, SHARDS, VALUE, Failed, Report, row
@@ -49,7 +50,7 @@ def print_table(title: str, text: str, heads: list[str], rows: list[str]) -> Non
 
 def print_report(report: Report) -> None:
     print("# Transactions across shards\n")
-    print("Made by `make bench-transactions`. {date}, {cores} cores of {cpu}, Linux {kernel}.".format(**machine()))
+    print("Written by `make bench-transactions` for build {} on {date}, on {cores} cores of {cpu}, Linux {kernel}.".format(build_name(), **machine()))
     print(f"Medians of {report.rounds} alternating rounds of {report.seconds:g} s.")
     print_table(
         "Targets",

@@ -11,6 +11,7 @@ from statistics import median
 
 HERE = Path(__file__).resolve().parent
 sys.path[:1] = [str(HERE.parent), str(HERE.parents[1] / "scripts")]
+from builds import build_name
 from harness import Client, Server, cache_dir, leader_ports, machine, wait_until
 
 from compare import workload
@@ -70,7 +71,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     rounds = parser.parse_args().rounds
     print("# Pipelines and long scripts on eight shards\n")
-    print("Made by `make bench-shards`. {date}, {cores} cores of {cpu}.".format(**machine()))
+    print("Written by `make bench-shards` for build {} on {date}, on {cores} cores of {cpu}.".format(build_name(), **machine()))
     print(f"Three nodes; medians of {rounds} alternating rounds. CPU is that of all nodes.\n")
     print("Fifty clients at one node send pipelines of 16 commands on random keys. Pairs are ordered; unordered.\n")
     print("| command | leaders | ratio | requests/s | CPU µs | p99 ms |\n|---|---|--:|--:|--:|--:|")
