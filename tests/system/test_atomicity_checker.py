@@ -1,12 +1,16 @@
 """The checker of transactions finds each anomaly in made-up histories, and accepts what is allowed."""
 
+from contextlib import closing
+from random import Random
+
 import pytest
+from atomicity.bank import Bank
 from atomicity.history import Append, Outcome, Read, Transaction, to_elle
 from atomicity.load import Load
 from atomicity.registers import PlainRegisters
 from atomicity.rounds import FAULTS, plan
 from atomicity.serial import check
-from atomicity.session import UnexpectedError, classify
+from atomicity.session import Session, UnexpectedError, classify
 from harness import Violation
 
 X1, X2, Y1, Y2 = Append("x", 1), Append("x", 2), Append("y", 1), Append("y", 2)
@@ -95,6 +99,17 @@ def test_errors_are_classified_strictly():
     for error in ("ERR executed in part: …", "CROSSSLOT …", "ERR the command was not executed: it failed with …"):
         with pytest.raises(UnexpectedError):
             classify(error)
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_missing_account_is_a_violation(server, shards):
+    bank = Bank("bank")
+    with closing(Session([server({"shards": shards})], Random(1))) as session:
+        # One account exists, so that some transfers lack the payer and others only the payee.
+        session.call("SET", bank.accounts[0], 1)
+        for operation in [*bank.operations()] * 50:
+            with pytest.raises(Violation):
+                operation(session)
 
 
 def test_load_without_successes_fails(server):

@@ -9,13 +9,18 @@ from .session import Session
 
 ACCOUNTS = 8
 OPENING_BALANCE = 20
-# The payee depends on the payer's balance, so a run with other data needs other slots.
-TRANSFER = """
+NO_ACCOUNT = "ERR no such account"
+# The payee depends on the payer's balance, so a run with other data needs other slots. A run that has not locked the payee may
+# read a replica that does not have the account yet. The server must discard that run, with its error.
+TRANSFER = f"""
 local balance = tonumber(redis.call('GET', KEYS[1]))
+if not balance then return redis.error_reply('{NO_ACCOUNT}') end
 local amount = math.min(balance, tonumber(ARGV[1]))
 local payee = ARGV[2 + balance % (#ARGV - 1)]
 redis.call('DECRBY', KEYS[1], amount)
-redis.call('SET', payee, redis.call('GET', payee) + amount)
+local before = redis.call('GET', payee)
+if not before then return redis.error_reply('{NO_ACCOUNT}') end
+return redis.call('SET', payee, before + amount)
 """
 
 
@@ -34,13 +39,18 @@ class Bank(Workload):
 
     def by_watch(self, session: Session) -> None:
         payer, payee = keys = session.chance.sample(self.accounts, 2)
-        has, gets = map(int, session.watch(keys, [["GET", key] for key in keys]))
+        balances = session.watch(keys, [["GET", key] for key in keys])
+        if None in balances:
+            raise Violation(f"missing account: {keys} have {balances}")
+        has, gets = map(int, balances)
         amount = min(has, session.chance.randint(1, OPENING_BALANCE))
         session.multi([["SET", payer, has - amount], ["SET", payee, gets + amount]])
 
     def by_script(self, session: Session) -> None:
         payer, *payees = session.chance.sample(self.accounts, 4)
-        session.call("EVAL", TRANSFER, 1, payer, session.chance.randint(1, OPENING_BALANCE), *payees)
+        amount = session.chance.randint(1, OPENING_BALANCE)
+        if session.call("EVAL", TRANSFER, 1, payer, amount, *payees, allowed=NO_ACCOUNT) is None:
+            raise Violation(f"missing account: a script did not find {payer} or one of {payees}")
 
     def check(self, session: Session) -> None:
         balances = session.call("MGET", *self.accounts)
