@@ -99,6 +99,11 @@ def container_tool(name: str) -> Path:
     return conda_tool("containers", CONTAINER_TOOLS, name)
 
 
+def etcd_program(name: str) -> Path:
+    """The path of etcd or etcdctl, for `make bench-cluster`."""
+    return Path(shutil.which(name) or conda_tool("etcd", ("etcd",), name))
+
+
 def seaweedfs() -> Path:
     """The path of SeaweedFS, the S3 server of `tests/s3`."""
     return conda_tool("seaweedfs", ("seaweedfs=4",), "weed")

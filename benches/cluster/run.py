@@ -6,8 +6,8 @@
 
 - idle: processor and memory of a node that has nothing to do, with 16 shards;
 - bus: bytes that the nodes send each other for a write of 100 bytes;
-- writes: throughput and latency of 50 clients, of a standalone server, of three nodes, and of etcd (Debian's
-  packages etcd-server and etcd-client) with three members and the same durability: nothing is acknowledged
+- writes: throughput and latency of 50 clients, of a standalone server, of three nodes, and of etcd (from
+  the PATH, or else from conda-forge) with three members and the same durability: nothing is acknowledged
   before a majority has it on disk;
 - reads: how much of a read-heavy load each node carries when only leaders answer, and when all replicas do.
 
@@ -30,6 +30,7 @@ HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent.parent / "scripts")]
 import grpc  # noqa: E402
 from harness import HOST, Client, Cluster, Disconnected, ReplyError, Server, free_port, info, machine, require  # noqa: E402
+from peers import Unavailable, etcd_program  # noqa: E402
 
 VALUE_BYTES = 100
 KEYS = 100_000
@@ -114,7 +115,7 @@ class Etcd:
             home = directory / f"etcd-{number}"
             home.mkdir(parents=True)
             command = [
-                "etcd", "--name", f"m{number}", "--data-dir", home / "data", "--initial-cluster", peers,
+                etcd_program("etcd"), "--name", f"m{number}", "--data-dir", home / "data", "--initial-cluster", peers,
                 "--initial-cluster-state", "new", "--logger", "zap", "--log-level", "error",
                 "--listen-client-urls", f"http://{HOST}:{client}", "--advertise-client-urls", f"http://{HOST}:{client}",
                 "--listen-peer-urls", f"http://{HOST}:{peer}", "--initial-advertise-peer-urls", f"http://{HOST}:{peer}",
@@ -137,7 +138,7 @@ class Etcd:
 
     def _states(self) -> list:
         endpoints = ",".join("%s:%d" % address for _, address in self.members)
-        command = ["etcdctl", "--endpoints", endpoints, "endpoint", "status", "-w", "json"]
+        command = [etcd_program("etcdctl"), "--endpoints", endpoints, "endpoint", "status", "-w", "json"]
         done = subprocess.run(command, capture_output=True, text=True, env={**os.environ, "ETCDCTL_API": "3"})
         return json.loads(done.stdout) if done.returncode == 0 else []
 
@@ -302,7 +303,12 @@ def main() -> int:
     parser.add_argument("--dir", help="where the servers keep their data")
     options = parser.parse_args()
     parts = options.only.split(",")
-    require("redis-benchmark", *(["etcd", "etcdctl"] if "writes" in parts else []))
+    require("redis-benchmark")
+    try:
+        for name in ("etcd", "etcdctl") if "writes" in parts else ():
+            etcd_program(name)
+    except Unavailable as error:
+        raise SystemExit(f"{error}; or install Debian's etcd-server and etcd-client") from error
     figures = {}
     for part in parts:
         with tempfile.TemporaryDirectory(prefix="kvorum-bench-", dir=options.dir) as directory:
