@@ -58,12 +58,28 @@ def limit_disk(node, used_share):
     subprocess.run(["mount", "-o", f"remount,size={size}", node.directory], check=True)
 
 
-def cluster_on_small_disks(cluster, small_disk, shards, engine):
-    made = cluster(shards=shards, settings=SMALL_LOG, engine=engine, start=False)
+def cluster_on_small_disks(cluster, small_disk, shards, engine, settings=None):
+    made = cluster(shards=shards, settings=SMALL_LOG | (settings or {}), engine=engine, start=False)
     for node in made.nodes:
         small_disk(48, node.directory)
     made.start().wait_healthy()
     return made
+
+
+def wait_for_snapshots(made, expected):
+    def counts():
+        return {len({file.parent for file in node.directory.glob("shard-[1-9]/*.kvs")}) for node in made.nodes}
+
+    wait_until(f"{expected} shards have a snapshot on each node", lambda: counts() == {expected})
+
+
+def take_snapshots(made, log_bytes, expected):
+    """Snapshots the shards that have so much log, and none afterwards."""
+    for node in made.nodes:
+        node.call("CONFIG", "SET", "snapshot-log-bytes", log_bytes)
+    wait_for_snapshots(made, expected)
+    for node in made.nodes:
+        node.call("CONFIG", "SET", "snapshot-log-bytes", "1gb")
 
 
 class Watch:
@@ -253,11 +269,28 @@ def test_a_resharding_finishes_on_disks_that_are_75_percent_full(
 ):
     made = cluster_on_small_disks(cluster, small_disk, 4, engine)
     keys = fill(made, 8)
+    # A disk that is sized for the log alone could never hold the snapshots.
+    wait_for_snapshots(made, expected=4)
     for node in made.nodes:
         limit_disk(node, 0.75)
     order(made, "shards", 8, "--no-wait")
     assert len(Watch(made).until_done()["shards"]) == 8
     assert count_keys(made) == keys
+
+
+@pytest.mark.root
+def test_a_resharding_finishes_when_one_shard_keeps_the_whole_log(cluster, small_disk):
+    """The disk has no room for four new snapshots until the shard that has none has released the older half of the log."""
+    made = cluster_on_small_disks(cluster, small_disk, 4, "hash", {"snapshot-log-bytes": "1gb", "disk-reserve-bytes": 0})
+    fill(made, 3)
+    write_all(made, [["SET", key, os.urandom(25_000)] for key in key_of_each_shard(made.nodes[0])[1:] * 40])
+    take_snapshots(made, "1200kb", expected=3)
+    write_all(made, [["SET", f"key-{n}", os.urandom(25_000)] for n in range(120, 320)])
+    for node in made.nodes:
+        limit_disk(node, 0.75)
+    order(made, "shards", 8, "--no-wait")
+    assert len(Watch(made).until_done()["shards"]) == 8
+    assert count_keys(made) == 320
 
 
 @pytest.mark.root

@@ -2,6 +2,7 @@
 //!
 //! Left alone, both stay until clients have written as much again.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +52,7 @@ pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes:
 }
 
 struct Plan {
-    /// The replicas that take a snapshot, each with its expected size. Those that free the most come first.
+    /// The replicas that take a snapshot, each with its expected size.
     snapshots: Vec<(Arc<Shard>, u64)>,
     gain_bytes: u64,
     /// All replicas take a snapshot, so that the whole log can go.
@@ -64,13 +65,10 @@ impl Plan {
     fn of(node: &ClusterNode, resources: &Resources) -> Self {
         let sized = resources.replicas.iter().filter_map(|(id, data)| Some((node.shard(*id)?, data.hash_bytes)));
         let mut snapshots: Vec<(Arc<Shard>, u64)> = sized.collect();
-        let shrinkage = |(shard, bytes): &(Arc<Shard>, u64)| shard.stats.snapshot_bytes().saturating_sub(*bytes);
-        let growth = |(shard, bytes): &(Arc<Shard>, u64)| bytes.saturating_sub(shard.stats.snapshot_bytes());
         let log = node.log.stats();
         // A segment goes only when all groups have a snapshot behind it, and these may be larger than what they replace.
         let log_gain_bytes = log.bytes.saturating_sub(snapshots.iter().map(growth).sum());
         snapshots.retain(|replica| log_gain_bytes > 0 || shrinkage(replica) > 0);
-        snapshots.sort_by_cached_key(|replica| (std::cmp::Reverse(shrinkage(replica)), growth(replica)));
         Self {
             gain_bytes: log.spare_bytes + log_gain_bytes + snapshots.iter().map(shrinkage).sum::<u64>(),
             frees_log: log_gain_bytes > 0,
@@ -91,15 +89,43 @@ impl Plan {
             tracing::debug!(%error, "compaction failed to snapshot the metadata");
         }
         release_log(node).await;
-        for (shard, bytes) in &self.snapshots {
-            if disk::free_bytes(&node.factory.dir).is_some_and(|free_bytes| free_bytes >= bytes + self.margin_bytes)
-                && let Err(error) = shard.snapshot().await
-            {
-                tracing::debug!(shard = shard.id().0, %error, "compaction failed to snapshot a shard");
-            }
-        }
+        self.take_snapshots(node).await;
         release_log(node).await;
     }
+
+    /// Snapshots that shrink come first. The others follow by the age of their log, so that each frees segments for the next.
+    async fn take_snapshots(&self, node: &ClusterNode) {
+        let mut order = Vec::from_iter(&self.snapshots);
+        order.sort_by_cached_key(|it| {
+            (Reverse(shrinkage(it)), node.log.oldest_segment(it.0.id()).unwrap_or(u64::MAX), growth(it))
+        });
+        let mut has_log_to_release = false;
+        for replica @ (shard, bytes) in order {
+            let fits = || disk::free_bytes(&node.factory.dir).is_some_and(|free| free >= bytes + self.margin_bytes);
+            if !fits() && std::mem::take(&mut has_log_to_release) {
+                release_log(node).await;
+            }
+            if fits() {
+                match shard.snapshot().await {
+                    Ok(_) => has_log_to_release = true,
+                    Err(error) => {
+                        tracing::debug!(shard = shard.id().0, %error, "compaction failed to snapshot a shard")
+                    }
+                }
+            } else if shrinkage(replica) == 0 {
+                // This replica keeps the log, so the later snapshots would only take room.
+                return;
+            }
+        }
+    }
+}
+
+fn shrinkage((shard, bytes): &(Arc<Shard>, u64)) -> u64 {
+    shard.stats.snapshot_bytes().saturating_sub(*bytes)
+}
+
+fn growth((shard, bytes): &(Arc<Shard>, u64)) -> u64 {
+    bytes.saturating_sub(shard.stats.snapshot_bytes())
 }
 
 /// Deletes the log that snapshots have replaced, also the tail that is usually kept for replicas that are a little behind.

@@ -425,6 +425,10 @@ impl GroupInner {
         self.written = self.written.max(self.first);
     }
 
+    pub(super) fn oldest_segment(&self) -> Option<u64> {
+        self.points.front().map(|point| point.at.segment)
+    }
+
     fn bytes_upto(&self, index: u64) -> u64 {
         if index + 1 >= self.next {
             return self.total_bytes;

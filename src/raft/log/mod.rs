@@ -474,6 +474,11 @@ impl SharedLog {
         self.shared.group(shard.0).inner.lock().live_bytes()
     }
 
+    /// The oldest segment that the group keeps from being deleted.
+    pub(crate) fn oldest_segment(&self, shard: ShardId) -> Option<u64> {
+        self.shared.group(shard.0).inner.lock().oldest_segment()
+    }
+
     /// Why nothing can be written at the moment, if so. Appends wait; the log tries again ten times
     /// a second and goes on by itself.
     pub fn is_stalled(&self) -> Option<StallReason> {
