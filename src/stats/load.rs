@@ -86,16 +86,27 @@ impl LoadSampler {
     /// Shows the sampler an executed command. `leads` tells if this node leads its shard.
     #[inline]
     pub fn observe(&self, spec: &CommandSpec, args: &[&[u8]], nanos: u64, leads: impl FnOnce() -> bool) {
-        if self.period.load(Relaxed) == 0 {
-            return;
-        }
-        if nanos >= SLOW_NANOS || COUNTDOWN.replace(COUNTDOWN.get().wrapping_sub(1)) == 0 {
-            self.note(spec, args, nanos, leads());
+        if self.is_due(nanos) {
+            self.note(spec, args, nanos, leads(), spec.flags.has(Flags::WRITE));
         }
     }
 
+    /// The same for a command that no follower replays, even if it is a write.
+    #[inline]
+    pub fn observe_unlogged(&self, spec: &CommandSpec, args: &[&[u8]], nanos: u64, leads: impl FnOnce() -> bool) {
+        if self.is_due(nanos) {
+            self.note(spec, args, nanos, leads(), false);
+        }
+    }
+
+    #[inline]
+    fn is_due(&self, nanos: u64) -> bool {
+        self.period.load(Relaxed) != 0
+            && (nanos >= SLOW_NANOS || COUNTDOWN.replace(COUNTDOWN.get().wrapping_sub(1)) == 0)
+    }
+
     #[cold]
-    fn note(&self, spec: &CommandSpec, args: &[&[u8]], nanos: u64, leads: bool) {
+    fn note(&self, spec: &CommandSpec, args: &[&[u8]], nanos: u64, leads: bool, is_replayed: bool) {
         let positions = keys_of(spec, args).unwrap_or_default();
         let mut window = self.window.lock();
         let Some(window) = window.as_mut() else { return COUNTDOWN.set(0) };
@@ -121,7 +132,7 @@ impl LoadSampler {
             let work = window.slots.entry(slot).or_default();
             work.operations += weight;
             *(if leads { &mut work.leader_nanos } else { &mut work.follower_nanos }) += share(REQUEST_NANOS);
-            if spec.flags.has(Flags::WRITE) {
+            if is_replayed {
                 work.replay_nanos += share(REPLAY_NANOS);
             }
             window.scratch.clear();
@@ -163,6 +174,15 @@ impl LoadSampler {
 mod tests {
     use super::*;
     use crate::command::table;
+
+    #[test]
+    fn a_write_without_a_log_entry_costs_followers_nothing() {
+        let sampler = LoadSampler::default();
+        sampler.turn();
+        sampler.observe_unlogged(table::find(b"lpop").unwrap(), &[b"lpop", b"empty"], SLOW_NANOS, || true);
+        let work = Work { operations: 1, leader_nanos: SLOW_NANOS + REQUEST_NANOS, ..Work::default() };
+        assert_eq!(sampler.turn().unwrap().slots[&slot_of(b"empty").0], work);
+    }
 
     #[test]
     fn samples_estimate_the_work_and_find_a_hot_key() {

@@ -10,8 +10,8 @@ use super::guard::{NOT_OWNED, owns_keys};
 use super::outcome::LEFT_OUT;
 use super::{Execution, UNREAD_REPLY_MAX_BYTES};
 use crate::clock::Tick;
-use crate::command::Shared;
 use crate::command::events::EventFilter;
+use crate::command::{CommandSpec, Shared, table};
 use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::limits::{BULK_MAX_BYTES_MAX, KEPT_REPLIES_MAX_BYTES, LOOK_AHEAD_COMMANDS_MAX, SHORT_WRITE_MAX_BYTES};
@@ -192,6 +192,7 @@ impl Execution<'_, '_> {
             reply.error(LEFT_OUT);
             return Ok(());
         }
+        let begun = self.shard.queue.is_own(&self.header).then(Tick::now);
         // Only a shard that has lost entries of its log can lose a locked slot.
         match operation {
             Operation::Command { db, args } => {
@@ -208,6 +209,7 @@ impl Execution<'_, '_> {
                 } else if reader.is_some() {
                     self.read_without_trace(spec, *db, args, reply)?;
                 }
+                self.sample(spec, args, begun);
             }
             Operation::EndRequest | Operation::KeepReplies { .. } => {}
             Operation::EndArrivals => self.shard.slots.decline_arrivals(self.store),
@@ -223,8 +225,18 @@ impl Execution<'_, '_> {
                 }
                 self.shard.stats.dirty.fetch_add(1, Ordering::Relaxed);
                 reply.ok();
+                if let Some(restore) = table::find(b"restore") {
+                    self.sample(restore, &[b"restore", key, b"0", object], begun);
+                }
             }
         }
         Ok(())
+    }
+
+    /// Shows the balancer an operation. Only the leader has timed it.
+    fn sample(&self, spec: &CommandSpec, args: &[&[u8]], begun: Option<Tick>) {
+        if let Some(begun) = begun {
+            self.shard.counters.load.observe(spec, args, Tick::now().nanos_since(begun), || true);
+        }
     }
 }

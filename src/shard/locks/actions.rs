@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::call::{Action, Client, Event, Outcome, Response, Value};
 use super::command::{Command, INVALID};
-use crate::clock;
+use crate::clock::{self, Tick};
 use crate::command::events::{EventClass, EventFilter, Notification};
-use crate::command::{Growth, Handler, ReadContext, Replacement, Shared, WriteContext};
+use crate::command::{CommandSpec, Growth, Handler, ReadContext, Replacement, Shared, WriteContext, table};
 use crate::level::Level;
 use crate::resp::{Reply, ReplyBuffer};
 use crate::runtime::block_in_place;
@@ -75,6 +75,12 @@ impl Setting<'_> {
             let misses = self.shared.events.has(EventClass::KeyMiss).then(|| misses_of_read(context, spec, args));
             Ok(Event::all_of(self.shared.events, misses.unwrap_or_default()))
         })
+    }
+
+    /// Shows the balancer a command that no commit repeats.
+    fn sample(&self, spec: &CommandSpec, args: &[&[u8]], begun: Tick) {
+        let nanos = Tick::now().nanos_since(begun);
+        self.shard.counters.load.observe_unlogged(spec, args, nanos, || self.shard.is_leader());
     }
 
     /// Whether actions may wait for a disk, or take as long as their values are large.
@@ -149,6 +155,7 @@ impl Trial {
     }
 
     fn act(&mut self, setting: &Setting<'_>, action: &Action, tally: &mut Tally) -> Result<Outcome, Response> {
+        let begun = Tick::now();
         match action {
             Action::Command { db, args } => {
                 let command = Command::parse(*db, args).ok_or_else(|| Response::refused(INVALID))?;
@@ -160,13 +167,22 @@ impl Trial {
                 } else {
                     (false, false, self.read(setting, &command, &mut reply, tally)?)
                 };
+                if !must_prepare {
+                    setting.sample(command.spec, &command.args, begun);
+                }
                 if buffer.is_cut() {
                     return Err(Response::refused(super::REPLIES_TOO_LONG));
                 }
                 self.reply_bytes += buffer.len();
                 Ok(Outcome::Replied { reply: buffer.into_vec(), has_changed, must_prepare, events })
             }
-            Action::Fetch { db, key } => self.fetch(setting, Address::new(*db, key)).map(Outcome::Fetched),
+            Action::Fetch { db, key } => {
+                let value = self.fetch(setting, Address::new(*db, key))?;
+                if let Some(dump) = table::find(b"dump") {
+                    setting.sample(dump, &[b"dump", key], begun);
+                }
+                Ok(Outcome::Fetched(value))
+            }
             Action::Put { db, key, expires_at, object } => {
                 let object = Object::decode(object).map_err(failed)?;
                 let engine = self.fork_of(setting, &[(*db, key.as_slice())])?.store_mut().engine_mut(*db, key);

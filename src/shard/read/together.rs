@@ -7,6 +7,7 @@ use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
 
 use super::store_lock::READ_TIMEOUT;
+use crate::clock::Tick;
 use crate::command::events::EventClass;
 use crate::command::{CommandSpec, ReadContext, keys_of};
 use crate::resp::ReplyBuffer;
@@ -76,12 +77,16 @@ impl<'a> Together<'a> {
         tally: &mut Tally,
     ) -> Option<SmallVec<[usize; 8]>> {
         let counted = (tally.hits, tally.misses);
+        let mut begun = Tick::now();
         let read = |LockedPart { shard, store, args, time }: &LockedPart<'_>| {
             let shared = shard.shared();
             let context =
                 ReadContext { now: *time, touch: options.touch, ..shard.read_context(store, &shared, self.db, *time) };
             let outcome =
                 shard.execute_read(self.spec, &context, args, &mut out.reply(options.protocol), tally).ok()?;
+            let ended = Tick::now();
+            shard.counters.load.observe(self.spec, args, ended.nanos_since(begun), || true);
+            begun = ended;
             (outcome.error().is_none() && !out.is_cut()).then(|| out.len())
         };
         let ends: Option<_> = self.parts.iter().map(read).collect();

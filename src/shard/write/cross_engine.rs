@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering;
 
 use super::deciding::Header;
 use super::proposer::{self, Proposer};
+use crate::clock::Tick;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::events::{EventClass, EventFilter, Notification};
 use crate::command::{
@@ -32,7 +33,7 @@ use crate::command::{
 use crate::level::Level;
 use crate::limits::{DRY_RUN_MAX_COMMANDS, ENTRY_TARGET_BYTES, OUTPUT_TURN_BYTES};
 use crate::resp::Reply;
-use crate::script::{Abort, Environment};
+use crate::script::{Abort, Environment, as_sent};
 use crate::shard::apply::guard::NOT_OWNED;
 use crate::shard::apply::outcome::conclude;
 use crate::shard::events::key_events::{ChangedKeys, KeyBefore, changed_keys};
@@ -228,6 +229,7 @@ impl DryRun<'_> {
             if position > 0 && steps.iter().any(|step| step.spec.flags.has(Flags::SCRIPT)) {
                 break;
             }
+            let begun = Tick::now();
             let stops = |stop| (position, stop);
             // It takes no more than its client may be sent.
             let mut replies = submitted.mailbox.take_buffer();
@@ -284,6 +286,12 @@ impl DryRun<'_> {
             // RENAME and its like take no memory in one engine, so the dispatcher lets them pass.
             if shard.counters.budget.is_full() && changes.keys.iter().any(|key| working_set.grows_in_memory(key)) {
                 return Err(stops(Stop::Refused(OUT_OF_MEMORY)));
+            }
+            let nanos = Tick::now().nanos_since(begun) / steps.len().max(1) as u64;
+            for step in steps {
+                let args = step.borrowed();
+                let (spec, args) = as_sent(step.spec, &args);
+                shard.counters.load.observe(spec, args, nanos, || true);
             }
             working_set.changed.extend(changes.keys);
             plan.replies.push(Replies::single(replies, outcome));

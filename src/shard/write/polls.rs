@@ -34,8 +34,9 @@ pub(super) fn answer(shard: &Shard, batch: &CommandBatch, mailbox: &Mailbox, pro
                 .ok()?
                 .1
         };
-        let nanos = Tick::now().nanos_since(begun);
-        tally.note(&shard.counters, (step.spec, &step.borrowed()), nanos, &outcome, || mailbox.origin());
+        let (args, nanos) = (step.borrowed(), Tick::now().nanos_since(begun));
+        shard.counters.load.observe_unlogged(step.spec, &args, nanos, || true);
+        tally.note(&shard.counters, (step.spec, &args), nanos, &outcome, || mailbox.origin());
         ends.push(replies.len());
     }
     tally.flush(&shard.counters);
