@@ -2,11 +2,11 @@
 //!
 //! Left alone, both stay until clients have written as much again.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::resources::Resources;
+use super::snapshot_order::{self, Cost};
 use super::state::Schedule;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::Purpose;
@@ -33,7 +33,7 @@ pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes:
         Schedule::After(instant) if clock::instant() < instant => return false,
         Schedule::Now | Schedule::After(_) => {}
     }
-    let plan = Plan::of(node, resources);
+    let mut plan = Plan::of(node, resources);
     if plan.gain_bytes < GAIN_MIN_BYTES.max(spare_bytes / GAIN_DIVISOR) {
         return false;
     }
@@ -52,8 +52,8 @@ pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes:
 }
 
 struct Plan {
-    /// The replicas that take a snapshot, each with its expected size.
-    snapshots: Vec<(Arc<Shard>, u64)>,
+    /// The replicas that take a snapshot.
+    snapshots: Vec<(Arc<Shard>, Cost)>,
     gain_bytes: u64,
     /// All replicas take a snapshot, so that the whole log can go.
     frees_log: bool,
@@ -63,21 +63,28 @@ struct Plan {
 
 impl Plan {
     fn of(node: &ClusterNode, resources: &Resources) -> Self {
-        let sized = resources.replicas.iter().filter_map(|(id, data)| Some((node.shard(*id)?, data.hash_bytes)));
-        let mut snapshots: Vec<(Arc<Shard>, u64)> = sized.collect();
+        let sized = resources.replicas.iter().filter_map(|(id, data)| {
+            let shard = node.shard(*id)?;
+            let cost =
+                Cost { new_bytes: data.hash_bytes, old_bytes: shard.stats.snapshot_bytes(), log_before_bytes: 0 };
+            Some((shard, cost))
+        });
+        let mut snapshots = Vec::from_iter(sized);
         let log = node.log.stats();
         // A segment goes only when all groups have a snapshot behind it, and these may be larger than what they replace.
-        let log_gain_bytes = log.bytes.saturating_sub(snapshots.iter().map(growth).sum());
-        snapshots.retain(|replica| log_gain_bytes > 0 || shrinkage(replica) > 0);
+        let log_gain_bytes = log.bytes.saturating_sub(snapshots.iter().map(|(_, cost)| cost.growth()).sum());
+        snapshots.retain(|(_, cost)| log_gain_bytes > 0 || cost.shrinkage() > 0);
         Self {
-            gain_bytes: log.spare_bytes + log_gain_bytes + snapshots.iter().map(shrinkage).sum::<u64>(),
+            gain_bytes: log.spare_bytes
+                + log_gain_bytes
+                + snapshots.iter().map(|(_, cost)| cost.shrinkage()).sum::<u64>(),
             frees_log: log_gain_bytes > 0,
             margin_bytes: resources.room().margin(Purpose::Temporary).disk_bytes / 2,
             snapshots,
         }
     }
 
-    async fn run(&self, node: &ClusterNode) {
+    async fn run(&mut self, node: &ClusterNode) {
         if self.frees_log
             && let Err(error) = block_in_place(|| node.log.seal_segment())
         {
@@ -93,39 +100,29 @@ impl Plan {
         release_log(node).await;
     }
 
-    /// Snapshots that shrink come first. The others follow by the age of their log, so that each frees segments for the next.
-    async fn take_snapshots(&self, node: &ClusterNode) {
-        let mut order = Vec::from_iter(&self.snapshots);
-        order.sort_by_cached_key(|it| {
-            (Reverse(shrinkage(it)), node.log.oldest_segment(it.0.id()).unwrap_or(u64::MAX), growth(it))
+    /// The log must have been released, so that each replica keeps only what its last snapshot lacks.
+    async fn take_snapshots(&mut self, node: &ClusterNode) {
+        let room_bytes = || disk::free_bytes(&node.factory.dir)?.checked_sub(self.margin_bytes);
+        block_in_place(|| {
+            for (shard, cost) in &mut self.snapshots {
+                cost.log_before_bytes = node.log.bytes_before(shard.id());
+            }
         });
+        snapshot_order::sort(&mut self.snapshots, room_bytes().unwrap_or(0));
         let mut has_log_to_release = false;
-        for replica @ (shard, bytes) in order {
-            let fits = || disk::free_bytes(&node.factory.dir).is_some_and(|free| free >= bytes + self.margin_bytes);
+        for (shard, cost) in &self.snapshots {
+            let fits = || room_bytes() >= Some(cost.new_bytes);
             if !fits() && std::mem::take(&mut has_log_to_release) {
                 release_log(node).await;
             }
             if fits() {
                 match shard.snapshot().await {
                     Ok(_) => has_log_to_release = true,
-                    Err(error) => {
-                        tracing::debug!(shard = shard.id().0, %error, "compaction failed to snapshot a shard")
-                    }
+                    Err(error) => tracing::debug!(shard = shard.id().0, %error, "compaction failed to take a snapshot"),
                 }
-            } else if shrinkage(replica) == 0 {
-                // This replica keeps the log, so the later snapshots would only take room.
-                return;
             }
         }
     }
-}
-
-fn shrinkage((shard, bytes): &(Arc<Shard>, u64)) -> u64 {
-    shard.stats.snapshot_bytes().saturating_sub(*bytes)
-}
-
-fn growth((shard, bytes): &(Arc<Shard>, u64)) -> u64 {
-    bytes.saturating_sub(shard.stats.snapshot_bytes())
 }
 
 /// Deletes the log that snapshots have replaced, also the tail that is usually kept for replicas that are a little behind.

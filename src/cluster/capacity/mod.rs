@@ -7,6 +7,7 @@
 //! | `state` | the ledger and the compaction schedule, which the node holds |
 //! | `admission` | answers the sources of migrations, which ask for room |
 //! | `compaction` | frees the disk that the log and outdated snapshots occupy |
+//! | `snapshot_order` | orders the snapshots of a compaction |
 //! | `forecast` | adds the reported figures to the planner's view, with what is in flight |
 
 pub(super) mod admission;
@@ -14,6 +15,7 @@ mod compaction;
 pub(super) mod forecast;
 mod ledger;
 mod resources;
+mod snapshot_order;
 pub(super) mod state;
 
 pub use self::compaction::release_log;

@@ -474,9 +474,10 @@ impl SharedLog {
         self.shared.group(shard.0).inner.lock().live_bytes()
     }
 
-    /// The oldest segment that the group keeps from being deleted.
-    pub(crate) fn oldest_segment(&self, shard: ShardId) -> Option<u64> {
-        self.shared.group(shard.0).inner.lock().oldest_segment()
+    /// Bytes of the closed segments before the group's first entry. Blocking.
+    pub(crate) fn bytes_before(&self, shard: ShardId) -> u64 {
+        let oldest = self.shared.group(shard.0).inner.lock().oldest_segment();
+        self.shared.with_writer(|writer| writer.bytes_before(oldest.unwrap_or(u64::MAX)))
     }
 
     /// Why nothing can be written at the moment, if so. Appends wait; the log tries again ten times

@@ -375,6 +375,10 @@ impl Writer {
         segment
     }
 
+    pub(super) fn bytes_before(&self, segment: u64) -> u64 {
+        self.closed.iter().take_while(|closed| closed.segment < segment).map(|closed| closed.bytes).sum()
+    }
+
     /// How many of the oldest segments have only purged entries. The purges may not be on disk yet.
     pub(super) fn count_unneeded(&mut self, shared: &Shared) -> io::Result<usize> {
         let has_doubts = shared.has_doubts();

@@ -1,0 +1,86 @@
+//! Orders the snapshots of a compaction so that they fit on a nearly full disk.
+
+use std::cmp::Reverse;
+
+/// What the snapshot of one replica does to the disk.
+#[derive(Clone, Copy)]
+pub(super) struct Cost {
+    pub(super) new_bytes: u64,
+    /// The snapshot that it replaces.
+    pub(super) old_bytes: u64,
+    /// The shared log before the replica's first entry. No more can be deleted until the snapshot is taken.
+    pub(super) log_before_bytes: u64,
+}
+
+impl Cost {
+    pub(super) fn shrinkage(self) -> u64 {
+        self.old_bytes.saturating_sub(self.new_bytes)
+    }
+
+    pub(super) fn growth(self) -> u64 {
+        self.new_bytes.saturating_sub(self.old_bytes)
+    }
+}
+
+/// Snapshots that shrink come first. Those with the oldest log follow, as far as they free more than they take. The rest go by
+/// their growth, which keeps the room for as long as possible.
+pub(super) fn sort<T>(snapshots: &mut [(T, Cost)], mut room_bytes: u64) {
+    snapshots.sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.log_before_bytes, cost.growth()));
+    let deletable = |taken: usize| snapshots[taken..].iter().map(|(_, cost)| cost.log_before_bytes).min();
+    let mut best = (room_bytes, 0);
+    for (taken, (_, cost)) in snapshots.iter().enumerate() {
+        let Some(left_bytes) = room_bytes.checked_sub(cost.new_bytes) else { break };
+        let Some((before, after)) = deletable(taken).zip(deletable(taken + 1)) else { break };
+        room_bytes = left_bytes.saturating_add(cost.old_bytes + (after - before));
+        best = best.max((room_bytes, taken + 1));
+    }
+    snapshots[best.1..].sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.growth()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::rng::Rng;
+
+    fn snapshots(costs: &[[u64; 3]]) -> Vec<(usize, Cost)> {
+        let cost =
+            |&[new_bytes, old_bytes, log_before_bytes]: &[u64; 3]| Cost { new_bytes, old_bytes, log_before_bytes };
+        costs.iter().map(cost).enumerate().collect()
+    }
+
+    fn order(costs: &[[u64; 3]], room_bytes: u64) -> Vec<usize> {
+        let mut all = snapshots(costs);
+        sort(&mut all, room_bytes);
+        all.into_iter().map(|(number, _)| number).collect()
+    }
+
+    #[test]
+    fn the_oldest_log_goes_first_only_if_that_gains_room() {
+        assert_eq!(order(&[[50, 10, 0], [50, 45, 60]], 60), [0, 1]);
+        assert_eq!(order(&[[50, 10, 0], [50, 45, 5]], 60), [1, 0]);
+        assert_eq!(order(&[[50, 10, 0], [50, 45, 5]], 85), [1, 0], "the other order fits only if nobody writes");
+        assert_eq!(order(&[[20, 10, 60], [20, 0, 0], [20, 0, 1]], 45), [1, 2, 0], "two gain room together");
+    }
+
+    #[test]
+    fn what_fits_by_growth_without_a_purge_also_fits_in_this_order() {
+        let needed = |all: &[(usize, Cost)], purges: bool| {
+            let peak = |at: usize| {
+                let oldest = |from: usize| all[from..].iter().map(|it| it.1.log_before_bytes).min().unwrap();
+                let purged = if purges { oldest(at) - oldest(0) } else { 0 };
+                let written: u64 = all[..=at].iter().map(|it| it.1.new_bytes).sum();
+                written.saturating_sub(purged + all[..at].iter().map(|it| it.1.old_bytes).sum::<u64>())
+            };
+            (0..all.len()).map(peak).max().unwrap()
+        };
+        let mut rng = Rng::new(1);
+        for _ in 0..10_000 {
+            let costs = [(); 5].map(|()| [100, 60, 150].map(|bound| rng.below(bound)));
+            let mut all = snapshots(&costs);
+            all.sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.growth(), cost.log_before_bytes));
+            let room_bytes = needed(&all, false);
+            sort(&mut all, room_bytes);
+            assert!(needed(&all, true) <= room_bytes, "{costs:?}");
+        }
+    }
+}
