@@ -44,7 +44,7 @@ SKIP_MISSING ?= yes
 ARGS ?=
 
 # The commits of the releases from which tests upgrade, oldest first.
-RELEASES := 12815b5 e482f425 99a7d003
+RELEASES := 12815b5 e482f425 99a7d003 ef2a18c1
 LAST_RELEASE_BIN := $(CACHE)/releases/$(lastword $(RELEASES))/kvorum
 # The release of feature level 4, whose B+ tree has no checksums.
 RELEASE_BIN := $(CACHE)/releases/12815b5/kvorum

@@ -17,7 +17,7 @@
 //! | 2 | conditions on the value of a string: `SET key value IFEQ value`, `DELIFEQ`; bounds on what RESTORE and `SORT … STORE` make; stored distances that no machine computes otherwise; the limit of a sweep is for engines on disk; a set that is stored in the place of another keeps its order |
 //! | 3 | nodes join and leave, and replicas move: jobs, moves and details of nodes in the metadata; reports on the bus; eviction, scripts, users, pub/sub, tracking; the commands of Redis 8 |
 //! | 4 | slots migrate: steps and guards in the log, holdings in snapshots, claims in the metadata; shards come and go; balance by load |
-//! | 5 to 7 | see below |
+//! | 5 to 8 | see below |
 //!
 //! Level 5 brought:
 //!
@@ -168,7 +168,7 @@ impl Level {
     pub const LARGE_INDEXES: Self = Self(7);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
-    pub const OF_BUILD: Self = Self(7);
+    pub const OF_BUILD: Self = Self(8);
 
     /// The newest level that this process supports: [`Self::OF_BUILD`], unless `max-feature-level` or `KVORUM_NEWEST_LEVEL` lowers it.
     pub fn newest() -> Self {
@@ -248,6 +248,6 @@ mod tests {
         assert_eq!(Level::newest().known(), Ok(Level::newest()));
         assert!(Level(0).known().is_err());
         let why = Level(99).known().expect_err("not known").to_string();
-        assert_eq!(why, "needs feature level 99, and this build supports levels up to 7");
+        assert_eq!(why, "needs feature level 99, and this build supports levels up to 8");
     }
 }
