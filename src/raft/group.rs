@@ -343,8 +343,10 @@ impl Group {
             return direct.propose(tail, payload, pending).await;
         }
         let core = self.core.get().ok_or(ProposeError::Unknown)?;
+        let in_flight = self.gate.proposals.begin();
         self.wake().await;
         let responder = ProposalResponder::new(move |result: ClientWriteResult<TypeConfig>| {
+            drop(in_flight);
             pending.complete(result.map(|response| LogIndex(response.log_id.index)).map_err(|error| outcome(&error)));
         });
         // A responder that is dropped on the way reports `Unknown`.
@@ -356,9 +358,19 @@ impl Group {
     /// other can lead.
     ///
     /// That no other can lead an only voter knows: three loads of atomics. With more voters it is a matter of
-    /// the lease (see `lease`): three more, and the clock.
+    /// the lease (see `lease`): three more, and the clock. After an outage, the gate also waits for the entries that were in flight.
     pub fn read_gate(&self) -> bool {
+        self.gate.admits_reads()
+    }
+
+    /// [`Self::read_gate`] without the wait for entries in flight.
+    pub(crate) fn has_lease(&self) -> bool {
         self.gate.is_open()
+    }
+
+    /// Lets reads pass the entries that were in flight during an outage.
+    pub(crate) fn release_reads(&self) {
+        self.gate.proposals.release_reads();
     }
 
     /// Plants a defect, so that a test can show that it would find it: reads need no lease any more.

@@ -39,6 +39,7 @@ use super::acknowledged::Acknowledged;
 use super::clock::boottime_ns as now_ns;
 use super::demand::Demand;
 use super::hold::Hold;
+use super::proposals::Proposals;
 use super::quiescence::Quiescence;
 use super::types::{LogId, TypeConfig};
 use crate::types::{LogIndex, NodeId};
@@ -47,6 +48,8 @@ use crate::types::{LogIndex, NodeId};
 const DRIFT_MARGIN_DIVISOR: u32 = 10;
 /// Looks at what was acknowledged in one lease, at most.
 const LOOKS_PER_LEASE: u32 = 12;
+/// After so long without a lease, reads wait for the [proposals](Proposals) in flight. No client is given up on sooner.
+const OUTAGE_MIN_NS: u64 = 1_000_000_000;
 
 /// How long after an acknowledged instant a leader may trust that it leads.
 pub(super) fn lease_of(election_max: Duration) -> Duration {
@@ -62,7 +65,7 @@ pub struct Leadership {
     pub leader: Option<NodeId>,
     /// What this node is.
     pub role: Role,
-    /// This node leads and may answer reads from its own state: [`super::Group::read_gate`] is open.
+    /// This node leads, has applied an entry of its term, and holds the lease.
     pub lease: bool,
 }
 
@@ -87,6 +90,7 @@ pub(super) struct Gate {
     pub(super) given_id: Mutex<Option<LogId>>,
     /// Whether the next entry has to wait.
     pub(super) hold: Hold,
+    pub(super) proposals: Arc<Proposals>,
     /// This node is the only voter, so that no other can lead: its lease never ends.
     pub(super) only_voter: AtomicBool,
     /// More voters were asked for: from then on even a sole voter depends on its lease.
@@ -132,6 +136,7 @@ impl Default for Gate {
             given_next: AtomicU64::new(0),
             given_id: Mutex::default(),
             hold: Hold::default(),
+            proposals: Arc::default(),
             only_voter: AtomicBool::new(false),
             may_grow: AtomicBool::new(false),
             ignores_lease: AtomicBool::new(false),
@@ -155,6 +160,19 @@ impl Default for Gate {
 
 impl Gate {
     /// See `Group::read_gate`.
+    pub(super) fn admits_reads(&self) -> bool {
+        self.is_open() && self.proposals.are_settled()
+    }
+
+    /// Must precede each renewal of the lease, and each read index.
+    pub(super) fn hold_reads_after_outage(&self) {
+        let end_ns = self.lease_end_ns.load(Acquire);
+        if end_ns != 0 && now_ns().saturating_sub(end_ns) > OUTAGE_MIN_NS && !self.only_voter.load(Acquire) {
+            self.proposals.hold_reads();
+        }
+    }
+
+    /// Whether this node leads, has applied an entry of its term, and holds the lease.
     pub(super) fn is_open(&self) -> bool {
         let term = self.leader_term.load(Acquire);
         if term == 0 || self.applied_term.load(Acquire) != term {
@@ -178,6 +196,7 @@ impl Gate {
     pub(super) fn extend_lease(&self, term: u64, end_ns: u64) {
         let _same_term = self.term_lock.lock();
         if self.leader_term.load(Acquire) == term {
+            self.hold_reads_after_outage();
             self.lease_end_ns.fetch_max(end_ns, Release);
         }
         if !self.is_lease_published.load(Acquire) {
@@ -254,6 +273,8 @@ impl Gate {
             let _changing = self.term_lock.lock();
             self.lease_end_ns.store(0, Release);
             self.leader_term.store(term, Release);
+            // The first entry of the next term settles them.
+            self.proposals.release_reads();
         }
     }
 
@@ -359,6 +380,7 @@ pub(super) async fn watch_leadership(
             let acknowledged = gate.acknowledged.by_quorum(now.term, own, &voters).filter(|_| is_voter);
             // An only voter acknowledges itself at any time, and may have more voters since it looked.
             let end = acknowledged.map_or(0, |sent| sent.min(looked_ns) + lease.as_nanos() as u64);
+            gate.hold_reads_after_outage();
             gate.lease_end_ns.store(end, Release);
         }
         now.lease = gate.is_open();

@@ -66,6 +66,7 @@ pub mod network;
 mod notices;
 mod options;
 mod peers;
+mod proposals;
 mod quiescence;
 mod reads;
 pub mod rebuild;

@@ -152,6 +152,10 @@ async fn ask_quorum(member: Arc<Member>) -> Outcome {
 
 /// Asks openraft for the index, which it gives when a quorum has answered a request that was sent after the question.
 async fn confirmed_by_quorum(member: &Member) -> Outcome {
+    if member.gate.leader_term.load(SeqCst) != 0 {
+        member.gate.hold_reads_after_outage();
+        member.gate.proposals.wait_settled().await;
+    }
     match member.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
         Ok(linearizer) => Ok(LogIndex(linearizer.read_log_id().log_id().index).into()),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
@@ -186,7 +190,7 @@ impl Member {
     }
 
     async fn leader_read_index(self: &Arc<Self>) -> Outcome {
-        if self.gate.is_open() {
+        if self.gate.admits_reads() {
             // Everything that was acknowledged was given to the machine first, which answers clients before the entry counts
             // as applied.
             return Ok(self.gate.last_given().unwrap_or_default().into());

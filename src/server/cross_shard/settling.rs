@@ -36,18 +36,24 @@ pub(super) fn first_answer(response: &Response) -> Option<Answer> {
     if let Response::Stepped { answers, .. } = response { answers.first().copied() } else { None }
 }
 
-/// Sends `Settle` to some shards, and answers their votes.
+/// Sends `Settle` to some shards, and returns the vote in each response.
 pub(super) async fn ask_votes(
     routes: &Routes,
     id: TransactionId,
     shards: &[(ShardId, Basis)],
     patience: Patience,
+    vote_of: impl Fn(&Response) -> Option<Answer>,
 ) -> BTreeMap<ShardId, Option<Answer>> {
     let mut calls = Vec::with_capacity(shards.len());
     for &(shard, basis) in shards {
         calls.push((shard, Call::from(Step::Settle { id, basis })));
     }
-    routes.call_all(calls, patience, None).await.into_iter().map(|(shard, response)| (shard, response.vote())).collect()
+    routes
+        .call_all(calls, patience, None)
+        .await
+        .into_iter()
+        .map(|(shard, response)| (shard, vote_of(&response)))
+        .collect()
 }
 
 /// Runs until the process ends. Each transaction has a task of its own, so that a dead shard holds up only its own.
@@ -112,7 +118,7 @@ async fn settle_one(routes: Routes, shard: Arc<Shard>, transaction: OpenTransact
     let (step, patience) = loop {
         let now = clock::instant();
         let patience = Patience { search_until: now + SEARCH, answer_by: now + FORWARD_TIMEOUT };
-        let votes = ask_votes(&routes, id, &others, patience).await;
+        let votes = ask_votes(&routes, id, &others, patience, Response::vote).await;
         match settle(id, phase, time, votes.into_values()) {
             Some(step) => break (step, patience),
             None if !matches!(phase, Phase::Revocable | Phase::Promised) || !shard.is_leader() => return,

@@ -83,7 +83,7 @@ fn answer_those_who_wait(shard: &Shard, stalled_since: &mut Option<Instant>) {
 /// still be executed, the rest goes to whoever leads now. The time before it led does not count.
 fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
     // A leader that is out of service because it has diverged has its own entries in flight.
-    if !shard.is_replicated() || shard.group().read_gate() || (!shard.is_leader() && shard.queue.is_idle()) {
+    if !shard.is_replicated() || shard.group().has_lease() || (!shard.is_leader() && shard.queue.is_idle()) {
         *cut_off_since = None;
     } else if cut_off_since.get_or_insert_with(clock::instant).elapsed() >= QUORUM_TIMEOUT {
         shard.queue.refuse_waiting().into_iter().for_each(bounce);
@@ -96,6 +96,8 @@ fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
 /// Answers everybody whose commands wait for a log that cannot grow. What raft has already may still be
 /// executed, when there is room; the rest never is.
 fn give_up_waiting(shard: &Shard) {
+    // Reads are served on a full disk.
+    shard.group().release_reads();
     let lacks_files = shard.log.is_stalled() == Some(crate::raft::StallReason::TooManyFiles);
     for proposal in shard.queue.refuse_waiting() {
         refuse(proposal, shard.space.refusal());

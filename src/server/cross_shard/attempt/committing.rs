@@ -15,6 +15,7 @@ use crate::server::cross_shard::failure::{ENTRY_TOO_LARGE, Failure};
 use crate::server::cross_shard::kept_replies::KeptReplies;
 use crate::server::cross_shard::routes::{brief, until};
 use crate::server::cross_shard::settling::{ask_votes, first_answer};
+use crate::server::cross_shard::stalls::vote_of;
 use crate::shard::locks::{
     Answer, Basis, Call, Client, Decision, Event, Operation, Response, Step, Steps, Work, decide, may_forget,
 };
@@ -297,7 +298,7 @@ impl Attempt {
             let mut silent = shards.to_vec();
             silent.retain(|(shard, _)| votes.answers[shard].is_none());
             let answers = if self.marked.is_empty() {
-                ask_votes(&self.routes, self.id, &silent, until(deadline)).await
+                ask_votes(&self.routes, self.id, &silent, until(deadline), |it| vote_of(it, self.begun)).await
             } else {
                 self.withdraw(&silent, deadline).await
             };
