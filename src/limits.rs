@@ -36,6 +36,9 @@ pub const UNAUTHENTICATED_OUTPUT_MAX_BYTES: usize = 1024;
 
 /// How long a command waits for a shard to have a leader before its client is told that there is none.
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
+/// A request that has waited this long is dropped if its client leaves. That is less than clients' timeouts, and more than a
+/// leadership transfer takes.
+pub(crate) const REQUEST_DELAYED_AFTER: Duration = Duration::from_millis(100);
 /// How long it is waited between two attempts to find a shard's leader.
 pub const FORWARD_RETRY: Duration = Duration::from_millis(10);
 /// The longest replies to one request that survive the loss of its leader, and the most bytes of reads that are logged for that.

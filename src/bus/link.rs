@@ -199,6 +199,10 @@ impl Link {
         state.failures = 0;
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        self.state.lock().connected.is_some()
+    }
+
     pub(super) fn connected(&self) -> Option<(Duration, Peer)> {
         self.state.lock().connected.map(|(since, peer)| (since.elapsed(), peer))
     }

@@ -546,6 +546,11 @@ impl Bus {
         self.link(target, class).send(&self.shared, service, group, payload, urgency)
     }
 
+    /// Whether a request would be sent without waiting for a new connection.
+    pub(crate) fn has_link(&self, target: &Target, class: Class) -> bool {
+        self.link(target, class).is_connected()
+    }
+
     /// Ready when the queue to a peer is below its bound.
     pub fn poll_room(&self, target: &Target, class: Class, context: &mut Context<'_>) -> Poll<()> {
         self.link(target, class).poll_room(context)

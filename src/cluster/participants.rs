@@ -9,15 +9,18 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::sync::watch;
 
 use crate::bus::{Answer, BusError, Class, Urgency};
+use crate::clock;
+use crate::cluster::forwarding;
 pub use crate::cluster::node::leader::Replica;
 use crate::cluster::node::leader::{LeaderSearch, NoLeader};
 use crate::cluster::node::router::{Router, Target};
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec;
 use crate::command::{CommandSpec, find};
-use crate::limits::LOG_PAYLOAD_MAX_BYTES;
+use crate::limits::{LOG_PAYLOAD_MAX_BYTES, REQUEST_DELAYED_AFTER};
 use crate::raft::Leadership;
 use crate::shard::Shard;
 use crate::shard::locks::{Action, Call, Response, Step, Try};
@@ -62,6 +65,20 @@ fn is_repeatable(call: &Call) -> bool {
         | Call::CountVotes
         | Call::Renew { .. } => true,
     }
+}
+
+fn prepares_writes(call: &Call) -> bool {
+    matches!(call, Call::Steps(call) | Call::YieldingSteps(call) if call.steps.iter().any(Step::prepares_writes))
+}
+
+/// Whether a replica can be given a `Prepare` without delay. Otherwise the driver has to check its clients again.
+async fn is_ready(node: &ClusterNode, target: &Target, replica: &Replica) -> bool {
+    let begun = clock::instant();
+    let is_reached = match replica {
+        Replica::Here(shard) => shard.read_barrier().await,
+        Replica::At(peer) => forwarding::connect(&node.bus, target, *peer).await,
+    };
+    is_reached && begun.elapsed() < REQUEST_DELAYED_AFTER
 }
 
 impl<'a> Participants<'a> {
@@ -126,6 +143,11 @@ impl<'a> Participants<'a> {
 
     async fn deliver(self, target: &Target, replica: &Replica, call: &Call, answer_by: Instant) -> Response {
         let responding = async {
+            if let Some(node) = self.node.filter(|_| prepares_writes(call))
+                && !is_ready(node, target, replica).await
+            {
+                return Response::NotLeader(None);
+            }
             match (replica, self.node) {
                 (Replica::Here(shard), _) => shard.participate(call.clone()).await,
                 (Replica::At(peer), Some(node)) => {
@@ -177,6 +199,7 @@ async fn send(node: &ClusterNode, target: &Target, to: NodeId, payload: Vec<u8>)
         Err(BusError::TooLarge) => Response::TooLarge,
         Err(error) if error.is_unsent() => Response::NotLeader(None),
         Err(error) => {
+            target.heard().note_failure();
             tracing::debug!(%error, shard = target.id().0, "the response to a call of a transaction was lost");
             Response::Unknown
         }
@@ -195,10 +218,10 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
         if payload.len() <= QUICK_CALL_MAX_BYTES {
             let call = decode(&payload)?;
             if is_quick(&shard, &call) {
-                return execute(&shard, call, caller).await;
+                return execute(&shard, call, caller, &incoming.has_ended).await;
             }
         }
-        node.on_workers(async move { execute(&shard, decode(&payload)?, caller).await }).await
+        node.on_workers(async move { execute(&shard, decode(&payload)?, caller, &incoming.has_ended).await }).await
     });
     node.bus.serve(services::TRANSACT, handler);
 }
@@ -211,11 +234,20 @@ fn refusal_of_writes(node: &ClusterNode, caller: NodeId) -> Option<&'static str>
     (node.pauses.lasted_ms()? > super::node::pause::IN_FLIGHT_MS).then_some(PAUSED)
 }
 
-async fn execute(shard: &Arc<Shard>, call: Call, (caller, refusal): (NodeId, Option<&str>)) -> Answer {
-    if let (Some(refusal), Call::Steps(call) | Call::YieldingSteps(call)) = (refusal, &call)
-        && call.steps.iter().any(Step::prepares_writes)
-    {
-        return respond(Response::Refused(refusal.to_owned()));
+async fn execute(
+    shard: &Arc<Shard>,
+    call: Call,
+    (caller, refusal): (NodeId, Option<&str>),
+    has_ended: &watch::Sender<bool>,
+) -> Answer {
+    if prepares_writes(&call) {
+        if let Some(refusal) = refusal {
+            return respond(Response::Refused(refusal.to_owned()));
+        }
+        // The call may have waited in the socket of a stopped process, until its driver reported an unknown outcome.
+        if shard.is_leader() && (!shard.read_barrier().await || *has_ended.borrow()) {
+            return respond(Response::NotLeader(None));
+        }
     }
     let locks = matches!(&call, Call::Steps(call) if matches!(call.steps[..], [Step::Lock { .. }]));
     let response = shard.participate(call).await;

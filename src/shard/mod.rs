@@ -90,6 +90,7 @@ pub(crate) use queue::command_batch::Step;
 pub use queue::command_batch::{CommandBatch, Request, Submission, is_heavy};
 pub use queue::mailbox::Mailbox;
 pub use queue::replies::Replies;
+pub(crate) use queue::requester::{CLIENT_LEFT, Requester};
 pub use read::Reads;
 pub use read::replica::{EngineReport, ExecuteOptions, Executed};
 pub use read::serve::Read;

@@ -60,6 +60,9 @@ impl Bug {
     }
 }
 
+/// Writes are retried although their clients have gone. It is no variant of [`Bug`], because that enum is public and exhaustive.
+const RESEND: (u32, &str) = (1 << 31, "RESEND");
+
 /// The bugs that are planted in this process. Only a restart removes them.
 #[derive(Default)]
 pub struct PlantedBugs(AtomicU32);
@@ -76,8 +79,19 @@ impl PlantedBugs {
         self.0.load(Relaxed) & (1 << bug as u32) != 0
     }
 
+    /// Plants [`RESEND`] if this is its name, and returns whether it is.
+    pub(crate) fn plant_resend(&self, name: &[u8]) -> bool {
+        name.eq_ignore_ascii_case(RESEND.1.as_bytes()).then(|| self.0.fetch_or(RESEND.0, Relaxed)).is_some()
+    }
+
+    #[inline]
+    pub(crate) fn resends(&self) -> bool {
+        self.0.load(Relaxed) & RESEND.0 != 0
+    }
+
     /// The names of the planted bugs, separated by commas.
     pub fn names(&self) -> String {
-        NAMES.iter().filter(|(bug, _)| self.has(*bug)).map(|(_, name)| *name).collect::<Vec<_>>().join(",")
+        let names = NAMES.iter().filter(|(bug, _)| self.has(*bug)).map(|(_, name)| *name);
+        names.chain(self.resends().then_some(RESEND.1)).collect::<Vec<_>>().join(",")
     }
 }

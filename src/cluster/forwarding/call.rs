@@ -54,6 +54,21 @@ pub(super) async fn call(
     }
 }
 
+/// Opens the forwarding connection to a node if there is none, and returns whether it is open. A write that the bus had queued
+/// meanwhile would be sent even if its client has left.
+pub(in crate::cluster) async fn connect(bus: &Bus, target: &Target, leader: NodeId) -> bool {
+    let peer = leader.into();
+    if bus.has_link(&peer, Class::Forward) {
+        return true;
+    }
+    drop(Box::pin(bus.call(&peer, Class::Forward, services::PRESENCE, 0, Body::default(), GRACE)).await);
+    let is_open = bus.has_link(&peer, Class::Forward);
+    if !is_open {
+        target.heard().note_failure();
+    }
+    is_open
+}
+
 async fn until_silent(bus: &Bus, node: NodeId) {
     let peer = node.into();
     let sign_of_life = || bus.call(&peer, Class::Raft, services::PRESENCE, 0, Body::default(), GRACE);

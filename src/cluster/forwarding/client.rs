@@ -5,12 +5,14 @@
 //! leader until the client's timeout. A batch of reads is retried after any failure, but only once if its cost depends on the data
 //! and it has run for long: it may have caused the failure. A batch whose shard does not own its slots was not executed either:
 //! [`reroute`] sends its commands to their owners. A write whose reply was lost is retried only if [`recover`] says that it was not
-//! executed.
+//! executed. No attempt of a write begins once its client has given up.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::call::call;
+use futures_util::future::OptionFuture;
+
+use super::call::{call, connect};
 use super::recovery::recover;
 use super::reroute::{Hints, Rerouting};
 use super::wire::{Answered, read_logged_answer, request, request_with_texts};
@@ -23,7 +25,7 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::command::CommandOutcome;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::shard::outcomes::Fate;
-use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Moved, Replies, Shard};
+use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Moved, Replies, Shard};
 use crate::stats::command_log::{LogKind, Relayed};
 use crate::types::{LogIndex, NodeId, ReadPolicy, ShardId};
 
@@ -128,6 +130,7 @@ pub async fn execute_at(
             Executed::Refused(text) => return Ok(delivery.error(text)),
             Executed::NotLeader(_) => {}
             Executed::Lost(after) => {
+                mailbox.requester().inspect(|requester| requester.note_delay());
                 if let Some(replies) = Box::pin(delivery.recover(after)).await {
                     return Ok(replies);
                 }
@@ -139,8 +142,24 @@ pub async fn execute_at(
         let replica = match search.next(|| is_outdated(node, target.id(), delivery.batch)).await {
             Ok(replica) => replica,
             Err(NoLeader::Moved) => return Err(Moved { shard: target.id(), slots: Vec::new() }),
-            Err(NoLeader::TimedOut) => return Ok(delivery.error(NO_LEADER)),
+            Err(NoLeader::TimedOut) => {
+                mailbox.requester().inspect(|requester| requester.note_delay());
+                return Ok(delivery.error(NO_LEADER));
+            }
         };
+        if !delivery.batch.is_read_only() {
+            if let Replica::At(leader) = replica
+                && !connect(&node.bus, target, leader).await
+            {
+                search.missed(&replica, None);
+                executed = Executed::NotLeader(None);
+                continue;
+            }
+            mailbox.requester().inspect(|requester| requester.note_failure(target.heard().failed_us()));
+            if mailbox.has_given_up() {
+                return Ok(delivery.error(CLIENT_LEFT));
+            }
+        }
         delivery.batch.attempt = lane.as_mut().map(|lane| search.attempt(lane, &replica));
         executed = match &replica {
             Replica::Here(shard) => delivery.execute_here(shard).await,
@@ -148,7 +167,7 @@ pub async fn execute_at(
         };
         match executed {
             Executed::NotLeader(leader) => search.missed(&replica, leader),
-            Executed::Lost(_) => search.missed(&replica, None),
+            Executed::Lost(_) if !mailbox.has_given_up() => search.missed(&replica, None),
             _ => {}
         }
     }
@@ -187,7 +206,14 @@ impl Delivery<'_> {
         let payload =
             if self.has_texts { request_with_texts(self.batch, options) } else { request(self.batch, options) };
         node.forwarding.count_forwarded();
-        let bytes = match call(&node.bus, target, (leader, services::FORWARD), payload, only_reads).await {
+        let requester = mailbox.requester().filter(|_| self.batch.attempt.is_some());
+        let answer = tokio::select! {
+            biased;
+            answer = call(&node.bus, target, (leader, services::FORWARD), payload, only_reads) => answer,
+            // The question about its outcome cancels a write that is still waiting at the leader.
+            Some(()) = OptionFuture::from(requester.map(|it| it.wait_given_up())) => return Executed::Lost(LogIndex(0)),
+        };
+        let bytes = match answer {
             Ok(bytes) => bytes,
             Err(error) => return self.without_answer(&error, sent.elapsed()),
         };

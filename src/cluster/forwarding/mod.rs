@@ -6,6 +6,7 @@
 //! | `server` | executes what other nodes send |
 //! | `client`, `call` | send a batch to the leader, and retry |
 //! | `recovery` | finds out what became of a write whose reply was lost |
+//! | `stalls` | notices that this process was stopped |
 //! | `reroute` | divides a batch again whose slots have migrated |
 //! | `remote_wait` | blocked clients that wait at a leader on another node |
 //! | `remote_probe` | asks a leader on another node whether a key has something for a blocked client |
@@ -17,11 +18,13 @@ pub mod remote_probe;
 pub mod remote_wait;
 pub mod reroute;
 mod server;
+mod stalls;
 pub(super) mod state;
 mod wire;
 
 use std::sync::Arc;
 
+pub(super) use call::connect;
 pub use client::{execute, execute_at, reroute};
 pub use server::must_flush_messages;
 // A path of 0.5.0.
@@ -36,4 +39,5 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     recovery::serve(node);
     remote_wait::serve(node);
     remote_probe::serve(node);
+    node.bus.runtime().spawn(stalls::watch(Arc::downgrade(node)));
 }

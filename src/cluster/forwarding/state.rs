@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
 
 use tokio::sync::mpsc;
 
@@ -22,6 +22,8 @@ pub struct ForwardingState {
     rerouted: AtomicU64,
     requests: [StripedCounter; 2],
     abandoned: OnceLock<mpsc::UnboundedSender<Abandoned>>,
+    /// By `clock::steady_us`; 0 before the first tick.
+    tick_due_us: AtomicI64,
 }
 
 impl ForwardingState {
@@ -49,6 +51,16 @@ impl ForwardingState {
     /// The requests of the clients that are redirected to the leaders, or of the others.
     pub fn requests(&self, is_redirected: bool) -> u64 {
         self.requests[usize::from(is_redirected)].sum()
+    }
+
+    /// Whether this process has just been stopped for a while.
+    #[inline]
+    pub(crate) fn has_stalled(&self, now_us: i64) -> bool {
+        (1..now_us).contains(&self.tick_due_us.load(Relaxed))
+    }
+
+    pub(super) fn expect_tick_by(&self, due_us: i64) {
+        self.tick_due_us.store(due_us, Relaxed);
     }
 
     /// Called once, by the task that sets the fences.

@@ -19,9 +19,10 @@ use crate::clock;
 use crate::cluster::metadata::{METADATA_GROUP, MetadataError, Transaction};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
+use crate::limits::REQUEST_DELAYED_AFTER;
 use crate::raft::rebuild;
 use crate::runtime;
-use crate::shard::{REMOTE_WATCH_LASTS, SentTo, Shard, WatchId, Watched};
+use crate::shard::{REMOTE_WATCH_LASTS, Requester, SentTo, Shard, WatchId, Watched};
 use crate::storage::Address;
 use crate::storage::digest::digest_slots;
 use crate::types::{Db, NodeId, ShardId};
@@ -156,7 +157,11 @@ impl ClusterNode {
         deadline: Instant,
     ) -> Result<bool, NodeError> {
         let metadata = self.metadata().ok_or(NodeError::NoCluster)?;
+        let (requester, begun) = (Requester::current(), Instant::now());
         loop {
+            if requester.as_ref().is_some_and(|requester| requester.has_given_up()) {
+                return Err(std::io::Error::other("the client has closed its connection").into());
+            }
             let leader = metadata.group().leadership().borrow().leader;
             let problem = match leader {
                 None => NodeError::NoMetadataLeader,
@@ -169,6 +174,7 @@ impl ClusterNode {
             if Instant::now() >= deadline {
                 return Err(problem);
             }
+            requester.as_ref().filter(|_| begun.elapsed() >= REQUEST_DELAYED_AFTER).inspect(|it| it.note_delay());
             tokio::time::sleep(COMMIT_RETRY).await;
         }
     }

@@ -8,7 +8,7 @@ use super::ClusterNode;
 use super::lanes::Lane;
 use super::router::Target;
 use crate::clock;
-use crate::limits::FORWARD_RETRY;
+use crate::limits::{FORWARD_RETRY, REQUEST_DELAYED_AFTER};
 use crate::shard::Shard;
 use crate::shard::outcomes::{Attempt, Position};
 use crate::types::NodeId;
@@ -102,6 +102,9 @@ impl<'a> LeaderSearch<'a> {
         // Not `ClusterNode::is_deleted`: the shard may be newer than this node's metadata.
         if self.node.and_then(ClusterNode::state).is_some_and(|state| state.is_retired(id)) {
             return Err(NoLeader::Moved);
+        }
+        if paused >= REQUEST_DELAYED_AFTER {
+            self.target.heard().note_failure();
         }
         if clock::instant() >= self.until {
             return Err(NoLeader::TimedOut);

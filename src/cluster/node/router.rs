@@ -9,12 +9,13 @@
 //! - any other command with keys in different slots has no route here. The caller runs it as a transaction, or refuses it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use smallvec::SmallVec;
 
 use super::lanes::{Lane, Lanes};
 use super::merge::Merge;
+use crate::clock;
 pub use crate::command::error::CROSS_SLOT;
 use crate::command::{CommandSpec, Shards, keys_of, slot_of_only_key};
 use crate::level::Level;
@@ -48,11 +49,21 @@ pub struct Heard {
     is_over_memory: AtomicBool,
     /// The replica in this process is coming or going. It may be empty, and may hear of no leader.
     is_in_transit: AtomicBool,
+    /// When a request last lost its answer or found no leader, by `clock::steady_us`.
+    failed_us: AtomicI64,
     /// For the writes that this node sends there.
     pub(crate) lanes: Arc<Lanes>,
 }
 
 impl Heard {
+    pub(crate) fn note_failure(&self) {
+        self.failed_us.store(clock::steady_us(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn failed_us(&self) -> i64 {
+        self.failed_us.load(Ordering::Relaxed)
+    }
+
     /// Who leads.
     pub fn leader(&self) -> Option<NodeId> {
         Some(NodeId(self.leader.load(Ordering::Relaxed))).filter(|node| node.0 != 0)

@@ -22,7 +22,7 @@ use crate::server::dispatch::driven::{Single, execute_batch};
 use crate::server::dispatch::transaction::Watches;
 use crate::server::network::remote::{ErrorReply, Remote};
 use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
-use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, WatchId};
+use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Mailbox, WatchId};
 use crate::storage::rdb::{self, Dialect};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ShardId};
@@ -192,6 +192,9 @@ impl Migration {
 
     /// Sends the keys and deletes those that the target took. Answers `false` if one has changed meanwhile.
     async fn attempt(&mut self, place: Place<'_>) -> Result<bool, CommandError> {
+        if self.mailbox.requester().is_some_and(|requester| !requester.make_unstoppable()) {
+            return Err(CommandError::Static(CLIENT_LEFT));
+        }
         let refusal = self.send(place).await?;
         if !self.sent.is_empty() {
             let mut batch = CommandBatch::default();

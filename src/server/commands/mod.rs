@@ -76,7 +76,11 @@ pub fn execute(
         _ => {}
     }
     let entry = Entry::of(command, session.user.name(), &session.client.peer, args);
-    match (run(&mut Call { server, session, args, out }, command), entry) {
+    let mut executed = run(&mut Call { server, session, args, out }, command);
+    if matches!(command, ServerCommand::Acl | ServerCommand::Config | ServerCommand::Function | ServerCommand::Script | ServerCommand::Search) {
+        executed = executed.map(|reply| Some(Box::pin(session.on_behalf(reply?)) as _));
+    }
+    match (executed, entry) {
         (executed, None) => executed,
         (Ok(Some(reply)), Some(entry)) => Ok(Some(server.audit.log_later(entry, reply))),
         (executed, Some(entry)) => {

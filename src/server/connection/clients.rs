@@ -238,6 +238,7 @@ impl Client {
     /// Orders the connection to close.
     pub fn kill(&self) {
         self.killed.store(true, Ordering::Release);
+        self.mailbox.requester().inspect(|requester| requester.disconnect());
         self.mailbox.poke();
     }
 

@@ -7,6 +7,7 @@ mod administrators;
 mod buffers;
 pub(super) mod client_kind;
 pub mod clients;
+mod delays;
 pub(super) mod draining;
 mod exec;
 mod export;

@@ -1,11 +1,14 @@
 //! One connection: bytes in, commands, bytes out.
 
+use std::os::fd::AsRawFd;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::buffers::recycle;
 use super::clients::Client;
+use super::delays::DelayWatch;
 use super::export::export;
 use super::read_ahead::{Arguments, ReadAhead};
 use super::session::{FlushMark, ReplyMode, Session};
@@ -101,6 +104,7 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>, inp
 impl Drop for Connection {
     /// Also after a panic, so that no client is listed that is not there.
     fn drop(&mut self) {
+        self.session.client.mailbox.requester().inspect(|requester| requester.disconnect());
         self.session.client.inbox.close();
         self.session.end_pushes(&self.server);
         let client = &self.session.client;
@@ -129,11 +133,15 @@ impl Connection {
         let mut turn_began = None;
         // All threads would contend for their counts if each turn had clones.
         let (server, mut router) = (Arc::clone(&self.server), Arc::clone(&self.router));
+        let requester = self.session.client.mailbox.connect(self.socket.stream.tcp().as_raw_fd());
+        let mut delays = DelayWatch::new(&server, requester);
         loop {
             let step = if turn_began.is_some_and(|began| self.is_turn_over(began)) {
                 Step::Yield
-            } else {
+            } else if delays.begin_turn(&self.session, &router) {
                 self.process(&server, &mut router)
+            } else {
+                Step::Close
             };
             if let Some(change) = self.session.unannounced
                 && let Some(node) = server.cluster.as_deref()
@@ -148,21 +156,22 @@ impl Connection {
                         if self.input.is_empty() {
                             self.batches.end_pipeline();
                         }
+                        delays.end_pipeline();
                         self.wait().await
                     }
                     gone => gone,
                 },
-                Step::Submit => self.finish_batches().await,
-                Step::Wait(pending) => self.finish_command(pending).await,
-                Step::Exec(transaction) => Box::pin(self.exec(*transaction)).await,
+                Step::Submit => delays.during(pin!(self.finish_batches())).await,
+                Step::Wait(pending) => delays.during(pin!(self.finish_command(pending))).await,
+                Step::Exec(transaction) => delays.during(Box::pin(self.exec(*transaction)).as_mut()).await,
                 Step::Await(prerequisite) => {
-                    prerequisite.await;
+                    delays.during(pin!(prerequisite)).await;
                     self.session.has_prerequisite = true;
                     Ok(())
                 }
                 Step::Paused => match self.session.flush_mark {
                     FlushMark::Wanted(spec) => {
-                        Box::pin(server.mark_before_flush(&mut self.session, spec)).await;
+                        delays.during(Box::pin(server.mark_before_flush(&mut self.session, spec)).as_mut()).await;
                         Ok(())
                     }
                     FlushMark::None | FlushMark::Tried => self.wait_unpaused().await,

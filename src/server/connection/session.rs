@@ -12,7 +12,7 @@ use crate::pubsub::{Tracker, Unannounced};
 use crate::resp::Protocol;
 use crate::server::connection::client_kind::ClientKind;
 use crate::server::dispatch::transaction::{Transaction, Watches};
-use crate::shard::ExecuteOptions;
+use crate::shard::{ExecuteOptions, Requester};
 use crate::types::{Db, ReadPolicy};
 
 /// Stands for the default user until the dispatcher has looked that up. It may do nothing.
@@ -169,6 +169,11 @@ impl Session {
     /// Whether look-ups leave a trace (`CLIENT NO-TOUCH`).
     pub fn touch(&self) -> bool {
         !self.client.no_touch.load(Ordering::Relaxed)
+    }
+
+    /// Runs a command whose changes of the metadata are not retried once the client has given up. EXEC runs all commands or none.
+    pub(in crate::server) fn on_behalf<F: Future>(&self, command: F) -> impl Future<Output = F::Output> + use<F> {
+        Requester::scope(self.client.mailbox.requester().filter(|_| !self.is_in_exec).cloned(), command)
     }
 
     /// How replies to this client are made. What reads need depends on the command.

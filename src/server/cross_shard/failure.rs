@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::cluster::node::errors::{NO_LEADER, STILL_MIGRATING};
 use crate::shard::locks::{Response, SLOTS_LOCKED};
-use crate::shard::{Moved, Probe};
+use crate::shard::{CLIENT_LEFT, Moved, Probe};
 use crate::types::{ShardId, Slot};
 
 pub(super) const UNDECIDED: &str = "ERR outcome unknown: a shard of the transaction has not answered; the transaction \
@@ -72,6 +72,8 @@ pub(super) enum Failure {
     Apart(usize, Apart),
     /// Blocked clients come first. The probes wait for them.
     Claimed(Vec<Probe>),
+    /// The client of some member has given up.
+    ClientLeft,
     /// Plain pipelines have to wait for a shard. A member may have been executed unless its [stall](super::stalls) ends well.
     Stalled,
     /// It may be committed, now or later.
@@ -96,7 +98,13 @@ impl Failure {
     pub(super) fn is_transient(&self) -> bool {
         !matches!(
             self,
-            Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) | Self::Claimed(_) | Self::Stalled | Self::Unknown
+            Self::Refused(_)
+                | Self::Stopped(..)
+                | Self::Apart(..)
+                | Self::Claimed(_)
+                | Self::ClientLeft
+                | Self::Stalled
+                | Self::Unknown
         )
     }
 
@@ -107,7 +115,7 @@ impl Failure {
             Self::Conflict | Self::Strayed(_) | Self::Claimed(_) => 1,
             Self::Moved(_) => 2,
             Self::NoLeader(_) => 3,
-            Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) => 4,
+            Self::Refused(_) | Self::Stopped(..) | Self::Apart(..) | Self::ClientLeft => 4,
             Self::Stalled | Self::Unknown => 5,
         };
         other.filter(|other| rank(other) >= rank(&self)).unwrap_or(self)
@@ -118,6 +126,7 @@ impl Failure {
         match self {
             Self::Conflict | Self::Strayed(_) | Self::Claimed(_) => SLOTS_LOCKED,
             Self::Void => UNSTEADY,
+            Self::ClientLeft => CLIENT_LEFT,
             Self::Moved(_) | Self::Apart(..) => STILL_MIGRATING,
             Self::NoLeader(_) => NO_LEADER,
             Self::Refused(text) | Self::Stopped(_, text) => text,

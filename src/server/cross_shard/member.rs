@@ -174,6 +174,10 @@ impl Member {
             && !self.request.steps.iter().any(|step| step.spec.is_write() || step.spec.is_about_all_keys())
     }
 
+    pub(super) fn has_given_up(&self) -> bool {
+        self.mailbox.has_given_up()
+    }
+
     pub(super) fn has_script(&self) -> bool {
         self.request.steps.iter().any(|step| step.spec.flags.has(Flags::SCRIPT))
     }
@@ -260,6 +264,14 @@ pub(super) fn stalls_of(members: &[Member]) -> Option<u8> {
 /// The earliest deadline of some members.
 pub(super) fn deadline_of(members: &[Member]) -> Instant {
     members.iter().map(|member| member.deadline).min().unwrap_or_else(clock::instant)
+}
+
+/// Whether a client of some members has given up, given the last failure of one of their shards.
+pub(super) fn has_client_left(members: &[Member], failed_us: i64) -> bool {
+    let clients = members.chunk_by(|one, next| Arc::ptr_eq(&one.mailbox, &next.mailbox));
+    let mut requesters = clients.filter_map(|own| own[0].mailbox.requester());
+    requesters.clone().for_each(|requester| requester.note_failure(failed_us));
+    requesters.any(|requester| requester.has_given_up())
 }
 
 /// The length of each run of members that are of one client.

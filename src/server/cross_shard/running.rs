@@ -22,7 +22,7 @@ use crate::limits::LOCK_WAIT_MAX;
 use crate::runtime;
 use crate::server::Server;
 use crate::server::dispatch::blocking::polling::probe_owner;
-use crate::shard::{self, Probe};
+use crate::shard::{self, CLIENT_LEFT, Probe};
 use crate::types::Slot;
 
 /// A member with less time left fails together with the one whose time is up.
@@ -263,6 +263,11 @@ async fn run(
                 let (yielding, others) = batch.drain(..).chain(pending).partition(|member| member.yields);
                 pending = others;
                 runtime::spawn(enter_after_pops(Arc::clone(server), yielding, probes));
+            }
+            Err(Failure::ClientLeft) => {
+                batch
+                    .extract_if(.., |member| member.has_given_up())
+                    .for_each(|member| member.refuse(server, CLIENT_LEFT));
             }
             Err(Failure::Stalled) => {
                 for own in by_client(batch.drain(..).chain(pending.drain(..)).collect()) {

@@ -9,7 +9,9 @@ use super::access::{Access, RetryHints};
 use super::attempt::{Attempt, Proposal};
 use super::division::{Assembly, Division};
 use super::failure::{Failure, REPLY_LOST, too_large};
-use super::member::{Answered, Member, client_of, deadline_of, error_reply, size_of_all, slots_of, stalls_of};
+use super::member::{
+    Answered, Member, client_of, deadline_of, error_reply, has_client_left, size_of_all, slots_of, stalls_of,
+};
 use super::routes::{Rounds, Routes};
 use super::stalls::{self, STALLS_MAX, Stall};
 use super::trial::{self, Ran};
@@ -138,6 +140,7 @@ pub(super) async fn drive(
 impl Transaction<'_> {
     async fn attempt(&mut self, attempt: &mut Attempt) -> Result<Vec<Answered>, Failure> {
         let (server, wanted) = (self.server, attempt.routes.divide(self.slots.iter().copied()));
+        self.check_clients(&attempt.routes, &wanted)?;
         let mut need = Need::of_batch(self.batch);
         attempt.lag_max = stalls_of(self.batch).map(stalls::lag_max);
         let locks_first = need.locks_first(wanted.len(), self.has_conflicted, self.failed_attempts);
@@ -153,6 +156,8 @@ impl Transaction<'_> {
             need = Need::of_batch(self.batch);
             attempt.lock(&wanted).await?;
             FailPoint::DriverLocked.reach();
+            // A client that leaves after this finds its later writes waiting for the locks.
+            self.check_clients(&attempt.routes, &wanted)?;
         }
         let answers = match need {
             Need::Trial => self.commit_tried(attempt).await?,
@@ -162,6 +167,12 @@ impl Transaction<'_> {
         let way = if locks_first { &counters.locked } else { &counters.direct };
         way.fetch_add(answers.len() as u64, Relaxed);
         Ok(answers)
+    }
+
+    fn check_clients(&self, routes: &Routes, wanted: &BTreeMap<ShardId, Vec<Slot>>) -> Result<(), Failure> {
+        let targets = wanted.keys().filter_map(|&shard| routes.participants().target(shard));
+        let failed_us = targets.map(|target| target.heard().failed_us()).max().unwrap_or_default();
+        if has_client_left(self.batch, failed_us) { Err(Failure::ClientLeft) } else { Ok(()) }
     }
 
     /// Makes the members of plain pipelines wait for the shards that have not answered, if there are any.

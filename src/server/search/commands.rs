@@ -20,7 +20,7 @@ use crate::server::dispatch::driven::execute_batch;
 use crate::server::replies::{LateReply, Pending, lossy};
 use crate::settings::Setting;
 use crate::shard::search::{KEYS_PER_ANSWER, Output, Task, Uncommitted};
-use crate::shard::{CommandBatch, ExecuteOptions};
+use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions};
 use crate::types::{Db, NodeId};
 use crate::{clock, runtime};
 
@@ -70,7 +70,7 @@ pub(in crate::server) fn execute(
     let command = Command::new(Arc::clone(server), (spec, args), Caller::of(session), options);
     // It goes on if its client leaves, because it may hold locks.
     let (server, protocol, running) =
-        (Arc::clone(server), session.protocol, runtime::spawn(async move { command.run().await }));
+        (Arc::clone(server), session.protocol, runtime::spawn(session.on_behalf(async move { command.run().await })));
     Ok(Box::pin(async move {
         let result = running.await.unwrap_or_else(|_| invalid("the command was interrupted; see the server's log"));
         result.map(LateReply::from).unwrap_or_else(|error| {
@@ -266,6 +266,9 @@ impl Command {
         let unlink = find(b"UNLINK").expect("it is in the table");
         loop {
             let keys = words(self.fan_out(&index).round(&Arc::new(Task::Keys), false).await?);
+            if self.caller.client.mailbox.requester().is_some_and(|requester| !requester.make_unstoppable()) {
+                return Err(SearchError::Unavailable(CLIENT_LEFT.to_owned()));
+            }
             let (router, mut by_shard) = (self.server.router(), BTreeMap::<usize, Vec<&[u8]>>::new());
             keys.iter().for_each(|key| by_shard.entry(router.position_of_key(key)).or_default().push(key));
             for (position, keys) in by_shard {

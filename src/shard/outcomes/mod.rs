@@ -45,6 +45,8 @@ struct Lane {
     fenced: u64,
     /// The forwarded attempt that this replica is executing.
     running: Option<(u64, Option<Arc<CallOff>>)>,
+    /// The sender has asked about the running attempt, and so does not wait for it.
+    is_cancelled: bool,
     /// The entry of the last outcome or fence.
     index: LogIndex,
     idle_sweeps: u8,
@@ -142,7 +144,7 @@ impl Outcomes {
         let lane = self.lane(&mut table, id);
         let may_begin = is_recent && id.sequence > lane.fenced;
         if may_begin {
-            (lane.fenced, lane.running) = (id.sequence, Some((id.sequence, call_off)));
+            (lane.fenced, lane.running, lane.is_cancelled) = (id.sequence, Some((id.sequence, call_off)), false);
         }
         may_begin
     }
@@ -160,7 +162,13 @@ impl Outcomes {
         if let Some((_, Some(call_off))) = running {
             call_off.call_off();
         }
+        lane.is_cancelled |= running.is_some();
         running.is_none()
+    }
+
+    /// Whether a running attempt must not be submitted any more.
+    pub(super) fn is_cancelled(&self, attempt: Attempt) -> bool {
+        attempt.is_forwarded && self.table.lock().lanes.get(&attempt.id.lane).is_some_and(|lane| lane.is_cancelled)
     }
 
     fn fate(&self, id: RequestId, sent_after: LogIndex) -> Fate {

@@ -1,6 +1,7 @@
 //! The mailbox through which a connection gets its replies and is woken.
 
 use std::collections::VecDeque;
+use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
@@ -9,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::requester::Requester;
 use crate::command::CommandOutcome;
 use crate::pubsub::TrackerId;
 use crate::resp::ReplyBuffer;
@@ -36,6 +38,8 @@ pub struct Mailbox {
     lost: AtomicU64,
     /// Tells whether the connection has ended on which another node sent the batch.
     sender_has_left: Option<Arc<watch::Sender<bool>>>,
+    /// Set for a client of this node.
+    requester: OnceLock<Arc<Requester>>,
 }
 
 #[derive(Default)]
@@ -74,6 +78,22 @@ impl Mailbox {
         self.sender_has_left.as_ref().is_some_and(|has_left| *has_left.borrow())
     }
 
+    /// Ties the mailbox, and its later siblings, to a client's socket.
+    pub(crate) fn connect(&self, socket: RawFd) -> Arc<Requester> {
+        Arc::clone(self.requester.get_or_init(|| Requester::new(socket)))
+    }
+
+    #[inline]
+    pub(crate) fn requester(&self) -> Option<&Arc<Requester>> {
+        self.requester.get()
+    }
+
+    /// See [`Requester::has_given_up`].
+    #[inline]
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.requester().is_some_and(|requester| requester.has_given_up())
+    }
+
     /// Notes that the batch may be in the log behind an entry; to be called before it is bounced.
     pub(super) fn note_lost(&self, after: LogIndex) {
         self.lost.store(after.0 + 1, Ordering::Relaxed);
@@ -97,9 +117,9 @@ impl Mailbox {
 
     /// Another mailbox of the same client, for a batch on another shard.
     pub fn sibling(&self) -> Arc<Self> {
-        let origin = Arc::clone(&self.origin);
+        let (origin, requester) = (Arc::clone(&self.origin), self.requester.clone());
         let replies_max_bytes = self.replies_max_bytes.load(Ordering::Relaxed).into();
-        Arc::new(Self { origin, replies_max_bytes, tracker: self.tracker().0.into(), ..Self::default() })
+        Arc::new(Self { origin, requester, replies_max_bytes, tracker: self.tracker().0.into(), ..Self::default() })
     }
 
     /// Sets how many bytes the replies of a batch may have; 0 for no limit. Replies beyond it are cut.

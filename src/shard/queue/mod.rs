@@ -14,6 +14,7 @@ pub(super) mod mailbox;
 mod microseconds;
 mod proposal;
 pub(super) mod replies;
+pub(super) mod requester;
 mod settings;
 pub(super) mod submitted;
 #[cfg(test)]

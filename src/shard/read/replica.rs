@@ -25,7 +25,9 @@ use crate::shard::log_entry::Records;
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::queue::command_batch::{Op, Step};
 use crate::shard::write::cross_engine;
-use crate::shard::{CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, serves_keys, wait_done};
+use crate::shard::{
+    CLIENT_LEFT, CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, serves_keys, wait_done,
+};
 use crate::stats::counters::{ReplicaUsage, Tally};
 use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
@@ -360,19 +362,23 @@ impl Shard {
         }
         let mut steps =
             self.keyspaces.are_several_engines().then(|| batch.alone()).flatten().filter(|steps| self.spans(steps));
-        if let Some(steps) = &steps {
-            // What it reads must be what all replicas will have.
-            if self.barrier(ReadPolicy::Lease).await.is_err() {
-                return Executed::NotLeader(self.leader().filter(|_| !self.is_leader()));
-            }
-            if let Some(refusal) = cross_engine::refusal(steps) {
-                return Executed::Done(Replies::error(&refusal, 1, options.protocol));
-            }
+        // A leader without a majority logs no write, whose outcome would be unknown.
+        let may_skip_log = steps.is_some() || batch.only_polls();
+        let policy = if may_skip_log { options.policy.stricter(ReadPolicy::Lease) } else { ReadPolicy::Lease };
+        if let Err(error) = self.barrier(policy).await {
+            mailbox.requester().filter(|_| error == ReadError::NoQuorum).inspect(|requester| requester.note_delay());
+            return Executed::NotLeader(self.leader().filter(|_| !self.is_leader()));
+        }
+        if let Some(refusal) = steps.as_deref().and_then(cross_engine::refusal) {
+            return Executed::Done(Replies::error(&refusal, 1, options.protocol));
         }
         batch.want_ends();
         batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(batch, scope));
         loop {
-            if mailbox.is_abandoned() {
+            if mailbox.has_given_up() {
+                return Executed::Refused(CLIENT_LEFT);
+            }
+            if mailbox.is_abandoned() || batch.attempt.is_some_and(|attempt| self.outcomes.is_cancelled(attempt)) {
                 return Executed::NotLeader(None);
             }
             // `submit` counts the other batches itself.

@@ -66,6 +66,10 @@ pub(super) fn panic(call: &mut Call<'_>) -> Executed {
 ///
 /// The panics of a key are recorded in the log, so they also happen on every replica and in every replay.
 pub(super) fn plant(call: &mut Call<'_>) -> Executed {
+    if call.server.counters.planted.plant_resend(call.args[2]) {
+        tracing::error!(bug = "Resend", "DEBUG PLANT: injected a bug into this node");
+        return call.ok();
+    }
     let (bug, key) = (Bug::named(call.args[2]).ok_or(SYNTAX)?, call.args.get(3).copied());
     if key.is_none() && matches!(bug, Bug::Panic | Bug::PanicHalfWay | Bug::PanicExpiry) {
         return Err(SYNTAX);

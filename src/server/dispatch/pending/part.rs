@@ -13,7 +13,7 @@ use crate::server::dispatch::driven::is_whole;
 use crate::server::dispatch::plan::Place;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::outcomes::Position;
-use crate::shard::{CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission};
+use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission};
 use crate::types::ReadPolicy;
 
 /// Where a part's commands are.
@@ -172,6 +172,9 @@ pub(super) async fn submit(
         batch.attempt = lane.as_mut().map(|lane| lane.attempt(now, false));
     }
     loop {
+        if mailbox.has_given_up() {
+            return State::Refused(CLIENT_LEFT);
+        }
         // The driver may read all parts again if one of several is handed back.
         let submission = if want_ends { Submission::Lent(batch) } else { Submission::Given(batch) };
         match shard.submit(submission, mailbox, how.options.protocol, how.options.touch) {

@@ -1,0 +1,153 @@
+//! Whether the client of a request has given up on it.
+//!
+//! A client that times out closes its connection and writes again, so a further attempt of its old write would overwrite the new
+//! one. But a client may also send and close without waiting, and that one must be served. So a closed connection counts only once
+//! the request is *delayed*: it has met a fault, or its client was seen waiting for the reply.
+
+use std::os::fd::{BorrowedFd, RawFd};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU8};
+
+use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::sync::Notify;
+
+use crate::limits::REQUEST_DELAYED_AFTER;
+
+/// Only a client that has closed just its sending side can read this.
+pub(crate) const CLIENT_LEFT: &str =
+    "TRYAGAIN the client closed its connection while the command was delayed; the command was not executed";
+
+const ON_TIME: u8 = 0;
+const DELAYED: u8 = 1;
+/// Final, so that no later write of the connection runs without the dropped one.
+const GIVEN_UP: u8 = 2;
+/// The request runs to its end in any case.
+const UNSTOPPABLE: u8 = 3;
+
+tokio::task_local! {
+    static CURRENT: Option<Arc<Requester>>;
+}
+
+/// The client of one connection, as the attempts of its requests see it.
+pub(crate) struct Requester {
+    socket: Mutex<Option<RawFd>>,
+    state: AtomicU8,
+    /// When the current requests were read, by `clock::steady_us`.
+    began_us: AtomicI64,
+    delayed: Notify,
+}
+
+impl Requester {
+    /// The caller must [`disconnect`](Self::disconnect) before it closes the socket.
+    pub(crate) fn new(socket: RawFd) -> Arc<Self> {
+        let (state, began_us) = (ON_TIME.into(), i64::MAX.into());
+        Arc::new(Self { socket: Mutex::new(Some(socket)), state, began_us, delayed: Notify::new() })
+    }
+
+    pub(crate) fn disconnect(&self) {
+        *self.socket.lock() = None;
+    }
+
+    /// Starts over for the connection's next requests.
+    #[inline]
+    pub(crate) fn begin(&self, now_us: i64) {
+        self.began_us.store(now_us, Relaxed);
+        self.state.store(ON_TIME, Relaxed);
+    }
+
+    pub(crate) fn note_delay(&self) {
+        if self.state.compare_exchange(ON_TIME, DELAYED, Relaxed, Relaxed).is_ok() {
+            self.delayed.notify_waiters();
+        }
+    }
+
+    /// Takes note of the last failure of a shard that the request needs.
+    #[inline]
+    pub(crate) fn note_failure(&self, at_us: i64) {
+        if at_us >= self.began_us.load(Relaxed) {
+            self.note_delay();
+        }
+    }
+
+    /// Whether no further attempt may begin. Only a delayed request pays for a system call.
+    #[inline]
+    pub(crate) fn has_given_up(&self) -> bool {
+        if self.state.load(Relaxed) == DELAYED && self.has_hung_up() {
+            self.state.store(GIVEN_UP, Relaxed);
+        }
+        self.state.load(Relaxed) == GIVEN_UP
+    }
+
+    pub(crate) async fn wait_given_up(&self) {
+        let delayed = self.delayed.notified();
+        if self.state.load(Relaxed) == ON_TIME {
+            delayed.await;
+        }
+        while !self.has_given_up() {
+            Box::pin(tokio::time::sleep(REQUEST_DELAYED_AFTER)).await;
+        }
+    }
+
+    /// Lets a request of several writes run to its end. Returns false if the client has given up already.
+    pub(crate) fn make_unstoppable(&self) -> bool {
+        let may_begin = !self.has_given_up();
+        if may_begin {
+            self.state.store(UNSTOPPABLE, Relaxed);
+        }
+        may_begin
+    }
+
+    /// Unlike a read, `POLLRDHUP` shows the end of the input behind unread requests.
+    #[cold]
+    pub(crate) fn has_hung_up(&self) -> bool {
+        let socket = self.socket.lock();
+        let Some(raw) = *socket else { return true };
+        #[expect(unsafe_code, reason = "a duplicate of the descriptor would halve the number of clients")]
+        // SAFETY: the socket stays open until `disconnect`, which waits for the lock that is held here.
+        let mut polled = [PollFd::from_borrowed_fd(unsafe { BorrowedFd::borrow_raw(raw) }, PollFlags::RDHUP)];
+        rustix::io::retry_on_intr(|| poll(&mut polled, Some(&Timespec::default()))) == Ok(1)
+    }
+
+    /// Runs a command that changes the metadata, whose transactions carry no mailbox.
+    pub(crate) fn scope<F: Future>(requester: Option<Arc<Self>>, command: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(requester, command)
+    }
+
+    /// The client of the enclosing [`scope`](Self::scope).
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        CURRENT.try_with(Clone::clone).ok().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::Shutdown;
+    use std::os::fd::AsRawFd;
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+
+    #[test]
+    fn only_a_delayed_request_is_given_up() {
+        let (mut client, socket) = UnixStream::pair().unwrap();
+        let requester = Requester::new(socket.as_raw_fd());
+        client.write_all(b"unread").unwrap();
+        requester.note_delay();
+        assert!(!requester.has_given_up());
+
+        client.shutdown(Shutdown::Write).unwrap();
+        requester.begin(10);
+        assert!(requester.make_unstoppable());
+        requester.note_delay();
+        assert!(!requester.has_given_up());
+
+        requester.begin(20);
+        requester.note_failure(19);
+        assert!(!requester.has_given_up());
+        requester.note_failure(21);
+        assert!(requester.has_given_up() && !requester.make_unstoppable());
+    }
+}
