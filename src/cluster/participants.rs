@@ -24,7 +24,7 @@ use crate::limits::{LOG_PAYLOAD_MAX_BYTES, REQUEST_DELAYED_AFTER};
 use crate::raft::Leadership;
 use crate::shard::Shard;
 use crate::shard::locks::{Action, Call, Response, Step, Try};
-use crate::types::{NodeId, ShardId};
+use crate::types::{NodeId, ReadPolicy, ShardId};
 
 /// How long a former leader may take to answer once another is known.
 const GRACE: Duration = Duration::from_millis(500);
@@ -105,9 +105,21 @@ impl<'a> Participants<'a> {
     /// [`Response::NotLeader`] means that no leader was found and nothing was executed. A deleted shard responds with
     /// [`Response::Moved`] without slots.
     pub async fn call_leader(self, shard: ShardId, call: &Call, patience: Patience) -> (Response, Option<Replica>) {
+        self.call_with_policy(shard, call, patience, ReadPolicy::Lease).await
+    }
+
+    /// The same for a call on whose response a client's reply rests without a log entry.
+    pub(crate) async fn call_with_policy(
+        self,
+        shard: ShardId,
+        call: &Call,
+        patience: Patience,
+        policy: ReadPolicy,
+    ) -> (Response, Option<Replica>) {
         let unknown = || Cow::Owned(Target::replicated(shard, None, Vec::new(), Arc::default()));
         let (target, was_lost) = (&*self.target(shard).unwrap_or_else(unknown), &AtomicBool::new(false));
         let ask = |replica| async move {
+            forwarding::confirm(self.node, target, &replica, policy).await?;
             match self.deliver(target, &replica, call, patience.answer_by).await {
                 Response::NotLeader(leader) => Err(leader),
                 Response::Unknown if is_repeatable(call) => {

@@ -5,6 +5,7 @@
 //! | `wire` | encodes batches and their answers |
 //! | `server` | executes what other nodes send |
 //! | `client`, `call` | send a batch to the leader, and retry |
+//! | `confirm` | applies a request's read policy to a question for a leader |
 //! | `recovery` | finds out what became of a write whose reply was lost |
 //! | `stalls` | notices that this process was stopped |
 //! | `reroute` | divides a batch again whose slots have migrated |
@@ -13,6 +14,7 @@
 
 mod call;
 mod client;
+mod confirm;
 pub mod recovery;
 pub mod remote_probe;
 pub mod remote_wait;
@@ -26,6 +28,7 @@ use std::sync::Arc;
 
 pub(super) use call::connect;
 pub use client::{execute, execute_at, reroute};
+pub(crate) use confirm::confirm;
 pub use server::must_flush_messages;
 // A path of 0.5.0.
 #[doc(hidden)]

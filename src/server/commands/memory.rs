@@ -11,7 +11,7 @@ use crate::level::Level;
 use crate::resp::Reply;
 use crate::server::monitoring::memory as process_memory;
 use crate::storage::Address;
-use crate::types::ShardId;
+use crate::types::{ReadPolicy, ShardId};
 
 /// Below so many bytes there is nothing to judge.
 const JUDGED_BYTES_MIN: u64 = 5 << 20;
@@ -56,8 +56,10 @@ fn usage(call: &mut Call<'_>) -> Executed {
     // Other nodes may be of a build that does not know the question.
     let is_known = Level::VALUE_CONDITIONS.is_in_force();
     let (here, at) = (target.serving().or_else(|| target.local().filter(|_| !is_known)), Address::new(db, key));
+    let policy = server.policy_for(call.session, db, [key]);
+    let trusts_lease = policy != ReadPolicy::ReadIndex || !is_known;
     // The client of a transaction may have its reply already.
-    let here = here.filter(|shard| server.cluster.is_none() || !shard.locks.is_locked(at.slot));
+    let here = here.filter(|shard| server.cluster.is_none() || (trusts_lease && !shard.locks.is_locked(at.slot)));
     if let Some(bytes) = here.and_then(|shard| shard.memory_usage(at, samples)) {
         write(&mut call.reply(), bytes?);
         return DONE;
@@ -69,7 +71,7 @@ fn usage(call: &mut Call<'_>) -> Executed {
     let question =
         move |shard: ShardId| ask::Question::MemoryUsage { shard: shard.0, db: db.0, key: key.clone(), samples };
     Ok(Some(Box::pin(async move {
-        match server.ask_owner(slot, question).await {
+        match server.ask_owner(slot, policy, question).await {
             Ok((_, ask::Reply::MemoryUsage(bytes))) => {
                 let mut out = Vec::new();
                 write(&mut Reply::new(&mut out, protocol), bytes);

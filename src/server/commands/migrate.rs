@@ -25,7 +25,7 @@ use crate::server::replies::{CANNOT_SERVE_TEXT, lossy};
 use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Mailbox, WatchId};
 use crate::storage::rdb::{self, Dialect};
 use crate::types::slot::slot_of;
-use crate::types::{Db, ShardId};
+use crate::types::{Db, ReadPolicy, ShardId};
 
 /// How often keys are sent that keep changing.
 const ATTEMPTS_MAX: usize = 5;
@@ -115,10 +115,12 @@ pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
     if let Some(error) = refusal {
         return Err(error);
     }
+    let policy =
+        call.server.policy_for(call.session, call.session.db, keys.iter().copied()).stricter(ReadPolicy::Lease);
     let mut migration = Migration {
         server: Arc::clone(call.server),
         mailbox: call.session.client.mailbox.sibling(),
-        options: ExecuteOptions { protocol: Protocol::Resp2, count: false, ..call.session.options() },
+        options: ExecuteOptions { protocol: Protocol::Resp2, policy, count: false, ..call.session.options() },
         db: call.session.db,
         host: lossy(args[1]).into_owned(),
         port: lossy(args[2]).parse().ok(),
@@ -151,7 +153,7 @@ impl Migration {
         let (db, keys): (_, Vec<_>) = (self.db.0, self.keys.iter().cloned().collect());
         let watch = |shard: ShardId| ask::Question::Watch { shard: shard.0, db, keys: keys.clone(), to: None };
         for _ in 0..ATTEMPTS_MAX {
-            let (owner, origin, number) = match self.server.ask_owner(slot, &watch).await {
+            let (owner, origin, number) = match self.server.ask_owner(slot, ReadPolicy::Lease, &watch).await {
                 Ok((owner, ask::Reply::Watch(origin, number))) => (owner, origin, number),
                 Ok(_) => return Err(CommandError::Static("ERR too many keys for one MIGRATE")),
                 Err(_) => return Err(CommandError::Static(CANNOT_SERVE_TEXT)),

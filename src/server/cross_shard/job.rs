@@ -7,15 +7,15 @@ use super::failure::INTERRUPTED;
 use super::member::{Member, error_reply};
 use super::{Job, running, validated};
 use crate::server::Server;
-use crate::shard::Replies;
+use crate::shard::{ExecuteOptions, Replies};
 
 impl Server {
     /// Executes requests whose keys are on any shards, and answers one reply for each. Writes go on if the future is dropped.
     pub(in crate::server) async fn transact(self: &Arc<Self>, job: Job) -> Replies {
-        let (mailbox, protocol) = (Arc::clone(&job.mailbox), job.options.protocol);
+        let (mailbox, ExecuteOptions { protocol, policy, .. }) = (Arc::clone(&job.mailbox), job.options);
         let (mut members, answers) = Member::all_of(self, job);
         if members.iter().all(Member::only_reads) {
-            members = Box::pin(validated::read(self, members)).await;
+            members = Box::pin(validated::read(self, members, policy)).await;
         }
         running::submit(self, members);
         let (mut replies, count) = (Replies { bytes: mailbox.take_buffer(), ..Replies::default() }, answers.len());

@@ -17,7 +17,7 @@ use crate::level::Level;
 use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX, TRANSACTION_MAX_BYTES};
 use crate::server::Server;
 use crate::shard::locks::{Call, Response, TransactionId};
-use crate::types::{ShardId, Slot, UnixMs};
+use crate::types::{ReadPolicy, ShardId, Slot, UnixMs};
 
 /// How long an attempt that may hold locks searches for a leader. That is enough for a hand-over, but not for an election.
 const SHORT_SEARCH: Duration = Duration::from_millis(50);
@@ -54,11 +54,18 @@ pub(super) struct Routes {
     router: Arc<Router>,
     /// The slots for which the table has turned out wrong.
     moved: BTreeMap<Slot, ShardId>,
+    /// For [`Self::call_all`].
+    policy: ReadPolicy,
 }
 
 impl Routes {
     pub(super) fn new(server: &Arc<Server>) -> Self {
-        Self { server: Arc::clone(server), router: server.router(), moved: BTreeMap::new() }
+        Self { server: Arc::clone(server), router: server.router(), moved: BTreeMap::new(), policy: ReadPolicy::Lease }
+    }
+
+    /// For the validation of reads, which takes no log entry.
+    pub(super) fn with_policy(self, policy: ReadPolicy) -> Self {
+        Self { policy, ..self }
     }
 
     pub(super) fn participants(&self) -> Participants<'_> {
@@ -109,7 +116,7 @@ impl Routes {
         let mut calling = Vec::with_capacity(calls.len());
         for (shard, call) in calls {
             calling.push(async move {
-                let (response, _) = self.participants().call_leader(shard, &call, patience).await;
+                let (response, _) = self.participants().call_with_policy(shard, &call, patience, self.policy).await;
                 if let Some(fail_point) = fail_point {
                     fail_point.reach();
                 }

@@ -15,7 +15,7 @@ use crate::clock;
 use crate::limits::FORWARD_TIMEOUT;
 use crate::server::Server;
 use crate::shard::locks::{Action, Call, Client, Event, Operation, Outcome, REPLIES_TOO_LONG, Response, WatchedKeys};
-use crate::types::ShardId;
+use crate::types::{ReadPolicy, ShardId};
 
 /// After so many failed validations the reads take locks.
 const CONFLICTS_MAX: u32 = 2;
@@ -25,20 +25,23 @@ impl Server {
     pub(in crate::server) async fn count_votes(
         self: &Arc<Self>,
         shards: &[ShardId],
+        policy: ReadPolicy,
     ) -> Option<Vec<(ShardId, Response)>> {
         let calls = Vec::from_iter(shards.iter().map(|&shard| (shard, Call::CountVotes)));
-        let counts =
-            Routes::new(self).call_all(calls, outwaiting_scripts(clock::instant() + FORWARD_TIMEOUT), None).await;
+        let counts = Routes::new(self)
+            .with_policy(policy)
+            .call_all(calls, outwaiting_scripts(clock::instant() + FORWARD_TIMEOUT), None)
+            .await;
         counts.iter().all(|(_, it)| matches!(it, Response::Votes { .. } | Response::Moved(_))).then_some(counts)
     }
 }
 
 /// Answers members that only read. Returns those that need locks after all, and all behind them.
-pub(super) async fn read(server: &Arc<Server>, members: Vec<Member>) -> Vec<Member> {
+pub(super) async fn read(server: &Arc<Server>, members: Vec<Member>, policy: ReadPolicy) -> Vec<Member> {
     let mut pending = VecDeque::from(members);
     while !pending.is_empty() {
         let mut batch = take_batch(&mut pending, usize::MAX);
-        let read = read_batch(server, &batch).await;
+        let read = read_batch(server, &batch, policy).await;
         match read {
             Ok(answers) => {
                 server.counters.cross_shard.validated.fetch_add(answers.len() as u64, Relaxed);
@@ -60,11 +63,11 @@ pub(super) async fn read(server: &Arc<Server>, members: Vec<Member>) -> Vec<Memb
     pending.into()
 }
 
-async fn read_batch(server: &Arc<Server>, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
+async fn read_batch(server: &Arc<Server>, batch: &[Member], policy: ReadPolicy) -> Result<Vec<Answered>, Failure> {
     let (slots, deadline) = (slots_of(batch), deadline_of(batch));
     let (mut rounds, mut conflicts) = (Rounds::default(), 0);
     loop {
-        let read = match rounds.next(server, &slots, deadline).await {
+        let read = match rounds.next(server, &slots, deadline).await.map(|routes| routes.with_policy(policy)) {
             Ok(routes) if batch.iter().all(|member| member.is_divisible) => read_divided(routes, batch).await,
             Ok(routes) => read_by_trial(server, routes, batch).await,
             Err(failure) => Err(failure),

@@ -148,7 +148,7 @@ impl AllKeys {
             let read = Self::new(&self.server, self.mailbox.sibling(), self.db, options);
             let scopes = self.server.divide(&SlotSet::all(), None);
             let shards = Vec::from_iter(scopes.iter().map(|(target, _)| target.id()));
-            let Some(before) = self.server.count_votes(&shards).await else {
+            let Some(before) = self.server.count_votes(&shards, options.policy).await else {
                 return LateReply::error(NO_LEADER, options.protocol);
             };
             let parts = Vec::from_iter(
@@ -158,7 +158,7 @@ impl AllKeys {
             let parts: Vec<Part<'_>> = replies.iter().map(|reply| (0, reply.as_slice())).collect();
             let mut bytes = Vec::new();
             let is_error = merge(Merge::of(combine, args), &[], &parts, options.protocol, &mut bytes);
-            if is_error || self.server.count_votes(&shards).await == Some(before) {
+            if is_error || self.server.count_votes(&shards, options.policy).await == Some(before) {
                 self.server.counters.cross_shard.validated.fetch_add(u64::from(!is_error), Ordering::Relaxed);
                 return LateReply { bytes, is_error };
             }

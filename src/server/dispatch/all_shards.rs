@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock;
+use crate::cluster::forwarding::confirm;
 use crate::cluster::node::ask;
 use crate::cluster::node::leader::{LeaderSearch, NoLeader, Replica};
 use crate::cluster::node::router::{Router, Target};
@@ -15,7 +16,7 @@ use crate::server::Server;
 use crate::server::persistence::snapshot_flags::Saving;
 use crate::shard::{Moved, SentTo, Shard};
 use crate::storage::EngineKind;
-use crate::types::{Db, NodeId, ShardId, SlotSet};
+use crate::types::{Db, NodeId, ReadPolicy, ShardId, SlotSet};
 
 /// How often a running snapshot is polled by a caller that waits to take the next.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
@@ -89,11 +90,21 @@ impl Server {
         target: &Target,
         question: &ask::Question,
     ) -> Result<ask::Reply, CannotRead> {
+        self.ask_with_policy(target, question, ReadPolicy::Lease).await
+    }
+
+    pub(super) async fn ask_with_policy(
+        &self,
+        target: &Target,
+        question: &ask::Question,
+        policy: ReadPolicy,
+    ) -> Result<ask::Reply, CannotRead> {
         let Some(node) = self.cluster.as_ref() else {
             let shard = target.local().ok_or(CannotRead)?;
             return ask::answer_for(shard, question).await.map_err(|_| CannotRead);
         };
         let ask = |replica: Replica| async move {
+            confirm(Some(node), target, &replica, policy).await?;
             match node.ask(if let Replica::At(leader) = replica { leader } else { node.number }, question).await {
                 Ok(ask::Reply::NotLeader(other)) => Err((other != 0).then_some(NodeId(other))),
                 Ok(reply) => Ok(reply),

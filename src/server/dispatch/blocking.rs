@@ -38,8 +38,8 @@ use crate::server::connection::clients::Client;
 use crate::server::connection::waiter::Waiter;
 use crate::server::replies::LateReply;
 use crate::shard::{CommandBatch, ExecuteOptions, Step};
-use crate::types::Slot;
 use crate::types::slot::slot_of;
+use crate::types::{ReadPolicy, Slot};
 use command::BlockingCommand;
 
 pub(in crate::server) const CALLED_OFF: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
@@ -75,7 +75,13 @@ impl Drop for Shown {
 
 impl Dispatcher<'_> {
     /// Executes a command that blocks its client while there is no element.
-    pub(super) fn wait(&mut self, request: &Request<'_>, waiting: Waiting, place: Place) -> Outcome {
+    pub(super) fn wait(
+        &mut self,
+        request: &Request<'_>,
+        waiting: Waiting,
+        place: Place,
+        policy: ReadPolicy,
+    ) -> Outcome {
         let (spec, db, args) = request.command();
         self.begin_unlocked(request);
         let blocking = Blocking {
@@ -83,7 +89,7 @@ impl Dispatcher<'_> {
             client: Arc::clone(&request.session.client),
             waiter: Arc::new(Waiter { request: args.iter().map(|arg| arg.to_vec()).collect(), ..Waiter::default() }),
             spec,
-            options: request.session.options(),
+            options: ExecuteOptions { policy: policy.stricter(ReadPolicy::Lease), ..request.session.options() },
             user_generation: request.session.user_generation,
             deadline: waiting.timeout_ms.and_then(|millis| clock::instant().checked_add(Duration::from_millis(millis))),
         };

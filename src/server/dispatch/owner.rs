@@ -10,7 +10,7 @@ use crate::cluster::node::router::{Router, Target};
 use crate::limits::FORWARD_TIMEOUT;
 use crate::server::Server;
 use crate::shard::Moved;
-use crate::types::{ShardId, Slot};
+use crate::types::{ReadPolicy, ShardId, Slot};
 
 impl Server {
     /// The shard with a number, also if it is not in the table. `None` if it is deleted.
@@ -29,13 +29,14 @@ impl Server {
     pub(in crate::server) async fn ask_owner(
         &self,
         slot: Slot,
+        policy: ReadPolicy,
         question: impl Fn(ShardId) -> Question,
     ) -> Result<(Target, Reply), CannotRead> {
         let (deadline, mut hints) = (clock::instant() + FORWARD_TIMEOUT, Hints::default());
         while clock::instant() < deadline {
             hints.next_round().await;
             let target = self.likely_owner(&self.router(), &hints, slot).into_owned();
-            match self.ask_leader(&target, &question(target.id())).await? {
+            match self.ask_with_policy(&target, &question(target.id()), policy).await? {
                 Reply::Moved(sent_to) => hints.learn(&Moved { shard: target.id(), slots: vec![(slot, sent_to.0)] }),
                 reply => return Ok((target, reply)),
             }

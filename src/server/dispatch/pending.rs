@@ -315,7 +315,8 @@ impl PendingBatches {
         if self.order.is_empty() {
             let part = &mut self.parts[0];
             how.mailbox.limit_replies(self.replies_max_bytes);
-            part.state = submit((&mut part.batch, &mut part.lane), how, part.place, how.mailbox, false).await;
+            part.state =
+                submit((&mut part.batch, &mut part.lane), how, (part.place, part.policy), how.mailbox, false).await;
             let handed_back = if matches!(part.state, State::Submitted) && wait_done(how.mailbox, out).await.is_some() {
                 if part.batch.may_be_handed_back() { how.mailbox.take_handed_back() } else { 0 }
             } else {
@@ -375,7 +376,7 @@ impl PendingBatches {
             let mailbox = if index == 0 { how.mailbox } else { part.mailbox.get_or_insert_with(own) };
             mailbox.limit_replies(self.replies_max_bytes);
             mailbox.set_tracker(how.mailbox.tracker());
-            part.state = submit((&mut part.batch, &mut part.lane), how, part.place, mailbox, true).await;
+            part.state = submit((&mut part.batch, &mut part.lane), how, (part.place, part.policy), mailbox, true).await;
         }
         // The parts for other nodes are sent concurrently.
         let finishing = parts.iter_mut().zip(range).map(|(part, index)| async move {

@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::dispatcher::Dispatcher;
 use super::request::Command;
 use crate::command::keys_of;
+use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::server::connection::tracking::is_tracked_script;
-use crate::types::ReadPolicy;
+use crate::types::{Db, ReadPolicy};
 
 impl Dispatcher<'_> {
     /// The policy under which a command is executed.
@@ -26,22 +27,35 @@ impl Dispatcher<'_> {
     #[inline(always)]
     pub(super) fn chosen_policy(&self, session: &Session, command @ (spec, ..): Command<'_>) -> ReadPolicy {
         let policy = match session.read_policy {
-            _ if spec.is_write() => return ReadPolicy::Lease,
             Some(chosen) => chosen,
-            None if self.server.rules.has_read_policies() => self.policy_of_keys(command),
+            None if self.server.rules.has_read_policies() => self.policy_of_keys(session, command),
             None => self.server.read_policy(),
         };
+        // A write that finds nothing to do may be answered without a log entry, but only by the leader.
+        if spec.is_write() {
+            return policy.stricter(ReadPolicy::Lease);
+        }
         // EXEC relies on the reads after WATCH. A stale value in a client's cache would never be invalidated.
         let is_watching = session.client.watched_keys.load(Relaxed) > 0;
         if is_watching || session.tracker.is_some() { policy.stricter(ReadPolicy::Follower) } else { policy }
     }
 
-    fn policy_of_keys(&self, (spec, db, args): Command<'_>) -> ReadPolicy {
-        let default = self.server.read_policy();
+    fn policy_of_keys(&self, session: &Session, (spec, db, args): Command<'_>) -> ReadPolicy {
         let keys = keys_of(spec, args).unwrap_or_default();
-        let of_key = |index: usize| {
-            self.server.rules.rule_for(db, args[index]).and_then(|rule| rule.read_policy).unwrap_or(default)
-        };
-        keys.iter().map(|&(index, _)| of_key(index)).reduce(ReadPolicy::stricter).unwrap_or(default)
+        self.server.policy_for(session, db, keys.iter().map(|&(index, _)| args[index]))
+    }
+}
+
+impl Server {
+    /// The policy of a client's request for some keys.
+    pub(in crate::server) fn policy_for<'k>(
+        &self,
+        session: &Session,
+        db: Db,
+        keys: impl IntoIterator<Item = &'k [u8]>,
+    ) -> ReadPolicy {
+        let default = self.read_policy();
+        let of_key = |key| self.rules.rule_for(db, key).and_then(|rule| rule.read_policy).unwrap_or(default);
+        session.read_policy.or_else(|| keys.into_iter().map(of_key).reduce(ReadPolicy::stricter)).unwrap_or(default)
     }
 }

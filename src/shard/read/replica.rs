@@ -204,6 +204,7 @@ impl Shard {
     }
 
     /// Waits until this replica, if it leads, has everything that was acknowledged before; returns whether it leads.
+    /// This trusts the lease. An answer to a client also has to pass the barrier of the request's policy.
     pub async fn read_barrier(&self) -> bool {
         self.barrier(ReadPolicy::Lease).await.is_ok()
     }
@@ -220,7 +221,7 @@ impl Shard {
     }
 
     /// Waits until a read of this replica is what the policy promises. Returns the read's time, if the leader supplied one.
-    pub(in crate::shard) async fn barrier(&self, policy: ReadPolicy) -> Result<Option<UnixMs>, ReadError> {
+    pub(crate) async fn barrier(&self, policy: ReadPolicy) -> Result<Option<UnixMs>, ReadError> {
         match policy {
             ReadPolicy::Stale => Ok(None),
             _ if self.lifecycle.is_out_of_service() => Err(ReadError::Stopped),

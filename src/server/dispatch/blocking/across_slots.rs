@@ -11,7 +11,7 @@ use std::time::Instant;
 use futures_util::future::join_all;
 
 use super::command::BlockingCommand;
-use super::polling::{poll, probe_owner, turn_of};
+use super::polling::{poll, probe_for_reply, turn_of};
 use super::queues::QueueTicket;
 use super::{Blocking, End};
 use crate::clock;
@@ -135,7 +135,7 @@ impl Blocking {
             let probing = positions.clone().map(|position| {
                 let (slot, probe) = (command.slot(position), command.probe(position, is_first));
                 let turn = turn.filter(|_| self.spec.group != Group::Stream || probe.group().is_some());
-                async move { probe_owner(&self.server, slot, &probe, turn).await }
+                async move { probe_for_reply(&self.server, slot, &probe, turn, self.options.policy).await }
             });
             let findings = join_all(probing).await;
             for (position, finding) in positions.zip(findings) {

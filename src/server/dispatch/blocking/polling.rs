@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::queues::{OVERDUE, Topic};
 use crate::clock;
-use crate::cluster::forwarding::remote_probe;
 use crate::cluster::forwarding::reroute::Hints;
+use crate::cluster::forwarding::{confirm, remote_probe};
 use crate::cluster::node::errors;
 use crate::cluster::node::leader::{LeaderSearch, Replica};
 use crate::cluster::relay::awaited;
@@ -18,7 +18,7 @@ use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::locks::SLOTS_LOCKED;
 use crate::shard::{Finding, Moved, PATIENCE, PROBE_WAIT_MAX, Probe, Probed, QueuePosition, SentTo};
 use crate::stats::awaited::KeyHash;
-use crate::types::Slot;
+use crate::types::{ReadPolicy, Slot};
 
 /// How long a leader is searched for before the slot is routed again. Its shard may have given it away and then lost its majority.
 pub(super) const ROUTE_LASTS: Duration = Duration::from_secs(1);
@@ -40,12 +40,24 @@ pub(in crate::server) async fn probe_owner(
     probe: &Probe,
     turn: Option<QueuePosition>,
 ) -> Result<Finding, &'static str> {
+    probe_for_reply(server, slot, probe, turn, ReadPolicy::Lease).await
+}
+
+/// The same for a finding on which a client's reply may rest.
+pub(super) async fn probe_for_reply(
+    server: &Server,
+    slot: Slot,
+    probe: &Probe,
+    turn: Option<QueuePosition>,
+    policy: ReadPolicy,
+) -> Result<Finding, &'static str> {
     let (until, mut hints) = (clock::instant() + FORWARD_TIMEOUT, Hints::default());
     loop {
         hints.next_round().await;
         let (router, node) = (server.router(), server.cluster.as_deref());
         let target = &*server.likely_owner(&router, &hints, slot);
         let ask = |replica| async move {
+            confirm(node, target, &replica, policy).await?;
             let probed = match (replica, node) {
                 (Replica::Here(shard), _) => Ok(probe.answer(&shard, turn).await),
                 (Replica::At(leader), Some(node)) => remote_probe::ask(node, (target, leader), probe, turn).await,

@@ -7,9 +7,10 @@ use crate::server::dispatch::driven::Single;
 use crate::server::dispatch::plan::{Place, Routed};
 use crate::server::dispatch::request::Request;
 use crate::shard::CommandBatch;
+use crate::types::ReadPolicy;
 
 impl Dispatcher<'_> {
-    pub(super) fn execute_alone(&mut self, request: &mut Request<'_>, place: Place) -> Outcome {
+    pub(super) fn execute_alone(&mut self, request: &mut Request<'_>, place: Place, policy: ReadPolicy) -> Outcome {
         let (spec, db, args) = request.command();
         self.begin_unlocked(request);
         if let Place::Shard(position) = place
@@ -17,11 +18,13 @@ impl Dispatcher<'_> {
         {
             // The leader's node counts the command.
             request.batches.push(Routed { position, slot: None }, spec, db, args);
+            request.batches.demand(position, policy);
             return Outcome::Submit;
         }
         let (server, router, mut batch) = (Arc::clone(self.server), Arc::clone(self.router), CommandBatch::default());
         batch.push(spec, db, args);
-        let single = Single::of(&server, request.session, batch, place == Place::Driver);
+        let mut single = Single::of(&server, request.session, batch, place == Place::Driver);
+        single.options.policy = policy;
         let Place::Shard(position) = place else {
             return Outcome::Wait(Box::pin(async move { single.at_driver(&server).await.into() }));
         };

@@ -27,6 +27,9 @@ impl Dispatcher<'_> {
             let slot = if needs_slot { slot_of_only_key(spec, args) } else { routed.slot };
             self.begin_unlocked(request);
             request.batches.push(Routed { position, slot }, spec, request.session.db, args);
+            if policy == ReadPolicy::ReadIndex {
+                request.batches.demand(position, policy);
+            }
             return if self.may_use_up_memory(request.batches, spec, args) {
                 Outcome::Submit
             } else {

@@ -40,9 +40,9 @@ impl Dispatcher<'_> {
                 self.read_together(request, *split).unwrap_or_else(|| self.add_to_transaction(request, policy))
             }
             Plan::Scatter(split) => self.scatter(request, &split, policy),
-            Plan::Alone(place) => self.execute_alone(request, place),
+            Plan::Alone(place) => self.execute_alone(request, place, policy),
             Plan::AllKeys(isolation) => self.execute_on_all_slots(request, isolation, policy),
-            Plan::Wait(waiting, place) => self.wait(request, waiting, place),
+            Plan::Wait(waiting, place) => self.wait(request, waiting, place, policy),
             Plan::Refuse(text) => self.refuse_in_turn(request, &CommandError::Static(text)),
         }
     }

@@ -141,7 +141,7 @@ impl ShardBatch {
 pub(super) async fn submit(
     (batch, lane): (&mut CommandBatch, &mut Option<Lane>),
     how: &How<'_>,
-    place: Place,
+    (place, policy): (Place, ReadPolicy),
     mailbox: &Arc<Mailbox>,
     want_ends: bool,
 ) -> State {
@@ -149,6 +149,7 @@ pub(super) async fn submit(
     let Some(shard) = how.router.target(position).serving() else { return State::Elsewhere };
     // Reads alone would make an empty log entry.
     if batch.is_read_only()
+        || (policy == ReadPolicy::ReadIndex && batch.only_polls())
         || shard.executes_alone(batch)
         || shard.turns_away(batch)
         || shard.search.is_behind()

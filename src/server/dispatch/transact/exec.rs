@@ -130,7 +130,11 @@ impl Dispatcher<'_> {
         }
         let included = commands.iter().filter(|it| it.is_in_block() || (has_messages && it.spec.is_message()));
         // Only the leader knows whether a watched key has changed.
-        let mut policy = if decides { ReadPolicy::Lease } else { ReadPolicy::Stale };
+        let mut policy = if decides {
+            self.server.policy_for(session, session.db, []).stricter(ReadPolicy::Lease)
+        } else {
+            ReadPolicy::Stale
+        };
         let mut batch = CommandBatch::default();
         batch.push_transaction(included.clone().count());
         if !commands.iter().all(Queued::is_in_block) {

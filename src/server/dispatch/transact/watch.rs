@@ -116,7 +116,7 @@ impl Server {
             let to = watches.lock().at(shard).map(|watch| (watch.origin, watch.number));
             ask::Question::Watch { shard: shard.0, db: db.0, keys: keys.to_vec(), to }
         };
-        let (owner, watch) = match self.ask_owner(slot_of(&keys[0]), question).await {
+        let (owner, watch) = match self.ask_owner(slot_of(&keys[0]), ReadPolicy::Lease, question).await {
             Ok((owner, ask::Reply::Watch(origin, number))) => (owner, Some(WatchId { origin, number })),
             Ok((owner, ask::Reply::WatchIsGone)) => (owner, None),
             Ok(_) | Err(_) => {

@@ -178,7 +178,7 @@ impl<'a> BlockingRequest<'a> {
     /// Returns `None` if the request must be retried from the start.
     async fn wait_once(&mut self) -> Option<Blocked> {
         let Self { shard, call_off, .. } = *self;
-        if shard.lifecycle.is_out_of_service() || !shard.is_leader() || !shard.read_barrier().await {
+        if !shard.is_leader() || shard.barrier(self.options.policy.stricter(ReadPolicy::Lease)).await.is_err() {
             return Some(self.not_leader());
         }
         // A client that returns to its place was already admitted.

@@ -1,0 +1,36 @@
+//! Applies a read policy to the questions whose messages carry none, and which a leader answers by its lease.
+
+use super::call::call;
+use super::wire::{Answered, read_logged_answer, request};
+use crate::cluster::node::leader::Replica;
+use crate::cluster::node::router::Target;
+use crate::cluster::node::{ClusterNode, services};
+use crate::resp::Protocol;
+use crate::shard::{CommandBatch, ExecuteOptions};
+use crate::types::{NodeId, ReadPolicy};
+
+/// Has a replica pass the barrier of a policy, so that its next answer reflects all writes acknowledged before this call. Another
+/// node is sent an empty batch of reads, which every release understands.
+///
+/// # Errors
+/// When the replica does not lead. The error has the leader, if known.
+pub(crate) async fn confirm(
+    node: Option<&ClusterNode>,
+    target: &Target,
+    replica: &Replica,
+    policy: ReadPolicy,
+) -> Result<(), Option<NodeId>> {
+    let Some(node) = node.filter(|_| policy == ReadPolicy::ReadIndex) else { return Ok(()) };
+    let leader = match replica {
+        Replica::Here(shard) => return Box::pin(shard.barrier(policy)).await.map(drop).map_err(|_| None),
+        Replica::At(leader) => *leader,
+    };
+    let options = ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy, count: false };
+    let payload = request(&CommandBatch::default(), options);
+    let answer = Box::pin(call(&node.bus, target, (leader, services::FORWARD), payload, true)).await;
+    match read_logged_answer(&answer.map_err(|_| None)?, 0, drop) {
+        Ok(Answered::Done(..)) => Ok(()),
+        Ok(Answered::NotLeader(other)) => Err(other),
+        _ => Err(None),
+    }
+}
