@@ -138,11 +138,7 @@ impl AllKeys {
     ///
     /// Each part waits for the transactions that its shard has prepared. So only one that some shard prepares after the first count
     /// can be seen in part, and that changes the second count.
-    pub(super) async fn validated(
-        &self,
-        (spec, combine): (&'static CommandSpec, Combine),
-        args: &[&[u8]],
-    ) -> LateReply {
+    async fn validated(&self, (spec, combine): (&'static CommandSpec, Combine), args: &[&[u8]]) -> LateReply {
         let options = ExecuteOptions { policy: self.options.policy.stricter(ReadPolicy::Lease), ..self.options };
         for _ in 0..UNLOCKED_READS_MAX {
             let read = Self::new(&self.server, self.mailbox.sibling(), self.db, options);
@@ -174,18 +170,21 @@ impl AllKeys {
         single.at_driver(&self.server).await.into()
     }
 
-    /// Flushes, as a transaction if it `is_locked`, and then drops the search indexes.
-    pub(super) async fn flush_with_indexes(
-        &self,
-        spec: &'static CommandSpec,
-        args: &[&[u8]],
-        is_locked: bool,
-    ) -> LateReply {
-        let reply = if is_locked {
-            self.locked(spec, args, ExecuteOptions { count: true, ..self.options }).await
-        } else {
-            self.combined((spec, Combine::Ok), args, SlotSet::all()).await
-        };
+    /// Executes a command for all slots at one moment. A single shard needs no transaction, unless it has split meanwhile.
+    pub(super) async fn atomic(&self, (spec, combine): (&'static CommandSpec, Combine), args: &[&[u8]]) -> LateReply {
+        if let [target] = self.server.router().targets()
+            && let Ok(bytes) = self.part(target.clone(), SlotSet::all(), spec, Args::from_slice(args)).await
+        {
+            return LateReply { is_error: ReplyReader::new(&bytes).error().is_some(), bytes };
+        }
+        if !spec.is_write() && Level::FAILOVER.is_in_force() {
+            return self.validated((spec, combine), args).await;
+        }
+        self.locked(spec, args, ExecuteOptions { count: spec.is_write(), ..self.options }).await
+    }
+
+    /// Drops the search indexes if the reply to a flush is no error.
+    pub(super) async fn drop_indexes(&self, reply: LateReply) -> LateReply {
         let dropped = if reply.is_error { Ok(()) } else { self.server.drop_all_indexes().await };
         dropped.map_or_else(|error| LateReply::error(&error.to_string(), self.options.protocol), |()| reply)
     }

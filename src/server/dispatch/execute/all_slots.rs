@@ -6,7 +6,7 @@ use crate::runtime;
 use crate::server::connection::session::Session;
 use crate::server::dispatch::all_keys::AllKeys;
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome};
-use crate::server::dispatch::plan::Isolation;
+use crate::server::dispatch::plan::{Isolation, is_atomic_across_shards};
 use crate::server::dispatch::request::Request;
 use crate::server::replies::LateReply;
 use crate::shard::ExecuteOptions;
@@ -29,17 +29,17 @@ impl Dispatcher<'_> {
         let slots = self.slots_concerned(request.session, spec);
         let kept: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_vec()).collect();
         let drops_indexes = self.server.drops_indexes(request.command());
+        let is_atomic = isolation != Isolation::PerShard
+            || (self.router.len() == 1 && is_atomic_across_shards(&self.mode(request.session), spec, policy));
         let executing = Box::pin(async move {
             let args: Args<'_> = kept.iter().map(Vec::as_slice).collect();
-            match spec.shards {
-                _ if drops_indexes => command.flush_with_indexes(spec, &args, isolation == Isolation::Locked).await,
-                Shards::All(combine) if isolation == Isolation::Validated => {
-                    command.validated((spec, combine), &args).await
-                }
+            let reply = match spec.shards {
+                Shards::All(combine) if is_atomic => command.atomic((spec, combine), &args).await,
                 Shards::All(combine) => command.combined((spec, combine), &args, slots).await,
                 Shards::InTurn => command.scan(spec, &args, slots).await,
                 _ => command.random_key(spec, &args, slots).await,
-            }
+            };
+            if drops_indexes { command.drop_indexes(reply).await } else { reply }
         });
         if !spec.is_write() {
             return self.timed(request).until_the_end(args, executing);

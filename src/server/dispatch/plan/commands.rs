@@ -114,16 +114,19 @@ pub fn command<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolic
     }
 }
 
+/// Whether a command about all keys takes effect at one moment on several shards, including those that appear while it is in flight.
+pub(crate) fn is_atomic_across_shards(mode: &Mode<'_>, spec: &CommandSpec, policy: ReadPolicy) -> bool {
+    // A flush concerns all shards, even from a redirected client.
+    let is_wanted = spec.is_flush()
+        || (mode.may_transact() && (spec.is_swap() || (spec.lists_all_keys() && policy != ReadPolicy::Stale)));
+    is_wanted && mode.drives(Level::LONG_TRANSACTIONS)
+}
+
 /// `None` if the command can go to each shard as it is.
 fn all_keys<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolicy) -> Option<Plan<'a>> {
     let spec = footprint.spec;
-    // A flush concerns all shards, even from a redirected client.
-    let wants_atomicity = if spec.is_flush() {
-        mode.router.len() > 1
-    } else {
-        mode.crosses_shards() && (spec.is_swap() || (spec.lists_all_keys() && policy != ReadPolicy::Stale))
-    };
-    let is_atomic = wants_atomicity && mode.drives(Level::LONG_TRANSACTIONS) && !footprint.lacks_room_for_locks;
+    let is_divided = if spec.is_flush() { mode.router.len() > 1 } else { mode.crosses_shards() };
+    let is_atomic = is_divided && is_atomic_across_shards(mode, spec, policy) && !footprint.lacks_room_for_locks;
     let reads_parts = !spec.is_write() && (mode.is_redirected || !mode.router.is_undivided());
     if !is_atomic {
         (reads_parts || footprint.may_meet_migration || footprint.drops_indexes)

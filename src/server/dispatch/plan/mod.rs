@@ -16,6 +16,7 @@ mod pipelines;
 mod scripts;
 
 pub use blocks::{BlockPlan, abort_because, block, refusal_in_block};
+pub(crate) use commands::is_atomic_across_shards;
 pub use commands::{Footprint, Isolation, Plan, command, one_key, positions_of};
 pub use mode::{Mode, Place, Routed};
 pub use pipelines::{Barrier, PendingScript, Pipeline, Schedule, may_join, schedule};
