@@ -77,7 +77,14 @@ pub fn execute(
     }
     let entry = Entry::of(command, session.user.name(), &session.client.peer, args);
     let mut executed = run(&mut Call { server, session, args, out }, command);
-    if matches!(command, ServerCommand::Acl | ServerCommand::Config | ServerCommand::Function | ServerCommand::Script | ServerCommand::Search) {
+    if matches!(
+        command,
+        ServerCommand::Acl
+            | ServerCommand::Config
+            | ServerCommand::Function
+            | ServerCommand::Script
+            | ServerCommand::Search
+    ) {
         executed = executed.map(|reply| Some(Box::pin(session.on_behalf(reply?)) as _));
     }
     match (executed, entry) {

@@ -108,7 +108,7 @@ pub fn may_join(
     let has_room = pending.heavy() < heavy_max || (writes && !is_heavy(spec, arg_count));
     match *plan {
         Plan::Shard(Routed { position, .. }) => {
-            // An ordered pipeline may become a transaction, whose reads rely on leases.
+            // An ordered pipeline may become a transaction, which asks each shard three times under `read-index`.
             let fits = if writes || pending.concern(position) {
                 has_room
             } else {
