@@ -13,6 +13,7 @@ from pathlib import Path
 
 from harness import ENGINES, HOST, Client, Cluster, Disconnected, ReplyError, Violation, alone, cache_dir, info, wait_until
 from network import bus_number
+from settling import settle_by_reads
 
 POLICIES = ("lease", "read-index", "follower")
 KEYS = 6
@@ -43,7 +44,7 @@ def two_engines(directory: Path, engine: str) -> Path:
 
 
 class Connection(Client):
-    """A recorded connection. A write that fails on it may take effect only until its next successful reply."""
+    """A recorded connection."""
 
     def __init__(self, recorder, node):
         super().__init__(node.port, PATIENCE_S)
@@ -64,11 +65,10 @@ class Connection(Client):
             raise
         self._add(operation, recorder._outcome(reply), words)
         if not isinstance(reply, ReplyError):
-            for failed in self.failed:
-                failed.update(returned_ns=operation["returned_ns"], outcome={"fenced": failed["outcome"]["unknown"]})
             self.failed.clear()
-        elif expects_fence and "unknown" in operation["outcome"]:
+        elif expects_fence and str(reply).startswith("ERR outcome unknown"):
             self.failed.append(operation)
+            recorder.unknown.append(operation)
         return reply
 
     def _add(self, operation, outcome, words):
@@ -90,7 +90,7 @@ class Recorder:
         # Whether the feature level in force fences failed writes.
         self.expects_fence = expects_fence
         self.stop = threading.Event()
-        self.operations, self.acknowledged = [], []
+        self.operations, self.acknowledged, self.unknown = [], [], []
         # Error replies and lost connections, counted by their text.
         self.errors, self.first_error_at = {}, None
         self.lock = threading.Lock()
@@ -360,6 +360,7 @@ def check_all(cluster: Cluster, recorder: Recorder, terms: Terms, history: Path)
     # The checker would call such a history wrong, although an error such as a timeout says nothing about the data.
     if errors := [reply["other"] for reply in outcomes if isinstance(reply, dict) and "other" in reply]:
         raise AssertionError(f"{len(errors)} unexpected error replies: {errors[:3]}")
+    settle_by_reads(recorder.operations, recorder.unknown)
     history.write_text("".join(json.dumps(operation) + "\n" for operation in recorder.operations))
     check_once(cluster, recorder.acknowledged)
     check_moved(cluster)

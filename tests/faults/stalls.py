@@ -6,9 +6,11 @@ from contextlib import contextmanager
 
 from harness import Disconnected, ReplyError, wait_until
 from mishaps import Mishaps
-from recording import Connection
+from recording import PATIENCE_S, Connection
+from settling import settle_timeouts
 
-STALLS = ("stall", "long_stall")
+STALLS = ("stall", "long_stall", "outage", "blackout")
+OUTAGE_S = 10
 PAUSE_S = 0.1
 
 
@@ -30,6 +32,9 @@ class Counter(threading.Thread):
                 connection, has_failed = None, True
             self.failures += has_failed
             self.replies += not has_failed
+            if connection and connection.failed:
+                other = next(node for node in self.recorder.nodes if node is not self.node)
+                self.recorder.record(other, self.key, "get", ["GET"], PATIENCE_S)
 
 
 def wait_counted(counters):
@@ -89,4 +94,22 @@ class Stalls(Mishaps):
             before = {counter: counter.failures for counter in counters if counter.node is node}
             self.network.stall(self.network.links(node), despite_reset=True)
             wait_until("the stalled writes fail", lambda: all(it.failures > count for it, count in before.items()))
+            self.deliver_late(counters)
+
+    def outage(self):
+        """A node is cut off for ten seconds. Its packets are lost, so only a new attempt can execute an old write."""
+        node = self.node()
+        with self.counting() as counters:
+            self.network.stall(self.network.links(node))
+            since_ns = time.monotonic_ns()
+            self.wait_served(OUTAGE_S, without=node)
+            settle_timeouts(list(self.recorder.operations), node, since_ns, time.monotonic_ns())
+            self.network.reset(set(self.network.links(node)))
+            self.deliver_late(counters)
+
+    def blackout(self):
+        """No node hears another for ten seconds, so the leaders keep their terms and their uncommitted entries."""
+        with self.counting() as counters:
+            self.network.stall(link for node in self.cluster.nodes for link in self.network.links(node))
+            time.sleep(OUTAGE_S)
             self.deliver_late(counters)

@@ -53,7 +53,7 @@ def test_ordinary_round_finds_early_acknowledgements():
     play_with_lease("isolate", "--planted", "acknowledge")
 
 
-@pytest.mark.parametrize(("fault", "bug"), [("stall", "repeat"), ("long_stall", "no-fence")])
+@pytest.mark.parametrize(("fault", "bug"), [("stall", "repeat"), ("long_stall", "no-fence"), ("outage", "resend")])
 def test_stalls_find_repeated_and_late_writes(fault, bug):
     """The search ends with the first round that finds the bug. In one round, an election may hide it."""
     play_with_lease(fault, "--planted", bug, "--rounds", 8)
