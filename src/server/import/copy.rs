@@ -1,15 +1,17 @@
-//! The full copy: a master's RDB file, turned into commands while it arrives.
+//! The full copy: a master's RDB file, turned into commands while it arrives, or staged on disk first.
 //!
 //! ```text
 //! copy := "$" length CRLF file  |  "$EOF:" mark CRLF file mark         the second is diskless; the mark has 40 bytes
 //! ```
 
 use std::cell::Cell;
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read, Seek, Write};
+use std::path::Path;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use tokio::io::AsyncReadExt;
-use tokio::sync::mpsc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{Barrier, mpsc};
 
 use super::source::{Chunk, Fault};
 use crate::limits::{IMPORT_CHUNK_BYTES, IMPORT_CHUNKS_MAX};
@@ -18,19 +20,64 @@ use crate::server::network::remote::{Remote, within};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
 use crate::types::{Db, text};
 
-/// Receives a copy and sends it on. Returns how many pieces of modules' data it has left out.
+/// The time between two signs of life while a staged file waits or loads. A master drops a silent replica.
+const KEEPALIVE: Duration = Duration::from_millis(500);
+
+/// Turns a file into chunks.
+pub(super) struct Parser {
+    pub(super) master: usize,
+    /// Without a receiver, the file is only checked.
+    pub(super) chunks: Option<mpsc::Sender<Chunk>>,
+    pub(super) value_max_bytes: u64,
+}
+
+/// Receives a copy, parses it, and writes it to `stage`. Returns how many pieces of modules' data it has left out.
 pub(super) async fn receive(
     remote: &mut Remote,
-    master: usize,
-    chunks: mpsc::Sender<Chunk>,
-    value_max_bytes: u64,
+    parser: Parser,
+    stage: impl Write + Send + 'static,
 ) -> Result<u64, Fault> {
     let (pieces, received) = mpsc::channel(IMPORT_CHUNKS_MAX);
-    let parsing = runtime::spawn_blocking(move || parse(received, master, &chunks, value_max_bytes));
+    let parsing = parser.run(Box::new(Pieces { received, piece: Bytes::new(), stage }));
     let downloading = async { download(remote, pieces).await.map_err(Fault::from) };
-    let parsing = async { parsing.await.map_err(|error| Fault::Stop(error.to_string()))? };
     // The parser may fail while the source is silent.
     tokio::try_join!(downloading, parsing).map(|((), skipped)| skipped)
+}
+
+/// Receives and checks a copy, and sends nothing on until the other masters' copies are complete too.
+pub(super) async fn receive_staged(
+    remote: &mut Remote,
+    parser: Parser,
+    directory: &Path,
+    all_received: &Barrier,
+) -> Result<u64, Fault> {
+    let stop = |error| Fault::Stop(cannot_stage(error).to_string());
+    let mut file = runtime::block_in_place(|| tempfile::tempfile_in(directory)).map_err(stop)?;
+    receive(remote, Parser { chunks: None, ..parser }, file.try_clone().map_err(stop)?).await?;
+    file.rewind().map_err(stop)?;
+    let loading = async {
+        all_received.wait().await;
+        parser.run(Box::new(BufReader::with_capacity(IMPORT_CHUNK_BYTES, file))).await
+    };
+    let keeping_alive = async {
+        tokio::time::sleep(KEEPALIVE).await;
+        while remote.stream.write_all(b"\n").await.is_ok() && remote.stream.flush().await.is_ok() {
+            tokio::time::sleep(KEEPALIVE).await;
+        }
+        // The file is loaded even if the master is gone.
+        std::future::pending().await
+    };
+    tokio::select! {
+        loaded = loading => loaded,
+        never = keeping_alive => never,
+    }
+}
+
+fn cannot_stage(error: io::Error) -> io::Error {
+    io::Error::other(format!(
+        "cannot write the full sync to a temporary file in 'dir': {error}; free disk space, or start over with \
+        REPLICAOF NO ONE FORCE and FLUSHALL"
+    ))
 }
 
 /// Reads the file and nothing behind it. Ends early when the parser has.
@@ -56,39 +103,55 @@ async fn download(remote: &mut Remote, pieces: mpsc::Sender<Bytes>) -> io::Resul
 }
 
 /// The file, for a thread that may block.
-struct Pieces<'r> {
+struct Pieces<W> {
     received: mpsc::Receiver<Bytes>,
     piece: Bytes,
+    stage: W,
+}
+
+impl<W: Write> Read for Pieces<W> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        while self.piece.is_empty() {
+            let Some(piece) = self.received.blocking_recv() else { return Ok(0) };
+            self.stage.write_all(&piece).map_err(cannot_stage)?;
+            self.piece = piece;
+        }
+        (&mut self.piece).reader().read(out)
+    }
+}
+
+/// A file whose records have a size limit.
+struct Bounded<'r> {
+    file: Box<dyn Read + Send>,
     /// The bytes that the current record may still have.
     room: &'r Cell<u64>,
 }
 
-impl Read for Pieces<'_> {
+impl Read for Bounded<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
-            let Some(piece) = self.received.blocking_recv() else { return Ok(0) };
-            self.piece = piece;
-        }
-        let count = (&mut self.piece).reader().read(out)?;
+        let count = self.file.read(out)?;
         let room = self.room.get().checked_sub(count as u64);
         self.room.set(room.ok_or_else(|| io::Error::other("a key and its value exceed proto-max-bulk-len"))?);
         Ok(count)
     }
 }
 
-fn parse(
-    received: mpsc::Receiver<Bytes>,
-    master: usize,
-    chunks: &mpsc::Sender<Chunk>,
-    value_max_bytes: u64,
-) -> Result<u64, Fault> {
+impl Parser {
+    /// Once begun, this reads to the end of the file even if the future is dropped, so a staged copy is never half loaded.
+    async fn run(self, file: Box<dyn Read + Send>) -> Result<u64, Fault> {
+        runtime::spawn_blocking(move || parse(self, file)).await.map_err(|error| Fault::Stop(error.to_string()))?
+    }
+}
+
+fn parse(Parser { master, chunks, value_max_bytes }: Parser, file: Box<dyn Read + Send>) -> Result<u64, Fault> {
     let unreadable = |error: FileError| Fault::Stop(format!("cannot read the source's RDB file: {error}"));
     let send = |writes| {
+        let Some(chunks) = &chunks else { return Ok(()) };
         let sent = chunks.blocking_send(Chunk { master, writes, reaches: None });
         sent.map_err(|_| Fault::Stop("the import has stopped applying writes".to_owned()))
     };
     let room = Cell::new(value_max_bytes);
-    let mut reader = FileReader::new(Pieces { received, piece: Bytes::new(), room: &room }).map_err(unreadable)?;
+    let mut reader = FileReader::new(Bounded { file, room: &room }).map_err(unreadable)?;
     let (mut writes, mut bytes, mut skipped) = (Vec::new(), 0, 0);
     while let Some(record) = reader.next_record().map_err(unreadable)? {
         room.set(value_max_bytes);

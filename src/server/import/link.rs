@@ -5,9 +5,9 @@ use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Barrier, mpsc, watch};
 
-use super::copy;
+use super::copy::{self, Parser};
 use super::source::{Chunk, Fault, Master, Position, Source, ask, refusal};
 use super::stream::Decoder;
 use crate::clock;
@@ -32,6 +32,8 @@ pub(super) struct Link<'a> {
     pub(super) chunks: &'a mpsc::Sender<Chunk>,
     /// The position that the sink has reached.
     pub(super) applied: &'a watch::Sender<Position>,
+    /// Where the links wait with their complete files, if this server has keys to lose.
+    pub(super) all_received: Option<&'a Barrier>,
 }
 
 impl Link<'_> {
@@ -77,7 +79,11 @@ impl Link<'_> {
                 let position =
                     Position { history: (*history).to_owned(), offset: offset.parse().map_err(|_| strange())? };
                 let value_max_bytes = self.server.settings.unsigned(Setting::ProtoMaxBulkLen);
-                let skipped = copy::receive(&mut remote, self.number, self.chunks.clone(), value_max_bytes).await?;
+                let parser = Parser { master: self.number, chunks: Some(self.chunks.clone()), value_max_bytes };
+                let skipped = match self.all_received {
+                    Some(all) => copy::receive_staged(&mut remote, parser, self.server.data_dir.path(), all).await?,
+                    None => copy::receive(&mut remote, parser, io::sink()).await?,
+                };
                 if skipped > 0 {
                     tracing::warn!(skipped, "import: skipped auxiliary module data");
                     self.server.import.status.lock().skipped_module_data += skipped;

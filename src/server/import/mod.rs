@@ -12,6 +12,7 @@
 //!   the full sync restarts. After an error that would come again the import stops.
 //! - **Only the import changes keys.** Clients cannot write, and the shards' time waits for the import
 //!   ([`ImportHold`](crate::stats::import_hold::ImportHold)).
+//! - **Keys are deleted only when their replacement is here:** the complete files of all masters.
 //! - **The hold outlives the process.** After a restart nobody takes half an import for a whole one.
 
 pub(super) mod arguments;
@@ -29,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Barrier, mpsc, watch};
 
 use self::sink::Sink;
 use self::source::{Address, CLOCK_MARGIN_MS, Fault, Position, Source};
@@ -214,14 +215,15 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
     source.remember(&masters);
     let source = &*source;
     let sink = Sink::new(server);
-    sink.clear().await?;
+    let keys = server.count_all_keys().await.map_err(|error| Fault::CopyAgain(error.to_string()))?;
+    let all_received = (keys > 0).then(|| Barrier::new(masters.len()));
     server.import.status.lock().begin_copy(masters.len());
     let applied: Vec<_> = masters.iter().map(|_| watch::Sender::new(Position::default())).collect();
     let (chunks, mut received) = mpsc::channel(IMPORT_CHUNKS_MAX);
-    let (masters, applied) = (&masters, &applied);
+    let (masters, applied, all_received) = (&masters, &applied, all_received.as_ref());
     let receiving = async move {
         let links = masters.iter().zip(applied).enumerate().map(|(number, (master, applied))| {
-            let link = link::Link { server, source, master, number, chunks: &chunks, applied };
+            let link = link::Link { server, source, master, number, chunks: &chunks, applied, all_received };
             Box::pin(link.follow())
         });
         let links = select_all(links.collect::<Vec<_>>());
@@ -235,7 +237,11 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
     };
     // It is never cancelled: a write in flight could overtake the next round's FLUSHALL.
     let applying = async move {
+        let mut is_first = true;
         while let Some(chunk) = received.recv().await {
+            if std::mem::take(&mut is_first) {
+                sink.clear().await?;
+            }
             sink.apply(&chunk).await?;
             if let Some(position) = chunk.reaches {
                 applied[chunk.master].send_replace(position);
