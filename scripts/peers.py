@@ -3,7 +3,7 @@
 They come from conda-forge if the machine has micromamba, and are otherwise built from Debian's source packages. Debian's Redis
 is older, so a test of something newer than Redis 8.0 has to ask `version`. Run as a program, this file installs both peers.
 
-Only benchmarks and `tests/kvrocks` need Kvrocks. Debian has no package of it, so without micromamba it
+Only benchmarks and a few tests need Kvrocks. Debian has no package of it, so without micromamba it
 has to be on the PATH.
 """
 

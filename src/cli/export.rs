@@ -4,16 +4,12 @@
 //! asked for before and after its value, and both are asked for again if it has changed. The file as a whole is
 //! of no single moment; SAVE writes one that is.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::hash::BuildHasherDefault;
 use std::io::{IsTerminal, Seek, Write};
 use std::path::{Path, PathBuf};
 
-use twox_hash::XxHash3_64;
-
-use super::keys::{REQUEST_BYTES, Scan, answers_moved, databases, number};
-use super::pipeline::Pipeline;
+use super::keys::{Batch, Peer, Reach, Scan, Sizer, databases, number, reach};
 use super::progress::{Progress, Unit};
 use super::redis_dir::RedisDir;
 use super::{AdminError, Node, terminal};
@@ -26,6 +22,8 @@ use crate::types::{Db, UnixMs, human, text};
 
 /// How often a key is read again that changes while it is read.
 const ATTEMPTS_MAX: usize = 100;
+/// The commands for each key.
+const READS: [&[u8]; 3] = [b"PEXPIRETIME", b"DUMP", b"PEXPIRETIME"];
 
 /// What to export, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,17 +44,14 @@ pub struct ExportOptions {
     pub is_for_kvorum: bool,
 }
 
-/// Names that were seen, as two hashes each: SCAN may name a key twice, and a file may not.
-type Seen = HashSet<(u64, u64), BuildHasherDefault<XxHash3_64>>;
-
 struct Export<W: Write> {
-    node: Pipeline,
+    peer: Peer,
+    sizer: Sizer,
     writer: FileWriter<W>,
     path: PathBuf,
     dialect: Dialect,
     is_for_kvorum: bool,
     selected: Db,
-    seen: Seen,
     keys: u64,
     skipped: u64,
     /// The modules that Redis needs to load the file.
@@ -79,14 +74,10 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
         let message = "the file already exists; use --force to overwrite it".to_owned();
         return Err(AdminError::File { path: options.file.clone(), message });
     }
-    let mut node = Pipeline::open(&options.node.address, &options.node.credentials)?;
-    if redirects(&mut node)? {
-        let message = "with cluster-routing redirect, each node lists only its own keys: export after 'CONFIG SET cluster-routing proxy', and \
-            set it back to redirect afterwards";
-        return Err(AdminError::Refused { address: options.node.address.clone(), message: message.to_owned() });
-    }
-    let redis_dir = options.is_redis_dir.then(|| RedisDir::new(&options.file, &mut node, options.force)).transpose()?;
-    let databases = match databases(&mut node, options.db) {
+    let mut peer = Peer::open(options.node.clone())?;
+    let redis_dir =
+        options.is_redis_dir.then(|| RedisDir::new(&options.file, &mut peer.connection, options.force)).transpose()?;
+    let databases = match databases(&mut peer, options.db) {
         // A script may ask for every database that a server could have.
         Err(AdminError::Refused { message, .. })
             if message.contains("out of range") || message.contains("in cluster mode") =>
@@ -95,12 +86,15 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
         }
         found => found?,
     };
+    // The check needs a key that the user may read.
+    databases.iter().max_by_key(|(_, keys)| keys).map_or(Ok(()), |&(db, _)| peer.select(db))?;
+    check_lists_all_keys(&mut peer)?;
     let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
     let mut progress = Progress::begin(Some(total), Unit::Keys);
     if is_piped {
         // The header's version is known only at the end.
         let (mut file, summary, is_complete) =
-            write(node, tempfile::tempfile().map_err(in_file)?, options, &databases, &mut progress)?;
+            write(peer, tempfile::tempfile().map_err(in_file)?, options, &databases, &mut progress)?;
         let mut out = std::io::stdout().lock();
         file.rewind().and_then(|()| std::io::copy(&mut file, &mut out)).and_then(|_| out.flush()).map_err(in_file)?;
         terminal::print_error(summary);
@@ -114,7 +108,7 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     // Created exclusively with mode 0600, and removed on an error.
     let part = tempfile::Builder::new().prefix("kvorum-export-").suffix(".part").tempfile_in(directory);
     let (file, part) = part.map_err(in_file)?.into_parts();
-    let (file, summary, is_complete) = write(node, file, options, &databases, &mut progress)?;
+    let (file, summary, is_complete) = write(peer, file, options, &databases, &mut progress)?;
     inherit_permissions(&file, &options.file).and_then(|()| file.sync_all()).map_err(in_file)?;
     if let Some(redis_dir) = redis_dir {
         return Ok((summary + &redis_dir.install(part).map_err(in_file)?, is_complete));
@@ -129,18 +123,24 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     Ok((summary, is_complete))
 }
 
-/// Whether the node sends clients to other nodes, and so lists only its own keys.
-fn redirects(node: &mut Pipeline) -> Result<bool, AdminError> {
-    if let Some(is_enabled) = node.setting("cluster-enabled")? {
-        return Ok(is_enabled == "yes" && node.setting("cluster-routing")?.is_some_and(|routing| routing == "redirect"));
-    }
-    // Without the right to read settings, it is asked for a key of every slot.
-    answers_moved(node)
+/// Fails if the node sends clients to other nodes, or may begin to.
+fn check_lists_all_keys(peer: &mut Peer) -> Result<(), AdminError> {
+    let mut has = |name, value| peer.connection.setting(name).map(|found| found.is_some_and(|found| found == value));
+    let redirects = has("cluster-routing", "redirect")? && has("cluster-enabled", "yes")?;
+    let problem = match if redirects { Reach::Part } else { reach(peer)? } {
+        Reach::All => return Ok(()),
+        Reach::Part => {
+            "this node lists only its own keys. Use kvorum's main port; with cluster-routing redirect, export after \
+            'CONFIG SET cluster-routing proxy', and set it back afterwards. For a Redis Cluster, use 'kvorum import URL'"
+        }
+        Reach::Unknown => "cannot tell whether this node lists all keys of its cluster; the user needs +@read and %R~*",
+    };
+    Err(peer.connection.refused(problem.to_owned()))
 }
 
 /// Returns the file, what to print, and whether no key was skipped.
 fn write(
-    node: Pipeline,
+    peer: Peer,
     file: File,
     options: &ExportOptions,
     databases: &[(Db, u64)],
@@ -150,20 +150,20 @@ fn write(
     let in_file = |error: std::io::Error| AdminError::File { path: path.clone(), message: error.to_string() };
     let (writer, dialect) = (FileWriter::new(file, true).map_err(in_file)?, options.dialect);
     let mut export = Export {
-        node,
+        peer,
+        sizer: Sizer::default(),
         writer,
         path: path.clone(),
         dialect,
         is_for_kvorum: options.is_for_kvorum,
         selected: Db(0),
-        seen: HashSet::default(),
         keys: 0,
         skipped: 0,
         modules: BTreeSet::new(),
     };
     export.about().map_err(in_file)?;
-    export.node.libraries()?.iter().try_for_each(|text| export.writer.library(text)).map_err(in_file)?;
-    let indexes = super::indexes::definitions(&mut export.node).map_or_else(
+    export.peer.connection.libraries()?.iter().try_for_each(|text| export.writer.library(text)).map_err(in_file)?;
+    let indexes = super::indexes::definitions(&mut export.peer.connection).map_or_else(
         |error| format!("the file has no search indexes, and they cannot be listed: {error}\n"),
         |commands| super::indexes::note(&commands),
     );
@@ -205,7 +205,7 @@ impl<W: Write + Seek> Export<W> {
 
     fn about(&mut self) -> std::io::Result<()> {
         // By the IDs of the node and its cluster, a server knows its own export in its `dir`.
-        if let Ok(Value::Array(fields)) = self.node.call(&[b"CLUSTER", b"DESCRIBE"])
+        if let Ok(Value::Array(fields)) = self.peer.connection.call(&[b"CLUSTER", b"DESCRIBE"])
             && let [_, node, _, cluster, ..] = &fields[..]
         {
             self.writer.aux(b"kvorum-source", format!("{} {}", node.text(), cluster.text()).as_bytes())?;
@@ -221,60 +221,67 @@ impl<W: Write + Seek> Export<W> {
     }
 
     fn database(&mut self, db: Db, progress: &mut Progress) -> Result<(), AdminError> {
-        self.node.call(&[b"SELECT", db.0.to_string().as_bytes()])?;
+        self.peer.select(db)?;
         self.writer.select(db).map_err(|error| self.in_file(error))?;
         self.selected = db;
-        self.seen.clear();
-        let mut scan = Scan::new();
-        while let Some(mut keys) = scan.step(&mut self.node)? {
-            keys.retain(|key| {
-                self.seen.insert((XxHash3_64::oneshot_with_seed(1, key), XxHash3_64::oneshot_with_seed(2, key)))
-            });
-            self.dump(&keys, progress)?;
+        let mut scan = Scan::begin(&mut self.peer)?;
+        while let Some(keys) = scan.step(&mut self.peer)? {
+            for batch in self.sizer.batches(&mut self.peer, &Vec::from_iter(keys.iter().map(Vec::as_slice)))? {
+                self.dump(batch)?;
+                progress.update(self.keys, self.keys);
+            }
+        }
+        // Clients may go on writing, so this is no proof of a loss.
+        if let Some(shortfall) = scan.finish(&mut self.peer)? {
+            terminal::print_error(format_args!("warning: {shortfall}\n"));
         }
         Ok(())
     }
 
     /// Writes keys to the file.
-    fn dump(&mut self, keys: &[Vec<u8>], progress: &mut Progress) -> Result<(), AdminError> {
-        let mut left = keys;
-        while !left.is_empty() {
-            let mut count = 0;
-            while count < left.len() && (count == 0 || self.node.unsent_bytes() < REQUEST_BYTES) {
-                self.ask(&left[count]);
-                count += 1;
+    fn dump(&mut self, batch: Batch<'_>) -> Result<(), AdminError> {
+        let (keys, replies) = match batch {
+            Batch::Small(keys) => {
+                let replies = self.read(&keys)?;
+                (keys, replies)
             }
-            let (asked, rest) = left.split_at(count);
-            left = rest;
-            self.node.send()?;
-            let mut changed = Vec::new();
-            for key in asked {
-                if !self.receive(key)? {
-                    changed.push(key);
-                }
+            Batch::Large(key, bytes) => {
+                self.peer.require_room(bytes, &format!("key {}", text::key(key)))?;
+                (vec![key], vec![self.read_alone(key)?])
             }
-            for key in changed {
+            Batch::Unmeasured(key) => (vec![key], vec![self.read_alone(key)?]),
+        };
+        for (key, replies) in keys.into_iter().zip(replies) {
+            if !self.store(key, replies)? {
                 self.insist(key)?;
             }
-            progress.update(self.keys, self.keys);
         }
         Ok(())
     }
 
-    fn ask(&mut self, key: &[u8]) {
-        self.node.push(&[b"PEXPIRETIME", key]);
-        self.node.push(&[b"DUMP", key]);
-        self.node.push(&[b"PEXPIRETIME", key]);
+    fn read(&mut self, keys: &[&[u8]]) -> Result<Vec<[Value; 3]>, AdminError> {
+        let connection = &mut self.peer.connection;
+        for key in keys {
+            READS.iter().for_each(|command| connection.push(&[command, key]));
+        }
+        connection.send()?;
+        keys.iter().map(|_| Ok([connection.reply()?, connection.reply()?, connection.reply()?])).collect()
     }
 
-    /// Reads the returns to [`ask`](Self::ask) and writes the key; returns whether it was left alone meanwhile.
-    fn receive(&mut self, key: &[u8]) -> Result<bool, AdminError> {
-        let before = self.node.reply()?;
-        let value = self.node.reply()?;
-        let after = self.node.reply()?;
+    /// Sends no command while the server holds the value as a reply.
+    fn read_alone(&mut self, key: &[u8]) -> Result<[Value; 3], AdminError> {
+        let mut ask = |command| {
+            self.peer.connection.push(&[command, key]);
+            self.peer.connection.send().and_then(|()| self.peer.connection.reply())
+        };
+        Ok([ask(READS[0])?, ask(READS[1])?, ask(READS[2])?])
+    }
+
+    /// Writes a key from its replies to [`READS`]; returns whether it was left alone meanwhile.
+    fn store(&mut self, key: &[u8], [before, value, after]: [Value; 3]) -> Result<bool, AdminError> {
         for reply in [&before, &value, &after] {
             if let Value::Error(message) = reply {
-                return Err(self.node.strange(&format!("{}: {message}", key.escape_ascii())));
+                return Err(self.peer.connection.strange(&format!("{}: {message}", key.escape_ascii())));
             }
         }
         if before != after {
@@ -291,14 +298,14 @@ impl<W: Write + Seek> Export<W> {
             }
             self.modules.insert(identity.title);
         }
-        let invalid = |error| self.node.strange(&format!("the value of key {}: {error}", text::key(key)));
+        let invalid = |error| self.peer.connection.strange(&format!("the value of key {}: {error}", text::key(key)));
         let converted = rdb::convert(&value, self.dialect).map_err(invalid)?;
         if self.dialect == Dialect::Valkey && rdb::exceeds_valkey(&value) {
             let key = text::key(key);
             terminal::print_error(format_args!("warning: stream {key} is written without its XNACK and IDMP state\n"));
         }
         let Some(value) = value_of(converted.as_ref().unwrap_or(&value)) else {
-            return Err(self.node.strange("the reply to DUMP is not a valid payload"));
+            return Err(self.peer.connection.strange("the reply to DUMP is not a valid payload"));
         };
         let expires_at = number(&before).and_then(|at| i64::try_from(at).ok()).map(UnixMs);
         self.writer.encoded(key, expires_at, value).map_err(|error| self.in_file(error))?;
@@ -309,14 +316,14 @@ impl<W: Write + Seek> Export<W> {
     /// Reads a key again until it is left alone for that long.
     fn insist(&mut self, key: &[u8]) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS_MAX {
-            self.ask(key);
-            self.node.send()?;
-            if self.receive(key)? {
+            let replies = self.read(&[key])?.remove(0);
+            if self.store(key, replies)? {
                 return Ok(());
             }
         }
         Err(self
-            .node
+            .peer
+            .connection
             .strange(&format!("the expiry of key {} changed during every attempt to read it", key.escape_ascii())))
     }
 }

@@ -7,17 +7,28 @@ use crate::search::command_from_info;
 
 type Command = Vec<Vec<u8>>;
 
+/// How servers say that they lack a command, and that they deny it to the user.
+const LACKS: [&str; 5] = ["unknown command", "unsupported", "not support", "invalid command", "needs feature level"];
+const DENIES: [&str; 3] = ["noperm", "not allowed", "disabled"];
+
+fn says(message: &str, phrases: &[&str]) -> bool {
+    let message = message.to_lowercase();
+    phrases.iter().any(|phrase| message.contains(phrase))
+}
+
 /// The words of a reply. A server without search has none.
 fn listed(node: &mut Pipeline, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, AdminError> {
-    match node.call(args) {
+    match node.insist(args, true) {
         Ok(Value::Array(all)) => {
             Ok(all.into_iter().filter_map(|it| if let Value::Bytes(word) = it { Some(word) } else { None }).collect())
         }
-        Err(error @ AdminError::Refused { .. }) if error.to_string().contains("NOPERM") => {
+        Err(ref error @ AdminError::Refused { ref message, .. }) if says(message, &DENIES) => {
             super::terminal::print_error(format_args!("warning: search indexes are left out: {error}\n"));
             Ok(Vec::new())
         }
-        Ok(_) | Err(AdminError::Refused { .. }) => Ok(Vec::new()),
+        Err(AdminError::Refused { message, .. }) if says(&message, &LACKS) => Ok(Vec::new()),
+        Ok(Value::Nil) => Ok(Vec::new()),
+        Ok(_) => Err(node.strange(&format!("the reply to {} is not a list", args[0].escape_ascii()))),
         Err(error) => Err(error),
     }
 }

@@ -21,6 +21,11 @@ pub(super) fn is_transient(message: &str) -> bool {
     matches!(message.split(' ').next(), Some("CLUSTERDOWN" | "TRYAGAIN" | "LOADING"))
 }
 
+/// Whether an error says that the server lacks a command or option, or denies it to the user.
+pub(super) fn is_unavailable(message: &str) -> bool {
+    matches!(message.split(' ').next(), Some("ERR" | "NOPERM" | "NOPROTO"))
+}
+
 /// A connection to a node.
 pub(super) struct Pipeline {
     connection: Connection,
@@ -30,25 +35,35 @@ pub(super) struct Pipeline {
 impl Pipeline {
     /// The texts of the node's libraries of functions.
     pub(super) fn libraries(&mut self) -> Result<Vec<Vec<u8>>, AdminError> {
-        match self.call(&[b"FUNCTION", b"DUMP"]) {
+        match self.insist(&[b"FUNCTION", b"DUMP"], true) {
             Ok(Value::Bytes(payload)) => {
                 crate::storage::rdb::functions::restore(&payload).map_err(|error| self.strange(&error.to_string()))
             }
             Ok(_) => Err(self.strange("the reply to FUNCTION DUMP is not a string")),
-            // A server that does not know the command, or not at its feature level, has none.
-            Err(AdminError::Refused { message, .. }) if message.starts_with("ERR") => Ok(Vec::new()),
+            // A server may lack functions, or only this subcommand, as Kvrocks does.
+            Err(AdminError::Refused { message, .. }) if message.starts_with("ERR") => {
+                match self.ask(&[b"FUNCTION", b"LIST"])? {
+                    Some(Value::Array(libraries)) if !libraries.is_empty() => {
+                        Err(self.refused(format!("it has function libraries, but FUNCTION DUMP fails: {message}")))
+                    }
+                    _ => Ok(Vec::new()),
+                }
+            }
             Err(error) => Err(error),
         }
     }
 
     /// The value of a setting; `None` if the node lacks it, or does not let this user read it.
     pub(super) fn setting(&mut self, name: &str) -> Result<Option<String>, AdminError> {
-        match self.call(&[b"CONFIG", b"GET", name.as_bytes()]) {
-            Ok(Value::Array(pair)) => Ok(pair.get(1).map(Value::text)),
-            Ok(_) => Ok(None),
-            Err(AdminError::Refused { message, .. }) if message.starts_with("ERR") || message.starts_with("NOPERM") => {
-                Ok(None)
-            }
+        let Some(Value::Array(pair)) = self.ask(&[b"CONFIG", b"GET", name.as_bytes()])? else { return Ok(None) };
+        Ok(pair.get(1).map(Value::text))
+    }
+
+    /// The reply to a read; `None` if the node lacks the command, or denies it to this user.
+    pub(super) fn ask(&mut self, args: &[&[u8]]) -> Result<Option<Value>, AdminError> {
+        match self.insist(args, true) {
+            Ok(reply) => Ok(Some(reply)),
+            Err(AdminError::Refused { message, .. }) if is_unavailable(&message) => Ok(None),
             Err(error) => Err(error),
         }
     }

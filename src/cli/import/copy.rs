@@ -8,10 +8,10 @@ use twox_hash::XxHash3_128;
 
 use super::ImportOptions;
 use super::sender::Sender;
+use super::source::{Part, Source};
 use super::tally::Tally;
-use crate::cli::keys::{Dumped, Dumper, Scan, databases, primaries};
+use crate::cli::keys::{Dumped, Dumper, Peer};
 use crate::cli::pipeline::Pipeline;
-use crate::cli::progress::StatusLine;
 use crate::cli::{AdminError, Node, indexes, terminal};
 use crate::clock;
 use crate::storage::Object;
@@ -39,26 +39,29 @@ fn horizon() -> UnixMs {
 }
 
 /// Returns what to print, and whether the target has all that the source has.
-pub(super) fn copy(source: &Node, options: &ImportOptions) -> Result<(String, bool), AdminError> {
-    let (mut connection, mut tally) = (Pipeline::open(&source.address, &source.credentials)?, Tally::new());
-    if matches!(connection.call(&[b"DBSIZE"]), Err(AdminError::Refused { message, .. }) if message.starts_with("NOAUTH"))
-    {
-        return Err(connection.refused("it needs a password; set KVORUM_SOURCE_PASSWORD, or put it in the URL".into()));
-    }
+pub(super) fn copy(node: &Node, options: &ImportOptions) -> Result<(String, bool), AdminError> {
+    let (mut source, mut tally) = (Source::open(node, options.db)?, Tally::new());
+    let mut parts = source.parts()?;
     if options.check {
-        check(source, options.db, &mut tally)?;
-        return Ok((format!("{}, {} keys{}\n", source.address, tally.read, tally.notes()), tally.is_complete()));
+        check(&mut source, &mut parts, &mut tally)?;
+        report(&parts);
+        // A check may run before the writers stop.
+        let is_listed = parts.iter().flat_map(|part| &part.shortfall).all(|shortfall| shortfall.has_changed);
+        return Ok((
+            format!("{}, {} keys{}\n", node.address, tally.read, tally.notes()),
+            tally.is_complete() && is_listed,
+        ));
     }
     let mut sender = Sender::open(&options.node, options.replace, &mut tally)?;
     let what = options.db.map_or_else(|| "all databases".to_owned(), |db| format!("only database {db}"));
     terminal::print(format_args!(
         "copying {what} from {} to {}\nAll writers of the source must stop first: later changes are not copied.\n",
-        source.address, options.node.address
+        node.address, options.node.address
     ));
-    let has_definitions = copy_definitions(&mut connection, &mut sender, options.db)?;
-    let copied = copy_keys(source, options.db, &mut sender)?;
+    let has_definitions = copy_definitions(&mut source.connect(&node.address)?.connection, &mut sender, options.db)?;
+    let copied = copy_keys(&mut source, &mut parts, &mut sender)?;
     let (verdict, is_equal) = match tally.is_complete() {
-        true => compare(source, options, copied)?,
+        true => compare(&mut source, &options.node, copied)?,
         false => ("INCOMPLETE: keys were skipped, so both sides were not compared".to_owned(), false),
     };
     Ok((format!("{}\n{verdict}\n", tally.summary()), is_equal && has_definitions))
@@ -72,7 +75,15 @@ fn copy_definitions(source: &mut Pipeline, sender: &mut Sender<'_>, only: Option
         }
         libraries => libraries?.iter().try_for_each(|text| sender.library(text))?,
     }
-    let wanted = if only.unwrap_or(0) == 0 { indexes::definitions(source)? } else { Vec::new() };
+    let wanted = match if only.unwrap_or(0) == 0 { indexes::definitions(source) } else { Ok(Vec::new()) } {
+        Err(error @ AdminError::Refused { .. }) => {
+            terminal::print(format_args!(
+                "INCOMPLETE: cannot list the search indexes; create them on the target: {error}\n"
+            ));
+            return Ok(false);
+        }
+        wanted => wanted?,
+    };
     let (target, mut is_complete) = (sender.select(Db(0))?, true);
     let present = if wanted.is_empty() { Vec::new() } else { indexes::definitions(target)? };
     for command in wanted.iter().filter(|it| !present.iter().any(|other| other[..2] == it[..2])) {
@@ -84,37 +95,25 @@ fn copy_definitions(source: &mut Pipeline, sender: &mut Sender<'_>, only: Option
     Ok(is_complete)
 }
 
-/// Calls `visit` with each step of a scan of each database on each primary, and shows the progress.
-fn walk(
-    (source, only): (&Node, Option<u16>),
-    verb: &str,
-    mut visit: impl FnMut(&mut Dumper, Db, Vec<Vec<u8>>) -> Result<(), AdminError>,
-) -> Result<(), AdminError> {
-    let mut parts = Vec::new();
-    for address in primaries(source, &mut Pipeline::open(&source.address, &source.credentials)?)? {
-        let found = databases(&mut Pipeline::open(&address, &source.credentials)?, only)?;
-        parts.extend(
-            found.into_iter().map(|(db, keys)| (Node { address: address.clone(), ..source.clone() }, db, keys)),
-        );
-    }
-    let (line, total, mut done) = (StatusLine::begin(), parts.iter().map(|(.., keys)| keys).sum::<u64>(), 0);
-    for (node, db, _) in parts {
-        let (mut dumper, mut scan) = (Dumper::open(node, db)?, Scan::new());
-        while let Some(keys) = scan.step(&mut dumper.connection)? {
-            done = total.min(done + keys.len() as u64);
-            visit(&mut dumper, db, keys)?;
-            line.show(format_args!("{verb} {done} of {total} keys ({} %)", 100 * done / total));
+/// Prints where a walk has found keys.
+fn report(parts: &[Part]) {
+    for Part { address, db, keys, shortfall } in parts {
+        match shortfall {
+            Some(shortfall) => terminal::print(format_args!("{shortfall}\n")),
+            None if *keys > 0 && parts.len() > 1 => {
+                terminal::print(format_args!("{address} has {keys} keys in database {}\n", db.0))
+            }
+            None => {}
         }
     }
-    Ok(())
 }
 
 fn decode(payload: &[u8]) -> anyhow::Result<Object> {
     Ok(rdb::restore(&translate_payload(payload)?)?)
 }
 
-fn check(source: &Node, only: Option<u16>, tally: &mut Tally) -> Result<(), AdminError> {
-    walk((source, only), "checked", |dumper, db, keys| {
+fn check(source: &mut Source<'_>, parts: &mut [Part], tally: &mut Tally) -> Result<(), AdminError> {
+    source.walk(parts, "checked", |dumper, db, keys| {
         dumper.dump(keys.iter().map(Vec::as_slice), |key, (payload, _)| {
             tally.read += 1;
             decode(&payload).err().inspect(|error| tally.fail(db, key, &error.to_string()));
@@ -133,9 +132,9 @@ fn end_of_fields(payload: &[u8]) -> UnixMs {
     }
 }
 
-fn copy_keys(source: &Node, only: Option<u16>, sender: &mut Sender<'_>) -> Result<Copied, AdminError> {
+fn copy_keys(source: &mut Source<'_>, parts: &mut [Part], sender: &mut Sender<'_>) -> Result<Copied, AdminError> {
     let mut copied = Copied::new();
-    let walked = walk((source, only), "copied", |dumper, db, keys| {
+    let walked = source.walk(parts, "copied", |dumper, db, keys| {
         dumper.dump(keys.iter().map(Vec::as_slice), |key, (payload, expires_at)| {
             let translated = translate_payload(&payload);
             let last_field = translated.as_deref().map_or(NEVER, end_of_fields);
@@ -176,23 +175,43 @@ fn fingerprint((payload, expires_at): Dumped, horizon: UnixMs) -> Option<(Option
     Some((object.map(|object| digest_value(&object, None)), expires_at.unwrap_or(NEVER)))
 }
 
+/// Warns of keys that only the target has. They are no error, because several sources may be merged.
+fn report_surplus(parts: &[Part], target: &Node) -> Result<(), AdminError> {
+    let (mut peer, mut listed) = (Peer::open(target.clone())?, BTreeMap::<Db, u64>::new());
+    parts.iter().for_each(|part| *listed.entry(part.db).or_default() += part.keys);
+    for (db, keys) in listed {
+        // The target's user needs no right to count.
+        if let Ok(own) = peer.select(db).and_then(|()| peer.key_count())
+            && own > keys
+        {
+            let (surplus, db) = (own - keys, db.0);
+            terminal::print(format_args!(
+                "warning: the target has {surplus} more keys in database {db}, which were not compared\n"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Reads both sides again. Returns the verdict, and whether they are equal.
-fn compare(source: &Node, options: &ImportOptions, mut copied: Copied) -> Result<(String, bool), AdminError> {
+fn compare(source: &mut Source<'_>, target_node: &Node, mut copied: Copied) -> Result<(String, bool), AdminError> {
     let (mut target, mut compared, mut different) = (None, 0, 0);
-    walk((source, options.db), "compared", |dumper, db, keys| {
+    let mut parts = source.parts()?;
+    source.walk(&mut parts, "compared", |dumper, db, keys| {
         let (mut pairs, fields_horizon) = (BTreeMap::new(), horizon());
         dumper.dump(keys.iter().map(Vec::as_slice), |key, dumped| {
             compared += u64::from(copied.remove(&hash(db, key)).is_some());
             pairs.extend(fingerprint(dumped, fields_horizon).map(|theirs| (key, (theirs, None))));
             Ok(())
         })?;
-        let open = target.take().filter(|it: &Dumper| it.db == db);
-        let target = target.insert(open.map_or_else(|| Dumper::open(options.node.clone(), db), Ok)?);
+        let open = target.take().filter(|it: &Dumper| it.db() == db);
+        let target = target.insert(open.map_or_else(|| Dumper::new(Peer::open(target_node.clone())?, db), Ok)?);
         target.dump(keys.iter().map(Vec::as_slice), |key, dumped| {
             pairs.entry(key).and_modify(|(_, own)| *own = fingerprint(dumped, fields_horizon));
             Ok(())
         })?;
-        let slack_ms = if dumper.has_exact_times && target.has_exact_times { 0 } else { TIME_SLACK_MS.unsigned_abs() };
+        let slack_ms =
+            if dumper.has_exact_times() && target.has_exact_times() { 0 } else { TIME_SLACK_MS.unsigned_abs() };
         for (key, ((digest, expires_at), own)) in pairs {
             let difference = match own {
                 None if expires_at > horizon() => "is missing on the target",
@@ -207,8 +226,13 @@ fn compare(source: &Node, options: &ImportOptions, mut copied: Copied) -> Result
         }
         Ok(())
     })?;
+    report(&parts);
+    report_surplus(&parts, target_node)?;
     let end = horizon();
     Ok(match (different, copied.values().filter(|expires_at| **expires_at > end).count()) {
+        (0, 0) if parts.iter().any(|part| part.shortfall.is_some()) => {
+            (format!("INCOMPLETE: the source counts more keys than the {compared} that it has listed"), false)
+        }
         (0, 0) => (format!("compared {compared} keys: values and expiries are equal on both sides"), true),
         (_, deleted) => {
             let advice =

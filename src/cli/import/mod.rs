@@ -4,6 +4,7 @@ mod copy;
 mod input;
 mod large;
 mod sender;
+mod source;
 mod tally;
 pub(super) mod url;
 mod whole;
