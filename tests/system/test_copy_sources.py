@@ -96,7 +96,7 @@ def test_a_nearly_full_source_evicts_nothing(server, kind, rules):
 
 def test_an_export_of_long_names_and_values_evicts_nothing(server, tmp_path):
     source, target = server(kind="redis8"), server()
-    write(source, [("SET", os.urandom(3000), os.urandom(6000)) for _ in range(300)] + list(sessions(8, 150_000)))
+    write(source, [("SET", os.urandom(3000), os.urandom(6000)) for _ in range(300)] + [("SELECT", 1), *sessions(8, 150_000)])
     expected = contents(source)
     leave_free(source, 600_000)
     kvorum("export", tmp_path / "all.rdb", "--node", source.address)
