@@ -66,6 +66,10 @@
 //! - Searches ask for portions of rows, and ask other replicas during a build. FT.HYBRID, the `search-*` settings, and FT.CREATE's
 //!   FILTER, SCORE_FIELD, NOOFFSETS, NOFIELDS and NOFREQS.
 //!
+//! Level 8 brought:
+//!
+//! - Searches name their level, keep the digits of numbers, and ask for the size and the count of a cursor's rows.
+//!
 //! `CONTRIBUTING.md` tells how to add one.
 
 use std::fmt;
@@ -166,6 +170,8 @@ impl Level {
     pub const PROBLEMS: Self = Self(7);
     /// Searches take several rounds, and any replica with a built index answers. FT.HYBRID, FT.CONFIG and more options of FT.CREATE.
     pub const LARGE_INDEXES: Self = Self(7);
+    /// Numbers in the rows of a search keep their digits, and an unsorted cursor is a snapshot if its rows fit.
+    pub(crate) const EXACT_ROWS: Self = Self(8);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(8);

@@ -57,7 +57,7 @@ impl Content {
             Some(json::Value::Null) => Value::Null,
             Some(json::Value::Bool(is_true)) => Value::from(*is_true),
             Some(json::Value::String(text)) => Value::Text(text.as_bytes().to_vec()),
-            Some(json::Value::Float(number)) if number.fract() == 0.0 => Value::Number(*number),
+            Some(json::Value::Float(number)) if number.fract() == 0.0 => Value::Precise(*number),
             Some(other) => Value::Text(style.print(other, max_bytes).map_err(failure)?),
         })
     }
@@ -66,9 +66,10 @@ impl Content {
     pub(super) fn operand(&self, path: &[u8]) -> Result<Value> {
         if let Self::Json(document) = self
             && path.starts_with(b"$")
-            && let Some(number) = select(document.root(), path)?.first().and_then(|first| first.as_f64())
+            && let Some(number) =
+                select(document.root(), path)?.first().and_then(|first| Value::from_json_number(first))
         {
-            return Ok(Value::Number(number));
+            return Ok(number);
         }
         self.value(path, false)
     }

@@ -8,7 +8,7 @@ use crate::resp::Reply;
 use crate::types::geo::{LATITUDE_MAX, LONGITUDE_MAX, Point};
 use crate::types::number::parse_f64;
 
-/// Values of different types are ordered as the variants are.
+/// Missing values come before numbers, texts and lists. It crosses the bus, so new variants go at the end.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(crate) enum Value {
     /// The document lacks the field, so the reply leaves it out.
@@ -18,6 +18,10 @@ pub(crate) enum Value {
     Number(f64),
     Text(Vec<u8>),
     List(Vec<Value>),
+    /// Since level 8: an integer that a double might round.
+    Long(i128),
+    /// Since level 8: a stored double, which is printed with all its digits.
+    Precise(f64),
 }
 
 /// A number or an infinity, never NaN.
@@ -57,27 +61,40 @@ pub(super) fn format_number(number: f64) -> String {
     format!("{}e{exponent:+03}", digits.trim_end_matches('0').trim_end_matches('.'))
 }
 
+/// The same, with more digits if the number needs them.
+fn format_precisely(number: f64) -> String {
+    Some(format_number(number)).filter(|short| short.parse() == Ok(number)).unwrap_or_else(|| format!("{number:?}"))
+}
+
 impl Value {
     pub(super) fn is_missing(&self) -> bool {
         matches!(self, Self::Absent | Self::Null)
     }
 
-    pub(super) fn number(&self) -> Option<f64> {
-        match self {
-            Self::Number(number) => Some(*number),
-            Self::Text(text) => parse_number(text),
+    /// The nearest double of any kind of number.
+    pub(super) fn double(&self) -> Option<f64> {
+        match *self {
+            Self::Number(number) | Self::Precise(number) => Some(number),
+            Self::Long(integer) => Some(integer as f64),
             _ => None,
         }
     }
 
-    /// The same as a number, if it is one.
-    pub(super) fn into_number(self) -> Self {
-        self.number().map_or(self, Self::Number)
+    /// By how much a long integer exceeds its nearest double.
+    pub(super) fn rounding_error(&self) -> Option<i32> {
+        if let Self::Long(integer) = *self { Some((integer - integer as f64 as i128) as i32) } else { None }
+    }
+
+    /// The double that it is or spells.
+    pub(super) fn number(&self) -> Option<f64> {
+        if let Self::Text(text) = self { parse_number(text) } else { self.double() }
     }
 
     pub(super) fn text(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Self::Number(number) => Some(format_number(*number).into_bytes().into()),
+            Self::Precise(number) => Some(format_precisely(*number).into_bytes().into()),
+            Self::Long(integer) => Some(integer.to_string().into_bytes().into()),
             Self::Text(text) => Some(text.into()),
             _ => None,
         }
@@ -86,7 +103,7 @@ impl Value {
     pub(super) fn is_true(&self) -> bool {
         match self {
             Self::Absent | Self::Null => false,
-            Self::Number(number) => *number != 0.0,
+            Self::Number(_) | Self::Long(_) | Self::Precise(_) => self.double() != Some(0.0),
             Self::Text(text) => !text.is_empty(),
             Self::List(list) => !list.is_empty(),
         }
@@ -129,15 +146,19 @@ impl Ord for Value {
     fn cmp(&self, other: &Self) -> Ordering {
         let rank = |value: &Self| match value {
             Self::Absent | Self::Null => 0,
-            Self::Number(_) => 1,
+            Self::Number(_) | Self::Long(_) | Self::Precise(_) => 1,
             Self::Text(_) => 2,
             Self::List(_) => 3,
         };
+        let place = |value: &Self| (rank(value), value.double().map(ordinal), value.rounding_error().unwrap_or(0));
         match (self, other) {
-            (Self::Number(one), Self::Number(other)) => ordinal(*one).cmp(&ordinal(*other)),
+            (Self::Number(one) | Self::Precise(one), Self::Number(other) | Self::Precise(other)) => {
+                ordinal(*one).cmp(&ordinal(*other))
+            }
+            (Self::Long(one), Self::Long(other)) => one.cmp(other),
             (Self::Text(one), Self::Text(other)) => one.cmp(other),
             (Self::List(one), Self::List(other)) => one.cmp(other),
-            _ => rank(self).cmp(&rank(other)),
+            _ => place(self).cmp(&place(other)),
         }
     }
 }

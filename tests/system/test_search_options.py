@@ -47,6 +47,18 @@ def test_filters_highlights_and_fusion_agree_with_a_scan(server, on):
                 assert (total, [(it["__key"], float(it["__score"])) for it in map(pairs, rows)]) == (len(fused), expected)
 
 
+@pytest.mark.parametrize("on", ["HASH", "JSON"])
+def test_the_filter_of_an_index_treats_missing_fields_as_redis_does(server, on):
+    node = server()
+    node.call(*(("HSET", "d:1", "n", 1) if on == "HASH" else ("JSON.SET", "d:1", "$", '{"n":1}')))
+    excluding = ["@g!='a'", "1!=@x", "@g==@x", "@g<=@x", "@g==NULL", "!@g", "@x+1!=2", "!startswith(@g,'a')", "case(@g,1,1)", "upper(@g)||@n"]
+    including = ["!(@g=='a')", "@g!='a'||@n==1", "@g||@n", "!exists(@g)||upper(@g)", "case(@n,1,@g)", "@g==@x+1||@n"]
+    for expression in excluding + including:
+        create(node, on, "FILTER", expression)
+        assert found(node) == ["d:1"] * (expression in including), expression
+        node.call("FT.DROPINDEX", "i")
+
+
 def test_json_numbers_are_numbers_and_keep_their_digits(server):
     node, prices = server({"shards": 2}), ["0.12345678901234566", "2", "9.5", "10", "9007199254740993"]
     node.call("FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$.tags[*]", "AS", "tags", "TAG")
@@ -56,7 +68,7 @@ def test_json_numbers_are_numbers_and_keep_their_digits(server):
     assert last_values(node, "LOAD 6 $.cap AS cap $.price AS p FILTER @p<@cap") == prices[:3]
     assert last_values(node, "LOAD 3 $.price AS p APPLY -@p AS p SORTBY 1 @p LIMIT 1 2") == ["-10", "-9.5"]
     assert last_values(node, "LOAD 3 $.price AS p SORTBY 1 @p DIALECT 3") == [f"[{it}]" for it in prices]
-    assert last_values(node, "LOAD 3 $.price AS p GROUPBY 1 @p")[1:] == prices[1:]
+    assert last_values(node, "LOAD 3 $.price AS p GROUPBY 1 @p") == prices
     assert prices[-1] in last_values(node, "LOAD 3 $.price AS p APPLY to_str(@p) AS text")
     assert last_values(node, "LOAD 1 @tags LIMIT 0 1 DIALECT 3") == ['["x","y"]']
 

@@ -7,30 +7,65 @@ use crate::search::budget::Budget;
 use crate::search::error::{Result, invalid, quoted};
 use crate::search::query::scanner::Scanner;
 use crate::search::text::take_escaped;
-use crate::search::value::{Value, parse_number};
+use crate::search::value::Value;
 
+const COMPARISONS: &[&str] = &["==", "!=", "<=", ">=", "<", ">"];
 /// By precedence, loosest first.
-const OPERATORS: [&[&str]; 6] =
-    [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
+const OPERATORS: [&[&str]; 6] = [&["||"], &["&&"], COMPARISONS, &["+", "-"], &["*", "/", "%"], &["^"]];
 
 /// Finds the column of a property.
 pub(in crate::search) type Resolve<'r> = dyn FnMut(&[u8]) -> Result<usize> + 'r;
 
-pub(in crate::search) enum Expression {
+/// How an expression treats numbers and missing fields.
+#[derive(Clone, Copy, PartialEq)]
+pub(in crate::search) enum Rules {
+    /// An aggregation below feature level 8, where every shard must round as the older nodes do.
+    Doubles,
+    Digits,
+    /// `Digits` for FT.CREATE. As in Redis, a comparison with a missing field is false, and only `exists`, `&&` and `||` also take one.
+    IndexFilter,
+}
+
+impl Rules {
+    pub(in crate::search) fn round(self, value: Value) -> Value {
+        if self == Self::Doubles { value.rounded() } else { value }
+    }
+
+    fn rejects(self, value: &Value) -> bool {
+        self == Self::IndexFilter && matches!(value, Value::Absent)
+    }
+
+    fn require(self, value: &Value) -> Result<()> {
+        if self.rejects(value) { invalid("the document lacks a field") } else { Ok(()) }
+    }
+}
+
+pub(in crate::search) struct Expression {
+    root: Node,
+    rules: Rules,
+}
+
+enum Node {
     Constant(Value),
     Column(usize),
-    Not(Box<Expression>),
+    Not(Box<Node>),
     /// Operators of one precedence, applied from the left. A tree of them could be too deep to evaluate.
-    Chain(Box<Expression>, Vec<(&'static str, Expression)>),
-    Call(&'static Function, Vec<Expression>),
+    Chain(Box<Node>, Vec<(&'static str, Node)>),
+    Call(&'static Function, Vec<Node>),
 }
 
 impl Expression {
-    pub(in crate::search) fn parse(scanner: &mut Scanner<'_>, resolve: &mut Resolve<'_>) -> Result<Self> {
-        let expression = Self::chain(scanner, 0, resolve)?;
-        if scanner.peek().is_none() { Ok(expression) } else { scanner.error("expected an operator") }
+    pub(in crate::search) fn parse(scanner: &mut Scanner<'_>, rules: Rules, resolve: &mut Resolve<'_>) -> Result<Self> {
+        let root = Node::chain(scanner, 0, resolve)?;
+        if scanner.peek().is_none() { Ok(Self { root, rules }) } else { scanner.error("expected an operator") }
     }
 
+    pub(in crate::search) fn evaluate(&self, row: &[Value], budget: &Budget) -> Result<Value> {
+        self.root.evaluate(row, self.rules, budget)
+    }
+}
+
+impl Node {
     fn chain(scanner: &mut Scanner<'_>, precedence: usize, resolve: &mut Resolve<'_>) -> Result<Self> {
         let Some(operators) = OPERATORS.get(precedence) else {
             scanner.enter()?;
@@ -74,9 +109,9 @@ impl Expression {
             byte => byte.is_ascii_alphanumeric() || byte == b'.',
         };
         let (digits, rest) = text.split_at((0..text.len()).take_while(is_in_number).count());
-        if let Some(number) = parse_number(digits) {
+        if let Some(number) = Value::from_digits(digits) {
             scanner.rest = rest;
-            return Ok(Self::Constant(Value::Number(number)));
+            return Ok(Self::Constant(if number.is_long() { number } else { number.rounded() }));
         }
         match scanner.word()?.to_ascii_lowercase() {
             name if name == b"null" => Ok(Self::Constant(Value::Null)),
@@ -101,26 +136,33 @@ impl Expression {
         Ok(Self::Call(function, args))
     }
 
-    pub(in crate::search) fn evaluate(&self, row: &[Value], budget: &Budget) -> Result<Value> {
+    fn evaluate(&self, row: &[Value], rules: Rules, budget: &Budget) -> Result<Value> {
+        let holds =
+            |node: &Self| node.evaluate(row, rules, budget).and_then(|it| rules.require(&it).map(|()| it.is_true()));
         let value = match self {
             Self::Constant(value) => value.clone(),
             Self::Column(column) => row[*column].clone(),
-            Self::Not(operand) => Value::from(!operand.evaluate(row, budget)?.is_true()),
+            Self::Not(operand) => Value::from(!holds(operand)?),
             Self::Chain(first, rest) => {
-                rest.iter().try_fold(first.evaluate(row, budget)?, |left, (operator, right)| {
+                rest.iter().try_fold(first.evaluate(row, rules, budget)?, |left, (operator, right)| {
                     match (*operator, left.is_true()) {
                         ("||", is_true @ true) | ("&&", is_true @ false) => Ok(is_true.into()),
-                        _ => apply(operator, &left, &right.evaluate(row, budget)?),
+                        _ if rules.rejects(&left) && COMPARISONS.contains(operator) => Ok(false.into()),
+                        _ => apply(operator, &left, &right.evaluate(row, rules, budget)?, rules),
                     }
                 })?
             }
             Self::Call(function, args) if function.name == "case" => {
-                args[if args[0].evaluate(row, budget)?.is_true() { 1 } else { 2 }].evaluate(row, budget)?
+                args[if holds(&args[0])? { 1 } else { 2 }].evaluate(row, rules, budget)?
             }
             Self::Call(function, args) => {
-                let kept = |arg: &Self| arg.evaluate(row, budget).and_then(|it| budget.keep(it.bytes()).map(|()| it));
+                let kept =
+                    |arg: &Self| arg.evaluate(row, rules, budget).and_then(|it| budget.keep(it.bytes()).map(|()| it));
                 let args = args.iter().map(kept).collect::<Result<Vec<Value>>>()?;
                 budget.release(args.iter().map(Value::bytes).sum());
+                if function.name != "exists" {
+                    args.iter().try_for_each(|arg| rules.require(arg))?;
+                }
                 match (function.run)(&args) {
                     Some(value) => value,
                     None if args.iter().any(Value::is_missing) => Value::Null,
@@ -128,26 +170,26 @@ impl Expression {
                 }
             }
         };
-        budget.spend(1 + value.bytes() / 64).map(|()| value)
+        budget.spend(1 + value.bytes() / 64).map(|()| rules.round(value))
     }
 }
 
 /// Arithmetic on a missing value gives null, and such a value is neither less nor greater than another.
-fn apply(operator: &str, left: &Value, right: &Value) -> Result<Value> {
-    let numbers = left.number().zip(right.number());
-    let compare = |holds: fn(Ordering) -> bool| match (left, right, numbers) {
+fn apply(operator: &str, left: &Value, right: &Value, rules: Rules) -> Result<Value> {
+    let numbers = || Some((rules.round(left.exact()?), rules.round(right.exact()?)));
+    let has_number = left.double().or(right.double()).is_some();
+    let compare = |holds: fn(Ordering) -> bool| match has_number.then(numbers) {
+        _ if rules.rejects(right) => Ok(false.into()),
         _ if left.is_missing() != right.is_missing() => Ok(Value::from(operator == "!=")),
-        (Value::Number(_), _, Some((one, other))) | (_, Value::Number(_), Some((one, other))) => {
-            Ok(one.partial_cmp(&other).map_or(operator == "!=", holds).into())
-        }
-        (Value::Number(_), ..) | (_, Value::Number(_), _) if !matches!(operator, "==" | "!=") => {
-            invalid("Error converting string to number")
-        }
+        Some(Some((one, other))) => Ok(one.compare_numbers(&other).map_or(operator == "!=", holds).into()),
+        Some(None) if !matches!(operator, "==" | "!=") => invalid("Error converting string to number"),
         _ => Ok(holds(left.cmp(right)).into()),
     };
-    let compute = |operation: fn(f64, f64) -> f64| match numbers {
-        Some((one, other)) => Ok(Value::Number(operation(one, other))),
-        None if left.is_missing() || right.is_missing() => Ok(Value::Null),
+    let compute = |of_doubles: fn(f64, f64) -> f64, of_integers: fn(i128, i128) -> Option<i128>| match numbers() {
+        Some((one, other)) => Ok(one.compute(&other, of_doubles, of_integers)),
+        None if left.is_missing() || right.is_missing() => {
+            rules.require(left).and(rules.require(right)).map(|()| Value::Null)
+        }
         None => invalid(format!("Could not convert an operand of `{operator}` to a number")),
     };
     match operator {
@@ -157,12 +199,12 @@ fn apply(operator: &str, left: &Value, right: &Value) -> Result<Value> {
         "<=" => compare(Ordering::is_le),
         ">" => compare(Ordering::is_gt),
         ">=" => compare(Ordering::is_ge),
-        "+" => compute(|one, other| one + other),
-        "-" => compute(|one, other| one - other),
-        "*" => compute(|one, other| one * other),
-        "/" => compute(|one, other| one / other),
-        "%" => compute(|one, other| one % other),
-        "^" => compute(libm::pow),
+        "+" => compute(|one, other| one + other, i128::checked_add),
+        "-" => compute(|one, other| one - other, i128::checked_sub),
+        "*" => compute(|one, other| one * other, i128::checked_mul),
+        "/" => compute(|one, other| one / other, |one, other| (one.checked_rem(other)? == 0).then(|| one / other)),
+        "%" => compute(|one, other| one % other, i128::checked_rem),
+        "^" => compute(libm::pow, |base, exponent| base.checked_pow(exponent.try_into().ok()?)),
         _ => Ok(right.is_true().into()),
     }
 }

@@ -1,5 +1,7 @@
 //! The functions of expressions. Times are Unix seconds, in UTC.
 
+use std::borrow::Cow;
+use std::convert::identity;
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
@@ -26,24 +28,24 @@ const fn function(name: &'static str, arity: RangeInclusive<usize>, run: fn(&[Va
 }
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    function("abs", 1..=1, |args| math(args, f64::abs)),
-    function("ceil", 1..=1, |args| math(args, f64::ceil)),
+    function("abs", 1..=1, |args| exact_math(args, f64::abs, i128::abs)),
+    function("ceil", 1..=1, |args| exact_math(args, f64::ceil, identity)),
     function("exp", 1..=1, |args| math(args, libm::exp)),
-    function("floor", 1..=1, |args| math(args, f64::floor)),
+    function("floor", 1..=1, |args| exact_math(args, f64::floor, identity)),
     function("log", 1..=1, |args| math(args, libm::log)),
     function("log2", 1..=1, |args| math(args, libm::log2)),
     function("sqrt", 1..=1, |args| math(args, f64::sqrt)),
     function("exists", 1..=1, |args| Some(Value::from(!args[0].is_missing()))),
     // It evaluates only the branch that it takes, so the expression does that itself.
     function("case", 3..=3, |_| None),
-    function("to_number", 1..=1, |args| args[0].number().map(Value::Number)),
+    function("to_number", 1..=1, |args| args[0].exact()),
     function("to_str", 1..=1, |args| Some(Value::Text(args[0].text()?.into()))),
-    function("lower", 1..=1, |args| Some(text(&args[0]).map_or(Value::Null, |it| Value::Text(lowercase(it))))),
-    function("upper", 1..=1, |args| Some(text(&args[0]).map_or(Value::Null, |it| Value::Text(uppercase(it))))),
+    function("lower", 1..=1, |args| Some(text_or_id(&args[0]).map_or(Value::Null, |it| Value::Text(lowercase(&it))))),
+    function("upper", 1..=1, |args| Some(text_or_id(&args[0]).map_or(Value::Null, |it| Value::Text(uppercase(&it))))),
     function("strlen", 1..=1, |args| Some(Value::Number(args[0].text()?.len() as f64))),
-    function("startswith", 2..=2, |args| Some(args[0].text()?.starts_with(text(&args[1])?).into())),
+    function("startswith", 2..=2, |args| Some(args[0].text()?.starts_with(&text_or_id(&args[1])?).into())),
     function("contains", 2..=2, |args| {
-        Some(Value::Number(memmem::find_iter(&args[0].text()?, text(&args[1])?).count() as f64))
+        Some(Value::Number(memmem::find_iter(&args[0].text()?, &text_or_id(&args[1])?).count() as f64))
     }),
     function("substr", 3..=3, substring),
     function("format", 1..=usize::MAX, format),
@@ -66,6 +68,19 @@ fn math(args: &[Value], operation: fn(f64) -> f64) -> Option<Value> {
     Some(Value::Number(args[0].number().map_or(f64::NAN, operation)))
 }
 
+fn exact_math(args: &[Value], of_double: fn(f64) -> f64, of_integer: fn(i128) -> i128) -> Option<Value> {
+    if let Some(Value::Long(integer)) = args[0].exact() {
+        Some(Value::Long(of_integer(integer)))
+    } else {
+        math(args, of_double)
+    }
+}
+
+/// A long integer is usually an ID, so functions of texts take its digits.
+fn text_or_id(value: &Value) -> Option<Cow<'_, [u8]>> {
+    value.text().filter(|_| matches!(value, Value::Text(_) | Value::Long(_)))
+}
+
 fn text(value: &Value) -> Option<&[u8]> {
     if let Value::Text(text) = value { Some(text) } else { None }
 }
@@ -76,11 +91,10 @@ fn uppercase(text: &[u8]) -> Vec<u8> {
 
 /// A negative offset counts from the end, and a negative count leaves that many bytes out.
 fn substring(args: &[Value]) -> Option<Value> {
-    let [text, Value::Number(offset), Value::Number(count)] = args else { return None };
-    let text = text.text()?;
+    let (text, offset, count) = (args[0].text()?, args[1].double()?, args[2].double()?);
     let within = |at: f64, len: usize| if at <= -1.0 { len.saturating_sub(-at as usize) } else { len.min(at as usize) };
-    let rest = &text[within(*offset, text.len())..];
-    Some(Value::Text(rest[..within(*count, rest.len())].to_vec()))
+    let rest = &text[within(offset, text.len())..];
+    Some(Value::Text(rest[..within(count, rest.len())].to_vec()))
 }
 
 fn format(args: &[Value]) -> Option<Value> {
@@ -107,7 +121,7 @@ fn split(args: &[Value]) -> Option<Value> {
             (piece.iter().position(|it| !is_stripped(it))?, piece.iter().rposition(|it| !is_stripped(it))?);
         Some(Value::Text(piece[first..=last].to_vec()))
     };
-    let pieces = Vec::from_iter(text(&args[0])?.split(separates).filter_map(stripped).take(PIECES_MAX + 1));
+    let pieces = Vec::from_iter(text_or_id(&args[0])?.split(separates).filter_map(stripped).take(PIECES_MAX + 1));
     (pieces.len() <= PIECES_MAX).then_some(Value::List(pieces))
 }
 

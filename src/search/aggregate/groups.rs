@@ -1,10 +1,11 @@
 //! GROUPBY and its reducers. Each shard reduces its own rows, and the client's node merges the states.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::expression::Resolve;
+use super::expression::{Resolve, Rules};
 use crate::codec::{Decode, Encode};
 use crate::search::arguments::Arguments;
 use crate::search::budget::Budget;
@@ -36,6 +37,7 @@ enum Function {
 pub(in crate::search) struct Reducer {
     function: Function,
     column: usize,
+    rules: Rules,
 }
 
 /// What a reducer has made of some rows. It crosses the bus.
@@ -52,6 +54,10 @@ pub(crate) enum State {
     First(Box<(Value, Vec<u8>, Value)>),
     /// The values that have drawn the lowest numbers.
     Sample(BTreeMap<u64, Value>),
+    /// Since level 8: a sum or an extreme with its digits.
+    Exact(Value),
+    /// Since level 8, in place of `Numbers`: all numbers as doubles, and the long integers among them.
+    ExactNumbers(Vec<f64>, Vec<i128>),
 }
 
 /// The states of the reducers for each group.
@@ -61,8 +67,26 @@ fn elements(value: &Value) -> &[Value] {
     if let Value::List(list) = value { list } else { std::slice::from_ref(value) }
 }
 
+/// Only the numbers that round to the quantile's double need to be sorted by their digits.
+fn quantile(share: f64, mut all: Vec<f64>, longs: Vec<i128>) -> Value {
+    let rank = ((share * all.len() as f64).ceil() as usize).saturating_sub(1);
+    let (before, &mut double, behind) = all.select_nth_unstable_by(rank, f64::total_cmp);
+    let mut tied = Vec::from_iter(longs.into_iter().map(Value::Long).filter(|it| it.double() == Some(double)));
+    if tied.is_empty() {
+        return Value::Number(double);
+    }
+    let [before, behind] = [before, behind].map(|side| side.iter().filter(|it| **it == double).count());
+    tied.resize(before + 1 + behind, Value::Number(double));
+    tied.select_nth_unstable(before).1.clone()
+}
+
 impl Reducer {
-    pub(in crate::search) fn parse(name: &str, args: &mut Arguments<'_>, resolve: &mut Resolve<'_>) -> Result<Self> {
+    pub(in crate::search) fn parse(
+        name: &str,
+        args: &mut Arguments<'_>,
+        rules: Rules,
+        resolve: &mut Resolve<'_>,
+    ) -> Result<Self> {
         let column = if name == "COUNT" { 0 } else { resolve(args.value(name)?)? };
         let function = match name {
             "COUNT" => Function::Count,
@@ -84,7 +108,7 @@ impl Reducer {
             "RANDOM_SAMPLE" => Function::Sample(args.integer(name, 0..=SAMPLE_MAX)?),
             _ => return unsupported(format!("the reducer {name}")),
         };
-        args.end().map(|()| Self { function, column })
+        args.end().map(|()| Self { function, column, rules })
     }
 
     /// The state for one row.
@@ -104,6 +128,13 @@ impl Reducer {
                 State::Sample([(keyed_hash(&DRAWS.fetch_add(1, Relaxed).to_le_bytes()), value.clone())].into())
             }
             (_, None) => State::Empty,
+            (Function::Sum | Function::Min | Function::Max, _) if self.rules != Rules::Doubles => {
+                value.exact().map_or(State::Empty, State::Exact)
+            }
+            (Function::Quantile(_), Some(number)) if self.rules != Rules::Doubles => {
+                let longs = if let Some(Value::Long(integer)) = value.exact() { vec![integer] } else { Vec::new() };
+                State::ExactNumbers(vec![number], longs)
+            }
             (Function::Min | Function::Max, Some(number)) => State::Extreme(number),
             (Function::Quantile(_), Some(number)) => State::Numbers(vec![number]),
             (_, Some(number)) => State::Moments(1.0, number, 0.0),
@@ -119,6 +150,18 @@ impl Reducer {
             }
             (State::Extreme(one), State::Extreme(other), Function::Min) => *one = one.min(other),
             (State::Extreme(one), State::Extreme(other), _) => *one = one.max(other),
+            (State::Exact(one), State::Exact(other), Function::Sum) => *one = one.plus(&other),
+            (State::Exact(one), State::Exact(other), function) => {
+                let better = if function == Function::Min { Ordering::Less } else { Ordering::Greater };
+                if other.compare_numbers(one) == Some(better) || one.double().is_some_and(f64::is_nan) {
+                    *one = other;
+                }
+            }
+            (State::ExactNumbers(all, longs), State::ExactNumbers(more, more_longs), _) => {
+                budget.keep(size_of_val(&more[..]) + size_of_val(&more_longs[..]))?;
+                all.extend(more);
+                longs.extend(more_longs);
+            }
             (State::Distinct(all), State::Distinct(more), _) => {
                 for value in more {
                     let bytes = value.bytes();
@@ -155,10 +198,10 @@ impl Reducer {
             (_, State::Extreme(number)) => number,
             (Function::CountDistinct, State::Distinct(all)) => all.len() as f64,
             (_, State::Distinct(all)) => return Value::List(all.into_iter().collect()),
-            (Function::Quantile(share), State::Numbers(mut all)) => {
-                let rank = ((share * all.len() as f64).ceil() as usize).saturating_sub(1);
-                *all.select_nth_unstable_by(rank, f64::total_cmp).1
-            }
+            (Function::Quantile(share), State::Numbers(all)) => return quantile(share, all, Vec::new()),
+            (Function::Quantile(share), State::ExactNumbers(all, longs)) => return quantile(share, all, longs),
+            (Function::Sum, State::Exact(Value::Precise(only))) => only,
+            (_, State::Exact(number)) => return number,
             (_, State::First(first)) => return first.2.max(Value::Null),
             (Function::Sample(size), State::Sample(all)) => return Value::List(all.into_values().take(size).collect()),
             (Function::List | Function::Sample(_), _) => return Value::List(Vec::new()),
@@ -177,8 +220,9 @@ impl State {
             Self::Distinct(all) => TREE_NODE_BYTES + all.iter().map(Value::bytes).sum::<usize>(),
             Self::Sample(all) => TREE_NODE_BYTES + all.values().map(Value::bytes).sum::<usize>(),
             Self::Numbers(all) => size_of_val(&all[..]),
+            Self::ExactNumbers(all, longs) => size_of_val(&all[..]) + size_of_val(&longs[..]),
             Self::First(first) => first.0.bytes() + first.1.len() + first.2.bytes(),
-            Self::Empty | Self::Moments(..) | Self::Extreme(_) => 0,
+            Self::Empty | Self::Moments(..) | Self::Extreme(_) | Self::Exact(_) => 0,
         }
     }
 }

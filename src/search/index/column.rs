@@ -35,6 +35,8 @@ pub(in crate::search) struct Column {
     /// For a SORTABLE field, the first text behind a marker byte, which tells an empty text from none.
     sort_keys: Lists<u8>,
     digests: Pages<Digest>,
+    /// Restores a document's first number from its double. A field without long integers has no pages.
+    rounding_errors: Pages<Option<i32>>,
 }
 
 impl Column {
@@ -48,6 +50,7 @@ impl Column {
             word_count: 0,
             sort_keys: Lists::default(),
             digests: Pages::default(),
+            rounding_errors: Pages::default(),
         }
     }
 
@@ -61,6 +64,9 @@ impl Column {
     ) -> bool {
         let _ = if values.is_present { self.present.insert(document) } else { self.present.remove(document) };
         self.numbers.set(document, &values.numbers);
+        if values.rounding_error != self.rounding_error(document) {
+            *self.rounding_errors.get_mut(document) = values.rounding_error;
+        }
         let keeps_case = field.has(Flag::CaseSensitive);
         if field.has(Flag::Sortable) {
             let key =
@@ -127,10 +133,17 @@ impl Column {
         self.digest(document).words.into()
     }
 
+    fn rounding_error(&self, document: u32) -> Option<i32> {
+        self.rounding_errors.get(document).copied().flatten()
+    }
+
     /// The value by which a NUMERIC, GEO or SORTABLE field sorts a document.
     pub(in crate::search) fn sort_value(&self, document: u32) -> Value {
         match (self.numbers.of_documents.get(document), self.sort_keys.get(document)) {
-            ([number, ..], _) => Value::Number(*number),
+            ([number, ..], _) => match self.rounding_error(document) {
+                Some(error) => Value::Long(*number as i128 + i128::from(error)),
+                None => Value::Precise(*number),
+            },
             (_, [_, text @ ..]) => Value::Text(text.to_vec()),
             _ => Value::Absent,
         }
@@ -141,6 +154,7 @@ impl Column {
         self.numbers.of_documents.truncate(end);
         self.sort_keys.truncate(end);
         self.digests.truncate(end);
+        self.rounding_errors.truncate(end);
         self.vectors.iter_mut().for_each(|vectors| vectors.of_documents.truncate(end));
     }
 

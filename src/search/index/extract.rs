@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use crate::search::content::{Content, field_of, select};
 use crate::search::error::{Result, invalid, quoted};
 use crate::search::schema::field::{Field, Kind};
-use crate::search::value::{parse_number, parse_point};
+use crate::search::value::{self, parse_point};
 use crate::types::geo::score_of;
 use crate::types::json::Value;
 
@@ -16,6 +16,8 @@ pub(super) struct Extracted<'c> {
     /// Texts, or the bytes of vectors.
     pub(super) strings: Vec<Cow<'c, [u8]>>,
     pub(super) numbers: Vec<f64>,
+    /// Of the first number, if that is a long integer.
+    pub(super) rounding_error: Option<i32>,
 }
 
 impl<'c> Extracted<'c> {
@@ -45,16 +47,24 @@ impl<'c> Extracted<'c> {
 
     fn add_text(&mut self, field: &Field, text: Cow<'c, [u8]>) -> Result<()> {
         let (number, what) = match field.kind {
-            Kind::Numeric => (parse_number(&text), "numeric value"),
-            Kind::Geo => (parse_point(&text).map(score_of), "geo coordinates"),
+            Kind::Numeric => (value::Value::from_digits(&text), "numeric value"),
+            Kind::Geo => (parse_point(&text).map(score_of).map(value::Value::Number), "geo coordinates"),
             Kind::Tag | Kind::Text | Kind::Vector => {
                 field.vector.map_or(Ok(()), |vector| vector.space.check(&text))?;
                 self.strings.push(text);
                 return Ok(());
             }
         };
-        self.numbers.extend(number);
-        if number.is_some() { Ok(()) } else { invalid(format!("Invalid {what}: '{}'", quoted(&text))) }
+        let Some(number) = number else { return invalid(format!("Invalid {what}: '{}'", quoted(&text))) };
+        self.add_number(&number);
+        Ok(())
+    }
+
+    fn add_number(&mut self, number: &value::Value) {
+        if self.numbers.is_empty() {
+            self.rounding_error = number.rounding_error();
+        }
+        self.numbers.extend(number.double());
     }
 
     fn add_json(&mut self, field: &Field, value: &Value) -> Result<()> {
@@ -65,8 +75,8 @@ impl<'c> Extracted<'c> {
             (Kind::Vector, Value::Array(array)) => {
                 field.vector.and_then(|vector| vector.space.encode(&mut array.iter().map(|element| element.as_f64())))
             }
-            (Kind::Numeric, _) if let Some(number) = value.as_f64() => {
-                self.numbers.push(number);
+            (Kind::Numeric, _) if let Some(number) = value::Value::from_json_number(value) => {
+                self.add_number(&number);
                 return Ok(());
             }
             _ => None,

@@ -22,8 +22,8 @@ pub(super) enum Origin {
     Number(Vec<u8>),
     /// The same for sorting and computing: a JSON number is one, and of several values it is the first.
     Operand(Vec<u8>),
-    /// The same for GROUPBY and APPLY, where an integer that a double might round stays text.
-    Exact(Vec<u8>),
+    /// The same for GROUPBY and APPLY at feature level 7, which has no other way to keep the digits of a long integer.
+    LongAsText(Vec<u8>),
     /// One of the scores of FT.HYBRID.
     Fused(usize),
     Computed,
@@ -41,7 +41,7 @@ impl Origin {
     }
 
     pub(super) fn path(&self) -> Option<&[u8]> {
-        if let Self::Stored(path) | Self::Number(path) | Self::Operand(path) | Self::Exact(path) = self {
+        if let Self::Stored(path) | Self::Number(path) | Self::Operand(path) | Self::LongAsText(path) = self {
             Some(path)
         } else {
             None

@@ -22,6 +22,7 @@ use super::query::syntax::{Node, Query};
 use super::schema::definition::Definition;
 use super::schema::field::{Flag, Kind, RESULTS_MAX};
 use super::text::{LANGUAGES, Language};
+use crate::level::Level;
 use columns::{Origin, bare, not_loaded};
 use excerpts::Excerpts;
 use hybrid::Hybrid;
@@ -83,8 +84,8 @@ fn check_count(rows: usize, max: usize) -> Result<()> {
 }
 
 impl Request {
-    /// The command's name is in upper case. Unless it `is_typed`, an aggregation has the columns of feature level 6: the stored texts.
-    pub(crate) fn parse(index: &Definition, command: &[&[u8]], is_typed: bool) -> Result<Self> {
+    /// The command's name is in upper case. The level decides the columns and values of rows, so all shards use that of the client's node.
+    pub(crate) fn parse(index: &Definition, command: &[&[u8]], level: Level) -> Result<Self> {
         let [name, _, rest @ ..] = command else { return invalid("the query is missing") };
         let (args, is_search) = (&mut Arguments(rest), *name == b"FT.SEARCH");
         let mut hybrid = (*name == b"FT.HYBRID").then(|| Hybrid::parse(index, args)).transpose()?;
@@ -117,7 +118,7 @@ impl Request {
                 _ => return unknown(&word),
             }
         }
-        let (query, mut pipeline) = (options.parse(index, text)?, Pipeline { is_typed, ..Pipeline::default() });
+        let (query, mut pipeline) = (options.parse(index, text)?, Pipeline { level, ..Pipeline::default() });
         if let Some(hybrid) = &mut hybrid {
             hybrid.pass_on(&options.parameters);
             pipeline.begin_behind(hybrid, &mut clauses)?;
@@ -131,11 +132,11 @@ impl Request {
             pipeline.columns.add(b"__score", Origin::Score)?;
         }
         if is_search {
-            pipeline = page.pipeline(index, &query)?;
+            pipeline = Pipeline { level, ..page.pipeline(index, &query)? };
         }
         pipeline.add_steps(clauses, index, &options.parameters)?;
         let (keys, layout, has_arrays) =
-            (page.keys, is_search.then_some(page.layout), options.dialect > 2 && (is_search || is_typed));
+            (page.keys, is_search.then_some(page.layout), options.dialect > 2 && (is_search || pipeline.is_typed()));
         if index.is_json && !excerpts.is_empty() && (has_arrays || pipeline.loads_all) {
             return invalid(
                 "HIGHLIGHT and SUMMARIZE on a JSON index need RETURN with the fields, and a dialect below 3",

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use super::columns::{Columns, Origin, bare, not_loaded};
 use super::hybrid::{FUSED, Hybrid};
-use crate::search::aggregate::expression::Expression;
+use crate::level::Level;
+use crate::search::aggregate::expression::{Expression, Rules};
 use crate::search::aggregate::groups::{Grouping, Reducer};
 use crate::search::aggregate::steps::{Order, Step};
 use crate::search::arguments::Arguments;
@@ -93,16 +94,25 @@ pub(super) struct Pipeline {
     pub(super) steps: Vec<Step>,
     /// Of the rows after the last GROUPBY.
     pub(super) grouped: Option<Columns>,
-    /// For a column of the reply, those that steps read in its place. The flag marks the one for GROUPBY and APPLY.
+    /// For a column of the reply, those that steps read in its place. The flag marks an [`Origin::LongAsText`].
     pub(super) operands: BTreeMap<(usize, bool), usize>,
     /// The names in all LOADs, with `*` for all fields.
     pub(super) loaded: BTreeSet<Vec<u8>>,
     /// See [`Request::parse`](super::Request::parse).
-    pub(super) is_typed: bool,
+    pub(super) level: Level,
     pub(super) is_hybrid: bool,
 }
 
 impl Pipeline {
+    /// At feature level 6, steps read the stored texts.
+    pub(super) fn is_typed(&self) -> bool {
+        self.level >= Level::LARGE_INDEXES
+    }
+
+    pub(super) fn rules(&self) -> Rules {
+        if self.level >= Level::EXACT_ROWS { Rules::Digits } else { Rules::Doubles }
+    }
+
     /// Adds the columns and the LIMIT that FT.HYBRID has by default.
     pub(super) fn begin_behind(&mut self, hybrid: &Hybrid, clauses: &mut Vec<Clause<'_>>) -> Result<()> {
         self.is_hybrid = true;
@@ -129,7 +139,7 @@ impl Pipeline {
     }
 
     /// The column that steps read for a property. A field of the schema is loaded when it is first used.
-    fn resolve(&mut self, index: &Definition, name: &[u8], is_exact: bool) -> Result<usize> {
+    fn resolve(&mut self, index: &Definition, name: &[u8], is_passed_on: bool) -> Result<usize> {
         let name = bare(name);
         if let Some(grouped) = &self.grouped {
             return grouped.find(name).map_or_else(|| not_loaded(name), Ok);
@@ -145,7 +155,7 @@ impl Pipeline {
         };
         let origin = index
             .field(name)
-            .filter(|it| self.is_typed && is_indexed(it))
+            .filter(|it| self.is_typed() && is_indexed(it))
             .map_or(self.origin(index, name), Origin::Indexed);
         let shown = match self.columns.find(name) {
             Some(column) => column,
@@ -155,11 +165,12 @@ impl Pipeline {
             None => return not_loaded(name),
         };
         // The reply keeps all digits of a JSON number, and in dialect 3 all values of a path.
-        let Some(path) = self.columns.0[shown].1.path().filter(|_| self.is_typed && index.is_json) else {
+        let Some(path) = self.columns.0[shown].1.path().filter(|_| self.is_typed() && index.is_json) else {
             return Ok(shown);
         };
-        let operand = (None, if is_exact { Origin::Exact(path.to_vec()) } else { Origin::Operand(path.to_vec()) });
-        Ok(*self.operands.entry((shown, is_exact)).or_insert_with(|| {
+        let as_text = is_passed_on && self.rules() == Rules::Doubles;
+        let operand = (None, if as_text { Origin::LongAsText(path.to_vec()) } else { Origin::Operand(path.to_vec()) });
+        Ok(*self.operands.entry((shown, as_text)).or_insert_with(|| {
             self.columns.0.push(operand);
             self.columns.0.len() - 1
         }))
@@ -180,9 +191,10 @@ impl Pipeline {
         }
         let mut clauses = clauses.into_iter();
         while let Some(clause) = clauses.next() {
-            let mut parse = |text, is_exact| {
+            let mut parse = |text, is_passed_on| {
                 let mut scanner = Scanner::new(text, parameters);
-                let expression = Expression::parse(&mut scanner, &mut |name| self.resolve(index, name, is_exact));
+                let expression =
+                    Expression::parse(&mut scanner, self.rules(), &mut |name| self.resolve(index, name, is_passed_on));
                 text_bytes += scanner.bytes;
                 if text_bytes > TEXT_MAX_BYTES {
                     invalid(format!("expressions are limited to {TEXT_MAX_BYTES} bytes"))
@@ -195,7 +207,7 @@ impl Pipeline {
                 Clause::Apply(text, name) => {
                     let expression = parse(text, true)?;
                     let column = self.grouped.as_mut().unwrap_or(&mut self.columns).add(name, Origin::Computed)?;
-                    self.operands.extend([false, true].map(|is_exact| ((column, is_exact), column)));
+                    self.operands.extend([false, true].map(|as_text| ((column, as_text), column)));
                     Step::Apply(column, expression)
                 }
                 Clause::Load(_) if self.grouped.is_some() => return invalid("LOAD cannot follow GROUPBY"),
@@ -209,7 +221,7 @@ impl Pipeline {
                 Clause::Group(names, reducers) => self.group(index, &names, reducers)?,
                 Clause::Arrange(names, range) => Step::Arrange(
                     names.map(|names| self.order(index, names)).transpose()?,
-                    range.or(rows_for_limit(clauses.as_slice()).filter(|_| self.is_typed)).unwrap_or(PAGE_DEFAULT),
+                    range.or(rows_for_limit(clauses.as_slice()).filter(|_| self.is_typed())).unwrap_or(PAGE_DEFAULT),
                 ),
             };
             self.steps.push(step);
@@ -234,7 +246,7 @@ impl Pipeline {
         names: &Arguments<'_>,
         reducers: Vec<(String, Arguments<'_>, Vec<u8>)>,
     ) -> Result<Step> {
-        let mut grouped = Columns::default();
+        let (mut grouped, rules) = (Columns::default(), self.rules());
         for (at, name) in names.0.iter().map(|name| bare(name)).chain(reducers.iter().map(|it| &it.2[..])).enumerate() {
             if grouped.add(name, Origin::Computed)? != at {
                 return invalid(format!("Property `{}` specified more than once", quoted(name)));
@@ -242,8 +254,9 @@ impl Pipeline {
         }
         let mut resolve = |name: &[u8]| self.resolve(index, name, true);
         let columns = names.0.iter().map(|name| resolve(name)).collect::<Result<_>>()?;
-        let reducers =
-            reducers.into_iter().map(|(function, mut args, _)| Reducer::parse(&function, &mut args, &mut resolve));
+        let reducers = reducers
+            .into_iter()
+            .map(|(function, mut args, _)| Reducer::parse(&function, &mut args, rules, &mut resolve));
         let reducers = reducers.collect::<Result<_>>()?;
         self.grouped = Some(grouped);
         Ok(Step::Group(Grouping { columns, reducers }))

@@ -220,7 +220,10 @@ fn write_item(name: &str, row: &Row, columns: &Columns, reply: &mut Reply<'_>) {
     match (name, row.values.get(SORT_COLUMN)) {
         ("id", _) => reply.bulk(&row.key),
         ("score", _) => reply.double(row.values[SCORE_COLUMN].number().unwrap_or(0.0)),
-        ("sortkey", Some(Value::Number(number))) => reply.bulk_display(format_args!("#{number}")),
+        ("sortkey", Some(Value::Long(integer))) => reply.bulk_display(format_args!("#{integer}")),
+        ("sortkey", Some(Value::Number(number) | Value::Precise(number))) => {
+            reply.bulk_display(format_args!("#{number}"))
+        }
         ("sortkey", Some(Value::Text(text))) => reply.bulk(&[b"$", &text[..]].concat()),
         ("extra_attributes", _) => {
             let named =

@@ -1,7 +1,7 @@
 //! The FILTER of FT.CREATE, which chooses among the keys of an index's prefixes.
 
 use super::field::{Field, Kind};
-use crate::search::aggregate::expression::Expression;
+use crate::search::aggregate::expression::{Expression, Rules};
 use crate::search::budget::{Budget, TIME_MAX};
 use crate::search::content::Content;
 use crate::search::error::Result;
@@ -19,17 +19,18 @@ impl Filter {
     /// A property that is not in the schema is a field of the hash, or a member of the JSON document.
     pub(super) fn parse(text: &[u8], fields: &[Field], is_json: bool) -> Result<Self> {
         let mut properties = Vec::new();
-        let expression = Expression::parse(&mut Scanner::new(text, &Parameters::new()), &mut |name| {
-            let property = match fields.iter().find(|field| field.name == name) {
-                Some(field) => (field.path.clone(), field.kind == Kind::Numeric),
-                None if is_json && name != b"__key" => ([b"$.", name].concat(), false),
-                None => (name.to_vec(), false),
-            };
-            Ok(properties.iter().position(|known| *known == property).unwrap_or_else(|| {
-                properties.push(property);
-                properties.len() - 1
-            }))
-        })?;
+        let expression =
+            Expression::parse(&mut Scanner::new(text, &Parameters::new()), Rules::IndexFilter, &mut |name| {
+                let property = match fields.iter().find(|field| field.name == name) {
+                    Some(field) => (field.path.clone(), field.kind == Kind::Numeric),
+                    None if is_json && name != b"__key" => ([b"$.", name].concat(), false),
+                    None => (name.to_vec(), false),
+                };
+                Ok(properties.iter().position(|known| *known == property).unwrap_or_else(|| {
+                    properties.push(property);
+                    properties.len() - 1
+                }))
+            })?;
         Ok(Self { text: text.to_vec(), expression, properties })
     }
 

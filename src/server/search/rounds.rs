@@ -31,8 +31,8 @@ pub(super) struct Rounds {
     command: Vec<Vec<u8>>,
     pub(super) request: Request,
     scale: Scale,
-    /// Nodes of level 6 only know whole parts.
-    has_portions: bool,
+    /// It stays the same for all rounds, even if the cluster's rises.
+    level: Level,
 }
 
 /// Where a cursor goes on.
@@ -46,14 +46,18 @@ pub(super) struct Stream {
 
 impl Rounds {
     pub(super) fn parse(index: &Definition, command: Vec<Vec<u8>>) -> Result<Self> {
-        let (args, has_portions) =
-            (Vec::from_iter(command.iter().map(Vec::as_slice)), Level::LARGE_INDEXES.is_in_force());
+        let (args, level) = (Vec::from_iter(command.iter().map(Vec::as_slice)), Level::in_force());
         let is_long = args.iter().map(|it| it.len()).sum::<usize>() > QUICK_BYTES_MAX;
-        let request = aside(is_long, || Request::parse(index, &args, has_portions))?;
-        if let Some(option) = request.option_of_level_7().filter(|_| !has_portions) {
+        let request = aside(is_long, || Request::parse(index, &args, level))?;
+        if let Some(option) = request.option_of_level_7().filter(|_| level < Level::LARGE_INDEXES) {
             return needs_level(option);
         }
-        Ok(Self { command, request, scale: Scale::default(), has_portions })
+        Ok(Self { command, request, scale: Scale::default(), level })
+    }
+
+    /// Nodes of level 6 only know whole parts.
+    fn has_portions(&self) -> bool {
+        self.level >= Level::LARGE_INDEXES
     }
 
     /// Returns all rows, or the first ones of a cursor and where it goes on.
@@ -61,7 +65,7 @@ impl Rounds {
         self.measure(fan_out).await?;
         // A transaction's writes and locks end before the cursor is read.
         if let Some(wanted) =
-            self.request.streamed_range().filter(|_| self.has_portions && fan_out.uncommitted.is_none())
+            self.request.streamed_range().filter(|_| self.has_portions() && fan_out.uncommitted.is_none())
         {
             let mut stream = Stream { rounds: self, next_key: Some(Vec::new()), wanted };
             return Ok((stream.advance(fan_out).await?, Some(stream)));
@@ -77,7 +81,7 @@ impl Rounds {
             let scores = aside(rankings.iter().any(|it| it.len() > QUICK_ROWS_MAX), || hybrid.fuse(rankings));
             let parts = self.ask(fan_out, Portion::Only(scores.keys().cloned().collect())).await?.0;
             self.merge(fan_out, parts, |parts, budget| self.request.merge_fused(&scores, parts, budget))
-        } else if self.has_portions
+        } else if self.has_portions()
             && self.request.has_deep_page()
             && let Some(page) = self.deep_page(fan_out).await?
         {
@@ -126,7 +130,9 @@ impl Rounds {
     /// The parts, and the first key that one of them has left out.
     async fn ask(&self, fan_out: &FanOut<'_>, portion: Portion) -> Result<(Vec<Part>, Option<Vec<u8>>)> {
         let (command, scale) = (self.command.clone(), self.scale.clone());
-        let task = if self.has_portions {
+        let task = if self.level >= Level::EXACT_ROWS {
+            Task::RunAtLevel(command, scale, portion, self.level.0)
+        } else if self.has_portions() {
             Task::RunPortion(command, scale, portion)
         } else {
             Task::Run(command, scale.statistics)

@@ -10,6 +10,7 @@ use super::indexed::Indexed;
 use super::maintenance::{is_out_of_memory, start_if_due};
 use super::view::{Demand, Exact, Mode};
 use crate::codec::{Decode, Encode};
+use crate::level::Level;
 use crate::search::{Budget, Index, Part, Portion, Request, Result, Scale, SearchError, Source, Statistics, Summary};
 use crate::shard::Shard;
 use crate::shard::locks::SLOTS_LOCKED;
@@ -47,6 +48,8 @@ pub(crate) enum Task {
     Summary,
     /// Since level 7, in place of `Run`.
     RunPortion(Vec<Vec<u8>>, Scale, Portion),
+    /// Since level 8, in place of `RunPortion`: with the level at which the request began.
+    RunAtLevel(Vec<Vec<u8>>, Scale, Portion, u8),
 }
 
 #[derive(Encode, Decode)]
@@ -175,8 +178,10 @@ impl Question {
     }
 
     fn is_likely_quick(&self, shard: &Shard, indexed: &Indexed) -> bool {
-        let (Task::Statistics(command) | Task::Run(command, _) | Task::RunPortion(command, _, Portion::Whole)) =
-            &*self.task
+        let (Task::Statistics(command)
+        | Task::Run(command, _)
+        | Task::RunPortion(command, _, Portion::Whole)
+        | Task::RunAtLevel(command, _, Portion::Whole, _)) = &*self.task
         else {
             return false;
         };
@@ -223,12 +228,13 @@ impl Task {
         source: &dyn Source,
         budget: &Budget,
     ) -> Result<Output> {
+        let level = match self {
+            Task::Run(..) => Level::SEARCH,
+            Task::RunAtLevel(.., level) => Level(*level),
+            _ => Level::LARGE_INDEXES,
+        };
         let parse = |command: &[Vec<u8>]| {
-            Request::parse(
-                &index.definition.as_of(version),
-                &Vec::from_iter(command.iter().map(Vec::as_slice)),
-                !matches!(self, Task::Run(..)),
-            )
+            Request::parse(&index.definition.as_of(version), &Vec::from_iter(command.iter().map(Vec::as_slice)), level)
         };
         Ok(match self {
             Task::Statistics(command) => Output::Statistics(parse(command)?.statistics(index, scope, budget)?),
@@ -236,7 +242,7 @@ impl Task {
                 let scale = Scale { statistics: all.clone(), top_score: None };
                 Output::Part(parse(command)?.run((index, scope), source, (&Portion::Whole, &scale), budget)?.0)
             }
-            Task::RunPortion(command, scale, portion) => {
+            Task::RunPortion(command, scale, portion) | Task::RunAtLevel(command, scale, portion, _) => {
                 match parse(command)?.run((index, scope), source, (portion, scale), budget)? {
                     (part, None) => Output::Part(part),
                     (part, Some(next_key)) => Output::Stretch(part, next_key),
