@@ -104,6 +104,23 @@ def test_words_end_at_typographic_punctuation(server):
         assert found(node, query, "PARAMS", 2, "m", "—") == [], query
 
 
+def test_the_pieces_of_a_word_match_as_a_phrase(server):
+    create(node := server())
+    for number, text in enumerate(["at D\u2019Arcy\u2019s inn", "Arcy d s", "d minor, Arcy\u2019s"]):
+        node.call("HSET", f"d:{number}", "t", text)
+    name = "D\u2019Arcy\u2019s"
+    for query in [name, f"@t:{name}", f"w'{name}'", "d\u2019ar*", "$name"]:
+        for options in [], ["VERBATIM"], ["SLOP", 5], ["DIALECT", 1]:
+            assert found(node, query, "PARAMS", 2, "name", name, *options) == ["d:0"], (query, options)
+
+
+def test_the_last_sortby_of_a_search_counts(server):
+    create(node := server())
+    for number, text in enumerate(["blue", "red", "green"]):
+        node.call("HSET", f"d:{number}", "t", text, "n", number)
+    assert found(node, "*", "SORTBY", "n", "DESC", "SORTBY", "t") == ["d:0", "d:2", "d:1"]
+
+
 def test_summaries_have_the_passages_with_most_words(server):
     node = server()
     create(node)
@@ -131,7 +148,6 @@ def test_scores_can_be_normalized_or_ignore_frequencies(server):
     assert scores("plain", "BM25STD") == [usual[-1]] * 4
     for request, cause in {
         "FT.SEARCH plain red HIGHLIGHT": "NOOFFSETS",
-        "FT.SEARCH i red SORTBY t SORTBY n": "Multiple SORTBY",
         "FT.HYBRID i SEARCH red VSIM @t $q": "not a VECTOR",
         "FT.HYBRID i SEARCH red VSIM @v $q": "No such parameter",
         "FT.HYBRID i SEARCH red VSIM @v $q VERBATIM": "VERBATIM",

@@ -98,6 +98,11 @@ fn joined(mut nodes: Vec<Node>, join: impl FnOnce(Vec<Node>) -> Node) -> Option<
     if nodes.len() > 1 { Some(join(nodes)) } else { nodes.pop() }
 }
 
+/// The words of a phrase, or the pieces of one word such as `O’Brien`.
+fn adjacent(nodes: Vec<Node>) -> Option<Node> {
+    joined(nodes, |nodes| Node::And(nodes, Proximity { slop: Some(0), is_ordered: true }))
+}
+
 impl Parser<'_> {
     fn is_first_dialect(&self) -> bool {
         self.options.dialect < 2
@@ -241,7 +246,7 @@ impl Parser<'_> {
             nodes
                 .extend((!self.is_stop_word(word)).then(|| Node::Word(Arc::clone(fields), Term::Exact(word.to_vec()))));
         }
-        Ok(joined(nodes, |nodes| Node::And(nodes, Proximity { slop: Some(0), is_ordered: true })))
+        Ok(adjacent(nodes))
     }
 
     fn words(&mut self, fields: &Fields) -> Result<Option<Node>> {
@@ -259,7 +264,7 @@ impl Parser<'_> {
             let piece = |glob| scanner.enter().map(|()| scanner.leave()).map(|()| node(Term::Pattern(lowercase(glob))));
             let words = pieces(&glob).into_iter().filter(|it| !self.index.is_stop_word(&lowercase(it)));
             let nodes = words.map(piece).collect::<Result<_>>()?;
-            return Ok(joined(nodes, |nodes| Node::And(nodes, self.options.proximity)).or(Some(Node::Nothing)));
+            return Ok(adjacent(nodes).or(Some(Node::Nothing)));
         }
         let marks = ["%%%", "%%", "%"].into_iter().find(|marks| scanner.accept(marks));
         let is_suffix = marks.is_none() && scanner.accept("*");
@@ -290,6 +295,6 @@ impl Parser<'_> {
                 None => Some(node(Term::Stemmed(word.to_vec()))),
             });
         }
-        Ok(joined(nodes, |nodes| Node::And(nodes, self.options.proximity)).or(is_parameter.then_some(Node::Nothing)))
+        Ok(adjacent(nodes).or(is_parameter.then_some(Node::Nothing)))
     }
 }
