@@ -55,6 +55,8 @@ pub(super) enum Need<'a> {
     AllKeys(Reason, &'a [u8]),
     Channel(&'a [u8]),
     ChannelPattern(&'a [u8]),
+    /// To run CONFIG SET, for a command that does the same under another name.
+    ConfigSet,
 }
 
 impl Need<'_> {
@@ -67,6 +69,7 @@ impl Need<'_> {
             Self::Prefix(prefix, _) => Denial::new(Reason::Key, &[prefix, b"*"].concat()),
             Self::AllKeys(reason, pattern) => Denial::new(reason, pattern),
             Self::Channel(name) | Self::ChannelPattern(name) => Denial::new(Reason::Channel, name),
+            Self::ConfigSet => Denial::new(Reason::Command, b"config|set"),
         }
     }
 }
@@ -86,6 +89,7 @@ pub(super) fn needs_of<'a>(
         ("PUBLISH" | "SPUBLISH", _) => needs.push(Need::Channel(args[1])),
         ("SUBSCRIBE" | "SSUBSCRIBE", _) => needs.extend(args[1..].iter().copied().map(Need::Channel)),
         ("PSUBSCRIBE", _) => needs.extend(args[1..].iter().copied().map(Need::ChannelPattern)),
+        ("FT.CONFIG", _) if args[1].eq_ignore_ascii_case(b"set") => needs.push(Need::ConfigSet),
         ("SELECT", _) => {
             let number = parse_i64(args[1]).and_then(|number| u16::try_from(number).ok());
             needs.extend(number.map(Db).map(Need::Database));

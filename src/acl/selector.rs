@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::commands::CommandRules;
 use super::needs::{Need, Rights};
 use super::rule::{Applied, Channels, SYNTAX, is_one_word, join};
+use crate::command::{find, find_subcommand};
 use crate::types::glob;
 use crate::types::number::parse_i64;
 
@@ -142,6 +143,8 @@ impl Selector {
             Need::AllKeys(..) => self.keys_with(Rights::READ).any(Pattern::is_all),
             Need::Channel(name) => self.channels.iter().any(|pattern| pattern.matches(name)),
             Need::ChannelPattern(text) => self.channels.iter().any(|pattern| pattern.is_all() || pattern.text == text),
+            Need::ConfigSet => find(b"config")
+                .is_some_and(|spec| self.commands.allow(spec, find_subcommand(spec, b"set"), &[b"config", b"set"])),
         }
     }
 

@@ -171,6 +171,16 @@ def test_settings_change_the_defaults_and_limits(server):
         found(node)
 
 
+def test_changing_a_setting_needs_the_permission_for_config_set(server):
+    node = server()
+    for rules, may_set in {"+@all -config": False, "+@all -config|set": False, "+ft.config +config|set": True}.items():
+        node.call("ACL", "SETUSER", "app", "reset", "on", "nopass", *rules.split())
+        with node.client() as client:
+            _, changed, read = client.pipeline([("AUTH", "app", "any"), ("FT.CONFIG", "Set", "MINPREFIX", 3), ("FT.CONFIG", "GET", "MINPREFIX")])
+        assert ("OK" if may_set else "'config|set'") in str(changed)
+        assert read == [["MINPREFIX", b"3" if may_set else b"2"]]
+
+
 def test_a_held_level_refuses_what_older_nodes_cannot_run(server):
     node = server({"max-feature-level": 6})
     create(node)
