@@ -41,7 +41,7 @@ impl Exposition {
         self.single("healthy", "1 if the status is healthy, 0 if it is DEGRADED.", u8::from(problems.is_healthy()));
         self.head("problems", "Problems in the status.", "gauge");
         for (code, count) in problems.counts() {
-            let (code, severity) = (pair("code", code.name()), pair("severity", code.severity().name()));
+            let (code, severity) = (pair("code", code.name()), pair("severity", problems.severity_of(code).name()));
             self.line(format_args!("kvorum_problems{{{code},{severity}}} {count}"));
         }
     }

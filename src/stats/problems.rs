@@ -6,6 +6,11 @@ use serde_json::{Value, json};
 
 use crate::codec::{Decode, Encode};
 
+/// With this text, `index-building` is only a warning: no search that has worked waits for the build. The text carries the
+/// distinction because scripts wait for that code, and nodes of every level must be able to decode it.
+pub(crate) const FIRST_INDEX_BUILD: &str =
+    "a new search index or field is being built, and its searches wait; FT.INFO shows the progress";
+
 /// How urgent a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
@@ -44,7 +49,7 @@ macro_rules! codes {
                 match self { $(Self::$code => $name,)* }
             }
 
-            /// How urgent such a problem is.
+            /// How urgent such a problem is at most.
             pub fn severity(self) -> Severity {
                 match self { $(Self::$code => Severity::$severity,)* }
             }
@@ -103,14 +108,22 @@ pub struct Problem {
 }
 
 impl Problem {
+    fn severity(&self) -> Severity {
+        if self.code == Code::IndexBuilding && self.text.contains(FIRST_INDEX_BUILD) {
+            Severity::Warning
+        } else {
+            self.code.severity()
+        }
+    }
+
     /// Whether it makes the verdict DEGRADED.
     pub fn is_critical(&self) -> bool {
-        self.code.severity() == Severity::Critical
+        self.severity() == Severity::Critical
     }
 
     fn to_json(&self) -> Value {
         let (cause, next_step) = self.text.split_once("; ").unwrap_or((&self.text, "see the server log"));
-        let (code, severity) = (self.code.name(), self.code.severity().name());
+        let (code, severity) = (self.code.name(), self.severity().name());
         json!({ "code": code, "severity": severity, "cause": cause, "next_step": next_step })
     }
 }
@@ -126,7 +139,7 @@ impl FromIterator<Problem> for Problems {
         if all.iter().any(|it| it.is_critical() && it.code != Code::WritesRefused) {
             all.retain(|it| it.code != Code::WritesRefused);
         }
-        all.sort_by_key(|it| it.code.severity());
+        all.sort_by_key(|it| it.severity());
         Self(all)
     }
 }
@@ -147,9 +160,14 @@ impl Problems {
         Code::ALL.iter().map(|&code| (code, self.0.iter().filter(|it| it.code == code).count()))
     }
 
+    /// The severity of a code's most urgent problem, or the code's own if it has none.
+    pub(crate) fn severity_of(&self, code: Code) -> Severity {
+        self.0.iter().find(|it| it.code == code).map_or(code.severity(), Problem::severity)
+    }
+
     /// One line for each.
     pub fn lines(&self) -> impl Iterator<Item = String> {
-        self.0.iter().map(|it| format!("{} [{}: {}]", it.text, it.code.severity().name(), it.code.name()))
+        self.0.iter().map(|it| format!("{} [{}: {}]", it.text, it.severity().name(), it.code.name()))
     }
 
     /// Adds the verdict and the list to a JSON object. `problems` is empty exactly if the verdict is healthy.

@@ -185,11 +185,16 @@ def test_a_script_that_makes_others_wait(server):
         wait_for_metric(node, "writes-refused")
 
 
-def test_an_index_that_is_being_built(server):
+def test_only_the_rebuild_of_an_index_is_critical(server):
     node = server()
     node.call("EVAL", "for n = 1, 60000 do redis.call('HSET', n, 'text', string.rep('word' .. n .. ' ', 30)) end", 0)
-    node.call("FT.CREATE", "index", "SCHEMA", "text", "TEXT")
-    wait_for_problem(node, "index-building")
+    with node.client() as client:
+        _, first = client.pipeline([("FT.CREATE", "index", "SCHEMA", "text", "TEXT"), ("INFO", "problems")])
+    assert b"index-building,severity=warning" in first and b"critical" not in first
+    assert status(node)["healthy"]
+    node.stop()
+    node.start()
+    wait_for_problem(node, "index-building", "another replica")
 
 
 def test_a_live_import_forbids_the_reboot_that_would_stop_it(cluster, server):

@@ -10,7 +10,8 @@ use crate::command::find;
 use crate::server::Server;
 use crate::server::dispatch::pause::PauseMode;
 use crate::server::import::status::{Phase, Status};
-use crate::stats::problems::{Code, Problem, Problems};
+use crate::shard::search::Build;
+use crate::stats::problems::{Code, FIRST_INDEX_BUILD, Problem, Problems};
 use crate::types::human;
 
 /// Memory or disk is low when less than this part of it is free.
@@ -53,7 +54,6 @@ impl Server {
 
     /// The problems that a cluster's status cannot derive from the metadata and from the figures in a node's report.
     pub(in crate::server) fn process_problems(&self) -> Vec<Problem> {
-        let is_building = !self.catalog().is_empty() && self.replicas().iter().any(|it| it.search.is_building());
         let found = [
             why_broken(self).map(|why| Code::NotReady.with(why)),
             self.counters.budget.has_full_keyspace().then(|| {
@@ -61,10 +61,7 @@ impl Server {
                     "a keyspace is over its own maxmemory and refuses writes; delete keys there, or raise its limit",
                 )
             }),
-            is_building.then(|| {
-                Code::IndexBuilding
-                    .with("a search index is being built, and its searches wait unless another replica has it; FT.INFO shows the progress")
-            }),
+            self.index_problem(),
             self.pause_problem(),
             self.import_status().map_or_else(|| self.refusal_problem(), import_problem),
             self.tls.problem(),
@@ -83,6 +80,17 @@ impl Server {
         let (set, router) = (find(b"SET")?, self.router());
         let error = router.targets().iter().find_map(|target| self.refusal_without_keys(set, Some(target)))?;
         Some(Code::WritesRefused.with(format_args!("writes get the error '{error}'")))
+    }
+
+    fn index_problem(&self) -> Option<Problem> {
+        let catalog = self.catalog();
+        let text = match self.replicas().iter().filter_map(|it| it.search.build(&catalog)).max()? {
+            Build::First => FIRST_INDEX_BUILD,
+            Build::Repeated => {
+                "a search index is being built, and its searches wait unless another replica has it; FT.INFO shows the progress"
+            }
+        };
+        Some(Code::IndexBuilding.with(text))
     }
 
     fn pause_problem(&self) -> Option<Problem> {

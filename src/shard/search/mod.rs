@@ -34,6 +34,7 @@ use std::time::Duration;
 
 pub(super) use maintenance::{close, start_if_due};
 pub(crate) use query::{Answer, KEYS_PER_ANSWER, Output, Question, Task};
+pub(crate) use table::Build;
 pub(crate) use uncommitted::Uncommitted;
 
 use super::locks::Work;
@@ -116,9 +117,12 @@ impl Indexes {
         summaries.filter(|it| it.unread == 0.0 && it.unlinked <= UNLINKED_MAX.max(it.documents / 10)).count()
     }
 
-    /// Whether it builds an index, or has not been given the definitions yet.
-    pub(crate) fn is_building(&self) -> bool {
-        self.shard.get().is_none() || self.summary().unread > 0.0
+    /// The most urgent of its builds, which are all still to come if it has not been given the definitions yet.
+    pub(crate) fn build(&self, catalog: &Catalog) -> Option<Build> {
+        if self.shard.get().is_none() {
+            return catalog.indexes().map(|definition| Build::of(definition, self.opened)).max();
+        }
+        self.watcher.all().iter().filter_map(|indexed| self.watcher.build(indexed)).max()
     }
 
     /// Whether an index can answer without a long wait.

@@ -11,12 +11,29 @@ use parking_lot::{Mutex, RwLock};
 use super::indexed::Indexed;
 use super::walk::Walks;
 use crate::clock;
-use crate::search::{Catalog, Summary};
+use crate::search::{Catalog, Definition, Summary};
 use crate::storage::StorageResult;
 use crate::storage::store::{Observer, Store};
 use crate::types::prefixes::prefixes_of;
 use crate::types::slot::slot_of;
 use crate::types::{Db, SlotSet, UnixMs};
+
+/// Why an index is incomplete, the less urgent cause first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Build {
+    /// After FT.CREATE or FT.ALTER.
+    First,
+    /// The index has answered before, here or on another replica.
+    Repeated,
+}
+
+impl Build {
+    /// The build with which a replica begins an index.
+    pub(super) fn of(definition: &Definition, opened: UnixMs) -> Self {
+        let is_new = (opened.0..clock::now().0 + clock::SKEW_MAX_MS).contains(&definition.created_at().0);
+        if is_new { Self::First } else { Self::Repeated }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Table {
@@ -134,7 +151,7 @@ impl Watcher {
         let mut gone = hashbrown::HashSet::<u64>::from_iter(table.by_id.keys().copied());
         for definition in catalog.indexes() {
             let indexed = table.by_id.entry(definition.id).or_insert_with(|| {
-                let is_new = (opened.0..clock::now().0 + clock::SKEW_MAX_MS).contains(&definition.created_at().0);
+                let is_new = Build::of(definition, opened) == Build::First;
                 let indexed =
                     Arc::new(Indexed::new(definition, store.is_in_memory(Db(0), &definition.prefixes[0]), is_new));
                 let mut prefixes = definition.prefixes.clone();
@@ -180,6 +197,15 @@ impl Watcher {
 
     pub(super) fn awaits_walk(&self, indexed: &Indexed) -> bool {
         !self.walks.lock().has_finished(indexed.backlog.lock().walk)
+    }
+
+    pub(super) fn build(&self, indexed: &Indexed) -> Option<Build> {
+        let (walks, backlog) = (self.walks.lock(), indexed.backlog.lock());
+        match walks.has_finished(backlog.walk) {
+            true => (backlog.summary.unread > 0.0).then_some(Build::First),
+            false if backlog.is_new => Some(Build::First),
+            false => Some(Build::Repeated),
+        }
     }
 
     pub(super) fn is_behind_for(&self, key: &[u8]) -> bool {

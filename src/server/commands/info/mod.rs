@@ -78,7 +78,7 @@ fn problems(out: &mut Writer, scope: &str, problems: &Problems) {
     out.field("problems_scope", scope);
     out.field("problems", problems.counts().map(|(_, count)| count).sum::<usize>());
     for (number, (code, count)) in problems.counts().filter(|&(_, count)| count > 0).enumerate() {
-        let (code, severity) = (code.name(), code.severity().name());
+        let (code, severity) = (code.name(), problems.severity_of(code).name());
         out.field(format_args!("problem{number}"), format_args!("code={code},severity={severity},count={count}"));
     }
 }
