@@ -45,6 +45,38 @@ def test_pages_and_cursors_need_memory_only_for_their_rows(server):
     assert figure(node, "cursors") == 0
 
 
+def open_export(node, steps=""):
+    return node.call("FT.AGGREGATE", "i", "*", "LOAD", 2, "@n", "@t", *steps.split(), "WITHCURSOR", "COUNT", 10, "TIMEOUT", 0)
+
+
+def finish_export(node, first):
+    """The counts in all replies, and the numbers in all rows."""
+    (count, *rows), cursor = first
+    counts = {count}
+    while cursor:
+        (count, *more), cursor = node.call("FT.CURSOR", "READ", "i", cursor, "COUNT", 100)
+        counts.add(count)
+        rows += more
+    return counts, [int(row[1]) for row in rows]
+
+
+def test_a_cursor_is_a_snapshot_while_its_rows_fit(server):
+    create(node := server({"shards": 2, "search-max-query-memory": "16mb"}))
+    load(node, 800, ["x" * 5000])
+    numbers = sorted(range(800), key=str)
+    whole, filtered = open_export(node), open_export(node, "FILTER @n>=50")
+    # Abandoned cursors use up the room for snapshots, and none is refused.
+    for _ in range(20):
+        open_export(node)
+    streamed, limited = open_export(node, "FILTER @n>=50"), open_export(node, "LIMIT 5 700")
+    node.call("HSET", f"d:{numbers[-1]}", "n", 5000)
+    passing = [it for it in numbers if it >= 50]
+    assert finish_export(node, whole) == ({800}, numbers)
+    assert finish_export(node, filtered) == ({750}, passing)
+    assert finish_export(node, streamed) == ({750}, [*passing[:-1], 5000])
+    assert finish_export(node, limited) == ({800}, numbers[5:705])
+
+
 def test_a_deep_page_has_no_row_that_has_moved_away(server):
     create(node := server({"shards": 4}))
     load(node, 100, ["red"])

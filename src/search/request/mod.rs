@@ -182,6 +182,11 @@ impl Request {
         }
     }
 
+    /// Whether it may have fewer rows than matches.
+    pub(crate) fn has_filter(&self) -> bool {
+        self.pipeline.steps.iter().any(|step| matches!(step, Step::Filter(_)))
+    }
+
     /// The steps that shards take, and the others. No shard knows whether its nearest documents are the nearest of all.
     fn divided_steps(&self) -> (&[Step], &[Step]) {
         let steps = &self.pipeline.steps;

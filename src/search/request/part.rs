@@ -80,6 +80,13 @@ impl Request {
                 }
                 next = documents.get(done).copied().or(next);
             }
+            Portion::Size => {
+                part.rows.push(Row { values: vec![Value::Number(rows.estimate_bytes(&documents)?)], ..Row::default() })
+            }
+            Portion::Count => {
+                rows.collect(&documents, Some(&Step::Arrange(None, 0..0)), true, &mut part)?;
+                part.rows.clear();
+            }
             Portion::Only(_) => rows.collect(&documents, None, false, &mut part)?,
             Portion::Whole | Portion::Ranks => {
                 rows.preselect(&mut documents)?;

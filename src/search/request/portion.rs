@@ -20,6 +20,10 @@ pub(crate) enum Portion {
     Only(Vec<Vec<u8>>),
     /// The first few in the order of their keys, from this key on.
     Starting(Vec<u8>),
+    /// Since level 8: one whose only value is an estimate of the bytes of `Whole`.
+    Size,
+    /// Since level 8: none, but all are counted.
+    Count,
 }
 
 /// What scores need to know of all shards.
@@ -51,7 +55,7 @@ pub(super) fn in_key_order(index: &Index, matches: &RoaringBitmap, least: &[u8],
 #[derive(Debug, Default, Encode, Decode)]
 pub(crate) struct Part {
     /// The number of rows, including those that cannot be on the page.
-    pub(super) total: u64,
+    pub(crate) total: u64,
     pub(super) rows: Vec<Row>,
     pub(super) groups: Groups,
 }
@@ -67,8 +71,8 @@ impl Part {
         Portion::Only(self.rows.iter().map(|row| row.key.clone()).collect())
     }
 
-    /// The answer to [`Portion::TopScore`].
-    pub(crate) fn top_score(&self) -> Option<f64> {
+    /// The answer to [`Portion::TopScore`] or [`Portion::Size`].
+    pub(crate) fn figure(&self) -> Option<f64> {
         self.rows.first()?.values.first()?.number()
     }
 }

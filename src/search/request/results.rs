@@ -63,19 +63,20 @@ impl Request {
     }
 
     /// Merges the parts for `Portion::Starting`, before the first key that one has left out. `wanted` counts from their first row,
-    /// and afterwards from the next.
+    /// and afterwards from the next. `counted` is the sum for `Portion::Count`.
     pub(crate) fn merge_stretch(
         &self,
         parts: Vec<Part>,
         (start, end): (&[u8], Option<&[u8]>),
         wanted: &mut Range<usize>,
+        counted: Option<u64>,
         budget: &Budget,
     ) -> Result<Results> {
         let (total, mut rows) = self.gather(parts, budget)?;
         rows.retain(|row| end.is_none_or(|end| *row.key < *end));
         // The totals of all stretches are added. The first counts all matches, but knows a FILTER's outcome only for its own.
-        let has_filter = self.pipeline.steps.iter().any(|step| matches!(step, Step::Filter(_)));
-        let total = if has_filter { rows.len() as u64 } else { total * u64::from(start.is_empty()) };
+        let all = if self.has_filter() { counted } else { Some(total) };
+        let total = all.map_or(rows.len() as u64, |all| all * u64::from(start.is_empty()));
         let later = wanted.start.saturating_sub(rows.len())..wanted.end.saturating_sub(rows.len());
         self.finish((total, rows), &[Step::Arrange(None, std::mem::replace(wanted, later))], budget)
     }
@@ -152,6 +153,12 @@ impl Results {
         self.total += more.total;
         self.row_bytes += more.row_bytes;
         self.rows.extend(more.rows);
+    }
+
+    /// Frees the rows, and returns the key of the first.
+    pub(crate) fn discard(&mut self) -> Option<Vec<u8>> {
+        self.row_bytes = 0;
+        std::mem::take(&mut self.rows).pop_front().map(|row| row.key)
     }
 
     /// Writes the reply of FT.HYBRID.

@@ -12,6 +12,9 @@ use crate::search::query::scoring::Scoring;
 use crate::search::schema::field::Kind;
 use crate::search::value::{Row, Value};
 
+/// The size of a shard's rows is estimated from about so many documents.
+const SAMPLE_DOCUMENTS: usize = 256;
+
 pub(super) struct Rows<'r> {
     pub(super) request: &'r Request,
     pub(super) matcher: &'r Matcher<'r>,
@@ -86,6 +89,26 @@ impl Rows<'_> {
             budget.release(row.bytes());
             Ok(())
         })
+    }
+
+    /// About how much memory a cursor would need for the rows of some documents.
+    pub(super) fn estimate_bytes(&self, documents: &[u32]) -> Result<f64> {
+        let (stride, name_bytes) =
+            (documents.len().div_ceil(SAMPLE_DOCUMENTS).max(1), self.request.pipeline.columns.bytes());
+        let (mut part, mut sizes) = (Part { total: documents.len() as u64, ..Part::default() }, Vec::new());
+        for (at, run) in documents.chunks(stride).enumerate() {
+            // The offset varies, because documents are often written in a repeating pattern.
+            self.collect(&[run[at % run.len()]], None, false, &mut part)?;
+            if let Some(row) = part.rows.pop() {
+                self.matcher.budget.release(row.bytes());
+                sizes.push(row.bytes() + name_bytes);
+            }
+        }
+        // One outlier must not stand for a whole run.
+        let largest = sizes.iter().copied().max().unwrap_or(0);
+        let bytes = (sizes.iter().sum::<usize>() - largest) * stride + largest;
+        let wanted = self.request.streamed_range().map_or(usize::MAX, |range| range.end);
+        Ok(bytes as f64 * (wanted as f64 / (sizes.len() * stride).max(1) as f64).min(1.0))
     }
 
     /// Visits documents with some or all of their fields. If none are wanted, the store is not read.

@@ -193,7 +193,9 @@ impl Command {
         let rounds = Rounds::parse(fan_out.index, command)?;
         let (timeout, cursor) = (rounds.request.timeout.unwrap_or(self.server.search_timeout()), rounds.request.cursor);
         let fan_out = FanOut { deadline: clock::instant() + timeout, ..fan_out };
-        let (mut results, stream) = rounds.run(&fan_out).await?;
+        let max_bytes = cursor.map_or(0, |_| cursors::snapshots_max_bytes(&self.server));
+        let room = || max_bytes.saturating_sub(self.server.search.cursors.lock().bytes());
+        let (mut results, stream) = rounds.run(&fan_out, &room).await?;
         let Some((rows_per_read, idle_max)) = cursor else {
             return Ok(aside(results.count() > QUICK_ROWS_MAX, || {
                 self.reply(|reply| match self.spec.name {
@@ -214,6 +216,7 @@ impl Command {
         let node = self.server.cluster.as_ref().map_or(NodeId(0), |node| node.number);
         let id = self.server.search.cursors.lock().admit(node, &cursor)?;
         let first = cursor.read(&self.server, self.cursor_request(fan_out.index, id)).await;
+        self.server.search.cursors.lock().rewind(id);
         // An error does not tell the client the ID.
         first.inspect_err(|_| self.server.search.cursors.lock().remove(id))
     }

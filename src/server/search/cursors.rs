@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::fan_out::FanOut;
@@ -19,6 +20,13 @@ const CURSORS_MAX: usize = 10_000;
 
 fn mark(node: NodeId) -> u64 {
     node.0 & 0xffff
+}
+
+/// The memory of all cursors up to which an unsorted one is a snapshot. It leaves room for streams, and for writes below `maxmemory`.
+/// A cache is always full, so a small share of `maxmemory` is allowed in any case.
+pub(super) fn snapshots_max_bytes(server: &Server) -> usize {
+    let spare_bytes = (server.counters.budget.free_bytes() / 2).max(server.limits.memory_max_bytes.load(Relaxed) / 16);
+    (Limits::current().memory_bytes / 8 * 7).min(spare_bytes as usize)
 }
 
 pub(super) struct Cursor {
@@ -111,6 +119,17 @@ impl Cursors {
         self.0.len()
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.0.values().map(|it| it.0.bytes()).sum()
+    }
+
+    /// Many clients read only the first page, so a stream keeps no rows until the second is asked for.
+    pub(super) fn rewind(&mut self, id: u64) {
+        if let Some((Cursor { stream: Some(stream), results, .. }, _)) = self.0.get_mut(&id) {
+            stream.rewind(results);
+        }
+    }
+
     /// The open cursors, the most that there can be, and those of an index.
     pub(super) fn counts(&self, index: u64) -> [usize; 3] {
         [self.len(), CURSORS_MAX, self.0.values().filter(|it| it.0.index.id == index).count()]
@@ -119,9 +138,7 @@ impl Cursors {
     /// Returns the ID for a new cursor.
     pub(super) fn admit(&self, node: NodeId, cursor: &Cursor) -> Result<u64> {
         let max_bytes = Limits::current().memory_bytes;
-        if self.len() >= CURSORS_MAX
-            || cursor.bytes() + self.0.values().map(|it| it.0.bytes()).sum::<usize>() > max_bytes
-        {
+        if self.len() >= CURSORS_MAX || cursor.bytes() + self.bytes() > max_bytes {
             let mib = max_bytes >> 20;
             return invalid(format!(
                 "a node keeps at most {CURSORS_MAX} cursors with {mib} MiB of rows; read or delete some"

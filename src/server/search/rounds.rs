@@ -4,9 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::fan_out::FanOut;
+use crate::clock;
 use crate::level::Level;
 use crate::runtime::block_in_place;
-use crate::search::{Budget, Definition, Part, Portion, Request, Result, Results, Scale, invalid};
+use crate::search::{Budget, Definition, Part, Portion, Request, Result, Results, Scale, SearchError, invalid};
 use crate::shard::search::{Output, Task};
 
 /// With more rows or bytes, merging and parsing hand the thread's other tasks over.
@@ -26,6 +27,14 @@ pub(super) fn needs_level<T>(what: &str) -> Result<T> {
     ))
 }
 
+/// `None` past a limit of time or memory. Invalid input has the same kind of error, and fails the stream later.
+fn within_limits<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(SearchError::TimedOut | SearchError::Invalid(_)) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// A request, and what its rounds have found out so far.
 pub(super) struct Rounds {
     command: Vec<Vec<u8>>,
@@ -42,6 +51,8 @@ pub(super) struct Stream {
     next_key: Option<Vec<u8>>,
     /// Of the rows from there on.
     wanted: Range<usize>,
+    /// How many rows passed its FILTER at the start, if there was time to count them.
+    counted: Option<u64>,
 }
 
 impl Rounds {
@@ -60,15 +71,18 @@ impl Rounds {
         self.level >= Level::LARGE_INDEXES
     }
 
-    /// Returns all rows, or the first ones of a cursor and where it goes on.
-    pub(super) async fn run(mut self, fan_out: &FanOut<'_>) -> Result<(Results, Option<Stream>)> {
+    /// Returns all rows, or the first ones of a cursor and where it goes on. `room` gives the bytes that a snapshot may have.
+    pub(super) async fn run(
+        mut self,
+        fan_out: &FanOut<'_>,
+        room: &(dyn Fn() -> usize + Sync),
+    ) -> Result<(Results, Option<Stream>)> {
         self.measure(fan_out).await?;
         // A transaction's writes and locks end before the cursor is read.
         if let Some(wanted) =
             self.request.streamed_range().filter(|_| self.has_portions() && fan_out.uncommitted.is_none())
         {
-            let mut stream = Stream { rounds: self, next_key: Some(Vec::new()), wanted };
-            return Ok((stream.advance(fan_out).await?, Some(stream)));
+            return self.open_cursor(fan_out, wanted, room).await;
         }
         let results = if let Some(hybrid) = &self.request.hybrid {
             let mut rankings = Vec::new();
@@ -87,11 +101,44 @@ impl Rounds {
         {
             Ok(page)
         } else {
-            self.merge(fan_out, self.ask(fan_out, Portion::Whole).await?.0, |parts, budget| {
-                self.request.merge(parts, budget)
-            })
+            self.whole(fan_out).await
         };
         Ok((results?, None))
+    }
+
+    async fn whole(&self, fan_out: &FanOut<'_>) -> Result<Results> {
+        let parts = self.ask(fan_out, Portion::Whole).await?.0;
+        self.merge(fan_out, parts, |parts, budget| self.request.merge(parts, budget))
+    }
+
+    /// A snapshot of an unsorted cursor's rows if they fit, and otherwise the beginning of a stream.
+    async fn open_cursor(
+        self,
+        fan_out: &FanOut<'_>,
+        wanted: Range<usize>,
+        room: &(dyn Fn() -> usize + Sync),
+    ) -> Result<(Results, Option<Stream>)> {
+        let (timeout, mut counted) = (fan_out.deadline.saturating_duration_since(clock::instant()), None);
+        if self.level >= Level::EXACT_ROWS {
+            if let Some(snapshot) = within_limits(self.snapshot(fan_out, room).await)?.flatten() {
+                return Ok((snapshot, None));
+            }
+            if self.request.has_filter() && clock::instant() < fan_out.deadline {
+                let answers = within_limits(self.ask(fan_out, Portion::Count).await)?;
+                counted = answers.map(|(parts, _)| parts.iter().map(|part| part.total).sum());
+            }
+        }
+        let mut stream = Stream { rounds: self, next_key: Some(Vec::new()), wanted, counted };
+        Ok((stream.advance(&FanOut { deadline: clock::instant() + timeout, ..*fan_out }).await?, Some(stream)))
+    }
+
+    /// The estimate keeps the shards of a large index from loading rows only to discard them.
+    async fn snapshot(&self, fan_out: &FanOut<'_>, room: &(dyn Fn() -> usize + Sync)) -> Result<Option<Results>> {
+        let sizes = self.ask(fan_out, Portion::Size).await?.0;
+        if sizes.iter().filter_map(Part::figure).sum::<f64>() > room() as f64 {
+            return Ok(None);
+        }
+        Ok(Some(self.whole(fan_out).await?).filter(|all| all.bytes() <= room()))
     }
 
     /// Learns what the scores depend on.
@@ -107,7 +154,7 @@ impl Rounds {
         }
         if request.needs_top_score() {
             let parts = self.ask(fan_out, Portion::TopScore).await?.0;
-            self.scale.top_score = parts.iter().filter_map(Part::top_score).reduce(f64::max).filter(|top| *top > 0.0);
+            self.scale.top_score = parts.iter().filter_map(Part::figure).reduce(f64::max).filter(|top| *top > 0.0);
         }
         Ok(())
     }
@@ -162,13 +209,24 @@ impl Stream {
         32 * self.rounds.command.iter().map(Vec::len).sum::<usize>()
     }
 
+    /// Frees the rows that were read ahead, to read them again later. They stay if they are the last, or would be counted twice.
+    pub(super) fn rewind(&mut self, unread: &mut Results) {
+        let count = unread.count();
+        if self.has_more()
+            && (self.counted.is_some() || !self.rounds.request.has_filter())
+            && let Some(key) = unread.discard()
+        {
+            (self.next_key, self.wanted) = (Some(key), 0..self.wanted.end.saturating_add(count));
+        }
+    }
+
     /// Reads the next rows, which may be none. After an error it can be called again.
     pub(super) async fn advance(&mut self, fan_out: &FanOut<'_>) -> Result<Results> {
         let (rounds, start, mut wanted) =
             (&self.rounds, self.next_key.clone().unwrap_or_default(), self.wanted.clone());
         let (parts, end) = rounds.ask(fan_out, Portion::Starting(start.clone())).await?;
         let results = rounds.merge(fan_out, parts, |parts, budget| {
-            rounds.request.merge_stretch(parts, (&start, end.as_deref()), &mut wanted, budget)
+            rounds.request.merge_stretch(parts, (&start, end.as_deref()), &mut wanted, self.counted, budget)
         })?;
         (self.next_key, self.wanted) = (end, wanted);
         Ok(results)
