@@ -188,13 +188,16 @@ def test_a_script_that_makes_others_wait(server):
 def test_only_the_rebuild_of_an_index_is_critical(server):
     node = server()
     node.call("EVAL", "for n = 1, 60000 do redis.call('HSET', n, 'text', string.rep('word' .. n .. ' ', 30)) end", 0)
+    node.call("FT.CREATE", "index", "SCHEMA", "text", "TEXT")
+    wait_for_problem(node, "index-building", "new search index")
+    assert status(node)["healthy"] and b"critical" not in node.call("INFO", "problems")
+
+    def rebuild():
+        swap = ("SWAPDB", 0, 1)
+        return b"index-building,severity=critical" in client.pipeline([swap, ("FT.SEARCH", "index", "*"), swap, ("INFO", "problems")])[-1]
+
     with node.client() as client:
-        _, first = client.pipeline([("FT.CREATE", "index", "SCHEMA", "text", "TEXT"), ("INFO", "problems")])
-    assert b"index-building,severity=warning" in first and b"critical" not in first
-    assert status(node)["healthy"]
-    node.stop()
-    node.start()
-    wait_for_problem(node, "index-building", "another replica")
+        wait_until("a rebuild is critical", rebuild)
 
 
 def test_a_live_import_forbids_the_reboot_that_would_stop_it(cluster, server):
