@@ -110,6 +110,12 @@ pub use role::Role;
 pub use screen::Screen;
 pub use threads::start_runtime;
 
+/// The bytes that `used_memory` leaves out for raft's preallocated queues: none, because the queues now grow on demand.
+#[doc(hidden)]
+pub fn reserved_bytes() -> u64 {
+    0
+}
+
 use crate::types::LogIndex;
 
 /// What a group replicates onto.

@@ -26,6 +26,18 @@ impl KeyHash {
     pub fn of(key: &[u8]) -> Self {
         Self(crc16(key))
     }
+
+    /// The hashes by which a node of version 0.6.0 names the key's left and right end.
+    #[doc(hidden)]
+    pub fn ends(self) -> [Self; 2] {
+        [Self(self.0 ^ 0x5555), Self(self.0 ^ 0xaaaa)]
+    }
+
+    /// The hash by which such a node says that a client moves the key's elements.
+    #[doc(hidden)]
+    pub fn moved(self) -> Self {
+        Self(!self.0)
+    }
 }
 
 /// Until when each key counts as awaited.

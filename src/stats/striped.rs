@@ -1,7 +1,7 @@
 //! A counter that many threads add to without contending for one cache line.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Threads beyond this number share stripes.
 pub(super) const STRIPES: usize = 16;
@@ -34,7 +34,13 @@ impl StripedCounter {
 
     /// The total of all threads.
     pub fn sum(&self) -> u64 {
-        self.0.iter().fold(0, |sum, stripe| sum.wrapping_add(stripe.0.load(Relaxed)))
+        self.load(Relaxed)
+    }
+
+    /// The same for callers that read it as an `AtomicU64`.
+    #[doc(hidden)]
+    pub fn load(&self, order: Ordering) -> u64 {
+        self.0.iter().fold(0, |sum, stripe| sum.wrapping_add(stripe.0.load(order)))
     }
 
     /// Sets it to zero.

@@ -24,3 +24,7 @@ pub mod stream;
 pub(in crate::server) mod tracking;
 pub mod waiter;
 mod waiting;
+
+/// Only the path was public. `runtime` keeps connections in their order of arrival.
+#[doc(hidden)]
+pub mod arrival {}

@@ -197,6 +197,12 @@ impl PendingBatches {
         &mut self.parts[index]
     }
 
+    /// Adds a block for the shard at a position.
+    #[doc(hidden)]
+    pub fn push_transaction(&mut self, position: usize, commands: &[(&'static CommandSpec, Db, Args<'_>)]) {
+        self.push_block(Place::Shard(position), commands);
+    }
+
     /// Adds a block.
     pub(super) fn push_block(
         &mut self,
