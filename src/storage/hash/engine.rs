@@ -305,7 +305,13 @@ impl Engine for HashEngine {
     fn memory_usage(&self, at: Address<'_>, _samples: usize, now: UnixMs) -> StorageResult<Option<usize>> {
         Ok(self.live(at, now).map(|found| {
             let expiry = found.record.expires_at().map_or(0, |_| DUE_BYTES);
-            found.table.key_bytes(found.blob()) + expiry
+            let mut bytes = found.table.key_bytes(found.blob()) + expiry;
+            if let Payload::Large(index) = found.record.payload()
+                && let Large::Extension(value) = found.table.large(index)
+            {
+                bytes += value.uncounted_bytes();
+            }
+            bytes
         }))
     }
 

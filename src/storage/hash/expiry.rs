@@ -3,15 +3,14 @@
 //! A sweep removes only so many, and every replica must remove the same ones. So names that expire in one millisecond go in the order
 //! of their [`Tiebreaker`]s, and names with colliding hashes in byte order.
 
-use std::collections::btree_map::{BTreeMap, Entry};
-use std::collections::btree_set::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use twox_hash::XxHash3_64;
 
-use super::allocation::tree_root_bytes;
 use super::dense::{DenseTable, hash_of};
 use super::record::Record;
+use super::small_map::SmallMap;
 use crate::types::compaction::{Compaction, Step, TreeKey};
 use crate::types::{Slot, UnixMs};
 
@@ -95,7 +94,7 @@ impl TreeKey for FieldDue {
 #[derive(Clone)]
 pub(super) struct ExpiryIndex<D> {
     /// The keyed hash of one name for each place in the order.
-    hashes: BTreeMap<D, u64>,
+    hashes: SmallMap<D, u64>,
     /// The other names of places that several share. Such collisions must be deliberate: there can be any number.
     others: BTreeMap<D, BTreeSet<Box<[u8]>>>,
     others_bytes: usize,
@@ -103,21 +102,16 @@ pub(super) struct ExpiryIndex<D> {
 
 impl<D> Default for ExpiryIndex<D> {
     fn default() -> Self {
-        Self { hashes: BTreeMap::new(), others: BTreeMap::new(), others_bytes: 0 }
+        Self { hashes: SmallMap::default(), others: BTreeMap::new(), others_bytes: 0 }
     }
 }
 
 impl<D: Copy + Ord> ExpiryIndex<D> {
     /// Takes in a name, which is not there yet.
     pub(super) fn insert(&mut self, due: D, hash: u64, name: &[u8]) {
-        match self.hashes.entry(due) {
-            Entry::Vacant(place) => {
-                place.insert(hash);
-            }
-            Entry::Occupied(_) => {
-                self.others_bytes += DUE_BYTES + name.len();
-                self.others.entry(due).or_default().insert(name.into());
-            }
+        if self.hashes.try_insert(due, hash).is_err() {
+            self.others_bytes += DUE_BYTES + name.len();
+            self.others.entry(due).or_default().insert(name.into());
         }
     }
 
@@ -158,7 +152,7 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
 
     /// Whether a name has this place.
     pub(super) fn contains(&self, due: D) -> bool {
-        self.hashes.contains_key(&due)
+        self.hashes.get(&due).is_some()
     }
 
     /// The position in `table` of the first name of a place; `due_of` tells the place of a record.
@@ -190,7 +184,7 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
     where
         D: TreeKey,
     {
-        compaction.tree(&mut self.hashes)
+        self.hashes.compact(compaction)
     }
 }
 
@@ -205,6 +199,6 @@ pub(super) struct FieldExpiries {
 impl FieldExpiries {
     /// Approximate bytes it takes.
     pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.by_time.bytes() + tree_root_bytes::<(FieldDue, u64)>(self.by_time.hashes.len())
+        size_of::<Self>() + self.by_time.bytes()
     }
 }

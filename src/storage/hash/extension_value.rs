@@ -52,11 +52,17 @@ impl ExtensionValue {
         Self { head: Live::new(object.head), pages }
     }
 
-    /// Approximate bytes of memory.
+    /// Bytes of the head's own allocation. Limits that were chosen for 0.6.0 leave no room for them, so they count as memory beside
+    /// the data.
+    pub(super) fn uncounted_bytes(&self) -> usize {
+        allocated_bytes(size_of_val(&**self.head))
+    }
+
+    /// Approximate bytes of its other memory.
     pub(super) fn bytes(&self) -> usize {
         let pages = self.pages.0.as_ref().filter(|hash| hash.len() > 0);
         let page_bytes = pages.map_or(0, |hash| allocated_bytes(size_of::<LargeHash>()) + hash.bytes());
-        HEAD_OVERHEAD_BYTES + allocated_bytes(size_of_val(&**self.head)) + self.head.resident_bytes() + page_bytes
+        HEAD_OVERHEAD_BYTES + self.head.resident_bytes() + page_bytes
     }
 
     pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {

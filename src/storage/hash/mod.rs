@@ -33,6 +33,7 @@
 //! | `streams` | the engine's interface to streams |
 //! | `extension_value`, `extensions` | a value of an extension type; the engine's operations on it |
 //! | `field_expiry` | fields that expire |
+//! | `small_map` | the ordered map of streams and expiries |
 //! | `small_set` | a small set inside its key's record |
 //! | `set_members` | large sets, and the read view of all sets |
 //! | `sets` | the engine's operations of sets |
@@ -47,6 +48,7 @@
 //!   a snapshot keeps it: replicas iterate alike.
 //! - A slot changes only after `Database::before_change` has served the running snapshots.
 //! - Compaction moves allocations, and changes nothing that a command or a snapshot can see.
+//! - No value counts for more bytes than in an earlier release, or an upgrade would evict data that fitted a limit.
 //! - A hash that has become large stays so until its key goes.
 //!
 //! Each process hashes with a secret of its own, and nothing of this follows from the hashes: what expires in one
@@ -100,6 +102,7 @@ mod slab;
 mod slot_map;
 mod slot_table;
 mod slots;
+mod small_map;
 mod small_set;
 mod snapshot;
 mod sorted;

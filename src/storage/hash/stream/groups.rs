@@ -1,9 +1,8 @@
 //! The groups of a stream in memory.
 
-use std::collections::BTreeMap;
-
 use super::shared_map::SharedMap;
-use crate::storage::hash::allocation::{allocated_bytes, tree_root_bytes};
+use crate::storage::hash::allocation::allocated_bytes;
+use crate::storage::hash::small_map::SmallMap;
 use crate::storage::streams::pending::Rank;
 use crate::storage::streams::{ConsumerHead, ConsumerId, GroupHead, GroupId, Holder, IdRange, Pending, VisitPending};
 use crate::types::compaction::{Compaction, DONE, Step};
@@ -20,15 +19,15 @@ const PENDING_BYTES: usize = tree_item_bytes(size_of::<(StreamId, Pending)>()) +
 /// Things by number, which have names.
 #[derive(Clone)]
 pub(super) struct Named<T> {
-    items: BTreeMap<u64, T>,
-    names: BTreeMap<Box<[u8]>, u64>,
+    items: SmallMap<u64, T>,
+    names: SmallMap<Box<[u8]>, u64>,
     next: u64,
     bytes: usize,
 }
 
 impl<T> Default for Named<T> {
     fn default() -> Self {
-        Self { items: BTreeMap::new(), names: BTreeMap::new(), next: 0, bytes: 0 }
+        Self { items: SmallMap::default(), names: SmallMap::default(), next: 0, bytes: 0 }
     }
 }
 
@@ -44,7 +43,7 @@ impl<T> Named<T> {
 
     /// Bytes of memory, those that the things own left out.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes + tree_root_bytes::<(u64, T)>(self.len()) + tree_root_bytes::<(Box<[u8]>, u64)>(self.len())
+        self.bytes
     }
 
     /// Adds something under a name that is free, and returns its number.
@@ -92,10 +91,10 @@ impl<T> Named<T> {
     fn compact(&mut self, compaction: &mut Compaction, mut visit: impl FnMut(&mut Compaction, &mut T) -> Step) -> Step {
         compaction.each(2, |compaction, part| match part {
             0 => {
-                compaction.short_tree(&mut self.names, |(name, number)| (name[..].into(), number));
+                self.names.compact_short(compaction, |(name, number)| (name[..].into(), number));
                 DONE
             }
-            _ => compaction.tree_with_values(&mut self.items, &mut visit),
+            _ => self.items.compact_with_values(compaction, &mut visit),
         })
     }
 }
@@ -147,9 +146,7 @@ impl Group {
     /// Bytes of memory of what it owns.
     pub(super) fn bytes(&self) -> usize {
         let ranks = self.ranks.as_ref().map_or(0, SharedMap::len) * tree_item_bytes(size_of::<Rank>());
-        let pending = self.pending.len();
-        let roots = tree_root_bytes::<(StreamId, Pending)>(pending) + tree_root_bytes::<StreamId>(pending);
-        self.consumers.bytes() + pending * PENDING_BYTES + roots + ranks
+        self.consumers.bytes() + self.pending.len() * PENDING_BYTES + ranks
     }
 
     pub(super) fn create_consumer(&mut self, name: &[u8], seen_at: UnixMs) -> ConsumerId {

@@ -18,7 +18,8 @@ pub(super) use undo::Journal as StreamJournal;
 use undo::StreamChange;
 pub(super) use view::MemoryView;
 
-use super::allocation::{allocated_bytes, tree_root_bytes};
+use super::allocation::allocated_bytes;
+use super::small_map::SmallMap;
 use crate::storage::streams::trim::{self, TrimSteps};
 use crate::storage::streams::{
     ConsumerId, GroupId, NodeMark, Pending, StreamEdit, StreamHead, StreamObject, Threshold, Trim, weight,
@@ -34,7 +35,7 @@ const NODE_OVERHEAD_BYTES: usize = size_of::<(StreamId, Node)>() * 4 / 3;
 #[derive(Clone, Default)]
 pub(in crate::storage) struct MemoryStream {
     head: StreamHead,
-    nodes: BTreeMap<StreamId, Node>,
+    nodes: SmallMap<StreamId, Node>,
     /// Bytes of all nodes.
     node_bytes: usize,
     groups: Groups,
@@ -51,8 +52,7 @@ fn node_bytes(node: &Node) -> usize {
 impl MemoryStream {
     /// Approximate bytes that the stream takes.
     pub(in crate::storage) fn bytes(&self) -> usize {
-        let root_bytes = tree_root_bytes::<(StreamId, Node)>(self.nodes.len());
-        allocated_bytes(size_of::<Self>()) + root_bytes + self.node_bytes + self.groups.bytes() + self.producer_bytes
+        allocated_bytes(size_of::<Self>()) + self.node_bytes + self.groups.bytes() + self.producer_bytes
     }
 
     /// Approximate bytes of its nodes.
@@ -146,9 +146,7 @@ impl MemoryStream {
 
     fn append(&mut self, settings: &EncodingSettings, id: StreamId, fields: &[&[u8]]) {
         let bytes = fields.iter().map(|part| part.len() as u64).sum();
-        let open = self.nodes.last_entry().and_then(|mut tail| {
-            let master = *tail.key();
-            let node = tail.get_mut();
+        let open = self.nodes.last_mut().and_then(|(&master, node)| {
             let before = node_bytes(node);
             let is_open = !weight::is_full(&node.mark(master), bytes, settings);
             if is_open {
@@ -186,7 +184,7 @@ impl MemoryStream {
     pub(super) fn compact(self: &mut Box<Self>, compaction: &mut Compaction) -> Step {
         let Self { nodes, groups, producers, .. } = compaction.boxed(self, Self::default);
         compaction.each(3, |compaction, part| match part {
-            0 => compaction.tree_with_values(nodes, |compaction, node| {
+            0 => nodes.compact_with_values(compaction, |compaction, node| {
                 node.compact(compaction);
                 DONE
             }),
@@ -250,7 +248,8 @@ impl StreamEdit for MemoryEdit<'_> {
     }
 
     fn remove(&mut self, id: StreamId) -> StorageResult<bool> {
-        let Some((&master, node)) = self.stream.nodes.range_mut(..=id).next_back() else { return Ok(false) };
+        let Some((&master, _)) = self.stream.nodes.range(..=id).next_back() else { return Ok(false) };
+        let node = self.stream.nodes.get_mut(&master).expect("the node was just found");
         let Some(offset) = node.remove(master, id) else { return Ok(false) };
         let is_emptied = node.live() == 0;
         self.note(|_| StreamChange::Removed(master, vec![offset]));

@@ -3,24 +3,25 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::storage::hash::small_map::SmallMap;
 use crate::types::compaction::{Compaction, DONE, Step};
 
 /// A larger page is split in half. A write copies at most one page.
 const PAGE_MAX_ENTRIES: usize = 1024;
 
-/// A small one is a plain tree.
+/// A small one has no pages.
 #[derive(Clone)]
 pub(super) struct SharedMap<K, V> {
     /// Each by the highest key that belongs in it. None is empty.
-    pages: BTreeMap<K, Arc<BTreeMap<K, V>>>,
+    pages: BTreeMap<K, Arc<SmallMap<K, V>>>,
     /// The entries above all pages. It is not shared.
-    tail: BTreeMap<K, V>,
+    tail: SmallMap<K, V>,
     len: usize,
 }
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> Self {
-        Self { pages: BTreeMap::new(), tail: BTreeMap::new(), len: 0 }
+        Self { pages: BTreeMap::new(), tail: SmallMap::default(), len: 0 }
     }
 }
 
@@ -38,8 +39,10 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
         let old = page.insert(key, value);
         self.len += usize::from(old.is_none());
         if page.len() > PAGE_MAX_ENTRIES {
-            let mut middle = page.keys().copied().skip(PAGE_MAX_ENTRIES / 2);
-            let (bound, next) = middle.next().zip(middle.next()).expect("the page is full");
+            let (bound, next) = {
+                let mut middle = page.iter().map(|(&key, _)| key).skip(PAGE_MAX_ENTRIES / 2);
+                middle.next().zip(middle.next()).expect("the page is full")
+            };
             let upper = page.split_off(&next);
             let lower = std::mem::replace(page, upper);
             self.pages.insert(bound, Arc::new(lower));
@@ -63,7 +66,7 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
     }
 
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
-        self.pages.values().flat_map(|page| &**page).chain(&self.tail)
+        self.pages.values().flat_map(|page| page.iter()).chain(self.tail.iter())
     }
 
     pub(super) fn keys(&self) -> impl DoubleEndedIterator<Item = K> {
@@ -79,10 +82,10 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
     pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
         compaction.each(self.pages.len() + 1, |compaction, number| {
             let page = match self.pages.values_mut().nth(number) {
-                Some(page) => compaction.arc(page, BTreeMap::new),
+                Some(page) => compaction.arc(page, SmallMap::default),
                 None => Some(&mut self.tail),
             };
-            page.into_iter().for_each(|page| compaction.short_tree(page, |entry| entry));
+            page.into_iter().for_each(|page| page.compact_short(compaction, |entry| entry));
             DONE
         })
     }

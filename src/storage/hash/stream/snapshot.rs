@@ -75,7 +75,7 @@ impl MemoryStream {
         self.head.groups = part.head.groups;
         self.groups = part.groups;
         (self.producers, self.producer_bytes) = (part.producers, part.producer_bytes);
-        part.nodes.into_iter().for_each(|(master, node)| self.add_node(master, node));
+        part.nodes.into_entries().into_iter().for_each(|(master, node)| self.add_node(master, node));
         self.find_first();
         true
     }
