@@ -69,6 +69,7 @@
 //! Level 8 brought:
 //!
 //! - Searches name their level, keep the digits of numbers, and ask for the size and the count of a cursor's rows.
+//! - The encoding settings are in the metadata and in backups. The service `ENCODINGS`, which is called just before the level rises.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -172,6 +173,8 @@ impl Level {
     pub const LARGE_INDEXES: Self = Self(7);
     /// Numbers in the rows of a search keep their digits, and an unsorted cursor is a snapshot if its rows fit.
     pub(crate) const EXACT_ROWS: Self = Self(8);
+    /// The metadata has the encoding settings, like all other cluster-wide settings.
+    pub(crate) const SHARED_ENCODINGS: Self = Self(8);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(8);

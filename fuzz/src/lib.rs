@@ -25,6 +25,7 @@ pub mod configuration;
 pub mod disk;
 #[path = "../../src/fail_point.rs"]
 pub mod fail_point;
+#[allow(dead_code, reason = "only higher layers use some levels")]
 #[path = "../../src/level.rs"]
 pub mod level;
 #[path = "../../src/limits.rs"]

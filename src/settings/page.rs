@@ -4,7 +4,7 @@
 //! path of `dir` and the number of threads would differ between machines.
 
 use super::bytes;
-use super::spec::{Group, Kind, SettingSpec, When, bounds};
+use super::spec::{Kind, SettingSpec, When, bounds};
 use super::table::{SETTINGS, Setting};
 
 const PREFACE: &str = "\
@@ -66,12 +66,11 @@ fn row(spec: &SettingSpec) -> String {
         When::Runtime if spec.protected => "protected",
         When::Runtime => "yes",
     };
-    // These reach the other nodes with the users or through the shards' logs, not as settings.
-    let is_replicated = spec.setting == Setting::Requirepass || spec.group == Group::Encodings;
-    let cluster_wide = match (spec.cluster_wide, is_replicated) {
-        (true, _) => "yes",
-        (false, true) => "yes †",
-        (false, false) => "no",
+    let cluster_wide = match spec.setting {
+        // The password reaches the other nodes with the users, not as a setting.
+        Setting::Requirepass => "yes †",
+        _ if spec.cluster_wide => "yes",
+        _ => "no",
     };
     let aliases: String = spec.aliases.iter().map(|alias| format!(" Alias: `{alias}`.")).collect();
     let (name, values, doc) = (spec.name, values(spec), spec.doc);

@@ -2,6 +2,7 @@
 
 use super::bytes;
 use super::table::Setting;
+use crate::level::Level;
 
 /// When a setting may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,6 +186,11 @@ impl Traits {
 }
 
 impl SettingSpec {
+    /// Whether the metadata and the backups of a feature level can have the setting.
+    pub(crate) fn is_shared_at(&self, level: Level) -> bool {
+        self.cluster_wide && (self.group != Group::Encodings || level >= Level::SHARED_ENCODINGS)
+    }
+
     /// Reads a value. The error is the reason in Redis's words, without the setting's name.
     pub(super) fn parse(&self, current: &str, asked: &str) -> Result<Value, String> {
         match self.kind {

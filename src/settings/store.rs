@@ -13,6 +13,7 @@ use super::spec::{Kind, SettingSpec, Value, When};
 use super::special::{self, BindAddress, OutputBufferLimits, SavePoint};
 use super::table::{SETTINGS, Setting};
 use crate::datadir::{Instance, Persistence};
+use crate::level::Level;
 use crate::storage::{EncodingSettings, EngineKind, KeyspaceRule, KeyspaceRules};
 use crate::types::eviction::Policy;
 use crate::types::glob;
@@ -460,8 +461,9 @@ impl Settings {
 
     /// The settings that a cluster shares and that do not have their default here, with their values.
     pub fn changed_cluster_wide(&self) -> Vec<(Setting, String)> {
-        let changed =
-            SETTINGS.iter().filter(|spec| spec.cluster_wide && self.value(spec.setting) != self.default_of(spec));
+        let changed = SETTINGS
+            .iter()
+            .filter(|spec| spec.is_shared_at(Level::in_force()) && self.value(spec.setting) != self.default_of(spec));
         changed.map(|spec| (spec.setting, self.get(spec.setting))).collect()
     }
 
@@ -469,7 +471,7 @@ impl Settings {
     pub fn compared_by_restores(&self) -> Vec<(String, String)> {
         use Setting::{Appendfsync, Appendonly, Databases, DefaultEngine, HashTagPrefixes, Maxmemory};
         let is_compared = |spec: &&SettingSpec| {
-            (spec.cluster_wide && !spec.sensitive)
+            (spec.is_shared_at(Level::in_force()) && !spec.sensitive)
                 || [Appendfsync, Appendonly, Databases, DefaultEngine, HashTagPrefixes, Maxmemory]
                     .contains(&spec.setting)
         };

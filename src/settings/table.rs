@@ -489,35 +489,35 @@ with_ignored_settings! {
     }
     Encodings {
         /// Maximum number of fields in a compactly encoded hash.
-        HashMaxListpackEntries: "hash-max-listpack-entries" | "hash-max-ziplist-entries", COUNT, "512", RUNTIME;
+        HashMaxListpackEntries: "hash-max-listpack-entries" | "hash-max-ziplist-entries", COUNT, "512", CLUSTER_WIDE;
         /// Maximum size of a field or value in a compactly encoded hash.
-        HashMaxListpackValue: "hash-max-listpack-value" | "hash-max-ziplist-value", SIZE, "64", RUNTIME;
+        HashMaxListpackValue: "hash-max-listpack-value" | "hash-max-ziplist-value", SIZE, "64", CLUSTER_WIDE;
         /// Maximum number of elements in a list node. The values -1 to -5 limit its size instead, to 4, 8, 16, 32 or 64
         /// KiB.
         ListMaxListpackSize: "list-max-listpack-size" | "list-max-ziplist-size",
-            Kind::Int { min: i32::MIN as i64, max: INT_MAX }, "-2", RUNTIME;
+            Kind::Int { min: i32::MIN as i64, max: INT_MAX }, "-2", CLUSTER_WIDE;
         /// Number of nodes at each end of a list that Redis leaves uncompressed.
         ListCompressDepth: "list-compress-depth", SMALL_COUNT, "0", COMPAT;
         /// Maximum number of members in a compactly encoded set of integers.
-        SetMaxIntsetEntries: "set-max-intset-entries", COUNT, "512", RUNTIME;
+        SetMaxIntsetEntries: "set-max-intset-entries", COUNT, "512", CLUSTER_WIDE;
         /// Maximum number of members in a compactly encoded set of strings.
-        SetMaxListpackEntries: "set-max-listpack-entries", COUNT, "128", RUNTIME;
+        SetMaxListpackEntries: "set-max-listpack-entries", COUNT, "128", CLUSTER_WIDE;
         /// Maximum size of a member in a compactly encoded set.
-        SetMaxListpackValue: "set-max-listpack-value", SIZE, "64", RUNTIME;
+        SetMaxListpackValue: "set-max-listpack-value", SIZE, "64", CLUSTER_WIDE;
         /// Maximum number of members in a compactly encoded sorted set.
-        ZsetMaxListpackEntries: "zset-max-listpack-entries" | "zset-max-ziplist-entries", COUNT, "128", RUNTIME;
+        ZsetMaxListpackEntries: "zset-max-listpack-entries" | "zset-max-ziplist-entries", COUNT, "128", CLUSTER_WIDE;
         /// Maximum size of a member in a compactly encoded sorted set.
-        ZsetMaxListpackValue: "zset-max-listpack-value" | "zset-max-ziplist-value", SIZE, "64", RUNTIME;
+        ZsetMaxListpackValue: "zset-max-listpack-value" | "zset-max-ziplist-value", SIZE, "64", CLUSTER_WIDE;
         /// Maximum size of a HyperLogLog in the sparse encoding.
-        HllSparseMaxBytes: "hll-sparse-max-bytes", SIZE, "3000", RUNTIME;
+        HllSparseMaxBytes: "hll-sparse-max-bytes", SIZE, "3000", CLUSTER_WIDE;
         /// Maximum size of a stream node. 0 means no limit.
-        StreamNodeMaxBytes: "stream-node-max-bytes", SIZE, "4096", RUNTIME;
+        StreamNodeMaxBytes: "stream-node-max-bytes", SIZE, "4096", CLUSTER_WIDE;
         /// Maximum number of entries in a stream node. 0 means no limit.
-        StreamNodeMaxEntries: "stream-node-max-entries", COUNT, "100", RUNTIME;
+        StreamNodeMaxEntries: "stream-node-max-entries", COUNT, "100", CLUSTER_WIDE;
         /// Seconds for which a new stream remembers the idempotent ID of an entry. XCFGSET changes it for one stream.
-        StreamIdmpDuration: "stream-idmp-duration", Kind::Int { min: 1, max: 86_400 }, "100", RUNTIME;
+        StreamIdmpDuration: "stream-idmp-duration", Kind::Int { min: 1, max: 86_400 }, "100", CLUSTER_WIDE;
         /// Number of idempotent IDs that a new stream remembers for each producer. XCFGSET changes it for one stream.
-        StreamIdmpMaxsize: "stream-idmp-maxsize", Kind::Int { min: 1, max: 10_000 }, "100", RUNTIME;
+        StreamIdmpMaxsize: "stream-idmp-maxsize", Kind::Int { min: 1, max: 10_000 }, "100", CLUSTER_WIDE;
     }
     Other {
         /// Keyspace notifications to publish. `KESTIV` select the channels, and the other letters the event classes.

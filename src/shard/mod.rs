@@ -88,6 +88,7 @@ pub use expiry::{ActiveExpiry, may_have_met_expired};
 pub use moving::{Keyspaces, Progress};
 pub(crate) use queue::command_batch::Step;
 pub use queue::command_batch::{CommandBatch, Request, Submission, is_heavy};
+pub(crate) use queue::encoding;
 pub use queue::mailbox::Mailbox;
 pub use queue::replies::Replies;
 pub(crate) use queue::requester::{CLIENT_LEFT, Requester};

@@ -87,7 +87,7 @@ impl EncodingSettings {
 
 impl EncodingSettings {
     /// All, by their names.
-    fn all(&self) -> [(&'static str, i64); 13] {
+    pub(crate) fn all(&self) -> [(&'static str, i64); 13] {
         let number = |value: usize| i64::try_from(value).unwrap_or(i64::MAX);
         [
             ("hash-max-listpack-entries", number(self.hash_max_listpack_entries)),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::backup::{Details, Meta};
 use crate::cli::AdminError;
 use crate::cli::pipeline::Pipeline;
+use crate::level::Level;
 use crate::resp::client::Value;
 use crate::settings::Settings;
 use crate::storage::KeyspaceRules;
@@ -23,8 +24,9 @@ fn details_of(meta: &Meta) -> anyhow::Result<Details> {
     let (rules, defaults) = (KeyspaceRules::decode(&meta.keyspaces)?, Settings::default());
     let mut settings = meta.settings.clone();
     let is_default = |name: &str| meta.settings.iter().all(|(changed, _)| changed != name);
-    let unchanged =
-        crate::settings::SETTINGS.iter().filter(|it| it.cluster_wide && !it.sensitive && is_default(it.name));
+    let unchanged = crate::settings::SETTINGS
+        .iter()
+        .filter(|it| it.is_shared_at(Level::BACKUP) && !it.sensitive && is_default(it.name));
     settings.extend(unchanged.map(|spec| (spec.name.to_owned(), defaults.get(spec.setting))));
     settings.push(("default-engine".to_owned(), rules.default_engine().to_string()));
     settings.push(("databases".to_owned(), meta.databases.to_string()));

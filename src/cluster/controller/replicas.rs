@@ -14,8 +14,9 @@ use crate::clock;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::closed::Stop;
-use crate::cluster::node::shard_factory::check_databases;
+use crate::cluster::node::shard_factory::{check_databases, shared};
 use crate::cluster::restore;
+use crate::cluster::shared::old_encodings;
 use crate::raft::note_damage;
 use crate::raft::rebuild::{self, Promise};
 use crate::runtime;
@@ -65,6 +66,7 @@ pub(super) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) {
                 is_arriving: is_arriving(node, state, *id),
                 is_spoilt: node.closed.is_spoilt(*id),
             };
+            old_encodings::repeat(node, state, *id);
             runtime::spawn(open(Arc::clone(node), wanted));
         }
     }
@@ -231,7 +233,9 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
             if node.controller.accepts_losses() {
                 shard.trust_log();
             }
-            node.shards.insert(id, shard);
+            node.shards.insert(id, Arc::clone(&shard));
+            // It has missed the changes that were made while it opened.
+            shard.set_shared(shared(&node.factory.settings));
             return node.closed.opened(id);
         }
         Ok(Err(why)) => why.to_string(),

@@ -28,7 +28,7 @@ pub enum Question {
         /// Only if it leads, and with everything that was acknowledged.
         of_leader: bool,
     },
-    /// Change a setting that all replicas must change at the same entry. To the shard's leader.
+    /// Below level 8: change an encoding setting. To the shard's leader.
     Setting {
         /// The shard.
         shard: u32,

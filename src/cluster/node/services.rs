@@ -50,6 +50,8 @@ pub(in crate::cluster) const LOAD: u8 = SERVICE_FIRST_FREE + 27;
 pub(in crate::cluster) const BALANCE: u8 = SERVICE_FIRST_FREE + 28;
 /// Answer when you have the newest metadata; see `catch_up`.
 pub(in crate::cluster) const CATCH_UP: u8 = SERVICE_FIRST_FREE + 14;
+/// Which encoding settings have your replicas? See `old_encodings`.
+pub(in crate::cluster) const ENCODINGS: u8 = SERVICE_FIRST_FREE + 160;
 /// My disk is full; see `full_disks`.
 pub(in crate::cluster) const DISK_FULL: u8 = SERVICE_FIRST_FREE + 41;
 /// Which migrations are held up? See `migration`.

@@ -31,7 +31,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>, server: Weak<dyn Subscr
             let catching_up = async move {
                 let state = asked.current_state().await.map_err(|error| error.to_string())?;
                 levels::follow(&asked, &state).await.map_err(|error| error.to_string())?;
-                asked.obey_settings(&*server).map(|()| Vec::new().into()).map_err(|error| error.to_string())
+                asked.apply_change(&*server).await.map(|()| Vec::new().into()).map_err(|error| error.to_string())
             };
             node.on_workers(catching_up).await
         })

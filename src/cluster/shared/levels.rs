@@ -11,6 +11,7 @@
 use futures_util::future::join_all;
 
 use super::error::SharedError;
+use super::old_encodings;
 use crate::cluster::metadata::state::{ClusterState, level_value};
 use crate::cluster::metadata::{MetadataError, Transaction};
 use crate::cluster::node::{ClusterNode, ask};
@@ -53,14 +54,16 @@ pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState)
 pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
     let leading = node.metadata().filter(|metadata| metadata.group().read_gate());
     let Some((metadata, level)) = leading.zip(node.next_level(state)) else { return Ok(()) };
+    let Some(mut changes) = old_encodings::adoption(node, state, level).await? else { return Ok(()) };
     let asking = state.nodes.keys().map(|&other| async move {
         let asked = node.ask(other, &ask::Question::RequireLevel(level.0)).await;
         asked.map_err(|why| SharedError::LevelWaits(level, other.0, why))
     });
     join_all(asking).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let (name, value) = level_value(level);
-    // Not if there is another node meanwhile.
-    match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), vec![(name, Some(value))])).await {
+    changes.push((name, Some(value)));
+    // Not if a node was added or a setting was changed meanwhile.
+    match metadata.transact_with_timeout(Transaction::new(Some(state.epoch), changes)).await {
         Ok(()) => tracing::info!(%level, "feature level raised: all nodes support it"),
         Err(MetadataError::Conflict | MetadataError::NotLeader { .. }) => {}
         Err(error) => return Err(SharedError::LevelNotCommitted(level, error)),

@@ -7,6 +7,7 @@ pub(super) mod clocks;
 pub mod error;
 pub(super) mod keyspaces;
 pub(super) mod levels;
+pub(super) mod old_encodings;
 pub mod settings;
 pub(super) mod state;
 pub mod users;

@@ -8,15 +8,19 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering::Release;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::error::SharedError;
+use super::old_encodings;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::state::setting_name;
 use crate::cluster::node::ClusterNode;
+use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::subscriber::Subscriber;
 use crate::level::Level;
-use crate::settings::Setting;
+use crate::settings::{Group, Setting};
+use crate::shard::encoding;
 
 /// How long a change may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,6 +51,10 @@ impl ClusterNode {
     /// # Errors
     /// When the feature level is too low.
     pub fn check_cluster_wide(&self, setting: Setting) -> Result<(), SharedError> {
+        if setting.spec().group == Group::Encodings {
+            // Every level has a way to share these.
+            return Ok(());
+        }
         if self.state().is_none_or(|state| state.level < Level::LARGE_INDEXES)
             && setting.spec().name.starts_with("search-")
         {
@@ -91,6 +99,20 @@ impl ClusterNode {
         server: &dyn Subscriber,
         values: &[(Setting, String)],
     ) -> Result<(), SharedError> {
+        let state = self.state().ok_or(NodeError::NoCluster)?;
+        let (mut shared, old): (Vec<_>, Vec<_>) =
+            values.iter().partition(|(it, _)| !old_encodings::covers(*it, state.level));
+        let logged = if old.is_empty() { Ok(true) } else { old_encodings::set(self, &state, &old).await };
+        if let Ok(false) = logged {
+            shared.extend(old);
+        }
+        if !shared.is_empty() {
+            self.commit_settings(server, &shared).await?;
+        }
+        logged.map(drop).map_err(SharedError::from)
+    }
+
+    async fn commit_settings(&self, server: &dyn Subscriber, values: &[&(Setting, String)]) -> Result<(), SharedError> {
         let changes = values.iter().map(|(it, value)| (setting_name(it.spec().name), Some(value.clone().into_bytes())));
         let committed =
             self.commit_everywhere(Transaction::new(None, changes.collect()), Instant::now() + TIMEOUT).await;
@@ -105,7 +127,14 @@ impl ClusterNode {
                 }
             }
         }
-        committed.map_err(SharedError::from).and(self.obey_settings(server))
+        match committed {
+            Ok(_) => self.apply_change(server).await,
+            Err(error) => {
+                // The controller reports a setting that this node refuses.
+                drop(self.obey_settings(server));
+                Err(error.into())
+            }
+        }
     }
 
     /// Removes the cluster's value of a setting. Each node returns to the one that it was started with.
@@ -113,12 +142,21 @@ impl ClusterNode {
     /// # Errors
     /// When the feature level is too low, or the commit fails.
     pub async fn unset_cluster_wide(&self, server: &dyn Subscriber, setting: Setting) -> Result<(), SharedError> {
-        if self.state().is_none_or(|state| state.level < Level::RECOVERY_COMMANDS) {
-            return Err(SharedError::SettingNeedsLevel(Level::RECOVERY_COMMANDS));
+        let needed =
+            if setting.spec().group == Group::Encodings { Level::SHARED_ENCODINGS } else { Level::RECOVERY_COMMANDS };
+        if self.state().is_none_or(|state| state.level < needed) {
+            return Err(SharedError::SettingNeedsLevel(needed));
         }
         let removal = Transaction::new(None, vec![(setting_name(setting.spec().name), None)]);
         self.commit_everywhere(removal, Instant::now() + TIMEOUT).await?;
-        self.obey_settings(server)
+        self.apply_change(server).await
+    }
+
+    /// Applies the settings of metadata that is known to be current, and waits until reads see them.
+    pub(super) async fn apply_change(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
+        self.apply_settings(server, true)?;
+        join_all(self.shards.all().iter().map(|shard| encoding::log_change(shard))).await;
+        Ok(())
     }
 
     /// Warns if the cluster's value replaces one from this node's file or flags.
@@ -136,6 +174,11 @@ impl ClusterNode {
 
     /// Applies changes of the cluster-wide settings to this node, and closes it during a restore.
     pub(in crate::cluster) fn obey_settings(&self, server: &dyn Subscriber) -> Result<(), SharedError> {
+        self.apply_settings(server, self.shared.has_current_settings())
+    }
+
+    /// `is_current` says that the metadata has caught up since the node's start.
+    fn apply_settings(&self, server: &dyn Subscriber, is_current: bool) -> Result<(), SharedError> {
         server.obey_restore();
         let mut obeyed = self.shared.applied.lock();
         // Read under the lock, so that an older value never follows a newer one.
@@ -155,6 +198,10 @@ impl ClusterNode {
             tracing::info!(setting = %name, %value, "applied a cluster-wide setting");
             obeyed.insert(name.clone(), value.clone());
         }
+        if is_current && state.level >= Level::SHARED_ENCODINGS {
+            let values = self.factory.settings.encoding();
+            self.shards.all().iter().for_each(|shard| encoding::set(shard, &values));
+        }
         Ok(())
     }
 }
@@ -165,7 +212,7 @@ pub(in crate::cluster) async fn confirm(node: Weak<ClusterNode>, server: Weak<dy
     while let Some((node, server)) = node.upgrade().zip(server.upgrade()) {
         if node.current_state().await.is_ok_and(|state| state.id.is_some()) {
             // The controller reports a setting that this node refuses.
-            drop(node.obey_settings(&*server));
+            drop(node.apply_settings(&*server, true));
             return node.shared.has_current_settings.store(true, Release);
         }
         drop((node, server));

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::future::join_all;
+
 use super::call::{Call, DONE, Executed, late_error, late_ok};
-use crate::cluster::node::ask;
 use crate::cluster::node::shard_factory::snapshot_log_entries;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
@@ -14,26 +15,9 @@ use crate::server::Server;
 use crate::server::monitoring::{logging, memory};
 use crate::server::replies::{LateReply, lossy};
 use crate::settings::descriptors::Descriptors;
-use crate::settings::{Setting, SettingError};
-use crate::shard::fsync_policy;
+use crate::settings::{Group, Setting, SettingError};
+use crate::shard::{encoding, fsync_policy};
 use crate::types::ReadPolicy;
-
-/// Settings that all replicas must change at the same log entry, because values are encoded by them.
-const REPLICATED: [Setting; 13] = [
-    Setting::HashMaxListpackEntries,
-    Setting::HashMaxListpackValue,
-    Setting::ListMaxListpackSize,
-    Setting::SetMaxIntsetEntries,
-    Setting::SetMaxListpackEntries,
-    Setting::SetMaxListpackValue,
-    Setting::ZsetMaxListpackEntries,
-    Setting::ZsetMaxListpackValue,
-    Setting::HllSparseMaxBytes,
-    Setting::StreamNodeMaxBytes,
-    Setting::StreamNodeMaxEntries,
-    Setting::StreamIdmpDuration,
-    Setting::StreamIdmpMaxsize,
-];
 
 /// `CONFIG subcommand …`
 pub(super) fn config(call: &mut Call<'_>) -> Executed {
@@ -112,13 +96,12 @@ pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
     if !ignored.is_empty() {
         tracing::warn!("CONFIG SET stored settings that have no effect in this server: {}", ignored.join(", "));
     }
-    let is_to_be_told = |setting: &Setting| in_cluster || changed.contains(setting);
-    let replicated: Vec<Setting> = named().filter(|set| REPLICATED.contains(set) && is_to_be_told(set)).collect();
+    let sets_encoding = changed.iter().any(|it| it.spec().cluster_wide && it.spec().group == Group::Encodings);
     // An empty password that is only written back must not take away one that ACL SETUSER or another node has set.
     let sets_password = changed.contains(&Setting::Requirepass)
         || (named().any(|setting| setting == Setting::Requirepass)
             && !server.settings.string(Setting::Requirepass).is_empty());
-    if replicated.is_empty() && cluster_wide.is_empty() && !sets_password {
+    if !sets_encoding && cluster_wide.is_empty() && !sets_password {
         return call.ok();
     }
     let (server, protocol) = (Arc::clone(server), call.session.protocol);
@@ -137,22 +120,7 @@ pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
             let text = format!("ERR outcome unknown: the cluster may or may not apply the settings: {problem}");
             return late_error(&server, protocol, &text);
         }
-        for setting in replicated {
-            let (name, value) = (setting.spec().name, server.settings.get(setting));
-            let router = server.router();
-            let others = server.shards_without_slots(&router);
-            for target in router.targets().iter().chain(&others) {
-                let question =
-                    ask::Question::Setting { shard: target.id().0, name: name.to_owned(), value: value.clone() };
-                if server.ask_leader(target, &question).await.is_err() {
-                    let text = format!(
-                        "ERR outcome unknown: a shard stopped before it could apply '{name}'; the setting may or may \
-                         not be in effect"
-                    );
-                    return late_error(&server, protocol, &text);
-                }
-            }
-        }
+        join_all(server.replicas().iter().map(|shard| encoding::log_change(shard))).await;
         late_ok()
     })))
 }
@@ -201,8 +169,7 @@ impl Server {
         })
     }
 
-    /// Applies the settings to the process: called at the start and after every change. What must
-    /// change on all replicas together (the thresholds of encodings) goes through the log instead.
+    /// Applies the settings to the process: called at the start and after every change.
     pub fn apply_settings(&self) {
         let settings = &*self.settings;
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
@@ -265,6 +232,10 @@ impl Server {
         let entries = snapshot_log_entries(settings);
         for shard in self.replicas() {
             shard.set_shared(self.shared());
+            // A node does this when the metadata has the change.
+            if self.cluster.as_ref().is_none() {
+                encoding::set(&shard, &settings.encoding());
+            }
             shard.snapshots.set_limits(settings.unsigned(Setting::SnapshotLogBytes), entries);
         }
         self.log.set_policy(fsync_policy(settings.is_durable(), settings.word(Setting::Appendfsync)));

@@ -16,7 +16,7 @@ use crate::server::Server;
 use crate::server::persistence::snapshot_flags::Saving;
 use crate::shard::{Moved, SentTo, Shard};
 use crate::storage::EngineKind;
-use crate::types::{Db, NodeId, ReadPolicy, ShardId, SlotSet};
+use crate::types::{Db, NodeId, ReadPolicy, SlotSet};
 
 /// How often a running snapshot is polled by a caller that waits to take the next.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
@@ -49,16 +49,6 @@ impl Server {
             Some(node) => node.shards.all(),
             None => self.router().shards().cloned().collect(),
         }
-    }
-
-    /// The shards that are not in a table of routes, and may get slots.
-    pub(in crate::server) fn shards_without_slots(&self, router: &Router) -> Vec<Target> {
-        let Some((node, state)) = self.cluster.as_ref().and_then(|node| Some((node, node.state()?))) else {
-            return Vec::new();
-        };
-        let is_routed = |id: &ShardId| router.targets().iter().any(|target| target.id() == *id);
-        let others = state.shards.keys().filter(|id| !is_routed(id) && !state.sharding.going.contains(id));
-        others.map(|id| node.target(&state, *id)).collect()
     }
 
     /// Waits until it is known who leads each shard.

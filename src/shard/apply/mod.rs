@@ -105,8 +105,7 @@ fn apply(
     }
     let settings = Settings::of(payload).map_err(io::Error::other)?;
     if !is_own {
-        // Should this replica lead, it goes on with them.
-        shard.queue.change_settings(|own| own.encoding.clone_from(&settings.encoding));
+        shard.queue.inherit_encoding(&settings.encoding);
     }
     if !settings.sources.is_empty() {
         shard.queue.texts().add(&settings.sources, header.level);

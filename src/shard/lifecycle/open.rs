@@ -46,7 +46,6 @@ impl Shard {
     pub async fn open(options: ShardOptions) -> Result<Arc<Self>, ShardError> {
         let log_end = options.log.view(options.id).last_index().unwrap_or_default();
         let shard = Self::assemble(&options, SlowScripts::open(&options.dir, log_end)?, log_end)?;
-        let encoding = options.encoding;
         let machine = Machine::new(Arc::clone(&shard));
         let group_options = GroupOptions {
             id: options.id,
@@ -57,10 +56,6 @@ impl Shard {
         };
         let group = Group::open(group_options, machine).await?;
         group.delay_commit_notices();
-        if !shard.is_replicated() {
-            // The replay followed the settings of the log.
-            shard.queue.change_settings(|settings| settings.encoding = encoding);
-        }
         shard.tell_time(&group);
         let _ = shard.group.set(group);
         shard.snapshots.set_last_index(shard.status().snapshot_index.unwrap_or(0));

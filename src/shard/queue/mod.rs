@@ -7,6 +7,7 @@
 
 pub(super) mod command_batch;
 mod deciding;
+pub(crate) mod encoding;
 mod in_flight;
 mod labelling;
 mod lock_steps;
@@ -122,6 +123,10 @@ pub(crate) struct Queue {
     forgets: Mutex<Forgets>,
     /// What the entries gathered here are executed with. To be locked after `waiting`.
     settings: Mutex<Settings>,
+    /// The encoding settings follow the log; see [`encoding`].
+    inherits_encoding: AtomicBool,
+    /// They have changed since the last [`encoding::log_change`].
+    has_new_encoding: AtomicBool,
     /// The texts of scripts in the entries that are applied.
     texts: Mutex<ScriptTexts>,
     waiting: Mutex<VecDeque<Waiting>>,
@@ -150,6 +155,8 @@ impl Queue {
             guards: AtomicBool::new(fences),
             forgets: Mutex::default(),
             settings: Mutex::default(),
+            inherits_encoding: AtomicBool::new(fences),
+            has_new_encoding: AtomicBool::new(false),
             texts: Mutex::default(),
             waiting: Mutex::default(),
             last_sizes: Mutex::default(),
@@ -219,8 +226,9 @@ impl Queue {
         });
     }
 
-    /// Gives every entry that is begun from now on a fence.
+    /// Gives every entry that is begun from now on a fence, because other replicas may lead.
     pub(super) fn fence_entries(&self) {
+        self.inherits_encoding.store(true, Ordering::Relaxed);
         self.guards.store(true, Ordering::Relaxed);
         self.fences.store(true, Ordering::Relaxed);
     }

@@ -63,8 +63,7 @@ impl Shard {
         self.queue.waiting_bytes()
     }
 
-    /// Changes the threshold of an encoding for all entries to come: replicas have it from them, also when they lead. Returns
-    /// whether it was applied.
+    /// Changes an encoding setting through the log, as clusters below level 8 do. Returns whether the entry was applied.
     pub async fn replicate_setting(&self, name: &str, value: &str) -> bool {
         let (done, applied) = completion();
         self.queue.submit_setting(name, value, done);
