@@ -32,6 +32,7 @@ def make_old(nodes, old: str):
 def upgrade_around(strike, faults):
     """Upgrades node by node. The fault strikes the mixed cluster, and again once the feature level has risen."""
     nodes, chance = faults.cluster.nodes, faults.chance
+    old_level = level(nodes[0])
     upgraded_at_fault = chance.randrange(1, len(nodes))
     for upgraded, node in enumerate(chance.sample(nodes, len(nodes))):
         if upgraded == upgraded_at_fault:
@@ -41,6 +42,6 @@ def upgrade_around(strike, faults):
         node.program, node.prefix = None, []
         faults.start(node)
         faults.wait_recovered()
-    wait_for_fence(nodes)
+    wait_until("the feature level rises", lambda: all(level(node) > old_level for node in nodes))
     faults.recorder.expects_fence = True
     strike()

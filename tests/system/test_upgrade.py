@@ -13,6 +13,7 @@ from atomicity.bank import Bank
 from atomicity.load import Load, Workload
 from atomicity.session import Session
 from backups import Archive, kvorum
+from cluster_settings import ENCODINGS, key_of_each_shard, set_all, shown, values, without_effect
 from harness import ROOT, ReplyError, Violation, wait_until
 from programs import released_program
 from recording import Recorder, Terms, check_all, check_histories, two_engines
@@ -43,7 +44,11 @@ VALUES = [
 COMMANDS = {
     5: [("JSON.SET", "document", "$", "[1]"), ("BF.ADD", "filter", "item")],
     6: [("FT.CREATE", "notes", "PREFIX", 1, "note:", "SCHEMA", "text", "TEXT")],
+    7: [("CONFIG", "SET", "search-timeout", 6000)],
+    8: [("CLUSTER", "UNSET", "stream-idmp-maxsize")],
 }
+# Settings that are changed through the release, and through the new build in the mixed cluster.
+SET_BEFORE, SET_MIXED = ({name: ENCODINGS[name]} for name in ("zset-max-listpack-value", "hll-sparse-max-bytes"))
 # The first level with JSON, Bloom filters, transactions across shards and backups.
 TRANSACTIONS_LEVEL = 5
 SEARCH_LEVEL = 6
@@ -136,6 +141,7 @@ def test_node_by_node(tmp_path, cluster, server, engine, released):
             client.call(*command)
     if has_search:
         index_products(first)
+    set_all(first, SET_BEFORE)
     digests = digests_of_values(first)
     load = Load(made.nodes, [bank, documents], seed=1) if has_transactions else None
 
@@ -172,6 +178,8 @@ def test_node_by_node(tmp_path, cluster, server, engine, released):
             kvorum("backup", "now", "--node", second.address)
         restart(first, released)
         restart(first, None)
+        set_all(first, SET_MIXED)
+        assert not without_effect(third, SET_MIXED, key_of_each_shard(first))
         mark("mixed")
         assert [level(node) for node in made.nodes] == [old_level] * 3
         assert len(set(first.call("LRANGE", "orders", 0, -1))) == 1, "a new build ran an old level's script its own way"
@@ -226,6 +234,8 @@ def test_node_by_node(tmp_path, cluster, server, engine, released):
         # DEBUG does not wait for a leader, and leaders may still be returning to their nodes.
         assert wait_until("the values can be read", lambda node=node: digests_of_values(node)) == digests
         assert node.call("FCALL", "size", 1, "orders") >= 24
+        assert shown(node, changed := SET_BEFORE | SET_MIXED) == values(changed)
+        assert not without_effect(node, changed, key_of_each_shard(node))
         assert node.call("AUTH", "app", "secret") == "OK"
         assert "panicked" not in node.log_path.read_text()
     wait_until("the cluster is healthy", lambda: made.status()["healthy"])

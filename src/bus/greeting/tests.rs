@@ -141,20 +141,20 @@ async fn strangers_do_not_learn_the_cluster() {
 async fn newer_builds_are_understood_as_far_as_they_want_to_be() {
     let none = Secrets::default();
     let newer =
-        |in_force| Opening { levels: Level(in_force)..=Level(9), ..Opening::new(200).expect("random") }.encode();
+        |in_force| Opening { levels: Level(in_force)..=Level(99), ..Opening::new(200).expect("random") }.encode();
     let introduction = Introduction::encode(7, NodeId(1), |_| Vec::new());
     // Whatever else they say comes behind.
     let words = [newer(1), introduction].map(|said| [&said[..], b"and more"].concat());
     let (_, met) = recite(&words, &own(2, 7, &none)).await;
     assert_eq!(
         met.expect("they have a level in common"),
-        Peer { node: NodeId(1), class: Class::Other, is_member: true, newest_level: Level(9) }
+        Peer { node: NodeId(1), class: Class::Other, is_member: true, newest_level: Level(99) }
     );
-    let (heard, met) = recite(&[newer(8)], &own(2, 7, &none)).await;
+    let (heard, met) = recite(&[newer(98)], &own(2, 7, &none)).await;
     let why = met.expect_err("none in common").to_string();
     assert!(
         heard.is_empty()
-            && why.contains("works at feature level 8")
+            && why.contains("works at feature level 98")
             && why.contains(&format!("up to {}", Level::newest())),
         "{why}"
     );
