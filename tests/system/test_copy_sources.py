@@ -114,6 +114,8 @@ def test_a_value_above_the_free_memory_is_never_dumped(server):
     copy(f"{url}/0", target)
     said = copy(f"{url}/1", target, code=1)
     assert "key queue" in said and "noeviction" in said
+    assert "send key queue; give the user +info" in copy(url_for(source, "~* +@read +select"), target, "--check", code=1)
+    url_for(source)
     assert b"cmdstat_dump" not in source.call("INFO", "commandstats") and field(source, "evicted_keys") == "0"
     source.call("CONFIG", "SET", "maxmemory-policy", "noeviction")
     copy(f"{url}/1", target)

@@ -15,6 +15,8 @@ use crate::types::{Db, UnixMs, text};
 
 /// The expiry of a key that does not exist.
 const MISSING: &[u8] = b"-2";
+/// A server with less free memory than this evicts for the connection alone.
+const UNCHECKED_MAX_BYTES: u64 = 256 << 10;
 
 /// A key's reply to DUMP, and its expiry.
 pub(in crate::cli) type Dumped = (Vec<u8>, Option<UnixMs>);
@@ -157,6 +159,12 @@ impl Dumper {
             && let Some(replies) = self.read_string(key)?
         {
             return Ok(vec![replies]);
+        }
+        if !self.peer.allows_info() && bytes > UNCHECKED_MAX_BYTES {
+            return Err(self.peer.connection.strange(&format!(
+                "it may have to evict keys to send key {}; give the user +info, so that its free memory can be checked",
+                text::key(key)
+            )));
         }
         fits.and_then(|()| self.read(&[key]))
     }
