@@ -112,6 +112,8 @@ def test_the_pieces_of_a_word_match_as_a_phrase(server):
     for query in [name, f"@t:{name}", f"w'{name}'", "d\u2019ar*", "$name"]:
         for options in [], ["VERBATIM"], ["SLOP", 5], ["DIALECT", 1]:
             assert found(node, query, "PARAMS", 2, "name", name, *options) == ["d:0"], (query, options)
+    for separator in "\u3000\uff0c\u00a0":
+        assert found(node, f"inn{separator}arcy") == ["d:0"]
 
 
 def test_the_last_sortby_of_a_search_counts(server):

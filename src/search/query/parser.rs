@@ -104,6 +104,16 @@ fn adjacent(nodes: Vec<Node>) -> Option<Node> {
 }
 
 impl Parser<'_> {
+    /// Apostrophes and hyphens join the pieces of one word. Other punctuation and spaces separate words.
+    fn of_pieces(&self, text: &[u8], nodes: Vec<Node>) -> Option<Node> {
+        let letters = String::from_utf8_lossy(text).replace(['‘', '’', '\u{2010}', '\u{2011}'], "");
+        if pieces(letters.as_bytes()).len() > 1 {
+            joined(nodes, |nodes| Node::And(nodes, self.options.proximity))
+        } else {
+            adjacent(nodes)
+        }
+    }
+
     fn is_first_dialect(&self) -> bool {
         self.options.dialect < 2
     }
@@ -264,7 +274,7 @@ impl Parser<'_> {
             let piece = |glob| scanner.enter().map(|()| scanner.leave()).map(|()| node(Term::Pattern(lowercase(glob))));
             let words = pieces(&glob).into_iter().filter(|it| !self.index.is_stop_word(&lowercase(it)));
             let nodes = words.map(piece).collect::<Result<_>>()?;
-            return Ok(adjacent(nodes).or(Some(Node::Nothing)));
+            return Ok(self.of_pieces(&glob, nodes).or(Some(Node::Nothing)));
         }
         let marks = ["%%%", "%%", "%"].into_iter().find(|marks| scanner.accept(marks));
         let is_suffix = marks.is_none() && scanner.accept("*");
@@ -295,6 +305,6 @@ impl Parser<'_> {
                 None => Some(node(Term::Stemmed(word.to_vec()))),
             });
         }
-        Ok(adjacent(nodes).or(is_parameter.then_some(Node::Nothing)))
+        Ok(self.of_pieces(&text, nodes).or(is_parameter.then_some(Node::Nothing)))
     }
 }

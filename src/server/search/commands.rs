@@ -194,7 +194,7 @@ impl Command {
         let (timeout, cursor) = (rounds.request.timeout.unwrap_or(self.server.search_timeout()), rounds.request.cursor);
         let fan_out = FanOut { deadline: clock::instant() + timeout, ..fan_out };
         let max_bytes = cursor.map_or(0, |_| cursors::snapshots_max_bytes(&self.server));
-        let room = || max_bytes.saturating_sub(self.server.search.cursors.lock().bytes());
+        let room = || self.server.search.cursors.lock().room_for_snapshot(max_bytes);
         let (mut results, stream) = rounds.run(&fan_out, &room).await?;
         let Some((rows_per_read, idle_max)) = cursor else {
             return Ok(aside(results.count() > QUICK_ROWS_MAX, || {

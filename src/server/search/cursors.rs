@@ -119,7 +119,13 @@ impl Cursors {
         self.0.len()
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    /// Abandoned snapshots must leave room for sorted cursors, which cannot be streamed.
+    pub(super) fn room_for_snapshot(&self, max_bytes: usize) -> usize {
+        let used_bytes = self.bytes();
+        if used_bytes > Limits::current().memory_bytes / 2 { 0 } else { max_bytes.saturating_sub(used_bytes) }
+    }
+
+    fn bytes(&self) -> usize {
         self.0.values().map(|it| it.0.bytes()).sum()
     }
 
