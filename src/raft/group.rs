@@ -368,6 +368,12 @@ impl Group {
         self.gate.is_open()
     }
 
+    /// A number that differs between two calls if this leader was in an outage at any time between them.
+    pub(crate) fn outage_mark(&self) -> u64 {
+        self.gate.hold_reads_after_outage();
+        self.gate.proposals.generation()
+    }
+
     /// Lets reads pass the entries that were in flight during an outage.
     pub(crate) fn release_reads(&self) {
         self.gate.proposals.release_reads();

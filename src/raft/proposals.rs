@@ -42,6 +42,11 @@ impl Proposals {
         self.overdue.store(counts.in_flight, SeqCst);
     }
 
+    /// Changes with each call of [`Self::hold_reads`].
+    pub(super) fn generation(&self) -> u64 {
+        self.counts.lock().generation
+    }
+
     pub(super) fn release_reads(&self) {
         let _counts = self.counts.lock();
         self.overdue.store(0, SeqCst);

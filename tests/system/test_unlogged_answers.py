@@ -2,11 +2,12 @@
 
 import contextlib
 import select
+import signal
 import time
 
 import pytest
 from clusters import identity, keys_by_leader, leaders, start_behind_proxies
-from harness import Client, Disconnected, ReplyError, raft_shards
+from harness import Client, Disconnected, ReplyError, raft_shards, wait_until
 from outages import key_of_each_shard
 
 SETTINGS = {"cluster-balance": "off", "enable-debug-command": "yes"}
@@ -96,6 +97,30 @@ def test_a_read_through_another_node_settles_an_unknown_outcome(cluster, request
     seen = [(key, reply) for key, reader in readers if not isinstance(reply := reader.read(), ReplyError)]
     made.wait_healthy()
     assert seen and seen == [(key, b"%d" % made.nodes[0].call("INCRBY", key, 0)) for key, _ in seen]
+
+
+def test_a_read_settles_the_writes_in_the_queue_of_a_stopped_leader(cluster, request):
+    made = cluster(settings=SETTINGS, start=False)
+    network = start_behind_proxies(made, request)
+    name = leaders(made.nodes[0])[1]
+    leader, node, other = sorted(made.nodes, key=lambda it: identity(it) != name)
+    keys = [f"key:{number}" for number in range(6)]
+    node.call("SET", "connected", 1)
+    network.cut(network.links(leader, inward=False) + network.links(other))
+    writers = []
+    for key in keys:
+        writers.append(send(node.client(), ("INCR", key)))
+        time.sleep(0.03)
+    leader.freeze()
+    assert all(isinstance(writer.read(), ReplyError) for writer in writers)
+    # The followers stay apart, so that the leader can keep its term.
+    network.cut(link for link in network.links(other) if link not in network.links(leader))
+    network.delay_s = 0.02
+    leader.process.send_signal(signal.SIGCONT)
+    seen = wait_until("a read succeeds", lambda: leader.call("MGET", *keys))
+    network.heal()
+    wait_until("a write succeeds", lambda: leader.call("SET", "later", 1))
+    assert leader.call("MGET", *keys) == seen
 
 
 def test_a_failover_after_a_forgotten_commit_is_only_a_pause(cluster):

@@ -54,8 +54,13 @@ impl Proposer {
         let mut expected = 0;
         let mut leadership = shard.leadership();
         let (begun, mut checked_term) = (clock::instant(), 0);
+        let mut outage_mark = 0;
         loop {
+            let was_idle = shard.is_replicated() && shard.queue.is_empty();
             shard.queue.changed().await;
+            if was_idle {
+                outage_mark = shard.group().outage_mark();
+            }
             while shard.keyspaces.has_row_engines()
                 && shard.store.try_read().is_some_and(|store| store.asks_for_pause())
             {
@@ -90,6 +95,12 @@ impl Proposer {
                 let term = if role == Role::Leader { term } else { 0 };
                 if shard.is_replicated() && term > std::mem::replace(&mut checked_term, term) {
                     check_rows_as_leader(&shard);
+                }
+                if shard.is_replicated()
+                    && std::mem::replace(&mut outage_mark, shard.group().outage_mark()) != outage_mark
+                {
+                    // Their outcome may have been reported as unknown, and reads wait only for the entries in flight.
+                    shard.queue.refuse_waiting().into_iter().for_each(bounce);
                 }
                 let full_keyspaces = shard.counters.budget.full_keyspaces();
                 shard.queue.change_settings(|settings| settings.full_keyspaces = full_keyspaces);
