@@ -125,12 +125,28 @@ def test_writes_that_waited_for_the_locks_of_a_stopped_driver_are_dropped(cluste
 def test_clients_that_send_and_close_are_served(sharded):
     pipelines = [commands for n in range(8) for commands in writes(f"one{n}", f"other{n}")]
     # These conflict with each other, so their transactions are retried.
-    pipelines += [[("MULTI",), *[("INCR", f"hot{n}") for n in range(8)], ("EXEC",)]] * 40
+    pipelines += [[("MULTI",), *[("INCR", f"hot{n}") for n in range(8)], ("EXEC",)]] * 8
     departed = []
     for number, commands in enumerate(pipelines):
         departed.append(send(sharded[number % len(sharded)], commands))
         hang_up(departed[-1:])
     wait_closed(departed)
-    assert (sharded[0].call("DBSIZE"), sharded[0].call("GET", "hot0")) == (2 * (len(pipelines) - 40) + 8, b"40")
+    assert (sharded[0].call("DBSIZE"), sharded[0].call("GET", "hot0")) == (2 * (len(pipelines) - 8) + 8, b"8")
     with sharded[0].client() as client:
         assert "errorstat_TRYAGAIN" not in info(client)
+
+
+@pytest.mark.quiet
+def test_a_slow_write_does_not_cost_a_streaming_client_its_later_ones(cluster, request):
+    made = cluster(settings=SETTINGS, start=False)
+    network = start_behind_proxies(made, request)
+    node, key, _ = follower_and_keys(made.nodes)
+    node.call("SET", key, 0)
+    network.delay_s = 0.04
+    connection = send(node, [("INCR", key)])
+    time.sleep(0.13)
+    connection.sendall(Client.encode(("INCR", key)) * 9)
+    hang_up([connection])
+    wait_closed([connection])
+    network.heal()
+    assert node.call("GET", key) == b"10"

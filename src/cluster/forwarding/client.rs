@@ -115,7 +115,8 @@ pub async fn execute_at(
     batch.tracker = mailbox.tracker();
     let mut search = LeaderSearch::new(Some(node), target, clock::instant() + FORWARD_TIMEOUT);
     let mut lane = if batch.is_read_only() { None } else { target.lane() };
-    let mut delivery = Delivery { node, target, batch, mailbox, options, has_texts: false, was_lost: false };
+    let mut delivery =
+        Delivery { node, target, batch, mailbox, options, has_texts: false, was_lost: false, is_cancelled: false };
     let mut executed = mailbox.take_lost().map_or(Executed::NotLeader(None), Executed::Lost);
     // Only once: a follower may refuse for a long time, because it lags or is waiting to be rebuilt.
     if let Some(shard) =
@@ -130,8 +131,9 @@ pub async fn execute_at(
             Executed::Refused(text) => return Ok(delivery.error(text)),
             Executed::NotLeader(_) => {}
             Executed::Lost(after) => {
-                mailbox.requester().inspect(|requester| requester.note_delay());
+                mailbox.requester().filter(|_| !delivery.is_cancelled).inspect(|requester| requester.note_fault());
                 if let Some(replies) = Box::pin(delivery.recover(after)).await {
+                    mailbox.requester().inspect(|requester| requester.note_failure(target.heard().failed_us()));
                     return Ok(replies);
                 }
                 if !std::mem::replace(&mut delivery.was_lost, true) {
@@ -143,7 +145,7 @@ pub async fn execute_at(
             Ok(replica) => replica,
             Err(NoLeader::Moved) => return Err(Moved { shard: target.id(), slots: Vec::new() }),
             Err(NoLeader::TimedOut) => {
-                mailbox.requester().inspect(|requester| requester.note_delay());
+                mailbox.requester().inspect(|requester| requester.note_fault());
                 return Ok(delivery.error(NO_LEADER));
             }
         };
@@ -156,7 +158,7 @@ pub async fn execute_at(
                 continue;
             }
             mailbox.requester().inspect(|requester| requester.note_failure(target.heard().failed_us()));
-            if mailbox.has_given_up() {
+            if mailbox.drops_write() {
                 return Ok(delivery.error(CLIENT_LEFT));
             }
         }
@@ -167,7 +169,7 @@ pub async fn execute_at(
         };
         match executed {
             Executed::NotLeader(leader) => search.missed(&replica, leader),
-            Executed::Lost(_) if !mailbox.has_given_up() => search.missed(&replica, None),
+            Executed::Lost(_) if !delivery.is_cancelled => search.missed(&replica, None),
             _ => {}
         }
     }
@@ -184,6 +186,8 @@ struct Delivery<'a> {
     has_texts: bool,
     /// An earlier attempt got no answer.
     was_lost: bool,
+    /// The client has given up on an attempt in flight, which is no fault of the leader.
+    is_cancelled: bool,
 }
 
 impl Delivery<'_> {
@@ -211,7 +215,10 @@ impl Delivery<'_> {
             biased;
             answer = call(&node.bus, target, (leader, services::FORWARD), payload, only_reads) => answer,
             // The question about its outcome cancels a write that is still waiting at the leader.
-            Some(()) = OptionFuture::from(requester.map(|it| it.wait_given_up())) => return Executed::Lost(LogIndex(0)),
+            Some(()) = OptionFuture::from(requester.map(|it| it.wait_given_up())) => {
+                self.is_cancelled = true;
+                return Executed::Lost(LogIndex(0));
+            }
         };
         let bytes = match answer {
             Ok(bytes) => bytes,

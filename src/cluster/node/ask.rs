@@ -159,7 +159,7 @@ impl ClusterNode {
         let metadata = self.metadata().ok_or(NodeError::NoCluster)?;
         let (requester, begun) = (Requester::current(), Instant::now());
         loop {
-            if requester.as_ref().is_some_and(|requester| requester.has_given_up()) {
+            if requester.as_ref().is_some_and(|requester| requester.drops_write()) {
                 return Err(std::io::Error::other("the client has closed its connection").into());
             }
             let leader = metadata.group().leadership().borrow().leader;
@@ -174,7 +174,7 @@ impl ClusterNode {
             if Instant::now() >= deadline {
                 return Err(problem);
             }
-            requester.as_ref().filter(|_| begun.elapsed() >= REQUEST_DELAYED_AFTER).inspect(|it| it.note_delay());
+            requester.as_ref().filter(|_| begun.elapsed() >= REQUEST_DELAYED_AFTER).inspect(|it| it.note_fault());
             tokio::time::sleep(COMMIT_RETRY).await;
         }
     }

@@ -35,7 +35,7 @@ impl<'a> DelayWatch<'a> {
         if self.server.cluster.is_none() && router.is_undivided() {
             return true;
         }
-        if self.requester.has_given_up() {
+        if self.requester.drops_input() {
             return false;
         }
         let now_us = clock::steady_us();
@@ -45,7 +45,7 @@ impl<'a> DelayWatch<'a> {
         }
         // The requests may have waited in the socket.
         if self.has_stalled(now_us) {
-            self.requester.note_delay();
+            self.requester.note_fault();
         }
         self.due_us = (session.reply_mode != ReplyMode::Off).then(|| now_us + REQUEST_DELAYED_AFTER.as_micros() as i64);
         true
@@ -74,10 +74,11 @@ impl<'a> DelayWatch<'a> {
 
     fn check(&mut self) {
         let now_us = clock::steady_us();
-        if self.due_us.take_if(|due_us| now_us >= *due_us).is_some()
-            && (self.has_stalled(now_us) || !self.requester.has_hung_up())
-        {
-            self.requester.note_delay();
+        if self.has_stalled(now_us) {
+            self.requester.note_fault();
+        }
+        if self.due_us.take_if(|due_us| now_us >= *due_us).is_some() && !self.requester.has_hung_up() {
+            self.requester.note_awaited();
         }
     }
 

@@ -174,8 +174,8 @@ impl Member {
             && !self.request.steps.iter().any(|step| step.spec.is_write() || step.spec.is_about_all_keys())
     }
 
-    pub(super) fn has_given_up(&self) -> bool {
-        self.mailbox.has_given_up()
+    pub(super) fn drops_write(&self) -> bool {
+        self.mailbox.drops_write()
     }
 
     pub(super) fn has_script(&self) -> bool {
@@ -271,7 +271,7 @@ pub(super) fn has_client_left(members: &[Member], failed_us: i64) -> bool {
     let clients = members.chunk_by(|one, next| Arc::ptr_eq(&one.mailbox, &next.mailbox));
     let mut requesters = clients.filter_map(|own| own[0].mailbox.requester());
     requesters.clone().for_each(|requester| requester.note_failure(failed_us));
-    requesters.any(|requester| requester.has_given_up())
+    requesters.any(|requester| requester.drops_write())
 }
 
 /// The length of each run of members that are of one client.

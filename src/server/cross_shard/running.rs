@@ -266,7 +266,7 @@ async fn run(
             }
             Err(Failure::ClientLeft) => {
                 batch
-                    .extract_if(.., |member| member.has_given_up())
+                    .extract_if(.., |member| member.drops_write())
                     .for_each(|member| member.refuse(server, CLIENT_LEFT));
             }
             Err(Failure::Stalled) => {

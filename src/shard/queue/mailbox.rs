@@ -88,10 +88,10 @@ impl Mailbox {
         self.requester.get()
     }
 
-    /// See [`Requester::has_given_up`].
+    /// See [`Requester::drops_write`].
     #[inline]
-    pub(crate) fn has_given_up(&self) -> bool {
-        self.requester().is_some_and(|requester| requester.has_given_up())
+    pub(crate) fn drops_write(&self) -> bool {
+        self.requester().is_some_and(|requester| requester.drops_write())
     }
 
     /// Notes that the batch may be in the log behind an entry; to be called before it is bounced.

@@ -20,9 +20,10 @@ pub(crate) const CLIENT_LEFT: &str =
     "TRYAGAIN the client closed its connection while the command was delayed; the command was not executed";
 
 const ON_TIME: u8 = 0;
-const DELAYED: u8 = 1;
-/// Final, so that no later write of the connection runs without the dropped one.
-const GIVEN_UP: u8 = 2;
+/// The client was seen waiting. The server may only be slow.
+const AWAITED: u8 = 1;
+/// The request has met a fault, or was dropped. Later requests share its fate.
+const DISRUPTED: u8 = 2;
 /// The request runs to its end in any case.
 const UNSTOPPABLE: u8 = 3;
 
@@ -57,8 +58,16 @@ impl Requester {
         self.state.store(ON_TIME, Relaxed);
     }
 
-    pub(crate) fn note_delay(&self) {
-        if self.state.compare_exchange(ON_TIME, DELAYED, Relaxed, Relaxed).is_ok() {
+    pub(crate) fn note_awaited(&self) {
+        self.delay(AWAITED);
+    }
+
+    pub(crate) fn note_fault(&self) {
+        self.delay(DISRUPTED);
+    }
+
+    fn delay(&self, state: u8) {
+        if self.state.fetch_max(state, Relaxed) == ON_TIME {
             self.delayed.notify_waiters();
         }
     }
@@ -67,17 +76,26 @@ impl Requester {
     #[inline]
     pub(crate) fn note_failure(&self, at_us: i64) {
         if at_us >= self.began_us.load(Relaxed) {
-            self.note_delay();
+            self.note_fault();
         }
     }
 
     /// Whether no further attempt may begin. Only a delayed request pays for a system call.
     #[inline]
     pub(crate) fn has_given_up(&self) -> bool {
-        if self.state.load(Relaxed) == DELAYED && self.has_hung_up() {
-            self.state.store(GIVEN_UP, Relaxed);
-        }
-        self.state.load(Relaxed) == GIVEN_UP
+        matches!(self.state.load(Relaxed), AWAITED | DISRUPTED) && self.has_hung_up()
+    }
+
+    /// The same for a caller that then drops a write, so that no later write of the connection runs without it.
+    #[inline]
+    pub(crate) fn drops_write(&self) -> bool {
+        self.has_given_up().then(|| self.note_fault()).is_some()
+    }
+
+    /// Whether the rest of the connection's input must be dropped.
+    #[inline]
+    pub(crate) fn drops_input(&self) -> bool {
+        self.state.load(Relaxed) == DISRUPTED && self.has_hung_up()
     }
 
     pub(crate) async fn wait_given_up(&self) {
@@ -92,7 +110,7 @@ impl Requester {
 
     /// Lets a request of several writes run to its end. Returns false if the client has given up already.
     pub(crate) fn make_unstoppable(&self) -> bool {
-        let may_begin = !self.has_given_up();
+        let may_begin = !self.drops_write();
         if may_begin {
             self.state.store(UNSTOPPABLE, Relaxed);
         }
@@ -135,14 +153,19 @@ mod tests {
         let (mut client, socket) = UnixStream::pair().unwrap();
         let requester = Requester::new(socket.as_raw_fd());
         client.write_all(b"unread").unwrap();
-        requester.note_delay();
+        requester.note_fault();
         assert!(!requester.has_given_up());
 
         client.shutdown(Shutdown::Write).unwrap();
         requester.begin(10);
         assert!(requester.make_unstoppable());
-        requester.note_delay();
+        requester.note_fault();
         assert!(!requester.has_given_up());
+
+        requester.begin(15);
+        requester.note_awaited();
+        assert!(requester.has_given_up() && !requester.drops_input());
+        assert!(requester.drops_write() && requester.drops_input());
 
         requester.begin(20);
         requester.note_failure(19);

@@ -367,7 +367,7 @@ impl Shard {
         let may_skip_log = steps.is_some() || batch.only_polls();
         let policy = if may_skip_log { options.policy.stricter(ReadPolicy::Lease) } else { ReadPolicy::Lease };
         if let Err(error) = self.barrier(policy).await {
-            mailbox.requester().filter(|_| error == ReadError::NoQuorum).inspect(|requester| requester.note_delay());
+            mailbox.requester().filter(|_| error == ReadError::NoQuorum).inspect(|requester| requester.note_fault());
             return Executed::NotLeader(self.leader().filter(|_| !self.is_leader()));
         }
         if let Some(refusal) = steps.as_deref().and_then(cross_engine::refusal) {
@@ -376,7 +376,7 @@ impl Shard {
         batch.want_ends();
         batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(batch, scope));
         loop {
-            if mailbox.has_given_up() {
+            if mailbox.drops_write() {
                 return Executed::Refused(CLIENT_LEFT);
             }
             if mailbox.is_abandoned() || batch.attempt.is_some_and(|attempt| self.outcomes.is_cancelled(attempt)) {

@@ -173,7 +173,7 @@ pub(super) async fn submit(
         batch.attempt = lane.as_mut().map(|lane| lane.attempt(now, false));
     }
     loop {
-        if mailbox.has_given_up() {
+        if mailbox.drops_write() {
             return State::Refused(CLIENT_LEFT);
         }
         // The driver may read all parts again if one of several is handed back.
