@@ -7,7 +7,7 @@ from corpus_search import NODE_SETTINGS, TAG_PREFIXES, slots
 from harness import ENGINES
 
 # The variants that each released level has.
-CORPORA = {4: (*ENGINES, "mixed"), 5: (*ENGINES, "mixed", "shards"), 6: VARIANTS}
+CORPORA = {4: (*ENGINES, "mixed"), 5: (*ENGINES, "mixed", "shards"), 6: VARIANTS, 7: VARIANTS}
 ARCHIVED_LEVELS = [level for level, variants in CORPORA.items() if "shards" in variants]
 SEARCH_LEVELS = [level for level, variants in CORPORA.items() if "search" in variants]
 
