@@ -40,7 +40,15 @@ const EXPIRY_BYTES: usize = 24;
 struct Document {
     /// `None` for a free number.
     slot: Option<Slot>,
-    expires_at: Option<UnixMs>,
+    /// An `Option` would take eight bytes more.
+    has_expiry: bool,
+    expiry: UnixMs,
+}
+
+impl Document {
+    fn expires_at(&self) -> Option<UnixMs> {
+        self.has_expiry.then_some(self.expiry)
+    }
 }
 
 /// Clones share most of their memory, so a slow query can keep one while writes go on.
@@ -109,11 +117,12 @@ impl Index {
         // A document may pass the filter once one of its fields has expired.
         let stays = content.is_some() || expires_at.is_some();
         let Some(document) = self.find(key).or_else(|| stays.then(|| self.add(key))) else { return };
-        let before = self.documents[document].expires_at;
+        let before = self.documents[document].expires_at();
         if before != expires_at {
             before.inspect(|at| self.expiries.set((at.0, document), false));
             expires_at.inspect(|at| self.expiries.set((at.0, document), true));
-            self.documents[document].expires_at = expires_at;
+            let own = &mut self.documents[document];
+            (own.has_expiry, own.expiry) = (expires_at.is_some(), expires_at.unwrap_or_default());
         }
         self.deferred.unread.remove(document);
         self.failed.remove(document);
@@ -171,7 +180,7 @@ impl Index {
 
     fn add(&mut self, key: &[u8]) -> u32 {
         let slot = slot_of(key);
-        let document = self.documents.insert(key, Document { slot: Some(slot), expires_at: None });
+        let document = self.documents.insert(key, Document { slot: Some(slot), ..Document::default() });
         if !self.deferred.owns(slot) {
             self.deferred.foreign.insert(document);
         }
@@ -230,7 +239,7 @@ impl Index {
         let keys = Vec::from_iter(documents.iter().map(|&document| self.key(document)));
         source.read(&keys, fields, &mut |at, record| {
             // The source does not preserve what a sweep removes.
-            let record = record.filter(|record| record.expires_at == self.documents[documents[at]].expires_at);
+            let record = record.filter(|record| record.expires_at == self.documents[documents[at]].expires_at());
             visit(at, record.ok_or(SearchError::Outdated)?.content)
         })
     }

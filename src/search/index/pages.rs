@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-const PAGE_ITEMS: usize = 64;
+/// With 64 items, the two counters of its `Arc` would push a page into the allocator's next size class.
+const PAGE_ITEMS: usize = 62;
 const RUN_ITEMS_MAX: usize = 512;
 
 /// An array. Items that were never set have the default value.
