@@ -24,7 +24,7 @@ const TAG_PREFIXES: &str = "kvorum-tag-prefixes";
 /// Each is replaced through a file with `.tmp` after its name.
 const FILES: &str = "BOOT CACHE CLEAN IMPORT LOCK RDB-IDS RDB-LOADING REPLACED RESTORED SAVE-POINTS VERSION clock \
                      cluster-id cluster-users history kvorum-backup-place kvorum-identity kvorum-instance \
-                     kvorum-redis-files kvorum-tag-prefixes node-id ADOPTED SETTING-ASIDE";
+                     kvorum-memory-checked kvorum-redis-files kvorum-tag-prefixes node-id ADOPTED SETTING-ASIDE";
 
 /// Whether a server may create, replace or delete an entry of this name in its data directory.
 pub fn is_reserved(name: &str) -> bool {

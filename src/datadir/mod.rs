@@ -20,6 +20,7 @@
 //! | `kvorum-backup-place` | only with backups: tells a copy of the directory from the original (`cluster/backup/writer.rs`) |
 //! | `kvorum-identity` | only after `kvorum repair --new-identity`: the new and the former ID, in 32 hexadecimal digits each |
 //! | `kvorum-instance` | the names of the RDB and append-only files by which a server finds this directory |
+//! | `kvorum-memory-checked` | only after an upgrade from 0.6.0: the data has fitted `maxmemory` (`server/process/upgrade.rs`) |
 //! | `kvorum-redis-files` | Redis's files, as they were when they were loaded or ignored (`server/persistence/save/known.rs`) |
 //! | `kvorum-tag-prefixes` | only with `hash-tag-prefixes`: the value by which the keys here got their slots |
 //! | `BOOT` | the boot id of the machine at the last start |
@@ -507,7 +508,7 @@ fn claim(directory: &Path) -> Result<File, DataDirError> {
 }
 
 /// The feature level that a directory needs; `None` when it does not say so.
-fn level(directory: &Path) -> Result<Option<Level>, DataDirError> {
+pub(crate) fn level(directory: &Path) -> Result<Option<Level>, DataDirError> {
     let path = directory.join(VERSION);
     let Some(line) = read_line(&path)? else { return Ok(None) };
     match line.parse() {

@@ -14,7 +14,7 @@ use crate::types::Db;
 /// The lengths of names cannot be asked for, so steps begin small and follow the longest name so far.
 const STEP_KEYS_FIRST: u64 = 4;
 const STEP_KEYS_MAX: u64 = 500;
-/// What a name adds to the reply besides its bytes.
+/// RESP's overhead for each name in a reply.
 const FRAMING_BYTES: u64 = 16;
 /// How often a count that is too high is read again without falling: the server may be about to delete expired keys.
 const RECOUNTS_MAX: usize = 10;

@@ -20,7 +20,7 @@ const IMPOSSIBLE_DB: &[u8] = b"2147483647";
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cli) enum Reach {
     All,
-    /// It redirects clients, and lists only its own keys.
+    /// A node that redirects clients, and lists only its own keys.
     Part,
     /// The user's permissions do not let us find out.
     Unknown,

@@ -234,7 +234,7 @@ async fn open(node: Arc<ClusterNode>, mut wanted: Wanted) {
                 shard.trust_log();
             }
             node.shards.insert(id, Arc::clone(&shard));
-            // It has missed the changes that were made while it opened.
+            // The replica has missed the changes that were made while it opened.
             shard.set_shared(shared(&node.factory.settings));
             return node.closed.opened(id);
         }

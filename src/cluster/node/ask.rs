@@ -202,6 +202,12 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeErr
                 Err(error) => Err(error.into()),
             };
         }
+        // The start may yet fail for lack of memory (`server/process/upgrade.rs`).
+        Question::RequireLevel(_)
+            if node.lifecycle.is_loading() && node.state().is_some_and(|state| state.level == Level::SEARCH) =>
+        {
+            return Err(std::io::Error::other("it is still starting").into());
+        }
         Question::RequireLevel(level) => {
             node.require_level(Level(*level)).await?;
             return Ok(Reply::Done);

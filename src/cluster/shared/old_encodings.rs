@@ -44,7 +44,7 @@ fn values_of(encoding: &EncodingSettings) -> Values {
 struct Report {
     /// From its file and flags.
     configured: Values,
-    /// What its CONFIG GET answers.
+    /// The node's answer to CONFIG GET.
     shown: Values,
     /// The shard, the applied index and the values of each replica.
     replicas: Vec<(ShardId, u64, Values)>,

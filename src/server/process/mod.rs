@@ -13,6 +13,7 @@ pub mod runtime_files;
 pub(super) mod signals;
 pub(super) mod supervisor;
 pub mod threads;
+mod upgrade;
 
 // Paths of 0.5.0.
 #[doc(hidden)]

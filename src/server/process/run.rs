@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::banner::{BannerFacts, banner};
 use super::signals::Signals;
 use super::supervisor::{self, State};
-use super::{daemon, runtime_files};
+use super::{daemon, runtime_files, upgrade};
 use crate::clock;
 use crate::clock::file::ClockFile;
 use crate::cluster::backup::{Configured, hold_from_start};
@@ -117,10 +117,9 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         );
     }
 
+    let checks_memory = upgrade::is_check_due(&data_dir)?;
     if !clustered {
-        // No other build has to understand what it writes.
-        datadir::require_level(data_dir.path(), Level::newest())?;
-        Level::newest().enforce();
+        raise_level_alone(&data_dir, if checks_memory { Level::SEARCH } else { Level::newest() })?;
     }
     let machine_went_down = data_dir.was_in_use_at_a_crash(clean)?;
 
@@ -152,8 +151,6 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     runtime::spawn(crate::server::network::member_ports::serve(Arc::clone(&server), entrance.clone()));
     runtime::spawn(crate::server::network::sentinel::watch(Arc::clone(&server)));
     let subscriber: Arc<dyn Subscriber> = Arc::clone(&server) as _;
-    let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.share());
-    runtime::spawn(evictor.run(Arc::downgrade(&subscriber)));
     let shared = (Arc::clone(&server.settings), Arc::clone(&server.counters));
     runtime::spawn(Scrubber::new(shared, server.cluster.share(), alone.as_ref(), Arc::downgrade(&subscriber)).run());
     if let Some(node) = server.cluster.as_ref() {
@@ -165,6 +162,16 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
             let _ = tokio::time::timeout(LEADERS_TIMEOUT, informed).await;
         }
     }
+    if checks_memory {
+        if let Err(refusal) = signals.unless_asked_to_end(upgrade::check_memory(&server)).await {
+            return shut_down(&server, alone.as_deref()).await.and(Err(refusal));
+        }
+        if !clustered {
+            raise_level_alone(&server.data_dir, Level::newest())?;
+        }
+    }
+    let evictor = Evictor::new(Arc::clone(&server.settings), Arc::clone(&server.counters), server.cluster.share());
+    runtime::spawn(evictor.run(Arc::downgrade(&subscriber)));
     program_pages.unmap();
     health.server.get_or_init(|| Arc::clone(&server));
     server.end_loading();
@@ -186,6 +193,11 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     supervisor::notify(State::Stopping);
     let closed = shut_down(&server, alone.as_deref()).await;
     ended.and(closed)
+}
+
+/// A standalone server needs no agreement: no other build has to understand what it writes.
+fn raise_level_alone(data_dir: &DataDir, level: Level) -> Result<(), datadir::DataDirError> {
+    datadir::require_level(data_dir.path(), level).map(|()| level.enforce())
 }
 
 /// What a server is made from besides its settings.

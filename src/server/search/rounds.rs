@@ -40,7 +40,7 @@ pub(super) struct Rounds {
     command: Vec<Vec<u8>>,
     pub(super) request: Request,
     scale: Scale,
-    /// It stays the same for all rounds, even if the cluster's rises.
+    /// The level stays the same for all rounds, even if the cluster's rises.
     level: Level,
 }
 

@@ -125,7 +125,7 @@ pub(crate) struct Queue {
     settings: Mutex<Settings>,
     /// The encoding settings follow the log; see [`encoding`].
     inherits_encoding: AtomicBool,
-    /// They have changed since the last [`encoding::log_change`].
+    /// The encoding settings have changed since the last [`encoding::log_change`].
     has_new_encoding: AtomicBool,
     /// The texts of scripts in the entries that are applied.
     texts: Mutex<ScriptTexts>,

@@ -15,7 +15,7 @@ const VECTOR_MAX_ENTRIES: usize = 32;
 /// A map that shrinks to this length becomes a vector without spare room.
 const SHRUNK_ENTRIES: usize = 11;
 
-/// Its methods behave like those of `BTreeMap`.
+/// The methods behave like those of `BTreeMap`.
 #[derive(Clone)]
 pub(super) enum SmallMap<K, V> {
     Vector(Vec<(K, V)>),

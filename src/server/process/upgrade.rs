@@ -1,0 +1,56 @@
+//! The first start on data of 0.6.0, whose search indexes took less memory. If the data no longer fits `maxmemory`, the start
+//! fails before a key is evicted and before the feature level rises.
+
+use std::time::Duration;
+
+use crate::datadir::{self, DataDir, DataDirError};
+use crate::level::Level;
+use crate::server::state::Server;
+use crate::settings::Setting;
+use crate::shard::search::Build;
+
+/// Records a passed check. A full cache that `max-feature-level` holds back must not be refused at a later start.
+const CHECKED_FILE: &str = "kvorum-memory-checked";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) fn is_check_due(data_dir: &DataDir) -> Result<bool, DataDirError> {
+    Ok(datadir::level(data_dir.path())? == Some(Level::SEARCH) && data_dir.read(CHECKED_FILE)?.is_none())
+}
+
+/// Waits for the indexes if they could cause evictions. The evictor must not run yet.
+pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
+    if could_evict_for_indexes(server) {
+        tracing::info!("building the search indexes of 0.6.0 to check that they fit maxmemory; clients wait");
+    }
+    while could_evict_for_indexes(server) && !is_loaded(server) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    if could_evict_for_indexes(server) {
+        let (used_bytes, max_bytes) = (server.counters.budget.used_bytes(), server.settings.unsigned(Setting::Maxmemory));
+        // Eviction begins just below the limit. The advice leaves more room, because the figure varies between starts.
+        anyhow::ensure!(
+            used_bytes + used_bytes / 200 <= max_bytes,
+            "search indexes take more memory than in 0.6.0, and this upgrade would evict keys: {used_bytes} bytes are in \
+             use, and maxmemory is {max_bytes}. Start with maxmemory {}mb or more. Nothing was evicted, and 0.6.0 can still \
+             open the data",
+            (used_bytes + used_bytes / 20).div_ceil(1 << 20) + 1
+        );
+    }
+    if let Err(error) = crate::runtime::block_in_place(|| server.data_dir.update(CHECKED_FILE, "yes")) {
+        tracing::warn!(%error, "cannot record the memory check; the next start may repeat it");
+    }
+    Ok(())
+}
+
+fn could_evict_for_indexes(server: &Server) -> bool {
+    server.sample_memory();
+    server.settings.unsigned(Setting::Maxmemory) > 0
+        && server.counters.budget.policies().iter().any(|policy| policy.order().is_some())
+        && !server.catalog().is_empty()
+}
+
+fn is_loaded(server: &Server) -> bool {
+    let catalog = server.catalog();
+    server.cluster.as_ref().is_none_or(|node| !node.is_starting())
+        && server.replicas().iter().all(|replica| replica.search.build(&catalog) != Some(Build::Repeated))
+}

@@ -1,0 +1,56 @@
+"""Indexes take more memory than in 0.6.0. An upgrade that would evict keys for them stops, and names the limit that it needs."""
+
+import re
+
+import pytest
+from harness import info, wait_until
+
+DOCUMENTS = 4000
+OLD = {"max-feature-level": 6, "maxmemory-policy": "allkeys-lru"}
+
+
+def field(node, name):
+    with node.client() as client:
+        return int(info(client)[name])
+
+
+def fill(node):
+    """The keys take about 1 MB, and their index more than 10 MB."""
+    node.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "NOSTEM")
+    with node.client() as client:
+        client.pipeline([("HSET", f"d{n}", "t", " ".join(f"{40 * n + it:x}" for it in range(40))) for n in range(DOCUMENTS)])
+    assert node.call("FT.SEARCH", "i", "*", "LIMIT", 0, 0) == [DOCUMENTS]
+
+
+def upgrade(node, **settings):
+    node.stop()
+    node.settings.pop("max-feature-level", None)
+    node.settings |= settings
+    node.start()
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_an_upgrade_that_would_evict_stops_and_names_the_limit(server, cluster, nodes):
+    *others, last = [server(OLD)] if nodes == 1 else cluster(settings=OLD).nodes
+    without_index = field(last, "used_memory") + 6_000_000
+    fill(last)
+    for node in others:
+        upgrade(node)
+    with pytest.raises(RuntimeError, match="this upgrade would evict keys") as refusal:
+        upgrade(last, maxmemory=without_index)
+    assert [it.read_text().strip() for it in last.directory.rglob("VERSION")] == ["6"]
+    assert all(field(node, "feature_level") == 6 for node in others)
+
+    upgrade(last, maxmemory=re.search(r"Start with maxmemory (\d+mb)", str(refusal.value))[1])
+    wait_until("the level rises", lambda: field(last, "feature_level") > 6)
+    assert last.call("FT.SEARCH", "i", "*", "LIMIT", 0, 0) == [DOCUMENTS]
+    assert field(last, "evicted_keys") == 0
+
+
+def test_a_server_that_is_held_back_is_checked_only_once(server):
+    node = server(OLD)
+    without_index = field(node, "used_memory") + 6_000_000
+    fill(node)
+    upgrade(node, maxmemory="1gb", **OLD)
+    upgrade(node, maxmemory=without_index, **OLD)
+    wait_until("the lower limit evicts", lambda: field(node, "evicted_keys") > 0)
