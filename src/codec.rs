@@ -8,8 +8,11 @@ mod reader;
 use std::io;
 
 use bincode::config::Configuration;
+use bincode::de::DecoderImpl;
+use bincode::de::read::SliceReader;
 
 pub use bincode::de::Decoder;
+pub(crate) use bincode::de::{BorrowDecode, BorrowDecoder};
 pub use bincode::enc::Encoder;
 pub use bincode::error::{DecodeError as DecodeValueError, EncodeError};
 pub use bincode::{Decode, Encode, impl_borrow_decode};
@@ -42,12 +45,7 @@ pub fn encode<T: Encode>(value: &T) -> io::Result<Vec<u8>> {
 /// # Errors
 /// When the bytes are not a value of this type and version, or announce more than any value has.
 pub fn decode<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
-    match bytes.split_first() {
-        Some((&VERSION, rest)) => {
-            decode_within(rest).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-        }
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "unknown version of a control-plane value")),
-    }
+    decode_within(bytes, if bytes.len() <= 1 + SHORT_BYTES { SHORT_MEMORY_MAX_BYTES } else { MEMORY_MAX_BYTES })
 }
 
 /// Decodes a value of any size, from bytes that have passed a checksum and that a node has encoded.
@@ -55,21 +53,17 @@ pub fn decode<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
 /// # Errors
 /// When the bytes are not a value of this type and version.
 pub fn decode_large<T: Decode<()>>(bytes: &[u8]) -> io::Result<T> {
-    match bytes.split_first() {
-        Some((&VERSION, rest)) if rest.len() > MEMORY_MAX_BYTES / 64 => bincode::decode_from_slice(rest, CONFIGURATION)
-            .map(|(value, _length)| value)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error)),
-        _ => decode(bytes),
-    }
+    if bytes.len() > 1 + MEMORY_MAX_BYTES / 64 { decode_within(bytes, usize::MAX) } else { decode(bytes) }
 }
 
-fn decode_within<T: Decode<()>>(bytes: &[u8]) -> Result<T, DecodeValueError> {
-    let (value, _length) = if bytes.len() <= SHORT_BYTES {
-        bincode::decode_from_slice(bytes, CONFIGURATION.with_limit::<SHORT_MEMORY_MAX_BYTES>())?
-    } else {
-        bincode::decode_from_slice(bytes, CONFIGURATION.with_limit::<MEMORY_MAX_BYTES>())?
+fn decode_within<T: Decode<()>>(bytes: &[u8], memory_max_bytes: usize) -> io::Result<T> {
+    let Some((&VERSION, rest)) = bytes.split_first() else {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "unknown version of a control-plane value"));
     };
-    Ok(value)
+    // Each limit in bincode's configuration would compile all decoders again, so there is one, and the excess is used up first.
+    let mut decoder = DecoderImpl::new(SliceReader::new(rest), CONFIGURATION.with_limit::<{ usize::MAX }>(), ());
+    let limited = decoder.claim_bytes_read(usize::MAX - memory_max_bytes);
+    limited.and_then(|()| T::decode(&mut decoder)).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 #[cfg(test)]

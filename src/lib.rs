@@ -27,8 +27,8 @@
 //! | [`server`] | the process: connections, dispatch, commands about itself |
 //! | [`cli`] | `kvorum …`: command lines, and what an operator does to a cluster with them |
 //!
-//! [`certificates`], [`codec`], [`disk`], [`fail_point`], [`level`], [`limits`] and [`runtime`] are leaves that every layer
-//! may use.
+//! [`certificates`], [`codec`], [`disk`], [`fail_point`], [`level`], [`limits`], `ordered` and [`runtime`] are leaves that every
+//! layer may use.
 //!
 //! `ARCHITECTURE.md` tells how a request passes through them.
 
@@ -50,6 +50,7 @@ pub mod fail_point;
 pub mod level;
 pub mod limits;
 pub mod metrics;
+mod ordered;
 pub mod pubsub;
 pub mod raft;
 pub mod resp;

@@ -5,13 +5,9 @@
 //! samples below. They read text rather than syntax: `crate::layer` outside comments and strings is
 //! what counts as using a layer, whether it stands in a `use` or in a path.
 
-#[path = "tidy/circles.rs"]
 mod circles;
-#[path = "tidy/folders.rs"]
 mod folders;
-#[path = "tidy/shard_methods.rs"]
 mod shard_methods;
-#[path = "tidy/words.rs"]
 mod words;
 
 use std::fs;
@@ -59,7 +55,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// What every layer may use, and what uses nothing but each other.
-const LEAVES: &[&str] = &["certificates", "codec", "disk", "fail_point", "level", "limits", "runtime"];
+const LEAVES: &[&str] = &["certificates", "codec", "disk", "fail_point", "level", "limits", "ordered", "runtime"];
 
 /// Names of `resp` that `command` may use: handlers write replies and never see requests' bytes.
 const COMMAND_MAY_USE_OF_RESP: &[&str] = &["Reply", "ReplyBuffer", "Protocol"];

@@ -7,6 +7,7 @@ use super::commands::CommandRules;
 use super::needs::{Need, Rights};
 use super::rule::{Applied, Channels, SYNTAX, is_one_word, join};
 use crate::command::{find, find_subcommand};
+use crate::ordered::IntoTree;
 use crate::types::glob;
 use crate::types::number::parse_i64;
 
@@ -93,7 +94,8 @@ impl Selector {
             b"alldbs" => self.databases = None,
             b"resetdbs" => self.databases = Some(BTreeSet::new()),
             [b'd', b'b', b'=', list @ ..] => {
-                self.databases = Some(list.split(|&byte| byte == b',').map(database).collect::<Result<_, _>>()?);
+                self.databases =
+                    Some(list.split(|&byte| byte == b',').map(database).collect::<Result<Vec<_>, _>>()?.into_set());
             }
             _ => return Err(SYNTAX),
         }

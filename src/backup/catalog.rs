@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
-
 use super::archive::Archive;
 use super::error::{ArchiveError, Result};
 use super::locked::Locked;
@@ -11,6 +9,8 @@ use super::marks::name_key;
 use super::names::{ImageRef, Name};
 use super::objects::{ArchiveId, Break, ChainId, Label, Manifest, Mark};
 use super::segments::cover;
+use crate::ordered::ColdSort;
+use crate::runtime::join_all;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
 /// The most labelled marks that a chain shows. A restore finds all.
@@ -97,7 +97,9 @@ impl Archive {
             let broken = locked.skip(Name::Break(id), end)?;
             chains.push((number, Chain { id, fulls, kept, broken, restorable: None, labelled: Vec::new() }));
         }
-        chains.sort_by_key(|(number, it)| (it.fulls.is_empty(), *number, it.fulls.first().map(|full| full.mark.time)));
+        chains.cold_sort_by_key(|(number, it)| {
+            (it.fulls.is_empty(), *number, it.fulls.first().map(|full| full.mark.time))
+        });
         Ok(Catalog { id, chains: chains.into_iter().map(|(_, chain)| chain).collect(), locked })
     }
 

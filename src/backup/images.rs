@@ -15,6 +15,7 @@ use super::error::{ArchiveError, Result};
 use super::names::{ImageRef, Name};
 use super::objects::{ChainId, ImageHeader, Origin};
 use super::store::{blocking, decode_extended, encode};
+use crate::runtime::spawn_on;
 use crate::types::ShardId;
 
 /// S3 takes 10,000 parts of 5 MiB to 5 GiB. The size of an image is not known in advance, so parts double after each thousand.
@@ -58,7 +59,7 @@ struct Unfinished(Option<Box<dyn MultipartUpload>>);
 impl Drop for Unfinished {
     fn drop(&mut self) {
         if let (Some(mut upload), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
-            runtime.spawn(async move { upload.abort().await });
+            spawn_on(&runtime, async move { upload.abort().await });
         }
     }
 }

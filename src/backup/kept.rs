@@ -8,6 +8,7 @@ use super::marks::name_key;
 use super::names::Name;
 use super::objects::{ChainId, Label, Manifest};
 use super::store::encode;
+use crate::ordered::IntoTree;
 
 impl Manifest {
     /// Whether restoring the manifest's own mark may need an object of its chain.
@@ -33,7 +34,7 @@ impl Archive {
     /// Exempts the newest mark of a name from retention.
     pub async fn keep(&self, name: &str) -> Result<()> {
         let plan = self.choose(&Target::Named(name.to_owned())).await?;
-        let images = plan.shards.iter().map(|it| (it.image.shard, it.image.index)).collect();
+        let images = plan.shards.iter().map(|it| (it.image.shard, it.image.index)).into_map();
         let kept = Manifest { images, mark: plan.mark, ..plan.manifest };
         self.store.put_bytes(Name::Kept(plan.chain, name_key(name)), encode(&kept)?).await
     }

@@ -1,6 +1,6 @@
 //! Deletes what no restore within the retention window needs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::archive::Archive;
@@ -9,6 +9,7 @@ use super::error::Result;
 use super::names::Name;
 use super::objects::{ChainId, Manifest};
 use super::store::Listed;
+use crate::ordered::IntoTree;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
 /// Full backups that are kept whatever their age.
@@ -58,7 +59,7 @@ impl Floor {
     fn of(kept: &[Manifest]) -> Option<Self> {
         let base = kept.first()?;
         let lowest = |shard| kept.iter().filter_map(|full| full.images.get(shard).copied()).min();
-        let mut images: BTreeMap<_, _> = base.images.keys().filter_map(|it| Some((*it, lowest(it)?))).collect();
+        let mut images = base.images.keys().filter_map(|it| Some((*it, lowest(it)?))).into_map();
         // A shard that was created later is needed from its first image on.
         for shard in kept.iter().flat_map(|full| full.images.keys()) {
             images.entry(*shard).or_insert(LogIndex(0));
@@ -131,7 +132,7 @@ impl Archive {
         for folder in ["labels", "marks", "meta"] {
             count += self.remove(chain, floor.unneeded(&store.list(format!("{id}/{folder}"), 0).await?)).await?;
         }
-        let mut shards = BTreeSet::from_iter(store.folders(format!("{id}/image")).await?);
+        let mut shards = store.folders(format!("{id}/image")).await?.into_set();
         shards.extend(store.folders(format!("{id}/log")).await?);
         for shard in shards {
             let mut objects = store.list(format!("{id}/image/{shard}"), 0).await?;

@@ -18,6 +18,7 @@ use super::names::{Name, parse_chain};
 use super::objects::{ChainId, Origin};
 use crate::codec::{self, Decode, Encode};
 use crate::level::Level;
+use crate::ordered::ColdSort;
 use crate::runtime;
 use crate::types::UnixMs;
 use crate::types::text::one_line;
@@ -47,7 +48,7 @@ pub(super) struct Store {
 
 /// Starts `work` immediately, on a thread where it delays no other task.
 pub(super) fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = T> {
-    let task = runtime::spawn_blocking(work);
+    let task = runtime::run_blocking(work);
     async move {
         match task.await.map_err(tokio::task::JoinError::try_into_panic) {
             Ok(value) => value,
@@ -283,7 +284,7 @@ impl Store {
                 objects.push(Listed { name, bytes: object.size, modified });
             }
         }
-        objects.sort_unstable_by_key(|object| object.name);
+        objects.cold_sort_by_key(|object| object.name);
         Ok(objects)
     }
 

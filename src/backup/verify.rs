@@ -14,6 +14,7 @@ use super::names::{ImageRef, Name};
 use super::objects::{ArchiveId, Break, ChainId, EntryId, Manifest, Mark, Segment};
 use super::segments::{FETCHES_MAX, cover};
 use super::store::Listed;
+use crate::ordered::VecMap;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
 const PROBLEMS_MAX: usize = 100;
@@ -47,7 +48,7 @@ struct Links {
     fulls: Vec<Manifest>,
     needed: BTreeSet<Name>,
     /// By shard, an entry that its log is known to have reached.
-    reached: BTreeMap<ShardId, LogIndex>,
+    reached: VecMap<ShardId, LogIndex>,
     /// The last entries of the images, and of the segment that was read last.
     images: BTreeMap<ImageRef, EntryId>,
     previous: Option<(ShardId, EntryId)>,

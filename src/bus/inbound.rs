@@ -30,6 +30,7 @@ use crate::limits::{
     BUS_GUEST_REQUESTS_IN_FLIGHT_MAX, BUS_GUEST_STAYS_MAX, BUS_GUESTS_MAX, BUS_INBOUND_SILENCE_MAX,
     BUS_QUEUE_MAX_BYTES, BUS_REQUESTS_IN_FLIGHT_MAX,
 };
+use crate::ordered::IntoTree;
 use crate::types::NodeId;
 
 /// Pause after the operating system refused to accept: there are no file descriptors, say.
@@ -91,7 +92,7 @@ impl Bus {
     pub fn end_forwarding_of_silent_nodes(&self, calls: u32) {
         let all = self.shared.inbound.lock();
         let heard = all.iter().filter(|it| it.silent_checks.fetch_add(1, Relaxed) < calls);
-        let heard: BTreeSet<NodeId> = heard.map(|it| it.node).collect();
+        let heard: BTreeSet<NodeId> = heard.map(|it| it.node).into_set();
         for silent in all.iter().filter(|it| it.is_member && it.class == Class::Forward && !heard.contains(&it.node)) {
             silent.has_ended.send_replace(true);
         }
@@ -123,7 +124,7 @@ pub(super) async fn accept(shared: Arc<Shared>, listener: Listener) {
         };
         match accepted {
             Ok((socket, address)) => {
-                tokio::spawn(receive(Arc::clone(&shared), Arc::clone(&doors), socket, address));
+                crate::runtime::spawn(receive(Arc::clone(&shared), Arc::clone(&doors), socket, address));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a bus connection");
@@ -198,7 +199,7 @@ async fn serve(
     shared.add_inbound(&inbound);
     let _listed = Listed(&shared, &inbound);
     // Its own task, so that neither direction waits for the other; ended with this one.
-    let reading = AbortOnDrop(tokio::spawn(read(Arc::clone(&shared), Arc::clone(&inbound), reader)));
+    let reading = AbortOnDrop(crate::runtime::spawn(read(Arc::clone(&shared), Arc::clone(&inbound), reader)));
     let writing = async {
         while let Some(frames) = inbound.outbox.take().await {
             inbound.counters.frames_out.fetch_add(frames.len() as u64, Relaxed);

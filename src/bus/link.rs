@@ -27,6 +27,7 @@ use super::socket::Socket;
 use super::stream::{BusStream, FrameReader};
 use super::{BusError, Class, PANICKED, Shared, Target};
 use crate::limits::BUS_FRAME_MAX_BYTES;
+use crate::runtime::spawn_on;
 use crate::types::NodeId;
 
 /// How long connecting and greeting may take.
@@ -170,7 +171,7 @@ impl Link {
                 });
             }
             state.is_running = true;
-            shared.runtime_for(self.class).spawn(Arc::clone(self).run(Arc::clone(shared)));
+            spawn_on(shared.runtime_for(self.class), Arc::clone(self).run(Arc::clone(shared)));
         }
         Ok(state)
     }

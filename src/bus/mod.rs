@@ -56,7 +56,6 @@ mod stream;
 mod tls;
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -84,6 +83,7 @@ pub use status::PeerStats;
 pub use tls::{Tls, TlsError};
 
 use crate::limits::SNAPSHOT_DEFAULT_BYTES_PER_SECOND;
+use crate::ordered::{ColdSort, VecMap};
 use crate::types::NodeId;
 use error::PANICKED;
 use greeting::{Binding, Own};
@@ -235,10 +235,10 @@ struct Shared {
     /// Counts the changes of identity. All connections end at a change.
     changes: watch::Sender<u64>,
     closed: std::sync::atomic::AtomicBool,
-    services: RwLock<BTreeMap<u8, Service>>,
-    addresses: RwLock<BTreeMap<NodeId, String>>,
-    overrides: RwLock<BTreeMap<NodeId, String>>,
-    links: RwLock<BTreeMap<(Target, Class), Arc<Link>>>,
+    services: RwLock<VecMap<u8, Service>>,
+    addresses: RwLock<VecMap<NodeId, String>>,
+    overrides: RwLock<VecMap<NodeId, String>>,
+    links: RwLock<VecMap<(Target, Class), Arc<Link>>>,
     inbound: Mutex<Vec<Arc<Inbound>>>,
     strangers: Mutex<Strangers>,
     /// When a guest last came with raft's messages.
@@ -347,7 +347,7 @@ impl Bus {
             tls,
             secrets,
         });
-        tokio::spawn(inbound::accept(Arc::clone(&shared), listener));
+        crate::runtime::spawn(inbound::accept(Arc::clone(&shared), listener));
         let snapshot_rate = AtomicU64::new(SNAPSHOT_DEFAULT_BYTES_PER_SECOND);
         let snapshot_free_at = Mutex::new(Instant::now());
         Ok(Arc::new(Self {
@@ -428,7 +428,7 @@ impl Bus {
     pub fn known_nodes(&self) -> Vec<NodeId> {
         let own = self.node();
         let mut nodes: Vec<NodeId> = self.shared.addresses.read().keys().copied().filter(|node| *node != own).collect();
-        nodes.sort_unstable();
+        nodes.cold_sort();
         nodes
     }
 

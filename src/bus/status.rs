@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::{Bus, Class, Target};
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::types::NodeId;
 
 /// One connection, for INFO and CLUSTER LINKS.
@@ -41,7 +42,7 @@ impl Bus {
             Target::Node(node) => link.connected().map(|_| *node),
             Target::Address(_) => None,
         });
-        open.filter_map(|node| Some((node, self.address(node)?))).collect()
+        open.filter_map(|node| Some((node, self.address(node)?))).into_map()
     }
 
     /// All connections, and those that were.

@@ -46,6 +46,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::ordered::ColdSort;
 use crate::types::UnixMs;
 pub use tick::Tick;
 
@@ -318,7 +319,7 @@ pub fn take_answers(days: &[i64], clocks: &[i64], nodes: usize, asked_us: i64) -
 fn agree(answers: &[i64], nodes: usize) -> Option<i64> {
     let majority = nodes / 2 + 1;
     let mut sorted = answers.to_vec();
-    sorted.sort_unstable();
+    sorted.cold_sort();
     let groups = sorted.windows(majority.max(1));
     let closest = groups.min_by_key(|group| group[group.len() - 1] - group[0])?;
     let spread = closest[closest.len() - 1] - closest[0];

@@ -9,7 +9,6 @@
 //! | `cluster-id` is written | the only node of a complete cluster |
 //! | the groups get the bus | the same |
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
@@ -27,7 +26,8 @@ use crate::cluster::start::ClusterNodeOptions;
 use crate::datadir::{self, DataDir};
 use crate::fail_point::FailPoint;
 use crate::level::Level;
-use crate::runtime::block_in_place;
+use crate::ordered::{IntoTree, VecMap};
+use crate::runtime::{block_in_place, join_all};
 use crate::shard::Shard;
 
 /// A standalone server, as far as its cluster takes it over.
@@ -101,7 +101,7 @@ impl ClusterNode {
         replicas: usize,
     ) -> anyhow::Result<Changes> {
         let mut layout = lay_out(id, vec![record], server.shards.len(), replicas)?;
-        layout.ring = Ring::of_standalone(&layout.shards.keys().copied().collect());
+        layout.ring = Ring::of_standalone(&layout.shards.keys().copied().into_set());
         layout.began_with_member_ports = Level::REDIS_8.is_in_force();
         layout.began_with_cluster_scope = Level::CLUSTER_SCOPE.is_in_force();
         let mut changes = layout.creation()?;
@@ -117,9 +117,8 @@ impl ClusterNode {
     /// The changes that give the metadata the shared settings of this server.
     fn changed_settings(&self, metadata: &Metadata) -> Changes {
         let (state, own) = (metadata.state(), self.factory.settings.changed_cluster_wide());
-        let own: BTreeMap<&str, String> =
-            own.into_iter().map(|(setting, value)| (setting.spec().name, value)).collect();
-        let gone = state.settings.keys().filter(|name| !own.contains_key(name.as_str()));
+        let own: VecMap<&str, String> = own.into_iter().map(|(setting, value)| (setting.spec().name, value)).collect();
+        let gone = state.settings.keys().filter(|name| !own.contains_key(&name.as_str()));
         let mut changes: Changes = gone.map(|name| (setting_name(name), None)).collect();
         let new = own.into_iter().filter(|(name, value)| state.settings.get(*name) != Some(value));
         changes.extend(new.map(|(name, value)| (setting_name(name), Some(value.into_bytes()))));
@@ -152,7 +151,7 @@ impl ClusterNode {
         let (cluster, shards) = (self.raft_options(), self.shards.by_id());
         let joining = shards.iter().map(|(id, shard)| shard.join(&cluster, state.first_ring.slots_of(*id)));
         // None may be cancelled.
-        Ok(futures_util::future::join_all(joining).await.into_iter().collect::<Result<(), _>>()?)
+        Ok(join_all(joining).await.into_iter().collect::<Result<(), _>>()?)
     }
 }
 

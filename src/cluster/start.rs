@@ -23,7 +23,7 @@ use crate::cluster::shared::{catch_up, clocks};
 use crate::cluster::{controller, coordinator};
 use crate::datadir::DataDir;
 use crate::raft::rebuild;
-use crate::runtime;
+use crate::runtime::{self, spawn_on};
 use crate::types::NodeId;
 
 /// What a node is started with.
@@ -122,7 +122,7 @@ impl ClusterNode {
         crate::cluster::controller::removed::start(self);
         runtime::spawn(crate::cluster::controller::step_down::step_down_forever(Arc::downgrade(self)));
         runtime::spawn(crate::cluster::shared::settings::confirm(Arc::downgrade(self), server.clone()));
-        self.bus.runtime().spawn(observer::watch(Arc::downgrade(self)));
+        spawn_on(self.bus.runtime(), observer::watch(Arc::downgrade(self)));
         runtime::spawn(addresses::announce_forever(Arc::downgrade(self)));
         runtime::spawn(coordinator::coordinate_forever(Arc::downgrade(self)));
         runtime::spawn(balancing::balance_forever(Arc::downgrade(self)));

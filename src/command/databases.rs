@@ -8,6 +8,7 @@ use super::keys::database;
 use super::spec::{Arg, Arity, Combine, CommandSpec, Databases, Flags, Group, Handler, Shards};
 use super::text::reply_len;
 use crate::limits::DATABASES_MAX;
+use crate::ordered::ColdSort;
 use crate::resp::Reply;
 use crate::storage::{EngineKind, KeyspaceRules, StorageResult};
 use crate::types::Db;
@@ -203,6 +204,6 @@ fn placement(rules: &KeyspaceRules, db: Db) -> Vec<(&[u8], EngineKind)> {
     if !placement.iter().any(|(prefix, _)| prefix.is_empty()) {
         placement.push((&[], rules.default_engine()));
     }
-    placement.sort_unstable();
+    placement.cold_sort();
     placement
 }

@@ -5,6 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use crate::ordered::ColdSort;
+
 /// Markers and small records. Each may have a temporary file, whose name ends in `.tmp`.
 const RECORDS: &str = "DAMAGED FORGOTTEN LOCK MOUNT OTHER-HISTORY OUTDATED REBUILD RESTORED RESTORED-ALONE UNTRUSTED \
                        failed-parts last-departure lasting-no-sweeps panics reserve slow-scripts";
@@ -54,7 +56,7 @@ pub fn list(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<Vec<PathBuf>>
             found.push(entry.path());
         }
     }
-    found.sort_unstable();
+    found.cold_sort();
     Ok(found)
 }
 

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use super::exposition::Exposition;
 use crate::bus::Lobby;
 use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUEST_MAX_BYTES, HTTP_TIMEOUT};
-use crate::runtime;
+use crate::runtime::{self, spawn_on};
 use crate::stats::problems::Problems;
 
 /// The pause after the operating system refused to accept.
@@ -66,9 +66,9 @@ impl HttpPort {
         {
             let _inside = runtime.enter();
             if let Some(pages) = &pages {
-                runtime.spawn(Arc::clone(pages).run());
+                spawn_on(runtime.handle(), Arc::clone(pages).run());
             }
-            runtime.spawn(accept_forever(TcpListener::from_std(listener)?, source, pages));
+            spawn_on(runtime.handle(), accept_forever(TcpListener::from_std(listener)?, source, pages));
         }
         let stop = Arc::new(Notify::new());
         let stopped = Arc::clone(&stop);

@@ -30,6 +30,7 @@ use super::tracking::Tracking;
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX_BYTES, push_sized, push_varint};
 use crate::level::Level;
 use crate::limits::{INBOX_MAX_BYTES, POOLED_BUFFER_MAX_BYTES};
+use crate::ordered::IntoTree;
 use crate::resp::{Protocol, Reply};
 use crate::types::NodeId;
 use crate::types::glob::Pattern;
@@ -308,13 +309,13 @@ impl PubSub {
         match selection {
             Selection::Named(names) => {
                 let find = |name| self.state.lock().topics[kind as usize].get_key_value::<Vec<u8>>(name).map(count);
-                names.iter().filter_map(find).collect()
+                names.iter().filter_map(find).into_map()
             }
             Selection::Matching(pattern) => {
                 // Publishers do not wait for the matching.
                 let all: Vec<_> = self.state.lock().topics[kind as usize].iter().map(count).collect();
                 let pattern = Pattern::new(pattern, false);
-                all.into_iter().filter(|(name, _)| pattern.matches(name)).collect()
+                all.into_iter().filter(|(name, _)| pattern.matches(name)).into_map()
             }
         }
     }

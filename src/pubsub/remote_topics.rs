@@ -10,6 +10,7 @@ use hashbrown::HashMap;
 use tokio::time::Instant;
 
 use super::inbox::Subscription;
+use crate::ordered::VecMap;
 use crate::types::NodeId;
 use crate::types::glob::Pattern;
 
@@ -67,7 +68,7 @@ impl OfNode {
 
 /// The counts of all other nodes.
 #[derive(Default)]
-pub(super) struct RemoteTopics(pub(super) BTreeMap<NodeId, OfNode>);
+pub(super) struct RemoteTopics(pub(super) VecMap<NodeId, OfNode>);
 
 impl RemoteTopics {
     /// Notes a sign of life from a node's process.

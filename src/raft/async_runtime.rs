@@ -30,7 +30,7 @@ impl AsyncRuntime for RaftRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        crate::runtime::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -13,5 +13,5 @@ pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     if super::tests::simulation::elapsed().is_some() {
         return Ok(work());
     }
-    runtime::spawn_blocking(work).await.map_err(io::Error::other)
+    runtime::run_blocking(work).await.map_err(io::Error::other)
 }

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 
 use crate::codec::{Decode, Encode};
+use crate::ordered::{IntoTree, VecMap};
 use crate::types::NodeId;
 
 /// The progress of a copy. Both numbers are 0 while its file is being written, and equal while it is being installed.
@@ -25,7 +26,7 @@ pub struct CopyProgress {
 /// The replicas of one group that are sent a copy, or catch up after one.
 #[derive(Default)]
 pub(super) struct Copies {
-    by_node: Mutex<BTreeMap<u64, Copy>>,
+    by_node: Mutex<VecMap<u64, Copy>>,
     /// The log is held for them, as of the last look.
     are_held: AtomicBool,
 }
@@ -72,7 +73,7 @@ impl Copies {
             .iter()
             .filter(|(_, copy)| !copy.is_installed)
             .map(|(node, copy)| (NodeId(*node), copy.progress))
-            .collect()
+            .into_map()
     }
 
     /// Whether there is anybody.

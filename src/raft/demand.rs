@@ -1,18 +1,18 @@
 //! What a group's followers need of its commit notices (`notices`).
 
-use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 
+use crate::ordered::VecMap;
 use crate::types::{LogIndex, NodeId};
 
 /// Whether a group's notices may wait, and which commits its followers wait for.
 #[derive(Default)]
 pub(super) struct Demand {
     pub(super) may_delay: AtomicBool,
-    followers: Mutex<BTreeMap<NodeId, Awaited>>,
+    followers: Mutex<VecMap<NodeId, Awaited>>,
 }
 
 #[derive(Default)]

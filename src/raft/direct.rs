@@ -3,7 +3,6 @@
 //!
 //! The files are those that a core would write, and one can take over at any entry (`joining`).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::Acquire;
@@ -27,6 +26,7 @@ use super::state_machine::Adapter;
 use super::types::{
     DIRECT_LEADER, Entry, EntryPayload, Flushed, LeaderId, LogId, Membership, Payload, PeerNode, TypeConfig,
 };
+use crate::ordered::IntoTree;
 use crate::runtime;
 use crate::types::{LogIndex, NodeId};
 
@@ -207,7 +207,7 @@ async fn replay(node: NodeId, log: &mut GroupLog, machine: &mut Adapter) -> Resu
 async fn begin_term(node: NodeId, log: &mut GroupLog, found: &RaftState<TypeConfig>) -> io::Result<LogId> {
     let first = LogId::new(LeaderId { term: 0, node_id: node.0 }, 0);
     if found.log_ids.last().is_none() {
-        let members = Membership::new(vec![BTreeSet::from([node.0])], BTreeMap::from([(node.0, PeerNode::default())]));
+        let members = Membership::new(vec![[node.0].into_set()], [(node.0, PeerNode::default())].into_map());
         let payload = EntryPayload::Membership(members.map_err(io::Error::other)?);
         append(log, Entry { log_id: first, payload }).await?.await.map_err(io::Error::other)??;
     }

@@ -30,7 +30,8 @@ use super::threads::runtime_of;
 use super::types::{Payload, ProposalResponder, TypeConfig};
 use super::votes::{self, Votes};
 use crate::limits::{LOG_PAYLOAD_MAX_BYTES, LOG_TAIL_KEPT_ENTRIES, PROPOSAL_QUEUE_MAX};
-use crate::runtime;
+use crate::ordered::IntoTree;
+use crate::runtime::{self, spawn_on};
 use crate::types::{LogIndex, NodeId, ShardId};
 
 // Paths of 0.5.0.
@@ -114,7 +115,7 @@ impl Group {
         let Some(cluster) = &options.cluster else { return Self::open_here(options, machine).await };
         // All its tasks are children of this one: no command can keep them from their peers.
         let (path, runtime) = (options.dir.clone(), runtime_of(options.id, &cluster.bus));
-        let opened = runtime.spawn(Self::open_here(options, machine)).await;
+        let opened = spawn_on(&runtime, Self::open_here(options, machine)).await;
         // A panic says nothing of the files.
         opened.map_err(|error| GroupError::Io { path, source: io::Error::other(error) })?
     }
@@ -498,10 +499,10 @@ impl Group {
             applied,
             snapshot_index: now.snapshot.map(|id| id.index),
             purged_index: self.log.purged().map(|id| id.index),
-            voters: membership.voter_ids().map(NodeId).collect(),
-            learners: membership.non_write_voter_ids().map(NodeId).collect(),
+            voters: membership.voter_ids().map(NodeId).into_set(),
+            learners: membership.non_write_voter_ids().map(NodeId).into_set(),
             is_changing: membership.get_joint_config().len() > 1,
-            matched: matched.map(|(node, id)| (NodeId(*node), id.as_ref().map(|id| id.index))).collect(),
+            matched: matched.map(|(node, id)| (NodeId(*node), id.as_ref().map(|id| id.index))).into_map(),
             untrusted: self.member().is_some_and(|member| member.votes.is_untrusted()),
             contradicted: self.gate.contradicted.load(Acquire),
         }

@@ -24,6 +24,7 @@ use super::ticks::tick_when_needed;
 use super::votes::Votes;
 use crate::bus::Bus;
 use crate::fail_point::FailPoint;
+use crate::runtime::spawn_on;
 
 impl Group {
     /// Makes what the bus's services and the group's own tasks share.
@@ -36,7 +37,7 @@ impl Group {
     ) -> &Arc<Member> {
         let (core, runtime) = (self.core.get_or_init(|| core), runtime_of(self.id(), &bus));
         let lease = lease_of(self.timing().election_max());
-        runtime.spawn(watch_leadership(core.server_metrics(), Arc::clone(&self.peers.gate), lease, leadership));
+        spawn_on(&runtime, watch_leadership(core.server_metrics(), Arc::clone(&self.peers.gate), lease, leadership));
         self.member.get_or_init(|| {
             let is_allowed = core.config().enable_elect;
             let member = Arc::new(Member {
@@ -54,7 +55,7 @@ impl Group {
                 receiver: Arc::default(),
                 copies: Arc::default(),
             });
-            runtime.spawn(tick_when_needed(Arc::downgrade(&member)));
+            spawn_on(&runtime, tick_when_needed(Arc::downgrade(&member)));
             member
         })
     }
@@ -88,7 +89,7 @@ impl Group {
         // The core may find a snapshot that has only just got its name.
         blocking(move || snapshot::sync_dir(&dir)).await.flatten().map_err(|source| self.io_error(source))?;
         let starting = self.start_core(machine.log.clone().resuming_term(), machine, true, false);
-        let core = runtime_of(id, bus).spawn(starting).await.map_err(|error| stopped(id, &error))??;
+        let core = spawn_on(&runtime_of(id, bus), starting).await.map_err(|error| stopped(id, &error))??;
         let last = self.gate().applied_id();
         core.trigger().elect(false).await.map_err(|error| stopped(id, &error))?;
         let wait = core.wait(None);

@@ -17,6 +17,8 @@ use super::peers::{DAMAGED, Member, UNFIT};
 use super::types::{EntryPayload, LeaderId, Membership, PeerNode, TypeConfig, Vote};
 use super::wire;
 use crate::bus::{BusError, Class, services};
+use crate::ordered::IntoTree;
+use crate::runtime::spawn_on;
 use crate::types::NodeId;
 
 /// How often the progress of a learner is looked at.
@@ -144,7 +146,7 @@ impl Group {
     pub fn unheard(&self) -> BTreeSet<NodeId> {
         let since_ns =
             boottime_ns().saturating_sub((self.timing().election_max() * UNHEARD_TIMEOUTS).as_nanos() as u64);
-        self.status().matched.into_keys().filter(|node| self.gate().acknowledged.by(node.0) < Some(since_ns)).collect()
+        self.status().matched.into_keys().filter(|node| self.gate().acknowledged.by(node.0) < Some(since_ns)).into_set()
     }
 
     /// The snapshots that this node is sending, by receiver.
@@ -169,7 +171,7 @@ impl Group {
     /// See [`MembershipError`].
     pub async fn initialize(&self, members: &BTreeMap<NodeId, String>) -> Result<(), MembershipError> {
         let members: BTreeMap<u64, PeerNode> =
-            members.iter().map(|(node, address)| (node.0, PeerNode { bus_address: address.clone() })).collect();
+            members.iter().map(|(node, address)| (node.0, PeerNode { bus_address: address.clone() })).into_map();
         match self.raft()?.initialize(members).await {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(MembershipError::Initialized),
@@ -191,7 +193,7 @@ impl Group {
             known.is_some_and(|known| known.bus_address == address)
         };
         if !is_member {
-            let changes = BTreeMap::from([(node.0, PeerNode { bus_address: address.to_owned() })]);
+            let changes = [(node.0, PeerNode { bus_address: address.to_owned() })].into_map();
             let changes = ChangeMembers::SetNodes(changes);
             self.wake().await;
             self.raft()?.change_membership(changes, true).await.map_err(write_error)?;
@@ -228,14 +230,14 @@ impl Group {
         if !voters.contains(&NodeId(*own)) && self.status().state == Role::Leader {
             return Err(MembershipError::Leads(*own));
         }
-        let voters: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
+        let voters: BTreeSet<u64> = voters.iter().map(|node| node.0).into_set();
         if !voters.iter().eq([own]) {
             self.gate().give_up_being_alone();
         }
         self.wake().await;
         let current = self.raft()?.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
         let current = current.await.map_err(|_| MembershipError::Stopped)?;
-        let mut nodes: BTreeMap<u64, PeerNode> = current.nodes().map(|(id, node)| (*id, node.clone())).collect();
+        let mut nodes: BTreeMap<u64, PeerNode> = current.nodes().map(|(id, node)| (*id, node.clone())).into_map();
         let (sides, mut steps) = (current.get_joint_config(), Vec::new());
         // openraft's `change_membership` omits this step if only one voter differs. Recovery and migrations rely on it: no
         // entry is committed by the new voters alone before a majority of the old ones has stored the change.
@@ -261,11 +263,11 @@ impl Group {
     pub async fn remove(&self, node: NodeId) -> Result<(), MembershipError> {
         let status = self.status();
         if status.voters.contains(&node) {
-            let voters = status.voters.iter().copied().filter(|voter| *voter != node).collect();
+            let voters = status.voters.iter().copied().filter(|voter| *voter != node).into_set();
             return self.change_voters(&voters, false).await;
         }
         if status.learners.contains(&node) {
-            let changes = ChangeMembers::RemoveNodes(BTreeSet::from([node.0]));
+            let changes = ChangeMembers::RemoveNodes([node.0].into_set());
             self.wake().await;
             self.raft()?.change_membership(changes, true).await.map_err(write_error)?;
         }
@@ -335,7 +337,7 @@ impl Group {
     pub fn trust_log(&self) {
         if let Some(member) = self.member() {
             member.votes.accept_loss();
-            member.bus.runtime().spawn(Member::trust_as_leader(Arc::downgrade(member), Arc::clone(&member.gate)));
+            spawn_on(member.bus.runtime(), Member::trust_as_leader(Arc::downgrade(member), Arc::clone(&member.gate)));
         }
     }
 }

@@ -24,6 +24,7 @@ use super::types::{LeaderId, TypeConfig, Vote};
 use super::votes::{Progress, Votes};
 use super::wire;
 use crate::bus::{Answer, Bus, Class, Handler, Incoming, Urgency, services};
+use crate::runtime::spawn_on;
 use crate::types::{NodeId, ShardId};
 
 /// The answer for a group whose replica here is damaged. Released nodes match this text, so it must not change.
@@ -291,7 +292,7 @@ impl Registry {
             bus.serve(services::SNAPSHOT, registry.handler(Member::receive_snapshot));
             bus.serve(services::READ_INDEX, registry.handler(Member::read_index));
             bus.serve(services::COALESCED_HEARTBEAT, registry.coalesced_handler());
-            bus.runtime().spawn(heartbeats::send_forever(Arc::downgrade(&registry)));
+            spawn_on(bus.runtime(), heartbeats::send_forever(Arc::downgrade(&registry)));
             registry
         });
         Arc::clone(attached).downcast().expect("nothing else is attached")

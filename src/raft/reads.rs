@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 use super::peers::Member;
 use super::{Group, wire};
 use crate::bus::{BusError, Class, Target, services};
+use crate::runtime::spawn_on;
 use crate::types::{LogIndex, NodeId};
 
 /// How long a follower waits for the leader's answer, and a leader for a quorum's.
@@ -91,7 +92,7 @@ impl Rounds {
             let member = Arc::clone(member);
             // A separate task, because the first caller may be cancelled.
             let runtime = member.bus.runtime().clone();
-            runtime.spawn(async move {
+            spawn_on(&runtime, async move {
                 loop {
                     let asking = {
                         let mut waiting = rounds(&member).0.lock();

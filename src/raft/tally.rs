@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::types::Vote;
+use crate::ordered::IntoTree;
 
 /// Whether a voter's log has everything that the voter has ever confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +98,7 @@ impl Tally {
     fn words(&self, election: &Election) -> BTreeMap<u64, Word> {
         let round = self.round.lock();
         let same = round.iter().filter(|round| round.vote == election.vote).flat_map(|round| &round.words);
-        same.map(|(node, word)| (*node, *word)).chain([(election.vote.leader_id.node_id, election.own)]).collect()
+        same.map(|(node, word)| (*node, *word)).chain([(election.vote.leader_id.node_id, election.own)]).into_map()
     }
 
     /// Whether entries may be lost with a leader who was elected so; answers so once.

@@ -1,19 +1,20 @@
 //! What every layer may ask of the runtime.
 
 mod run_queue;
+mod tasks;
 
 use std::cell::Cell;
 use std::io;
-use std::pin::Pin;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::Poll;
 
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
-use tokio::task::JoinHandle;
 
 use crate::limits::THREAD_STACK_BYTES;
 pub use run_queue::{RunQueue, has_waited_in_queue, queued};
+pub(crate) use tasks::{join_all, run_blocking, spawn_on};
+pub use tasks::{spawn, spawn_blocking};
 
 /// The name of the threads of the bus and of raft's groups.
 pub const RAFT_THREADS: &str = "kvorum-raft";
@@ -66,22 +67,6 @@ pub async fn yield_to_ready() {
         Poll::Pending
     })
     .await;
-}
-
-/// Starts a task.
-///
-/// tokio compiles its task machinery four times for each type of future. Behind a box, that is once for each type of result.
-pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(Box::pin(task) as Pin<Box<dyn Future<Output = T> + Send>>)
-}
-
-/// Runs blocking work on a thread of its own. Boxed for the same reason as [`spawn`].
-pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    let work = move || {
-        flush_cache_if_asked();
-        work()
-    };
-    tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> T + Send>)
 }
 
 /// Does work that may take long; the other tasks of the thread go on elsewhere.

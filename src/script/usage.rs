@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::tokens::Token::{self, Name, String, Symbol};
 use super::tokens::{Tokens, is_in_name};
 use crate::command::{CommandSpec, Handler, ServerCommand, find};
+use crate::ordered::IntoTree;
 
 /// Stands for all sections of INFO.
 const EVERYTHING: &[u8] = b"everything";
@@ -42,7 +43,7 @@ impl Usage {
         usage.scan(&text.to_ascii_lowercase(), NESTING_MAX);
         usage.may_publish |= usage.has_variable_commands;
         if usage.sections.len() > SECTIONS_MAX || (usage.stores_info && usage.has_variable_commands) {
-            usage.sections = BTreeSet::from([EVERYTHING.to_vec()]);
+            usage.sections = [EVERYTHING.to_vec()].into_set();
         }
         usage
     }

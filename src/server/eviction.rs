@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Server;
 use super::connection::clients::Client;
 use crate::limits::{CLIENT_UNCOUNTED_BYTES, CLIENTS_MEMORY_MIN_BYTES, MEMORY_LOG_MAX_BYTES, MEMORY_LOG_MIN_BYTES};
+use crate::ordered::ColdSort;
 use crate::settings::Setting;
 use crate::storage::hash::{Tracking, track_accesses};
 use crate::types::eviction::{Order, Policy};
@@ -78,7 +79,7 @@ impl Server {
         let mut clients = self.clients.all();
         clients.iter().for_each(|client| client.counted_bytes.store(evictable_bytes(client), Relaxed));
         clients.retain(|client| client.counted_bytes.load(Relaxed) > 0);
-        clients.sort_unstable_by_key(|client| Reverse(client.counted_bytes.load(Relaxed)));
+        clients.cold_sort_by_key(|client| Reverse(client.counted_bytes.load(Relaxed)));
         *sum = clients.iter().map(|client| client.counted_bytes.load(Relaxed)).sum();
         for client in clients {
             if *sum <= max_bytes {

@@ -1,6 +1,5 @@
 //! Settings while they are being read: what both file formats and the flags have in common.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use super::error::{LoadError, Place, SECRET, excerpt};
@@ -8,13 +7,14 @@ use super::redis::Progress;
 use super::spec::{Kind, Value};
 use super::store::Settings;
 use super::table::{SETTINGS, Setting};
+use crate::ordered::{IntoTree, VecMap};
 
 /// Settings that are not complete yet.
 #[derive(Default)]
 pub(super) struct Loader {
     pub(super) settings: Settings,
     /// Where each setting was last written.
-    pub(super) places: BTreeMap<Setting, Place>,
+    pub(super) places: VecMap<Setting, Place>,
     pub(super) progress: Progress,
 }
 
@@ -68,7 +68,7 @@ impl Loader {
             settings.store(Setting::Save, Value::Text(points));
         }
         settings.is_fsync_configured.store(self.places.contains_key(&Setting::Appendfsync), Ordering::Relaxed);
-        settings.configured = self.places.keys().copied().collect();
+        settings.configured = self.places.keys().copied().into_set();
         for spec in SETTINGS.iter().filter(|spec| !self.places.contains_key(&spec.setting)) {
             settings.store(spec.setting, settings.default_of(spec));
         }

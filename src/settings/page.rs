@@ -6,6 +6,7 @@
 use super::bytes;
 use super::spec::{Kind, SettingSpec, When, bounds};
 use super::table::{SETTINGS, Setting};
+use crate::ordered::ColdSort;
 
 const PREFACE: &str = "\
 # Settings
@@ -43,7 +44,7 @@ If you change one, a warning in the log names it.
 pub fn settings_page() -> String {
     let (mut ignored, mut active): (Vec<&SettingSpec>, Vec<&SettingSpec>) =
         SETTINGS.iter().filter(|spec| !spec.hidden).partition(|spec| spec.compat);
-    active.sort_by_key(|spec| spec.group);
+    active.cold_sort_by_key(|spec| spec.group);
     let mut contents = String::new();
     let mut sections = String::new();
     for group in active.chunk_by(|one, other| one.group == other.group) {
@@ -53,7 +54,7 @@ pub fn settings_page() -> String {
         sections.extend(group.iter().copied().map(row));
     }
     contents += "- [Ignored Redis settings](#ignored-redis-settings)\n";
-    ignored.sort_by_key(|spec| spec.name);
+    ignored.cold_sort_by_key(|spec| spec.name);
     let names: Vec<String> = ignored.into_iter().map(ignored_name).collect();
     let lines: Vec<String> = names.chunks(4).map(|line| line.join(", ")).collect();
     format!("{PREFACE}{contents}{sections}{IGNORED_PREFACE}{}.\n", lines.join(",\n"))

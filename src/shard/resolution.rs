@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use super::locks::{Answer, Decision, Locks, Phase, TransactionId, decide};
 use super::slots::Holdings;
+use crate::ordered::IntoTree;
 use crate::types::{ShardId, SlotSet, UnixMs};
 
 /// What the resolution needs to know of one shard.
@@ -66,7 +67,7 @@ impl Standing {
             in_cluster,
             owned: holdings.owned().clone(),
             given: holdings.given().values().map(|given| (given.generation, given.slots.clone())).collect(),
-            votes: votes.collect(),
+            votes: votes.into_map(),
         }
     }
 
@@ -92,12 +93,12 @@ pub fn resolve(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId,
         let commits = standing.prepared().filter_map(|it| Some((it, commit_time(shards, it, &standing.votes[&it])?)));
         (*id, Share { slots: slots.remove(id).unwrap_or_default(), commits: commits.collect() })
     });
-    Ok(shares.collect())
+    Ok(shares.into_map())
 }
 
 fn sources(shards: &BTreeMap<ShardId, Standing>) -> Result<BTreeMap<ShardId, SlotSet>, Unresolved> {
     if !shards.is_empty() && shards.values().all(|standing| !standing.in_cluster) {
-        return Ok(shards.iter().map(|(id, standing)| (*id, standing.owned.clone())).collect());
+        return Ok(shards.iter().map(|(id, standing)| (*id, standing.owned.clone())).into_map());
     }
     // An owner outranks every giver.
     let mut claims: BTreeMap<u64, Vec<(ShardId, &SlotSet)>> = BTreeMap::new();

@@ -6,7 +6,6 @@
 //! Keyspaces are numbered by their positions. The number after the last stands for all other keys where it names a keyspace,
 //! and for the whole node where it names a *scope*, which is the set of keys that a limit bounds.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
@@ -18,6 +17,7 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, FullKeyspaces, adds_to_full_keyspace};
 use crate::limits::{EVICTION_HOLD, EVICTION_SLACK_MAX_BYTES, EVICTION_TIMEOUT};
+use crate::ordered::VecMap;
 use crate::types::eviction::{Amount, MeteredKeyspace, Policy};
 use crate::types::prefixes::PrefixIndex;
 use crate::types::{Db, NodeId};
@@ -84,7 +84,7 @@ struct State {
     /// The part of the last sample that is neither data nor has lasted, such as the copies of a large write.
     passing_bytes: u64,
     /// Followers that are far above their limits. Writers wait for each until its time.
-    held_until: BTreeMap<NodeId, Instant>,
+    held_until: VecMap<NodeId, Instant>,
     over_since: Option<Instant>,
     over_total: Duration,
 }
@@ -192,7 +192,7 @@ impl Budget {
             max_bytes: 0,
             overhead: ([u64::MAX; 2], clock::instant()),
             passing_bytes: 0,
-            held_until: BTreeMap::new(),
+            held_until: VecMap::new(),
             over_since: None,
             over_total: Duration::ZERO,
         };

@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use super::cpu::CpuTimes;
 use crate::clock;
 use crate::limits::{HOT_KEY_MAX_BYTES, HOT_KEYS_TRACKED_MAX};
+use crate::ordered::ColdSort;
 use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 
@@ -144,7 +145,7 @@ impl<const KEYS_MAX: usize> Ranking<KEYS_MAX> {
 
     pub(super) fn top(&self, count: usize) -> Vec<(&[u8], u64)> {
         let mut all: Vec<_> = self.0.iter().map(|(key, &(_, given))| (&**key, given)).collect();
-        all.sort_unstable_by_key(|&(key, given)| (std::cmp::Reverse(given), key));
+        all.cold_sort_by_key(|&(key, given)| (std::cmp::Reverse(given), key));
         all.truncate(count);
         all
     }

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use serde_json::{Value, json};
 
 use crate::codec::{Decode, Encode};
+use crate::ordered::ColdSort;
 
 /// With this text, `index-building` is only a warning: no search that has worked waits for the build. The text carries the
 /// distinction because scripts wait for that code, and nodes of every level must be able to decode it.
@@ -139,7 +140,7 @@ impl FromIterator<Problem> for Problems {
         if all.iter().any(|it| it.is_critical() && it.code != Code::WritesRefused) {
             all.retain(|it| it.code != Code::WritesRefused);
         }
-        all.sort_by_key(|it| it.severity());
+        all.cold_sort_by_key(|it| it.severity());
         Self(all)
     }
 }

@@ -1,6 +1,5 @@
 //! What the scrub has done and found, and the rate limit that all its readers on this node share.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use std::time::{Duration, Instant};
@@ -8,6 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::clock;
+use crate::ordered::VecMap;
 use crate::types::ShardId;
 
 /// The longest sleep of a throttled reader, so that it notices a shutdown or a new rate.
@@ -40,7 +40,7 @@ pub struct ScrubStats {
     /// Damaged files and differing replicas that were found on this node, by the scrub or by any other read.
     pub findings: AtomicU64,
     last_finding: Mutex<String>,
-    problems: Mutex<BTreeMap<(ShardId, Topic), String>>,
+    problems: Mutex<VecMap<(ShardId, Topic), String>>,
     throttle: Mutex<Throttle>,
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Address, Expiry, StorageError, StorageResult};
 use crate::codec::{Reader, push_sized, push_varint};
+use crate::ordered::ColdSort;
 use crate::types::extension::{AnyHead, ExtensionId, ExtensionType, Head, Malformed};
 use crate::types::{EXTENSIONS, UnixMs};
 
@@ -123,7 +124,7 @@ impl ExtensionObject {
             pages.push((number, page.to_vec()));
             true
         })?;
-        pages.sort_unstable_by_key(|&(number, _)| number);
+        pages.cold_sort_by_key(|&(number, _)| number);
         Ok(Self { head: view.head().cloned(), pages })
     }
 

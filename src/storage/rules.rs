@@ -7,6 +7,7 @@ use std::str::FromStr;
 use super::placement::Position;
 use super::{ScanCursor, StorageError, StorageResult};
 use crate::codec::{Reader, push_sized, push_varint};
+use crate::ordered::{ColdSort, IntoTree};
 use crate::types::eviction::{KeyspaceLimit, MeteredKeyspace};
 use crate::types::prefixes::PrefixIndex;
 use crate::types::{Db, ReadPolicy, SLOT_COUNT, Slot};
@@ -113,9 +114,9 @@ pub struct KeyspaceRules {
 impl KeyspaceRules {
     /// Rules with a default engine for everything they do not name.
     pub fn new(default: EngineKind, mut rules: Vec<KeyspaceRule>) -> Self {
-        rules.sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
+        rules.cold_sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
         let index = PrefixIndex::new(rules.iter().map(|rule| (rule.db, rule.prefix.as_slice())));
-        let named = rules.iter().map(|rule| (rule.engine, rule.db)).collect();
+        let named = rules.iter().map(|rule| (rule.engine, rule.db)).into_set();
         let has_read_policies = rules.iter().any(|rule| rule.read_policy.is_some());
         Self { default, rules, index, named, has_read_policies }
     }
@@ -144,8 +145,9 @@ impl KeyspaceRules {
             .map(|KeyspaceRule { name, db, prefix, memory, .. }| MeteredKeyspace { name, db, prefix, limit: memory })
             .collect();
         // Nodes name keyspaces to each other by position, whatever the order in their files is.
-        metered
-            .sort_by_key(|keyspace| (std::cmp::Reverse(keyspace.prefix.len()), keyspace.db, keyspace.prefix.clone()));
+        metered.cold_sort_by_key(|keyspace| {
+            (std::cmp::Reverse(keyspace.prefix.len()), keyspace.db, keyspace.prefix.clone())
+        });
         metered
     }
 
@@ -188,7 +190,7 @@ impl KeyspaceRules {
         let places = |rules: &Self| {
             let mut places: Vec<_> =
                 rules.rules.iter().map(|rule| (rule.db, rule.prefix.clone(), rule.engine)).collect();
-            places.sort_unstable();
+            places.cold_sort();
             places
         };
         self.default == other.default && places(self) == places(other)

@@ -1,6 +1,7 @@
 //! Finds the prefixes of a key in a sorted set, without looking at the others.
 
 use super::ids::Db;
+use crate::ordered::ColdSort;
 
 /// The members of a sorted set that a key starts with, longest first.
 ///
@@ -32,7 +33,7 @@ impl PrefixIndex {
     /// Indexes a list. Of equal items, the first counts.
     pub fn new<'p>(list: impl Iterator<Item = (Db, &'p [u8])>) -> Self {
         let mut entries: Vec<_> = list.enumerate().map(|(at, (db, prefix))| (db, prefix.to_vec(), at)).collect();
-        entries.sort_unstable();
+        entries.cold_sort();
         entries.dedup_by(|later, first| later.0 == first.0 && later.1 == first.1);
         Self(entries)
     }

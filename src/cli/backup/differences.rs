@@ -6,6 +6,7 @@ use crate::backup::{Details, Meta};
 use crate::cli::AdminError;
 use crate::cli::pipeline::Pipeline;
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::resp::client::Value;
 use crate::settings::Settings;
 use crate::storage::KeyspaceRules;
@@ -59,8 +60,8 @@ pub(super) fn compare(
     }
     lines.extend((unknown > 0).then(|| format!("{unknown} of the target's settings cannot be read, and may differ")));
 
-    let theirs: BTreeSet<&str> = source.keyspaces.iter().map(|table| table.trim()).collect();
-    let own: BTreeSet<&str> = keyspaces.split("\n\n").map(str::trim).filter(|table| !table.is_empty()).collect();
+    let theirs: BTreeSet<&str> = source.keyspaces.iter().map(|table| table.trim()).into_set();
+    let own: BTreeSet<&str> = keyspaces.split("\n\n").map(str::trim).filter(|table| !table.is_empty()).into_set();
     lines
         .extend(theirs.difference(&own).map(|table| format!("the target lacks this keyspace of the source:\n{table}")));
     lines.extend(own.difference(&theirs).map(|table| format!("only the target has this keyspace:\n{table}")));
@@ -87,7 +88,7 @@ fn rules_by_user(file: &[u8]) -> BTreeMap<&[u8], Vec<&[u8]>> {
         let mut words = line.strip_prefix(b"user ")?.split(|&byte| byte == b' ');
         Some((words.next()?, words.collect()))
     });
-    users.collect()
+    users.into_map()
 }
 
 /// One line for each user that the ACL file of a backup would add, remove or change.
@@ -122,8 +123,7 @@ pub(super) fn compare_users(restored: &[u8], target: &mut Pipeline) -> Result<Ve
         };
         Some(format!("user '{}' will {change}", key(name)))
     };
-    let mut lines =
-        Vec::from_iter(BTreeSet::from_iter(own.keys().chain(theirs.keys())).into_iter().filter_map(describe));
+    let mut lines = Vec::from_iter(own.keys().chain(theirs.keys()).into_set().into_iter().filter_map(describe));
     lines.extend((!lines.is_empty()).then(|| KEEP.to_owned()));
     Ok(lines)
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::storage::{Storage, work_directory};
 use crate::backup::{ArchiveError, Catalog, Chain, KeyNeed, Label, Manifest, Mark, Target, utc};
 use crate::cli::progress::StatusLine;
+use crate::ordered::ColdSort;
 use crate::server::restore::verify_replay;
 use crate::types::{UnixMs, human, text};
 
@@ -69,7 +70,7 @@ fn as_text(url: &str, catalog: &Catalog, keys: impl Iterator<Item = String>) -> 
         events.extend(expiring.filter_map(|mark| Some((mark.time, describe(mark.label.as_ref()?)))));
         events.extend(chain.broken.iter().map(|it| (it.time, format!("archiving was interrupted: {}", it.reason))));
     }
-    events.sort();
+    events.cold_sort();
     if !events.is_empty() {
         lines.push(String::new());
         let rows = events.into_iter().map(|(time, event)| [utc(time), event]);

@@ -9,6 +9,7 @@ use crate::backup::utc;
 use crate::cli::progress::StatusLine;
 use crate::cli::{AdminError, Connection, EXIT_OK, EXIT_UNHEALTHY, Node};
 use crate::clock;
+use crate::ordered::IntoTree;
 use crate::resp::client::Value;
 use crate::types::{UnixMs, human};
 
@@ -27,7 +28,9 @@ struct Status(BTreeMap<String, String>);
 impl Status {
     fn of(connection: &mut Connection) -> Result<Self, AdminError> {
         match connection.call(&["BACKUP", "STATUS"])? {
-            Value::Array(flat) => Ok(Self(flat.chunks_exact(2).map(|pair| (pair[0].text(), pair[1].text())).collect())),
+            Value::Array(flat) => {
+                Ok(Self(flat.chunks_exact(2).map(|pair| (pair[0].text(), pair[1].text())).into_map()))
+            }
             _ => Err(connection.strange("the reply to BACKUP STATUS is not an array")),
         }
     }

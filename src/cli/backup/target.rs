@@ -2,7 +2,6 @@
 //!
 //! Everything goes over one connection, because the target admits only the connection that closed it.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -10,6 +9,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use crate::cli::import::{Loaded, load};
 use crate::cli::pipeline::Pipeline;
 use crate::cli::{AdminError, Node};
+use crate::ordered::IntoTree;
 use crate::resp::client::Value;
 use crate::types::{UnixMs, human};
 
@@ -58,7 +58,7 @@ fn status(connection: &mut Pipeline) -> Result<Status, AdminError> {
     let Value::Array(flat) = connection.insist(&[b"RESTORING", b"STATUS"], true)? else {
         return Err(connection.strange("the reply to RESTORING STATUS is not an array"));
     };
-    let fields: BTreeMap<_, _> = flat.chunks_exact(2).map(|pair| (pair[0].text(), pair[1].text())).collect();
+    let fields = flat.chunks_exact(2).map(|pair| (pair[0].text(), pair[1].text())).into_map();
     let number = |name: &str| {
         let found = fields.get(name).and_then(|text| text.parse::<u64>().ok());
         found.ok_or_else(|| connection.strange(&format!("the reply to RESTORING STATUS lacks '{name}'")))

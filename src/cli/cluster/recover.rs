@@ -1,7 +1,6 @@
 //! `kvorum cluster recover`: empty nodes take the identities of lost ones, so that every group has a majority again. Then all
 //! nodes accept the loss of what only the lost ones had. Each step can be repeated.
 
-use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use crate::cli::connection::AdminError;
 use crate::cli::terminal::print_error;
 use crate::cli::{EXIT_ERROR, EXIT_OK, EXIT_UNHEALTHY};
 use crate::clock;
+use crate::ordered::IntoTree;
 
 /// How long the new nodes may take to restart, and then the shards to elect leaders.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -156,7 +156,7 @@ impl ClusterOptions {
             return None;
         }
         let ask = |address| self.at(address).call(&["DESCRIBE"], PROBE_TIMEOUT);
-        let answers = Vec::from_iter(BTreeSet::from_iter(addresses).into_iter().map(ask));
+        let answers = Vec::from_iter(addresses.into_set().into_iter().map(ask));
         // It has another password or certificate.
         let is_refusal = |answer: &Result<_, AdminError>| match answer {
             Err(AdminError::Io { source, .. }) => source.kind() == ErrorKind::InvalidData,

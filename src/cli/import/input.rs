@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::super::{AdminError, terminal};
 use super::tally::Tally;
+use crate::ordered::ColdSort;
 use crate::server::persistence::save::replay::{AofFiles, Replay, ReplayError};
 use crate::storage::rdb::file::{FileReader, Record};
 use crate::storage::{EncodingSettings, aof};
@@ -38,7 +39,7 @@ fn choose(dir: &Path) -> io::Result<Vec<PathBuf>> {
                 && !name.starts_with("temp-")
                 && !aof::has_part_name(path)
         });
-        paths.sort();
+        paths.cold_sort();
         Ok(paths)
     };
     // `redis-cli --cluster backup` writes a file for each master.

@@ -11,6 +11,7 @@ use super::STOPPED;
 use super::tally::Tally;
 use crate::clock;
 use crate::limits::BULK_MAX_BYTES_DEFAULT;
+use crate::ordered::IntoTree;
 use crate::resp::client::{Value, push_request};
 use crate::storage::rdb;
 use crate::storage::rdb::file::Entry;
@@ -109,7 +110,7 @@ impl<'i> Sender<'i> {
         // A user who may not read settings may have the right to store keys.
         let limit = link.node.setting("proto-max-bulk-len")?.and_then(|text| text.parse().ok());
         let value_bytes_max = limit.unwrap_or(usize::try_from(BULK_MAX_BYTES_DEFAULT).unwrap_or(usize::MAX));
-        let (routes, databases) = (vec![0; usize::from(SLOT_COUNT)], BTreeMap::from([(0, None)]));
+        let (routes, databases) = (vec![0; usize::from(SLOT_COUNT)], [(0, None)].into_map());
         Ok(Self {
             tally,
             target,

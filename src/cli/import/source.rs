@@ -1,11 +1,10 @@
 //! The server or cluster that a URL names, and walks over all its keys.
 
-use std::collections::BTreeMap;
-
 use crate::cli::keys::{Dumper, Peer, Scan, Shortfall, databases, primaries};
 use crate::cli::progress::StatusLine;
 use crate::cli::{AdminError, Node, terminal};
 use crate::clock;
+use crate::ordered::VecMap;
 use crate::types::Db;
 
 /// If a key expires within this time, others have probably just expired.
@@ -16,7 +15,7 @@ pub(super) struct Source<'n> {
     node: &'n Node,
     only: Option<u16>,
     /// Each server's `evicted_keys` when it was first asked.
-    evicted_keys: BTreeMap<String, Option<u64>>,
+    evicted_keys: VecMap<String, Option<u64>>,
 }
 
 /// One database of one primary.
@@ -30,7 +29,7 @@ pub(super) struct Part {
 
 impl<'n> Source<'n> {
     pub(super) fn open(node: &'n Node, only: Option<u16>) -> Result<Self, AdminError> {
-        let mut source = Self { node, only, evicted_keys: BTreeMap::new() };
+        let mut source = Self { node, only, evicted_keys: VecMap::new() };
         match source.connect(&node.address) {
             Err(AdminError::Refused { address, message }) if message.starts_with("NOAUTH") => {
                 let message = "it needs a password; set KVORUM_SOURCE_PASSWORD, or put it in the URL".to_owned();

@@ -1,13 +1,12 @@
 //! Reads values and their expiries.
 
-use std::collections::BTreeMap;
-
 use super::peer::{Peer, number};
 use super::room::Room;
 use super::sizes::{Batch, Sizer};
 use crate::cli::pipeline::{ATTEMPT_PAUSE, ATTEMPTS_MAX, is_transient, is_unavailable};
 use crate::cli::{AdminError, Node};
 use crate::clock;
+use crate::ordered::VecMap;
 use crate::resp::client::Value;
 use crate::storage::rdb::{self, SaveOptions};
 use crate::storage::{EncodingSettings, Object};
@@ -59,7 +58,7 @@ impl Dumper {
     ) -> Result<(), AdminError> {
         let mut refused = self.attempt(keys.collect(), &mut visit)?;
         for _ in 0..ATTEMPTS_MAX {
-            let mut by_node = BTreeMap::<String, Vec<&[u8]>>::new();
+            let mut by_node = VecMap::<String, Vec<&[u8]>>::new();
             for (key, error) in std::mem::take(&mut refused) {
                 let address = error.rsplit(' ').next().filter(|_| error.starts_with("MOVED"));
                 by_node.entry(address.unwrap_or(&self.peer.node.address).to_owned()).or_default().push(key);

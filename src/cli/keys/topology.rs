@@ -1,12 +1,11 @@
 //! Finds the servers and databases that together hold all keys.
 
-use std::collections::BTreeMap;
-
 use super::peer::{Peer, number};
 use super::scan::Scan;
 use crate::cli::connection::split;
 use crate::cli::pipeline::{is_transient, is_unavailable};
 use crate::cli::{AdminError, Node};
+use crate::ordered::VecMap;
 use crate::resp::client::Value;
 use crate::types::slot::client_slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet};
@@ -112,9 +111,9 @@ fn probe(peer: &mut Peer, slots: &SlotSet) -> Result<Reach, AdminError> {
 }
 
 /// The slots of each primary in a reply to CLUSTER SLOTS; `None` unless every slot has one.
-fn owners(reply: &Value, own_host: &str) -> Option<BTreeMap<String, SlotSet>> {
+fn owners(reply: &Value, own_host: &str) -> Option<VecMap<String, SlotSet>> {
     let Value::Array(ranges) = reply else { return None };
-    let (mut owners, mut covered) = (BTreeMap::new(), SlotSet::new());
+    let (mut owners, mut covered) = (VecMap::new(), SlotSet::new());
     let slot = |value| u16::try_from(number(value)?).ok().filter(|&slot| slot < SLOT_COUNT).map(Slot);
     for range in ranges {
         let Value::Array(range) = range else { return None };

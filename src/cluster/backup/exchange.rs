@@ -1,11 +1,9 @@
 //! The coordinator asks all nodes for their progress and problems, and sends the sum with its next question.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::knowledge::Summary;
@@ -14,6 +12,8 @@ use super::state::Backups;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
+use crate::ordered::VecMap;
+use crate::runtime::join_all;
 use crate::types::NodeId;
 
 /// The time between two rounds, and the same while a full backup runs or somebody waits for a mark.
@@ -41,7 +41,7 @@ pub(super) struct Report {
 }
 
 /// The reports of the nodes that have answered; `None` from one without a `backup-url`.
-pub(super) type Reports = BTreeMap<NodeId, Option<Report>>;
+pub(super) type Reports = VecMap<NodeId, Option<Report>>;
 
 impl Backups {
     fn report(&self) -> Report {

@@ -16,6 +16,7 @@ use super::{marks, schedule, storage};
 use crate::backup::{ArchiveError, Break, ChainId, Manifest, Mark, Window};
 use crate::clock;
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::runtime;
 use crate::types::human;
 
@@ -187,7 +188,7 @@ async fn prepare(backups: &Arc<Backups>, job: FullJob) -> Result<Option<Manifest
     Ok(images.map(|images| Manifest {
         started: job.started,
         bytes: images.iter().map(|(_, image)| image.bytes).sum(),
-        images: images.into_iter().map(|(shard, image)| (shard, image.index)).collect(),
+        images: images.into_iter().map(|(shard, image)| (shard, image.index)).into_map(),
         mark,
     }))
 }

@@ -10,6 +10,7 @@ use super::state::Backups;
 use crate::clock;
 use crate::codec::{self, Decode, Encode};
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::types::{NodeId, UnixMs};
 
 const NAME: &str = "backup/keys";
@@ -34,7 +35,7 @@ impl KeyUse {
     pub(super) fn needed(&self, record: &Record) -> BTreeSet<String> {
         let base = record.last_full.map(|full| full.job.started);
         let retired = self.retired.iter().filter(|(_, until)| base.is_some_and(|base| **until >= base));
-        self.current.values().chain(retired.map(|(id, _)| id)).cloned().collect()
+        self.current.values().chain(retired.map(|(id, _)| id)).cloned().into_set()
     }
 }
 

@@ -3,11 +3,12 @@
 //! Every value states a fact about objects that are in the archive, and only grows. What a restart forgets is found again by
 //! listing, or uploaded again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::record::Record;
 use crate::backup::{ChainId, Mark};
 use crate::codec::{Decode, Encode};
+use crate::ordered::VecMap;
 use crate::types::{LogIndex, ShardId, UnixMs};
 
 /// The most marks that wait for their segments. Beyond that every second one is forgotten.
@@ -27,12 +28,12 @@ pub struct ImageDone {
 pub(super) struct Progress {
     pub(super) chain: Option<ChainId>,
     /// By shard, the last entry to which it can be restored.
-    pub(super) archived: BTreeMap<ShardId, LogIndex>,
+    pub(super) archived: VecMap<ShardId, LogIndex>,
     /// The time of the newest mark that all segments reach.
     pub(super) reached: Option<UnixMs>,
     /// The ID of the full backup to which `images` belong.
     pub(super) full: Option<UnixMs>,
-    pub(super) images: BTreeMap<ShardId, ImageDone>,
+    pub(super) images: VecMap<ShardId, ImageDone>,
 }
 
 /// A mark, as far as progress is concerned.
@@ -59,7 +60,7 @@ impl Progress {
             *self = Self { chain, ..Self::default() };
         }
         if self.full != full {
-            (self.full, self.images) = (full, BTreeMap::new());
+            (self.full, self.images) = (full, VecMap::new());
         }
     }
 

@@ -317,7 +317,7 @@ impl Backups {
         }
         // With `appendfsync everysec`, a power loss must not take back the archive's ID or a break.
         let log = Arc::clone(&self.log);
-        let synced = runtime::spawn_blocking(move || log.sync().map_err(|error| error.to_string())).await;
+        let synced = runtime::run_blocking(move || log.sync().map_err(|error| error.to_string())).await;
         synced.map_err(|error| error.to_string()).flatten().map_err(MetadataError::Raft)?;
         Ok(true)
     }

@@ -2,17 +2,16 @@
 //!
 //! A node that has reported no figures, as one of an older build, has unlimited room.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::resources::Resources;
 use crate::cluster::metadata::records::Move;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::reports::{Health, Reports};
 use crate::cluster::plan::{DataSize, Purpose, Room, Space, View};
+use crate::ordered::{IntoTree, VecMap};
 use crate::types::{NodeId, ShardId};
 
-type Nodes = BTreeMap<NodeId, Resources>;
-type Sizes = BTreeMap<ShardId, DataSize>;
+type Nodes = VecMap<NodeId, Resources>;
+type Sizes = VecMap<ShardId, DataSize>;
 
 fn resources(state: &ClusterState, reports: &Reports) -> Nodes {
     let may_overdraw = state.split_frees_memory();
@@ -40,13 +39,13 @@ fn data_sizes(nodes: &Nodes) -> Sizes {
 }
 
 /// By node, what the replicas that are moving to it still need.
-pub(in crate::cluster) fn moving_in(state: &ClusterState, reports: &Reports) -> BTreeMap<NodeId, Space> {
+pub(in crate::cluster) fn moving_in(state: &ClusterState, reports: &Reports) -> VecMap<NodeId, Space> {
     let nodes = resources(state, reports);
     rest_of_moves(state, reports, &nodes, &data_sizes(&nodes))
 }
 
-fn rest_of_moves(state: &ClusterState, reports: &Reports, nodes: &Nodes, sizes: &Sizes) -> BTreeMap<NodeId, Space> {
-    let mut moving = BTreeMap::<NodeId, Space>::new();
+fn rest_of_moves(state: &ClusterState, reports: &Reports, nodes: &Nodes, sizes: &Sizes) -> VecMap<NodeId, Space> {
+    let mut moving = VecMap::<NodeId, Space>::new();
     // A move may have ended after its receiver's report was made.
     let finished = reports.nodes.values().flat_map(|report| report.finished.values()).map(|(record, _)| record);
     let records = state.moves.values().chain(finished.filter(|record| !record.is_aborted));
@@ -54,7 +53,7 @@ fn rest_of_moves(state: &ClusterState, reports: &Reports, nodes: &Nodes, sizes: 
     // A closed replica takes its room again when it opens.
     let voters = state.shards.iter().flat_map(|(id, shard)| shard.replicas.iter().map(move |node| (*id, *node)));
     let unreported = voters.filter(|(shard, node)| nodes.get(node).is_some_and(|it| !it.replicas.contains_key(shard)));
-    for (shard, to) in in_flight.chain(unreported).collect::<BTreeSet<_>>() {
+    for (shard, to) in in_flight.chain(unreported).into_set() {
         let arrived = nodes.get(&to).and_then(|it| it.replicas.get(&shard)).map(|data| data.to_copy());
         let total = moving.entry(to).or_default();
         *total = *total + (sizes.get(&shard).copied().unwrap_or_default().to_copy() - arrived.unwrap_or_default());
@@ -64,9 +63,9 @@ fn rest_of_moves(state: &ClusterState, reports: &Reports, nodes: &Nodes, sizes: 
 
 /// By shard, what a replica gains and what it gives back until all slots are where the ring wants them. A shard's slots are taken
 /// to be of one size.
-fn migrations(state: &ClusterState, sizes: &Sizes) -> BTreeMap<ShardId, (Space, Space)> {
-    let mut flows = BTreeMap::<ShardId, (Space, Space)>::new();
-    let mut slots = BTreeMap::<ShardId, BTreeMap<ShardId, u64>>::new();
+fn migrations(state: &ClusterState, sizes: &Sizes) -> VecMap<ShardId, (Space, Space)> {
+    let mut flows = VecMap::<ShardId, (Space, Space)>::new();
+    let mut slots = VecMap::<ShardId, VecMap<ShardId, u64>>::new();
     for (slot, claim) in state.owners.iter() {
         *slots.entry(claim.owner).or_default().entry(state.ring.owner(slot).unwrap_or(claim.owner)).or_default() += 1;
     }
@@ -87,7 +86,7 @@ pub(in crate::cluster) fn add_capacity(view: &mut View, state: &ClusterState, re
     let nodes = resources(state, reports);
     let sizes = data_sizes(&nodes);
     let (moving, flows) = (rest_of_moves(state, reports, &nodes, &sizes), migrations(state, &sizes));
-    let mut node_flows = BTreeMap::<NodeId, (Space, Space)>::new();
+    let mut node_flows = VecMap::<NodeId, (Space, Space)>::new();
     for (id, shard) in &mut view.shards {
         let (gained, released) = flows.get(id).copied().unwrap_or_default();
         (shard.data, shard.growth) = (sizes.get(id).copied().unwrap_or_default(), gained - released);

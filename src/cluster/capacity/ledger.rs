@@ -1,10 +1,10 @@
 //! The room that a node has promised to migrations, so that no two of them count on the same.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::cluster::plan::Space;
 use crate::codec::{Decode, Encode};
+use crate::ordered::VecMap;
 use crate::types::ShardId;
 
 /// A reservation that is not released ends at this age, unless its slots are arriving.
@@ -46,7 +46,7 @@ struct Reservation {
 
 /// The reservations, by ticket.
 #[derive(Default)]
-pub(super) struct Ledger(BTreeMap<u64, Reservation>);
+pub(super) struct Ledger(VecMap<u64, Reservation>);
 
 impl Ledger {
     pub(super) fn total(&self) -> Space {

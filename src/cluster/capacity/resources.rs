@@ -1,9 +1,8 @@
 //! A node's report on its memory and disk, in the planner's terms.
 
-use std::collections::BTreeMap;
-
 use crate::cluster::node::reports::{Health, Memory, ReplicaHealth};
 use crate::cluster::plan::{DataSize, Room, Space};
+use crate::ordered::VecMap;
 use crate::types::ShardId;
 
 /// A split may take this fraction of a node's memory limit in addition, and at least room for a few empty replicas.
@@ -23,7 +22,7 @@ pub(super) struct Resources {
     pub(super) cache_intake_bytes: u64,
     /// See [`Room::overdraft_bytes`].
     pub(super) overdraft_bytes: u64,
-    pub(super) replicas: BTreeMap<ShardId, DataSize>,
+    pub(super) replicas: VecMap<ShardId, DataSize>,
 }
 
 impl Resources {

@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use crate::ordered::ColdSort;
+
 /// What the snapshot of one replica does to the disk.
 #[derive(Clone, Copy)]
 pub(super) struct Cost {
@@ -25,7 +27,7 @@ impl Cost {
 /// Snapshots that shrink come first. Those with the oldest log follow, as far as they free more than they take. The rest go by
 /// their growth, which keeps the room for as long as possible.
 pub(super) fn sort<T>(snapshots: &mut [(T, Cost)], mut room_bytes: u64) {
-    snapshots.sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.log_before_bytes, cost.growth()));
+    snapshots.cold_sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.log_before_bytes, cost.growth()));
     let deletable = |taken: usize| snapshots[taken..].iter().map(|(_, cost)| cost.log_before_bytes).min();
     let mut best = (room_bytes, 0);
     for (taken, (_, cost)) in snapshots.iter().enumerate() {
@@ -34,7 +36,7 @@ pub(super) fn sort<T>(snapshots: &mut [(T, Cost)], mut room_bytes: u64) {
         room_bytes = left_bytes.saturating_add(cost.old_bytes + (after - before));
         best = best.max((room_bytes, taken + 1));
     }
-    snapshots[best.1..].sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.growth()));
+    snapshots[best.1..].cold_sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.growth()));
 }
 
 #[cfg(test)]

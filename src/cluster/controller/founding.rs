@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::cluster::metadata::Transaction;
 use crate::cluster::metadata::state::{ClusterState, founded_name};
 use crate::cluster::node::ClusterNode;
+use crate::ordered::IntoTree;
 use crate::raft::MembershipError;
 use crate::runtime;
 use crate::types::ShardId;
@@ -30,7 +31,7 @@ pub(super) async fn found_groups(node: &ClusterNode, state: &ClusterState) -> Ve
         if shard.status().voters.is_empty() {
             let members = record.replicas.iter().copied();
             let members =
-                members.filter_map(|number| Some((number, state.nodes.get(&number)?.bus_address()))).collect();
+                members.filter_map(|number| Some((number, state.nodes.get(&number)?.bus_address()))).into_map();
             match shard.group().initialize(&members).await {
                 Ok(()) | Err(MembershipError::Initialized) => {}
                 Err(error) => troubles.push(format!("shard {}: {error}", id.0)),
@@ -44,7 +45,7 @@ pub(super) async fn found_groups(node: &ClusterNode, state: &ClusterState) -> Ve
 pub(super) fn tell_founded(node: &Arc<ClusterNode>, state: &ClusterState) {
     let leads = |id: &ShardId| node.shard(*id).is_some_and(|shard| shard.leads());
     let new: BTreeSet<ShardId> =
-        state.shards.keys().copied().filter(|id| !state.founded.contains(id) && leads(id)).collect();
+        state.shards.keys().copied().filter(|id| !state.founded.contains(id) && leads(id)).into_set();
     let Some(metadata) = node.metadata().cloned().filter(|_| !new.is_empty()) else { return };
     if node.controller.telling_founded.swap(true, Relaxed) {
         return;

@@ -3,7 +3,6 @@
 //! Whoever is to lead is asked first ([`Group::transfer_leader`]): a replica that is not open, has just
 //! started or may lack entries would refuse, after the leader has given up its lease.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,8 +11,9 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::ask::{Question, Reply};
 use crate::cluster::reachability::Evidence;
+use crate::ordered::{ColdSort, VecMap};
 use crate::raft::{Group, GroupStatus, MembershipError, Role};
-use crate::runtime;
+use crate::runtime::{self, join_all};
 use crate::types::{NodeId, ShardId};
 
 /// For how long a shard's leader waits before it hands leadership back to the node that should have it.
@@ -24,7 +24,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const CLOSE_ENTRIES: u64 = 1000;
 
 /// Since when this node leads the shards that it leads, or when it last tried to hand one over.
-pub(super) type Since = BTreeMap<ShardId, Instant>;
+pub(super) type Since = VecMap<ShardId, Instant>;
 
 /// Hands leadership of shards to the node that the layout names first, when it is there and has nearly everything. A node
 /// that may not lead hands all its groups to any that may.
@@ -61,7 +61,7 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
                 && under_way.is_none_or(|record| record.planned.from != Some(*other))
                 && (!may_lead || Some(other) == preferred)
         });
-        candidates.sort_by_key(|other| Some(other) != preferred);
+        candidates.cold_sort_by_key(|other| Some(other) != preferred);
         candidates.first()?;
         led_since.insert(id, now);
         Some(candidates)
@@ -126,7 +126,7 @@ pub async fn hand_everything_over(node: &Arc<ClusterNode>) {
         candidates.sort_by_cached_key(|other| (impairment(*other), !state.may_lead(*other)));
         hand_over(group, candidates)
     });
-    let _ = tokio::time::timeout(TIMEOUT, futures_util::future::join_all(moving)).await;
+    let _ = tokio::time::timeout(TIMEOUT, join_all(moving)).await;
 }
 
 /// The other voters, if this node leads: whoever has most of what it has comes first.
@@ -136,6 +136,6 @@ pub(in crate::cluster) fn successors(node: &ClusterNode, status: &GroupStatus) -
     }
     let is_there = |number: &NodeId| status.voters.contains(number) && node.is_connected(*number);
     let mut found: Vec<_> = status.matched.iter().filter(|(number, _)| is_there(number)).collect();
-    found.sort_by_key(|(_, index)| std::cmp::Reverse(**index));
+    found.cold_sort_by_key(|(_, index)| std::cmp::Reverse(**index));
     found.into_iter().map(|(number, _)| *number).collect()
 }

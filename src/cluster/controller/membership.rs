@@ -7,8 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::error::ServiceError;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::metadata::records::MoveRecord;
@@ -19,9 +17,10 @@ use crate::cluster::plan::{Step, next_step, plan_voters};
 use crate::codec::{Decode, Encode};
 use crate::fail_point::FailPoint;
 use crate::level::Level;
+use crate::ordered::{ColdSort, IntoTree};
 use crate::raft::rebuild::{self, Promise};
 use crate::raft::{Group, Members, MembershipError, Role};
-use crate::runtime;
+use crate::runtime::{self, join_all};
 use crate::shard::Shard;
 use crate::types::{LogIndex, NodeId, ShardId};
 
@@ -45,7 +44,7 @@ pub(in crate::cluster) fn follow(node: &Arc<ClusterNode>, state: &ClusterState) 
     let is_due = |group: &Group| {
         let (id, Some(status)) = (group.id(), group.status_as_leader()) else { return false };
         let (wanted, followers) = wanted_members(state, id, &status.voters);
-        let wanted = BTreeSet::from_iter(wanted);
+        let wanted = wanted.into_set();
         let differs = status.is_changing || status.voters != wanted || status.learners != &followers - &wanted;
         (differs || state.moves.contains_key(&id)) && node.controller.changing.lock().insert(id)
     };
@@ -68,8 +67,8 @@ fn wanted_members(state: &ClusterState, id: ShardId, voters: &BTreeSet<NodeId>) 
         (None, _) if id == METADATA_GROUP && state.level >= Level::MEMBERSHIP => plan_voters(&state.view(), voters),
         _ => voters.iter().copied().collect(),
     };
-    wanted.sort_by_key(|node| !state.may_lead(*node));
-    (wanted, if id == METADATA_GROUP { state.nodes.keys().copied().collect() } else { BTreeSet::new() })
+    wanted.cold_sort_by_key(|node| !state.may_lead(*node));
+    (wanted, if id == METADATA_GROUP { state.nodes.keys().copied().into_set() } else { BTreeSet::new() })
 }
 
 /// Takes steps until the members are as wanted or another node leads. `shard` is `None` for the metadata.
@@ -93,7 +92,7 @@ async fn take_step(node: &ClusterNode, group: &Group, shard: Option<&Shard>) -> 
     let state = node.current_state().await.map_err(anyhow::Error::msg)?;
     let (wanted, followers) = wanted_members(&state, group.id(), &members.voters);
     let concerned = members.voters.iter().chain(&wanted).copied().chain(state.holders(group.id()));
-    let healthy = healthy(node, group, concerned.collect()).await;
+    let healthy = healthy(node, group, concerned.into_set()).await;
     let step = match state.moves.get(&group.id()).filter(|record| has_lost_newcomer(record, &members, &healthy)) {
         None => next_step(node.number, &members, (&wanted, &followers), &healthy),
         // The leaver stays at hand until the newcomer is back, or takes its place again when the move is given up.
@@ -162,7 +161,7 @@ async fn healthy(node: &ClusterNode, group: &Group, nodes: BTreeSet<NodeId>) -> 
         let replica = replicas.get(&group.id().0)?;
         (replica.is_sound() && replica.applied + LAG_MAX_ENTRIES >= applied).then_some(other)
     });
-    join_all(asking).await.into_iter().flatten().chain([node.number]).collect()
+    join_all(asking).await.into_iter().flatten().chain([node.number]).into_set()
 }
 
 /// A leader's word on a node's place in its shard. A majority has confirmed the leader after the question was asked.
@@ -197,7 +196,7 @@ pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
 /// Asks the leader of a shard for this node's place in it; `None` if no leader answers.
 pub(super) async fn ask_leader(node: &ClusterNode, id: ShardId) -> Option<Membership> {
     let mut others: BTreeSet<NodeId> =
-        node.state()?.holders(id).into_iter().chain(node.heard_of(id).leader()).collect();
+        node.state()?.holders(id).into_iter().chain(node.heard_of(id).leader()).into_set();
     others.remove(&node.number);
     let id = &id;
     let asking: Vec<_> = others.into_iter().map(|other| Box::pin(node.call(other, services::MEMBERSHIP, id))).collect();

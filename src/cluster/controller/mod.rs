@@ -26,7 +26,6 @@ pub(super) mod state;
 pub(super) mod step_down;
 pub(super) mod surplus;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -38,6 +37,7 @@ use crate::cluster::node::router::{Router, Target};
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::shared::{keyspaces, levels};
 use crate::datadir;
+use crate::ordered::VecMap;
 use crate::runtime;
 use crate::types::{SLOT_COUNT, ShardId, Slot};
 
@@ -49,7 +49,7 @@ type Routed = (u64, Vec<ShardId>);
 
 /// Follows the metadata until the server ends.
 pub(super) async fn follow(server: Weak<dyn Subscriber>, node: Arc<ClusterNode>) {
-    let mut led_since = BTreeMap::new();
+    let mut led_since = VecMap::new();
     let mut routed = Routed::default();
     loop {
         let joined = node.joined.notified();
@@ -146,7 +146,7 @@ async fn note_peers(node: &ClusterNode, state: &ClusterState) -> Result<(), Node
         return Ok(());
     }
     let (dir, written) = (node.factory.dir.clone(), peers.clone());
-    let writing = runtime::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &written));
+    let writing = runtime::run_blocking(move || datadir::set_cluster_id(&dir, cluster, &written));
     writing.await??;
     node.peers.set_saved(peers);
     Ok(())
@@ -177,7 +177,7 @@ fn routes(node: &ClusterNode, state: &ClusterState, epoch: u64) -> Option<Router
     let owners: Option<Vec<ShardId>> = (0..SLOT_COUNT).map(|slot| state.owners.of(Slot(slot))).collect();
     let owners = owners?;
     let mut order: Vec<ShardId> = Vec::new();
-    let mut positions = BTreeMap::new();
+    let mut positions = VecMap::new();
     for owner in &owners {
         positions.entry(*owner).or_insert_with(|| {
             order.push(*owner);

@@ -7,13 +7,11 @@
 //! A node that has lost everything but its identity finds its peers by the addresses stored with the cluster ID
 //! (`datadir`), and rebuilds its metadata and shards in the same way.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
-
-use futures_util::future::join_all;
 
 use super::error::ReplicaError;
 use crate::clock;
@@ -23,9 +21,11 @@ use crate::cluster::node::reports::Report;
 use crate::cluster::node::{ClusterNode, ask, services};
 use crate::cluster::restore::{self, Lack, NoSource};
 use crate::level::Level;
+use crate::ordered::{IntoTree, VecMap};
 use crate::raft::log::OnlyVoter;
 use crate::raft::note_damage;
 use crate::raft::rebuild::{self, Promise, UNHEARD_TERMS};
+use crate::runtime::join_all;
 use crate::types::{NodeId, ShardId};
 
 /// How long the others are waited for.
@@ -127,7 +127,7 @@ impl ClusterNode {
         &self,
         nodes: &[NodeId],
         question: &ask::Question,
-    ) -> BTreeMap<NodeId, ask::Reply> {
+    ) -> VecMap<NodeId, ask::Reply> {
         let asking = nodes.iter().filter(|node| **node != self.number).map(|&node| async move {
             let asked = tokio::time::timeout(TIMEOUT, self.ask(node, question)).await;
             asked.ok()?.ok().map(|reply| (node, reply))
@@ -200,7 +200,7 @@ impl ClusterNode {
     /// Who votes in a group, as far as is known.
     async fn voters(&self, group: ShardId, replicas: &[NodeId]) -> BTreeSet<NodeId> {
         if group != METADATA_GROUP && !self.is_moving(group) {
-            return replicas.iter().copied().collect();
+            return replicas.iter().copied().into_set();
         }
         // Not every one of the replicas votes.
         let answers = self.ask_all(replicas, &ask::Question::Promise { group: group.0 }).await;
@@ -208,7 +208,7 @@ impl ClusterNode {
             ask::Reply::Promise { voters, .. } => Some(voters),
             _ => None,
         });
-        known.flatten().map(NodeId).collect()
+        known.flatten().map(NodeId).into_set()
     }
 
     /// Waits until the others have everything that a group has committed so far, and returns who leads them.
@@ -333,7 +333,7 @@ fn sound(reply: &ask::Reply, group: ShardId) -> Option<&ask::ReplicaStatus> {
 }
 
 /// The other nodes' sound replicas.
-type Others<'a> = BTreeMap<NodeId, &'a ask::ReplicaStatus>;
+type Others<'a> = VecMap<NodeId, &'a ask::ReplicaStatus>;
 
 /// Whether enough voters have the leader's log up to an entry, one of them left out: a majority, or all others where there is but one.
 /// What the leader and this one alone have confirmed would be on a single disk otherwise.
@@ -412,9 +412,6 @@ mod tests {
         assert!(decide(&[(2, 9), (5, 9)], 0, 5));
         let leader = ask::ReplicaStatus { leads: true, ..Default::default() };
         let of_two = [1, 3].map(NodeId).into();
-        assert!(
-            have_everything(&BTreeMap::from([(NodeId(1), &leader)]), 9, &of_two, NodeId(3)),
-            "there is nobody else"
-        );
+        assert!(have_everything(&VecMap::from([(NodeId(1), &leader)]), 9, &of_two, NodeId(3)), "there is nobody else");
     }
 }

@@ -1,6 +1,6 @@
 //! What the controller's tasks remember between rounds. Nothing of it outlives the process.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
@@ -8,10 +8,11 @@ use parking_lot::Mutex;
 
 use crate::clock;
 use crate::cluster::metadata::records::MoveRecord;
+use crate::ordered::VecMap;
 use crate::types::{NodeId, ShardId};
 
 /// Moves that a leader has completed, with the voters after each.
-type Finished = BTreeMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>;
+type Finished = VecMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>;
 
 /// A node's controller.
 #[derive(Default)]

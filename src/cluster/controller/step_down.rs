@@ -4,7 +4,6 @@
 //! node receives no metadata. It steps down only for a strictly better voter, so leadership stays where it is when all are
 //! equally impaired.
 
-use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
@@ -13,6 +12,7 @@ use crate::clock;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::reachability::{Evidence, Impairment};
+use crate::ordered::{ColdSort, VecMap};
 use crate::raft::Group;
 use crate::runtime;
 use crate::types::{NodeId, ShardId};
@@ -24,7 +24,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// Runs until the node ends.
 pub(in crate::cluster) async fn step_down_forever(node: Weak<ClusterNode>) {
-    let mut attempted = BTreeMap::<ShardId, Instant>::new();
+    let mut attempted = VecMap::<ShardId, Instant>::new();
     loop {
         tokio::time::sleep(ROUND).await;
         let Some(node) = node.upgrade().filter(|node| !node.is_ending()) else { return };
@@ -67,7 +67,7 @@ fn better_voters(node: &ClusterNode, state: &ClusterState, group: &Group) -> Opt
             && state.moves.get(&id).is_none_or(|record| record.planned.from != Some(*voter))
     });
     let preferred = state.shards.get(&id).and_then(|record| record.replicas.first());
-    voters.sort_by_key(|voter| {
+    voters.cold_sort_by_key(|voter| {
         let impairments = [Evidence::Suspected, Evidence::Recent].map(|evidence| impairment(*voter, evidence));
         (impairments, !state.may_lead(*voter), Some(voter) != preferred)
     });

@@ -4,11 +4,10 @@
 //! one again. And afterwards the leader of every other shard says that it waits for no answer from it. Where backups are
 //! made, its log must be archived too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use crate::cluster::metadata::state::ClusterState;
@@ -17,6 +16,8 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::plan::Capacity;
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
+use crate::ordered::{IntoTree, VecMap};
+use crate::runtime::join_all;
 use crate::shard::Shard;
 use crate::types::{NodeId, ShardId};
 
@@ -31,7 +32,7 @@ const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Census {
     /// The cores of the nodes that have answered.
-    pub(in crate::cluster) cores: BTreeMap<NodeId, usize>,
+    pub(in crate::cluster) cores: VecMap<NodeId, usize>,
     /// The retired shards that no other shard waits for.
     pub(super) done_with: BTreeSet<ShardId>,
 }
@@ -44,7 +45,7 @@ struct Standing {
     waits_for: BTreeSet<ShardId>,
 }
 
-type Standings = BTreeMap<ShardId, Standing>;
+type Standings = VecMap<ShardId, Standing>;
 
 impl Census {
     /// Asks what the metadata makes worth asking, which is most often nothing.
@@ -119,7 +120,7 @@ async fn ask_leaders(
         }
         timeout(NODE_TIMEOUT, node.call(other, services::RETIRE, retiring)).await.ok()?.ok()
     };
-    let holders: BTreeSet<NodeId> = shards.flat_map(|id| state.holders(id)).collect();
+    let holders: BTreeSet<NodeId> = shards.flat_map(|id| state.holders(id)).into_set();
     let is_there = |other: &NodeId| state.details(*other).suspect_since_ms.is_none();
     join_all(holders.into_iter().filter(is_there).map(ask)).await.into_iter().flatten().flatten().collect()
 }
@@ -144,7 +145,7 @@ async fn standing(node: &ClusterNode, shard: Arc<Shard>, is_to_retire: bool) -> 
         && sync_majority(node, &shard).await.is_ok();
     let is_current = shard.read_barrier().await;
     is_current.then(|| {
-        (shard.id(), Standing { is_retired, waits_for: shard.slots.holdings().given().keys().copied().collect() })
+        (shard.id(), Standing { is_retired, waits_for: shard.slots.holdings().given().keys().copied().into_set() })
     })
 }
 

@@ -3,11 +3,10 @@
 //! Silence counts in rounds that the coordinator has run, so its own pause accuses nobody. The findings go into the
 //! metadata, so the next coordinator goes on from them.
 
-use std::collections::BTreeMap;
-
 use super::survey::Survey;
 use crate::cluster::metadata::records::{JobKind, NodeDetails};
 use crate::cluster::metadata::state::ClusterState;
+use crate::ordered::VecMap;
 use crate::types::{NodeId, ShardId};
 
 /// The most that one round counts for.
@@ -26,9 +25,9 @@ const BUSY_BYTES_PER_MS: u64 = 4000;
 /// The coordinator's memory of earlier rounds. It is lost with the leadership of the metadata.
 #[derive(Default)]
 pub(super) struct Detector {
-    nodes: BTreeMap<NodeId, NodeHistory>,
+    nodes: VecMap<NodeId, NodeHistory>,
     /// The replicas that are not healthy.
-    stalls: BTreeMap<(ShardId, NodeId), Stall>,
+    stalls: VecMap<(ShardId, NodeId), Stall>,
 }
 
 /// The last progress of a replica, and the time since.

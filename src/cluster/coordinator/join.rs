@@ -28,6 +28,7 @@ use crate::cluster::shared::users::has_users;
 use crate::codec::{Decode, Encode};
 use crate::datadir;
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::raft::MembershipError;
 use crate::runtime;
 use crate::settings::Setting;
@@ -134,7 +135,7 @@ impl ClusterNode {
             _ => return Err(JoinError::InOtherCluster),
         }
         let dir = self.factory.dir.clone();
-        let written = runtime::spawn_blocking(move || datadir::set_cluster_id(&dir, cluster, &[])).await;
+        let written = runtime::run_blocking(move || datadir::set_cluster_id(&dir, cluster, &[])).await;
         written??;
         self.open_metadata().await?;
         self.bus.set_identity(cluster, self.number);
@@ -224,7 +225,7 @@ impl ClusterNode {
             .take(METADATA_VOTERS_MAX)
             .filter_map(|name| node_number(name))
             .map(|number| (number, numbers[&number].clone()))
-            .collect();
+            .into_map();
         match metadata.group().initialize(&voters).await {
             Ok(()) | Err(MembershipError::Initialized) => {}
             Err(error) => return Err(error.into()),

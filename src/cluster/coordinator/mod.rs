@@ -38,7 +38,7 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::Reports;
 use crate::fail_point::FailPoint;
 use crate::level::Level;
-use crate::runtime;
+use crate::runtime::{self, join_all};
 
 /// The time between two rounds while no job runs.
 const ROUND: Duration = Duration::from_secs(1);
@@ -124,7 +124,7 @@ async fn replace_wiped(node: Arc<ClusterNode>, state: ClusterState) {
     }
     let suspects = state.nodes.iter().filter(|(id, _)| state.details(**id).suspect_since_ms.is_some());
     let suspects: Vec<&NodeRecord> = suspects.filter(|(id, _)| !state.is_leaving(**id)).map(|(_, old)| old).collect();
-    let names = futures_util::future::join_all(suspects.iter().map(|old| node.empty_node_at(old.bus_address()))).await;
+    let names = join_all(suspects.iter().map(|old| node.empty_node_at(old.bus_address()))).await;
     for (old, name) in suspects.into_iter().zip(names) {
         let Some(name) = name.filter(|name| state.node_by_name(name).is_none()) else { continue };
         if Reports::gather(&node, &state).await.shard_without_majority(&state).is_some() {

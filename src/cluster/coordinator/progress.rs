@@ -2,8 +2,6 @@
 
 mod shortfalls;
 
-use std::collections::BTreeMap;
-
 use serde_json::{Value, json};
 
 use self::shortfalls::Shortfall;
@@ -15,6 +13,7 @@ use crate::cluster::metadata::records::{Job, JobKind, JobState, Move, ShardCount
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::plan::{plan_leaders, plan_moves};
 use crate::limits::NODE_MOVES_MAX;
+use crate::ordered::VecMap;
 use crate::types::{NodeId, SLOT_COUNT, ShardId, human};
 
 /// Seconds that a move takes besides its copy: a few rounds of the coordinator and of the shard's leader.
@@ -96,7 +95,7 @@ struct Work {
 impl Work {
     /// The busiest node decides the time. The copies of a sender share its rate; a receiver takes several at full rate.
     fn of(survey: &Survey, moves: &[Move]) -> Self {
-        let mut sending = BTreeMap::<Option<NodeId>, f64>::new();
+        let mut sending = VecMap::<Option<NodeId>, f64>::new();
         let mut receiving = sending.clone();
         for planned in moves {
             let copying = bytes_left(survey, planned) as f64 / survey.bytes_per_second.max(1) as f64;
@@ -132,12 +131,12 @@ pub(super) struct JobProgress {
 impl JobProgress {
     /// All jobs, the oldest first. `plan` has the moves that have not begun, `delays` the migrations that are held up.
     pub(super) fn all(state: &ClusterState, survey: &Survey, plan: &[Move], delays: &[String]) -> Vec<Self> {
-        let mut moves = BTreeMap::<u64, Vec<Move>>::new();
+        let mut moves = VecMap::<u64, Vec<Move>>::new();
         for planned in state.moves.values().filter(|record| !record.is_aborted).map(|it| &it.planned).chain(plan) {
             job_of(state, planned).into_iter().for_each(|job| moves.entry(job).or_default().push(*planned));
         }
         let misplaced = state.owners.misplaced(&state.ring).len();
-        let mut lacks = BTreeMap::<u64, String>::new();
+        let mut lacks = VecMap::<u64, String>::new();
         for Shortfall { planned, text } in Shortfall::all(state, survey, plan) {
             if let Ok(job) = job_of(state, &planned) {
                 lacks.entry(job).or_insert(text);

@@ -18,6 +18,7 @@ use crate::cluster::metadata::ring::{DEFAULT_VIRTUAL_NODES, DEFAULT_WEIGHT, move
 use crate::cluster::metadata::state::{ClusterState, shard_hex};
 use crate::cluster::plan::{choose_retiring, fewest_shards, ideal_shards, place_shards, wanted_shards};
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::shard::Claim;
 use crate::types::{NodeId, ShardId, Slot};
 
@@ -70,7 +71,7 @@ pub(super) fn begin_job(state: &mut ClusterState) -> u64 {
 pub(super) fn cancel(state: &mut ClusterState) {
     state.sharding.coming.clone().into_iter().for_each(|id| drop_shard(state, id));
     leave_slots(state);
-    state.sharding.going = state.shards.keys().copied().filter(|id| state.ring.weight(*id).is_none()).collect();
+    state.sharding.going = state.shards.keys().copied().filter(|id| state.ring.weight(*id).is_none()).into_set();
     let count = state.staying_shards().try_into().expect("there are fewer shards than slots");
     state.set_shard_count(ShardCount::Pinned(count));
     if !state.sharding.going.is_empty() {

@@ -24,6 +24,7 @@ use crate::cluster::node::router::Target;
 use crate::cluster::node::{ClusterNode, services};
 use crate::command::CommandOutcome;
 use crate::limits::FORWARD_TIMEOUT;
+use crate::runtime::join_all;
 use crate::shard::outcomes::Fate;
 use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Moved, Replies, Shard};
 use crate::stats::command_log::{LogKind, Relayed};
@@ -84,7 +85,7 @@ pub async fn reroute(
             };
             (share, executed)
         });
-        for (share, executed) in futures_util::future::join_all(executing).await {
+        for (share, executed) in join_all(executing).await {
             match executed {
                 // Where cut replies end is not known. They are all that the caller looks at.
                 Ok(replies) if replies.bytes.is_cut() => {

@@ -35,6 +35,7 @@ pub use server::must_flush_messages;
 pub use state::ForwardingState;
 
 use super::node::ClusterNode;
+use crate::runtime::spawn_on;
 
 /// Answers the other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
@@ -42,5 +43,5 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     recovery::serve(node);
     remote_wait::serve(node);
     remote_probe::serve(node);
-    node.bus.runtime().spawn(stalls::watch(Arc::downgrade(node)));
+    spawn_on(node.bus.runtime(), stalls::watch(Arc::downgrade(node)));
 }

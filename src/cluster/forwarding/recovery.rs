@@ -16,6 +16,7 @@ use crate::cluster::node::router::Target;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
 use crate::limits::FORWARD_TIMEOUT;
+use crate::runtime::spawn_on;
 use crate::shard::outcomes::{Attempt, Fate, Resolution};
 use crate::stats::planted::Bug;
 use crate::types::{LogIndex, ShardId};
@@ -38,7 +39,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
     });
     node.bus.serve(services::RESOLVE, handler);
     runtime::spawn(fence_abandoned(Arc::downgrade(node), node.forwarding.receive_abandoned()));
-    node.bus.runtime().spawn(drop_silent_senders(Arc::downgrade(node)));
+    spawn_on(node.bus.runtime(), drop_silent_senders(Arc::downgrade(node)));
 }
 
 /// Finds out what became of an attempt that the log does not have up to the entry `after`. Below level 7 a write has none.

@@ -15,6 +15,7 @@ use crate::cluster::node::merge::{Merge, Part, error_of_write, merge};
 use crate::cluster::node::router::{CROSS_SLOT, split_by_key};
 use crate::command::{CommandOutcome, Flags, Shards, keys_of};
 use crate::limits::FORWARD_RETRY;
+use crate::ordered::VecMap;
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::script::Invocation;
 use crate::shard::{CommandBatch, Moved, Needs, Replies, Request, Step};
@@ -194,8 +195,8 @@ impl Rerouting {
     }
 
     /// Divides what has no reply yet. `owner` names the shard to ask for a slot.
-    pub(super) fn divide(&mut self, owner: impl Fn(Slot) -> ShardId) -> BTreeMap<ShardId, Share> {
-        let mut shares = BTreeMap::<ShardId, Share>::new();
+    pub(super) fn divide(&mut self, owner: impl Fn(Slot) -> ShardId) -> VecMap<ShardId, Share> {
+        let mut shares = VecMap::<ShardId, Share>::new();
         for (index, routed) in self.requests.iter_mut().enumerate() {
             if routed.open_keys().next().is_none() {
                 continue;

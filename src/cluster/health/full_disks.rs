@@ -6,7 +6,6 @@
 //! A full node repeats an empty message to all others; it counts as having room when they stop. Reports are too rare for this.
 //! The first message waits for no tick at either end: one tick of writes can take the room that compaction needs.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -17,7 +16,8 @@ use crate::bus::{Body, Class, Incoming, Target};
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
-use crate::runtime;
+use crate::ordered::VecMap;
+use crate::runtime::{self, spawn_on};
 use crate::types::NodeId;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -27,7 +27,7 @@ const NOTICE_LASTS: Duration = Duration::from_secs(1);
 #[derive(Default)]
 struct Notices {
     /// When each full node last said so.
-    times: Mutex<BTreeMap<NodeId, Instant>>,
+    times: Mutex<VecMap<NodeId, Instant>>,
     has_new_node: Notify,
 }
 
@@ -44,7 +44,7 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
             Box::pin(std::future::ready(Ok(Body::default())))
         }),
     );
-    node.bus.runtime().spawn(watch(Arc::downgrade(node), notices));
+    spawn_on(node.bus.runtime(), watch(Arc::downgrade(node), notices));
 }
 
 async fn watch(node: Weak<ClusterNode>, notices: Arc<Notices>) {

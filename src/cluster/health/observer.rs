@@ -6,7 +6,6 @@
 //!
 //! Changes are gathered for a second: a node that goes away takes the leaders of hundreds of shards with it.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -18,7 +17,9 @@ use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::Reader;
 use crate::level::Level;
+use crate::ordered::{IntoTree, VecMap};
 use crate::raft::{Role, Screen};
+use crate::runtime::join_all;
 use crate::shard::outcomes::Position;
 use crate::types::{LogIndex, NodeId, ShardId};
 
@@ -92,10 +93,10 @@ pub(in crate::cluster) async fn watch(node: Weak<ClusterNode>) {
         let others = node.bus.known_nodes().into_iter().filter(|number| !state.removed.contains(number));
         let (asked, with_indexes) = (&node, Level::FAILOVER.is_in_force());
         let asking = others.map(|number| async move { (number, is_there(asked, number, with_indexes).await) });
-        let mut led: BTreeMap<ShardId, (u64, NodeId, bool)> = BTreeMap::new();
+        let mut led: VecMap<ShardId, (u64, NodeId, bool)> = VecMap::new();
         let own_terms: Vec<_> = node.shards.all().iter().map(|it| (it.id(), it.leadership().borrow().term)).collect();
-        let answers = futures_util::future::join_all(asking).await;
-        node.peers.set_away(answers.iter().filter(|(_, there)| there.is_err()).map(|(number, _)| *number).collect());
+        let answers = join_all(asking).await;
+        node.peers.set_away(answers.iter().filter(|(_, there)| there.is_err()).map(|(number, _)| *number).into_set());
         for (number, there) in answers {
             for (shard, position @ Position { term, .. }, is_over) in
                 there.iter().flat_map(|it| read_led(it, with_indexes))
@@ -150,7 +151,7 @@ enum Change {
 
 /// When each node was last heard of, and whether it is said to be away.
 #[derive(Default)]
-struct Peers(BTreeMap<NodeId, (Instant, bool)>);
+struct Peers(VecMap<NodeId, (Instant, bool)>);
 
 impl Peers {
     fn note(&mut self, node: NodeId, there: bool, now: Instant) -> Option<Change> {
@@ -174,7 +175,7 @@ struct Known {
 
 /// Who leads the shards that this node has replicas of.
 #[derive(Default)]
-struct Leaders(BTreeMap<ShardId, Known>);
+struct Leaders(VecMap<ShardId, Known>);
 
 impl Leaders {
     /// Records the current leaders, and returns the lines to log.
@@ -184,7 +185,7 @@ impl Leaders {
         now: Instant,
         name: impl Fn(NodeId) -> String,
     ) -> Vec<String> {
-        let mut changes: BTreeMap<(NodeId, Option<NodeId>), Vec<ShardId>> = BTreeMap::new();
+        let mut changes: VecMap<(NodeId, Option<NodeId>), Vec<ShardId>> = VecMap::new();
         let mut leaderless = Vec::new();
         for (shard, leader) in seen {
             let known = self.0.entry(shard).or_insert(Known { leader: None, leaderless_since: None });

@@ -3,7 +3,7 @@
 //!
 //! Probes run on the bus's threads, so a long command makes no node look unreachable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,8 +17,9 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::reachability::{Condition, Gossip, Timing};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
+use crate::ordered::{IntoTree, VecMap};
 use crate::raft::Screen;
-use crate::runtime;
+use crate::runtime::{self, spawn_on};
 use crate::settings::Setting;
 use crate::types::NodeId;
 use crate::{clock, codec};
@@ -64,11 +65,11 @@ pub(in crate::cluster) fn start(node: &Arc<ClusterNode>) {
         Probe::encode_for(&node, incoming.node).map(Body::from).map_err(|error| error.to_string())
     });
     node.bus.serve(services::PROBE, handler);
-    node.bus.runtime().spawn(probe_forever(Arc::downgrade(node)));
+    spawn_on(node.bus.runtime(), probe_forever(Arc::downgrade(node)));
 }
 
 async fn probe_forever(node: Weak<ClusterNode>) {
-    let mut in_flight = BTreeMap::<NodeId, JoinHandle<()>>::new();
+    let mut in_flight = VecMap::<NodeId, JoinHandle<()>>::new();
     let mut timing = Timing::default();
     loop {
         tokio::time::sleep(timing.interval).await;
@@ -76,7 +77,7 @@ async fn probe_forever(node: Weak<ClusterNode>) {
         let Some(state) = node.state().filter(|_| Level::INTEGRITY.is_in_force() && !node.is_removed()) else {
             continue;
         };
-        let members: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
+        let members: BTreeSet<NodeId> = state.nodes.keys().copied().into_set();
         let node_timeout = Duration::from_millis(node.factory.settings.unsigned(Setting::NodeTimeout));
         timing = Timing::new(node_timeout, members.len());
         let own = (node.number, condition(&node));
@@ -89,8 +90,7 @@ async fn probe_forever(node: Weak<ClusterNode>) {
 }
 
 fn condition(node: &ClusterNode) -> Condition {
-    let mut refusing: BTreeSet<_> =
-        node.shards.all().iter().filter(|it| it.space.is_full()).map(|it| it.id()).collect();
+    let mut refusing = node.shards.all().iter().filter(|it| it.space.is_full()).map(|it| it.id()).into_set();
     // Once its log has stalled, a leader cannot even record the term of its successor.
     refusing.extend(node.log.is_disk_full().then_some(METADATA_GROUP));
     let is_low = |disk: Disk| disk.free_bytes < LOW_DISK_BYTES.min(disk.total_bytes / LOW_DISK_DIVISOR);

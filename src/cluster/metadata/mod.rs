@@ -33,6 +33,7 @@ use tokio::sync::watch;
 use self::records::Map;
 use self::state::ClusterState;
 use crate::codec::{Decode, Encode};
+use crate::ordered::IntoTree;
 use crate::raft::{Group, GroupError, GroupOptions, ProposeError, SharedLog, SnapshotJob, StateMachine};
 use crate::storage::KeyspaceRules;
 use crate::types::{LogIndex, NodeId, ShardId};
@@ -228,7 +229,7 @@ impl Metadata {
         let (map, recent) = (self.inner.map.read(), self.inner.recent.lock());
         let names: Vec<_> = (epoch..Inner::epoch(&map)).map(|epoch| recent.get(&epoch)).collect::<Option<_>>()?;
         let current = |name: &String| Some((name.strip_prefix(prefix)?.to_owned(), map.get(name).cloned()));
-        (epoch <= Inner::epoch(&map)).then(|| names.into_iter().flatten().filter_map(current).collect())
+        (epoch <= Inner::epoch(&map)).then(|| names.into_iter().flatten().filter_map(current).into_map())
     }
 
     /// All names and values.

@@ -47,6 +47,7 @@ use crate::cluster::plan::{NodeView, ShardView, View, plan_leaders, plan_moves};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::limits::SHARDS_MAX;
+use crate::ordered::{ColdSort, IntoTree};
 use crate::storage::KeyspaceRules;
 use crate::types::{NodeId, ShardId};
 
@@ -165,8 +166,10 @@ impl ClusterState {
         state.shards = read_records(map, SHARD)?;
         state.moves = read_records(map, MOVE)?;
         state.jobs = read_records(map, JOB)?;
-        state.founded = prefixed(map, FOUNDED).map(|(name, _)| read_key(name, FOUNDED)).collect::<io::Result<_>>()?;
-        state.removed = prefixed(map, REMOVED).map(|(name, _)| read_key(name, REMOVED)).collect::<io::Result<_>>()?;
+        state.founded =
+            prefixed(map, FOUNDED).map(|(name, _)| read_key(name, FOUNDED)).collect::<io::Result<Vec<_>>>()?.into_set();
+        state.removed =
+            prefixed(map, REMOVED).map(|(name, _)| read_key(name, REMOVED)).collect::<io::Result<Vec<_>>>()?.into_set();
         state.import = map.get(IMPORT).map(|value| crate::codec::decode(value)).transpose()?;
         state.client_node = map.get(CLIENT_NODE).map(|value| crate::codec::decode(value)).transpose()?;
         state.restore = map.get(RESTORE).map(|value| crate::codec::decode(value)).transpose()?;
@@ -357,8 +360,8 @@ impl ClusterState {
             (*id, ShardView { replicas, is_moving: self.moves.contains_key(id), ..ShardView::default() })
         };
         View {
-            nodes: self.nodes.keys().map(node).collect(),
-            shards: self.shards.iter().map(shard).collect(),
+            nodes: self.nodes.keys().map(node).into_map(),
+            shards: self.shards.iter().map(shard).into_map(),
             replication_factor: self.replication_factor,
         }
     }
@@ -451,7 +454,11 @@ fn read_key<K: Key>(name: &str, prefix: &str) -> io::Result<K> {
 }
 
 fn read_records<K: Key, V: Decode<()>>(map: &Map, prefix: &str) -> io::Result<BTreeMap<K, V>> {
-    prefixed(map, prefix).map(|(name, value)| Ok((read_key(name, prefix)?, crate::codec::decode(value)?))).collect()
+    let mut records = BTreeMap::new();
+    for (name, value) in prefixed(map, prefix) {
+        records.insert(read_key(name, prefix)?, crate::codec::decode(value)?);
+    }
+    Ok(records)
 }
 
 fn changed_records<K: Key, V: Encode + PartialEq>(
@@ -539,7 +546,7 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
         }
         state.shards.insert(number, ShardRecord { name: shard_hex(id, number), replicas: chosen });
     }
-    state.ring = Ring::even(&state.shards.keys().copied().collect());
+    state.ring = Ring::even(&state.shards.keys().copied().into_set());
     state.first_ring = state.ring.clone();
     state.owners = Owners::new(&state.ring, &state.claims);
     // Else the new cluster would begin with moves.
@@ -549,7 +556,7 @@ pub fn lay_out(id: u128, nodes: Vec<NodeRecord>, shards: usize, replicas: usize)
         state.shards.entry(planned.shard).and_modify(|shard| shard.replicas = planned.applied_to(&shard.replicas));
     }
     for (id, leader) in plan_leaders(&state.view()) {
-        state.shards.entry(id).and_modify(|shard| shard.replicas.sort_by_key(|node| *node != leader));
+        state.shards.entry(id).and_modify(|shard| shard.replicas.cold_sort_by_key(|node| *node != leader));
     }
     Ok(state)
 }

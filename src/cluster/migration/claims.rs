@@ -4,8 +4,6 @@
 //! So the metadata is always sufficient for a shard that has lost its log: the shard adopts the slots assigned to it, and releases
 //! those that another has claimed since.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::durable;
@@ -19,6 +17,7 @@ use crate::cluster::metadata::{MetadataError, Transaction};
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::errors::NodeError;
 use crate::fail_point::FailPoint;
+use crate::ordered::VecMap;
 use crate::shard::slots::{Answer, Claim, Step};
 use crate::types::{ShardId, SlotSet};
 
@@ -34,7 +33,7 @@ async fn reconcile(leader: &Leader, state: &ClusterState) -> Result<bool, Migrat
     let Leader { node, shard, .. } = leader;
     // Read after the metadata, so that every claim of this shard in it comes from older holdings.
     let holdings = shard.slots.holdings();
-    let mut news: BTreeMap<Claim, SlotSet> = BTreeMap::new();
+    let mut news: VecMap<Claim, SlotSet> = VecMap::new();
     for (slot, claim) in state.owners.iter().filter(|(slot, claim)| holdings.is_news(*slot, *claim)) {
         news.entry(claim).or_default().insert(slot);
     }

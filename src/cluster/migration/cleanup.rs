@@ -1,6 +1,5 @@
 //! Removes what migrations leave behind, on either side.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -10,6 +9,7 @@ use super::leader::{Leader, Rounds};
 use crate::cluster::metadata::state::ClusterState;
 use crate::fail_point::FailPoint;
 use crate::limits::MIGRATION_CLEAR_STEP_KEYS;
+use crate::ordered::VecMap;
 use crate::runtime::block_in_place;
 use crate::shard::slots::{MigrationId, Step};
 
@@ -19,7 +19,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 const UNWANTED_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Since when each arrival has had its number of parts.
-type Seen = BTreeMap<(MigrationId, u64), Instant>;
+type Seen = VecMap<(MigrationId, u64), Instant>;
 
 /// Declines the arrivals whose source has gone silent. A source that is only slow learns of it, and begins again.
 pub(super) async fn decline_forever(leader: &Leader) {

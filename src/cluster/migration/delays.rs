@@ -3,12 +3,10 @@
 //! A withdrawal only changes the ring, on which no safety rests. It concerns slots that the source owns, and the source
 //! makes it between two attempts. Slots that are given stay wanted at their target until the migration is settled.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::error::MigrationError;
@@ -22,6 +20,8 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::plan::balance::WITHDRAWAL_AGE;
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
+use crate::ordered::VecMap;
+use crate::runtime::join_all;
 use crate::settings::Setting;
 use crate::types::{ShardId, SlotSet, human};
 
@@ -114,7 +114,7 @@ pub(in crate::cluster) async fn describe_delays(
     if state.level < Level::SLOTS {
         return Vec::new();
     }
-    let mut pending = BTreeMap::<(ShardId, ShardId), usize>::new();
+    let mut pending = VecMap::<(ShardId, ShardId), usize>::new();
     for (slot, claim) in state.owners.iter() {
         if let Some(target) = state.ring.owner(slot).filter(|target| *target != claim.owner) {
             *pending.entry((claim.owner, target)).or_default() += 1;
@@ -128,7 +128,7 @@ pub(in crate::cluster) async fn describe_delays(
         timeout(ASK_TIMEOUT, node.call(leader, services::DELAYS, &())).await.ok()?.ok()
     }));
     let told = answers.await.into_iter().flatten().flatten();
-    let told: BTreeMap<_, _> = told.map(|delay| ((delay.source, delay.target), delay)).collect();
+    let told: VecMap<_, _> = told.map(|delay| ((delay.source, delay.target), delay)).collect();
     let lines = pending.into_iter().filter_map(|((source, target), slots)| {
         let reason = match told.get(&(source, target)) {
             Some(Delay { lasted_ms, why, .. }) => {

@@ -63,6 +63,6 @@ pub(super) async fn sync_here(node: &ClusterNode, shard: &Shard, index: u64) -> 
         return Err(MigrationError::EntryMayBeLost);
     }
     let log = std::sync::Arc::clone(&node.log);
-    let synced = runtime::spawn_blocking(move || log.sync()).await?;
+    let synced = runtime::run_blocking(move || log.sync()).await?;
     synced.map_err(MigrationError::from)
 }

@@ -1,11 +1,9 @@
 //! A source reserves room on every replica of its target, and migrates as many slots as fit in it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::error::MigrationError;
 use super::leader::Leader;
@@ -19,7 +17,9 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::plan::{Space, memory_to_load};
 use crate::level::Level;
+use crate::ordered::{ColdSort, VecMap};
 use crate::raft::FsyncPolicy;
+use crate::runtime::{join_all, spawn_on};
 use crate::types::{NodeId, ShardId, Slot, SlotSet};
 
 /// The nodes are asked again when this fraction of the least spare room has been sent.
@@ -110,12 +110,12 @@ impl Reservation {
         };
         // All sources ask in the same order, so that no two wait for each other.
         let mut holders = state.holders(target);
-        holders.sort_unstable();
+        holders.cold_sort();
         holders.retain(|holder| state.details(*holder).suspect_since_ms.is_none());
         let moving_in = if state.moves.values().any(|it| it.planned.to.is_some_and(|to| holders.contains(&to))) {
             forecast::moving_in(state, &Reports::gather(node, state).await)
         } else {
-            BTreeMap::new()
+            VecMap::new()
         };
         for holder in holders {
             let request = Request {
@@ -177,7 +177,7 @@ impl Drop for Reservation {
         for &holder in &self.holders {
             let (node, to, release) = (Arc::clone(&self.node), (holder, self.target), Question::Release(self.ticket));
             // A release that is lost is made up for by the source's next request, or by time.
-            self.node.workers.spawn(async move { drop(ask(&node, to, release).await) });
+            spawn_on(&self.node.workers, async move { drop(ask(&node, to, release).await) });
         }
     }
 }

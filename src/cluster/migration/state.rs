@@ -1,15 +1,16 @@
 //! What a node remembers about the migrations from its shards. Nothing of it outlives the process.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::ordered::VecMap;
 use crate::types::ShardId;
 
 /// By source and target, the migrations whose last attempt failed: the time of the first failure in a row, and the reason of
 /// the last.
-type Failures = BTreeMap<(ShardId, ShardId), (Instant, String)>;
+type Failures = VecMap<(ShardId, ShardId), (Instant, String)>;
 
 /// A node's part in migrations.
 #[derive(Default)]

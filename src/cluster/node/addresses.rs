@@ -15,6 +15,7 @@ use crate::cluster::metadata::records::Endpoint;
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::raft::Screen;
+use crate::runtime::join_all;
 use crate::settings::Setting;
 use crate::types::NodeId;
 
@@ -100,7 +101,7 @@ pub(in crate::cluster) async fn announce_forever(node: Weak<ClusterNode>) {
             peers.retain(|peer| screen.admits(*peer));
             let in_turn = peers.get(round % peers.len().max(1));
             let due = peers.iter().filter(|peer| !told.contains(*peer) || Some(*peer) == in_turn);
-            let answered = futures_util::future::join_all(due.map(|peer| announce(&node, *peer, &own))).await;
+            let answered = join_all(due.map(|peer| announce(&node, *peer, &own))).await;
             told.extend(answered.into_iter().flatten());
         }
         drop(node);

@@ -20,6 +20,7 @@ use crate::cluster::metadata::{METADATA_GROUP, MetadataError, Transaction};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::limits::REQUEST_DELAYED_AFTER;
+use crate::ordered::IntoTree;
 use crate::raft::rebuild;
 use crate::runtime;
 use crate::shard::{REMOTE_WATCH_LASTS, Requester, SentTo, Shard, WatchId, Watched};
@@ -221,7 +222,7 @@ async fn answer(node: &ClusterNode, question: Question) -> Result<Reply, NodeErr
             };
             // A node that was removed knows the voters of long ago.
             let status = status.filter(|_| !node.is_removed());
-            let voters = status.into_iter().flat_map(|status| status.voters).map(|voter| voter.0).collect();
+            let voters = status.into_iter().flat_map(|status| status.voters).map(|voter| voter.0).into_set();
             return Ok(Reply::Promise { promise, voters });
         }
         Question::Keys { shard, .. }
@@ -261,7 +262,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
                 return not_leader(shard.leader());
             }
             let shard = Arc::clone(shard);
-            let digest = runtime::spawn_blocking(move || {
+            let digest = runtime::run_blocking(move || {
                 let (applied, digest) = shard.replica_digest(Some(clock::now()));
                 digest.map(|digest| Reply::Digest(applied.0, digest))
             });
@@ -272,7 +273,7 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
                 return not_leader(shard.leader());
             }
             let (shard, slots) = (Arc::clone(shard), slots.clone());
-            let digest = runtime::spawn_blocking(move || {
+            let digest = runtime::run_blocking(move || {
                 let store = shard.replica();
                 if !slots.is_subset(store.owned()) {
                     return Ok(Reply::Moved(SentTo(None)));

@@ -1,6 +1,5 @@
 //! The replicas that this node should have but has not opened, each with the reason and its next retry.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -8,6 +7,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::shard_factory::OPENING_MAX;
 use crate::clock;
+use crate::ordered::VecMap;
 use crate::shard::Remedy;
 use crate::types::ShardId;
 
@@ -24,7 +24,7 @@ const STOPS_MAX: u32 = 2;
 
 /// The replicas that are to be here and are not open.
 pub(in crate::cluster) struct Closed {
-    replicas: Mutex<BTreeMap<ShardId, Attempts>>,
+    replicas: Mutex<VecMap<ShardId, Attempts>>,
     /// Taken while files are read, and not while other nodes are waited for.
     pub(in crate::cluster) turns: Semaphore,
     /// Signalled when a replica was opened or closed.
@@ -163,7 +163,7 @@ impl Closed {
     }
 
     /// Why replicas are closed that could not be opened.
-    pub(super) fn reasons(&self) -> BTreeMap<ShardId, String> {
+    pub(super) fn reasons(&self) -> VecMap<ShardId, String> {
         let replicas = self.replicas.lock();
         replicas.iter().filter_map(|(id, attempts)| Some((*id, attempts.why.clone()?))).collect()
     }
@@ -186,7 +186,7 @@ mod tests {
             assert!(due(&closed) >= last && due(&closed) <= RETRY_MAX);
             last = due(&closed).min(RETRY_MAX / 2);
         }
-        assert_eq!(closed.reasons(), BTreeMap::from([(id, "no memory".to_owned())]));
+        assert_eq!(closed.reasons(), VecMap::from([(id, "no memory".to_owned())]));
         closed.replicas.lock().get_mut(&id).expect("known").at = clock::instant();
         assert!(closed.begin(id));
         closed.failed(id, "no memory");

@@ -3,13 +3,13 @@
 //! Listings travel with the probes, not through the metadata: a port may differ after each start, and clients must learn it
 //! even while the metadata has no leader.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 
 use crate::clock;
 use crate::codec::{Decode, Encode};
+use crate::ordered::VecMap;
 use crate::types::NodeId;
 
 /// How long replies wait for the first listing of a running node. Clients cache what they are told.
@@ -43,8 +43,8 @@ pub struct Listing {
 /// The listings of all nodes that this one has heard from, and its own.
 #[derive(Default)]
 pub struct Listings {
-    nodes: RwLock<BTreeMap<NodeId, Listing>>,
-    awaited_since: Mutex<BTreeMap<NodeId, Instant>>,
+    nodes: RwLock<VecMap<NodeId, Listing>>,
+    awaited_since: Mutex<VecMap<NodeId, Instant>>,
     bound: RwLock<MemberPorts>,
 }
 

@@ -59,7 +59,7 @@ use crate::cluster::shared::state::SharedState;
 use crate::datadir;
 use crate::level::Level;
 use crate::raft::{ClusterOptions, GroupOptions, SharedLog};
-use crate::runtime;
+use crate::runtime::{self, spawn_on};
 use crate::settings::Setting;
 use crate::shard::Shard;
 use crate::stats::problems::{Code, Problem};
@@ -202,7 +202,7 @@ impl ClusterNode {
 
     /// Computes an answer on the worker threads, so that slow work does not block the bus.
     pub(super) async fn on_workers(&self, answering: impl Future<Output = Answer> + Send + 'static) -> Answer {
-        match self.workers.spawn(answering).await {
+        match spawn_on(&self.workers, answering).await {
             Ok(answer) => answer,
             // As if it had been executed here.
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -332,7 +332,7 @@ impl ClusterNode {
     pub(super) async fn require_level(&self, level: Level) -> Result<(), NodeError> {
         let level = level.known().map_err(NodeError::UnknownLevel)?;
         let dir = self.factory.dir.clone();
-        let written = runtime::spawn_blocking(move || datadir::require_level(&dir, level));
+        let written = runtime::run_blocking(move || datadir::require_level(&dir, level));
         written.await?.map_err(NodeError::from)
     }
 

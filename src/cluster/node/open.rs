@@ -1,16 +1,16 @@
 //! The replicas that a node has open.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+use crate::ordered::VecMap;
 use crate::shard::Shard;
 use crate::types::ShardId;
 
 /// The open replicas, by shard.
 #[derive(Default)]
-pub struct OpenReplicas(RwLock<BTreeMap<ShardId, Arc<Shard>>>);
+pub struct OpenReplicas(RwLock<VecMap<ShardId, Arc<Shard>>>);
 
 impl OpenReplicas {
     /// All of them, in the order of their numbers.
@@ -19,7 +19,7 @@ impl OpenReplicas {
     }
 
     /// The same with their numbers.
-    pub(in crate::cluster) fn by_id(&self) -> BTreeMap<ShardId, Arc<Shard>> {
+    pub(in crate::cluster) fn by_id(&self) -> VecMap<ShardId, Arc<Shard>> {
         self.0.read().clone()
     }
 

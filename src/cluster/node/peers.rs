@@ -1,21 +1,22 @@
 //! What a node knows of the others without asking the metadata.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use super::router::Heard;
+use crate::ordered::VecMap;
 use crate::types::{NodeId, ShardId};
 
 /// The addresses of the other nodes, which of them are silent, and who leads each shard.
 #[derive(Default)]
 pub(in crate::cluster) struct Peers {
     saved: Mutex<Vec<(NodeId, String)>>,
-    recorded: Mutex<BTreeMap<NodeId, String>>,
+    recorded: Mutex<VecMap<NodeId, String>>,
     away: Mutex<BTreeSet<NodeId>>,
-    heard_ms: Mutex<BTreeMap<NodeId, i64>>,
-    leaders: Mutex<BTreeMap<ShardId, Arc<Heard>>>,
+    heard_ms: Mutex<VecMap<NodeId, i64>>,
+    leaders: Mutex<VecMap<ShardId, Arc<Heard>>>,
 }
 
 impl Peers {
@@ -66,13 +67,13 @@ impl Peers {
     }
 
     /// The same for all shards.
-    pub(in crate::cluster) fn leaders(&self) -> BTreeMap<ShardId, Arc<Heard>> {
+    pub(in crate::cluster) fn leaders(&self) -> VecMap<ShardId, Arc<Heard>> {
         self.leaders.lock().clone()
     }
 
     /// Records each shard's leader and term, and whether the leader is over its memory limit. A shard that no node
     /// reports has no known leader.
-    pub(in crate::cluster) fn note_leaders(&self, led: &BTreeMap<ShardId, (u64, NodeId, bool)>) {
+    pub(in crate::cluster) fn note_leaders(&self, led: &VecMap<ShardId, (u64, NodeId, bool)>) {
         for (shard, heard) in &self.leaders() {
             let leader = led.get(shard);
             heard.note_memory(leader.is_some_and(|&(.., is_over)| is_over));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::metadata::Transaction;
 use crate::codec::{Decode, Encode};
+use crate::ordered::IntoTree;
 use crate::raft::rebuild::Promise;
 use crate::raft::{GroupStatus, Role};
 use crate::shard::SentTo;
@@ -190,7 +191,7 @@ impl ReplicaStatus {
             untrusted: status.untrusted,
             stopped: status.state == Role::Stopped,
             keys,
-            matched: status.matched.iter().map(|(node, index)| (node.0, index.unwrap_or(0))).collect(),
+            matched: status.matched.iter().map(|(node, index)| (node.0, index.unwrap_or(0))).into_map(),
         }
     }
 }

@@ -16,7 +16,9 @@ use crate::cluster::metadata::records::{Endpoint, MoveRecord};
 use crate::cluster::metadata::state::ClusterState;
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
+use crate::ordered::{IntoTree, VecMap};
 use crate::raft::{CopyProgress, Group};
+use crate::runtime::join_all;
 use crate::settings::Setting;
 use crate::stats::problems::{Code, Problem};
 use crate::types::{NodeId, ShardId};
@@ -37,15 +39,15 @@ pub(in crate::cluster) struct Report {
     /// Its replicas, by group.
     pub(in crate::cluster) replicas: BTreeMap<u32, ReplicaStatus>,
     /// The sizes of its replicas of shards.
-    pub(in crate::cluster) bytes: BTreeMap<ShardId, u64>,
+    pub(in crate::cluster) bytes: VecMap<ShardId, u64>,
     /// It has files of replicas, be they open or not.
     pub(in crate::cluster) has_files: bool,
     /// The open groups whose last membership here is not a joint one.
     pub(in crate::cluster) uniform: BTreeSet<ShardId>,
     /// The groups that it leads.
-    pub(in crate::cluster) led: BTreeMap<ShardId, LedGroup>,
+    pub(in crate::cluster) led: VecMap<ShardId, LedGroup>,
     /// The moves that it has brought to their end as a leader, with the voters after each.
-    pub(in crate::cluster) finished: BTreeMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>,
+    pub(in crate::cluster) finished: VecMap<ShardId, (MoveRecord, BTreeSet<NodeId>)>,
     /// The nodes that do not answer it.
     pub(in crate::cluster) away: BTreeSet<NodeId>,
     pub(in crate::cluster) is_over_memory: bool,
@@ -97,7 +99,7 @@ impl Report {
             led: of_shards.chain(of_metadata.map(|led| (METADATA_GROUP, led))).collect(),
             bytes: shards.iter().map(|shard| (shard.id(), shard.bytes_about())).collect(),
             has_files: !node.closed.known().is_empty(),
-            uniform: groups.filter(|group| !group.is_changing()).map(Group::id).collect(),
+            uniform: groups.filter(|group| !group.is_changing()).map(Group::id).into_set(),
             finished,
             away,
             is_over_memory: node.factory.counters.budget.is_full(),
@@ -130,11 +132,11 @@ impl Report {
 /// The reports of all nodes that answered at one time.
 #[derive(Clone, Debug, Default)]
 pub(in crate::cluster) struct Reports {
-    pub(in crate::cluster) nodes: BTreeMap<NodeId, Report>,
+    pub(in crate::cluster) nodes: VecMap<NodeId, Report>,
     /// By group, the term and the node of the newest leader that serves.
-    leaders: BTreeMap<ShardId, (u64, NodeId)>,
+    leaders: VecMap<ShardId, (u64, NodeId)>,
     /// By shard, the size of its largest replica.
-    bytes: BTreeMap<ShardId, u64>,
+    bytes: VecMap<ShardId, u64>,
 }
 
 impl Reports {
@@ -149,8 +151,8 @@ impl Reports {
             .map(|it| *it.0)
     }
 
-    pub(in crate::cluster) fn new(nodes: BTreeMap<NodeId, Report>) -> Self {
-        let (mut leaders, mut bytes) = (BTreeMap::new(), BTreeMap::new());
+    pub(in crate::cluster) fn new(nodes: VecMap<NodeId, Report>) -> Self {
+        let (mut leaders, mut bytes) = (VecMap::new(), VecMap::new());
         for (node, report) in &nodes {
             for (shard, size) in &report.bytes {
                 bytes.entry(*shard).and_modify(|largest| *largest = u64::max(*largest, *size)).or_insert(*size);
@@ -178,7 +180,7 @@ impl Reports {
             Some(Report { replicas, ..Report::default() })
         };
         let asking = state.nodes.keys().map(|&other| tokio::time::timeout(TIMEOUT, report_of(other)));
-        let answers = state.nodes.keys().zip(futures_util::future::join_all(asking).await);
+        let answers = state.nodes.keys().zip(join_all(asking).await);
         Self::new(answers.filter_map(|(other, answer)| Some((*other, answer.ok()??))).collect())
     }
 

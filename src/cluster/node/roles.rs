@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ClusterNode;
 use crate::cluster::metadata::state::ClusterState;
+use crate::ordered::{ColdSort, IntoTree};
 use crate::types::{NodeId, ShardId};
 
 /// One shard, as this node knows it.
@@ -32,10 +33,11 @@ impl Roles {
     fn new(shards: BTreeMap<ShardId, Placement>) -> Self {
         let mut copies: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
         for (primary, others) in shards.values().filter_map(|shard| shard.replicas.split_first()) {
-            let common = copies.entry(*primary).or_insert_with(|| others.iter().copied().collect());
+            let common = copies.entry(*primary).or_insert_with(|| others.iter().copied().into_set());
             common.retain(|node| others.contains(node));
         }
-        let idle: BTreeSet<NodeId> = copies.values().flatten().copied().filter(|it| !copies.contains_key(it)).collect();
+        let idle: BTreeSet<NodeId> =
+            copies.values().flatten().copied().filter(|it| !copies.contains_key(it)).into_set();
         let (mut follows, mut counts) = (BTreeMap::new(), BTreeMap::<NodeId, usize>::new());
         for node in idle {
             let possible = copies.iter().filter(|(_, others)| others.contains(&node)).map(|(primary, _)| *primary);
@@ -61,7 +63,7 @@ impl Roles {
 impl ClusterNode {
     /// The roles that follow from the leaders of the shards that own slots.
     pub fn roles(&self, state: &ClusterState, shards: impl Iterator<Item = ShardId>) -> Roles {
-        let down: BTreeSet<NodeId> = state.nodes.keys().copied().filter(|node| self.is_down(*node)).collect();
+        let down: BTreeSet<NodeId> = state.nodes.keys().copied().filter(|node| self.is_down(*node)).into_set();
         let place = |shard: ShardId| {
             let record = state.shards.get(&shard)?;
             let leader = self.target(state, shard).known_leader().filter(|leader| !down.contains(leader));
@@ -72,10 +74,10 @@ impl ClusterNode {
                 _ => record.replicas.clone(),
             };
             replicas.retain(|node| state.nodes.contains_key(node));
-            replicas.sort_by_key(|node| (Some(*node) != leader, down.contains(node)));
+            replicas.cold_sort_by_key(|node| (Some(*node) != leader, down.contains(node)));
             Some((shard, Placement { leader, replicas }))
         };
-        Roles::new(shards.filter_map(place).collect())
+        Roles::new(shards.filter_map(place).into_map())
     }
 }
 

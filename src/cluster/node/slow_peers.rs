@@ -3,7 +3,6 @@
 //! Pings are timed, not the awaited work: that also waits for disks and locks, which would delay any other client as much.
 //! A node is pinged only while somebody waits for it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::services;
 use crate::bus::{Body, Bus, Class};
+use crate::ordered::VecMap;
 use crate::types::NodeId;
 use crate::{clock, runtime};
 
@@ -38,7 +38,7 @@ impl Pings {
 }
 
 #[derive(Default)]
-pub(super) struct SlowPeers(Arc<Mutex<BTreeMap<NodeId, Pings>>>);
+pub(super) struct SlowPeers(Arc<Mutex<VecMap<NodeId, Pings>>>);
 
 impl SlowPeers {
     /// Ends when a node takes longer than the limit to answer, and at once if it has just done so.

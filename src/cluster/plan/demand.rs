@@ -5,8 +5,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-
+use crate::ordered::VecMap;
 use crate::types::NodeId;
 
 /// Fewer requests a second say nothing about where the clients are.
@@ -42,7 +41,7 @@ pub(in crate::cluster) struct NodeDemand {
 pub(in crate::cluster) struct Demand {
     /// Its length in half-lives of the load average.
     pub(in crate::cluster) half_lives: f64,
-    pub(in crate::cluster) nodes: BTreeMap<NodeId, NodeDemand>,
+    pub(in crate::cluster) nodes: VecMap<NodeId, NodeDemand>,
     pub(in crate::cluster) shards: usize,
 }
 

@@ -8,6 +8,7 @@ use super::View;
 use super::balance::{Balancer, HOT, Policy, SlotLoad, SlotSize};
 use crate::codec::{Decode, Encode};
 use crate::limits::{HOT_KEYS_SHOWN_MAX, SAMPLED_KEYS_TRACKED_MAX};
+use crate::ordered::{ColdSort, IntoTree, VecMap};
 use crate::stats::load::Samples;
 use crate::types::{NodeId, SLOT_COUNT, ShardId, Slot};
 
@@ -19,7 +20,7 @@ pub(in crate::cluster) struct LoadReport {
     /// The shards that it leads.
     pub(in crate::cluster) led: Vec<ShardId>,
     /// For those of them whose store was not busy, the slots with data: slot, keys, bytes.
-    pub(in crate::cluster) sizes: BTreeMap<ShardId, Vec<(u16, u64, u64)>>,
+    pub(in crate::cluster) sizes: VecMap<ShardId, Vec<(u16, u64, u64)>>,
     /// The CPU time of its process since the start.
     pub(in crate::cluster) cpu_ms: u64,
     /// Its free memory below `maxmemory`.
@@ -52,7 +53,7 @@ pub(in crate::cluster) struct Evidence {
     /// By slot and key, the load.
     keys: BTreeMap<(u16, Vec<u8>), f64>,
     /// By node, its last CPU time, and the average in cores.
-    cpus: BTreeMap<NodeId, (u64, Option<f64>)>,
+    cpus: VecMap<NodeId, (u64, Option<f64>)>,
 }
 
 impl Evidence {
@@ -61,12 +62,12 @@ impl Evidence {
         &mut self,
         (view, owners): (&View, &[ShardId]),
         policy: &Policy,
-        reports: &BTreeMap<NodeId, LoadReport>,
+        reports: &VecMap<NodeId, LoadReport>,
         interval_ms: u64,
     ) {
         let sampled = || reports.values().filter_map(|report| Some((report, report.samples.as_ref()?)));
         let cores = |nanos: u64, samples: &Samples| nanos as f64 / samples.duration.as_nanos().max(1) as f64;
-        let followers: BTreeMap<ShardId, usize> = sampled()
+        let followers: VecMap<ShardId, usize> = sampled()
             .flat_map(|(report, _)| &report.led)
             .filter_map(|id| Some((*id, view.shards.get(id)?.replicas.len().max(2) - 1)))
             .collect();
@@ -103,12 +104,12 @@ impl Evidence {
             }
         }
         let mut keys = Vec::from_iter(std::mem::take(&mut self.keys));
-        keys.sort_by(|(_, one), (_, other)| other.total_cmp(one));
+        keys.cold_sort_by(|(_, one), (_, other)| other.total_cmp(one));
         self.keys.extend(keys.into_iter().take(SAMPLED_KEYS_TRACKED_MAX));
     }
 
-    fn observe_sizes(&mut self, owners: &[ShardId], reports: &BTreeMap<NodeId, LoadReport>) {
-        let sizes: BTreeMap<_, _> = reports.values().flat_map(|report| &report.sizes).collect();
+    fn observe_sizes(&mut self, owners: &[ShardId], reports: &VecMap<NodeId, LoadReport>) {
+        let sizes = reports.values().flat_map(|report| &report.sizes).into_map();
         for (size, _) in self.balancer.sizes.iter_mut().zip(owners).filter(|(_, owner)| sizes.contains_key(owner)) {
             *size = SlotSize::default();
         }
@@ -145,7 +146,7 @@ impl Evidence {
             (operations > 0).then(|| BusyKey { key: key.clone(), slot, shard, operations, share: load / all, is_hot })
         });
         let mut busy: Vec<BusyKey> = busy.collect();
-        busy.sort_by(|one, other| other.share.total_cmp(&one.share));
+        busy.cold_sort_by(|one, other| other.share.total_cmp(&one.share));
         busy.truncate(HOT_KEYS_SHOWN_MAX);
         busy
     }

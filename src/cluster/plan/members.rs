@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::ordered::IntoTree;
 use crate::raft::Members;
 use crate::types::NodeId;
 
@@ -53,7 +54,7 @@ pub fn next_step(
     let newcomer = wanted.iter().copied().find(|node| learners.contains(node) && healthy.contains(node));
     let unwanted = voters.iter().copied().filter(|node| !wanted.contains(node) && *node != leader);
     let leaver = unwanted.min_by_key(|node| healthy.contains(node));
-    let next: BTreeSet<NodeId> = voters.iter().copied().filter(|node| Some(*node) != leaver).chain(newcomer).collect();
+    let next: BTreeSet<NodeId> = voters.iter().copied().filter(|node| Some(*node) != leaver).chain(newcomer).into_set();
     let all_vote = wanted.iter().all(|node| voters.contains(node));
     let has_majority = next.intersection(healthy).count() * 2 > next.len();
     if (newcomer.is_some() || (leaver.is_some() && all_vote)) && has_majority {

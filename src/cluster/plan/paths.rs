@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
+use crate::ordered::ColdSort;
+
 /// A replica or a leader goes from one node to another. All three are positions in the view.
 #[derive(Clone, Copy)]
 pub(super) struct Shift {
@@ -19,7 +21,7 @@ pub(super) fn augmenting_path(
 ) -> Option<Vec<Shift>> {
     let least = counts.iter().flatten().min()?;
     let mut sources: Vec<usize> = (0..counts.len()).filter(|&node| counts[node] >= Some(least + 2)).collect();
-    sources.sort_by_key(|&node| Reverse(counts[node]));
+    sources.cold_sort_by_key(|&node| Reverse(counts[node]));
     // A node that was of no use to a fuller source is of none to the next.
     let mut is_seen: Vec<bool> = counts.iter().map(Option::is_none).collect();
     let mut reached_by: Vec<Option<Shift>> = vec![None; counts.len()];

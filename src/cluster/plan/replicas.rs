@@ -6,12 +6,13 @@
 //! keeps its replica until the move is done.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::paths::{Shift, augmenting_path};
 use super::space::{Purpose, Space};
 use super::view::{NodeView, ShardView, View, purpose_of};
 use crate::cluster::metadata::records::{Move, Reason};
+use crate::ordered::{ColdSort, IntoTree, VecMap};
 use crate::types::NodeId;
 
 /// Sizes count in these units, so that a few writes do not change a plan.
@@ -27,7 +28,7 @@ pub fn plan_moves(view: &View) -> Vec<Move> {
     let staying = view.staying();
     // The shards that are closest to losing their majority get the room first.
     let mut order: Vec<usize> = (0..layout.shards.len()).collect();
-    order.sort_by_key(|&shard| layout.shards[shard].healthy);
+    order.cold_sort_by_key(|&shard| layout.shards[shard].healthy);
     for shard in order {
         layout.complete(shard, view.replication_factor, staying);
         layout.spread_over_zones(shard);
@@ -45,7 +46,7 @@ pub fn plan_moves(view: &View) -> Vec<Move> {
         moves.extend(planned.iter().map(numbered));
     }
     // Carried out in the order of planning, the rest of a plan stays as it is.
-    moves.sort_by_key(|(number, planned)| (view.shards[&planned.shard].healthy, planned.reason, *number));
+    moves.cold_sort_by_key(|(number, planned)| (view.shards[&planned.shard].healthy, planned.reason, *number));
     moves.into_iter().map(|(_, planned)| planned).collect()
 }
 
@@ -84,7 +85,7 @@ struct Layout<'a> {
 impl<'a> Layout<'a> {
     fn of(view: &'a View) -> Self {
         let nodes: Vec<&NodeView> = view.nodes.values().collect();
-        let mut firsts = BTreeMap::new();
+        let mut firsts = VecMap::new();
         let zone = |node: usize| match nodes[node].zone.as_str() {
             "" => node,
             name => *firsts.entry(name).or_insert(node),
@@ -97,7 +98,7 @@ impl<'a> Layout<'a> {
             held: vec![BTreeSet::new(); nodes.len()],
             sizes: vec![0; nodes.len()],
             incoming: vec![Space::default(); nodes.len()],
-            takers: (0..nodes.len()).filter(|&node| nodes[node].takes_replicas).map(|node| (0, 0, node)).collect(),
+            takers: (0..nodes.len()).filter(|&node| nodes[node].takes_replicas).map(|node| (0, 0, node)).into_set(),
             planned: view.shards.keys().map(|_| Vec::new()).collect(),
             steps: 0,
             nodes,
@@ -230,7 +231,7 @@ impl<'a> Layout<'a> {
             self.plan(shard, worst, None, Reason::TooMany);
         }
         let going = self.replicas[shard].iter().filter_map(|&node| Some((self.must_go(shard, node)?, node)));
-        for (reason, node) in going.collect::<BTreeSet<_>>() {
+        for (reason, node) in going.into_set() {
             let successor = self.nodes[node].successor.and_then(|id| self.ids.binary_search(&id).ok());
             let has_room = |next| self.fits(shard, next, Purpose::Required) || self.fits_by_evicting(shard, next);
             let to = match successor.filter(|&next| self.is_free(shard, next) && self.nodes[next].evacuated.is_none()) {
@@ -326,7 +327,7 @@ impl<'a> Layout<'a> {
     /// Has the largest node exchange a replica for a smaller one, or give one to a node with fewer.
     fn even_sizes(&mut self) {
         let mut nodes: Vec<usize> = self.emptiest_first().collect();
-        nodes.sort_by_key(|&node| self.sizes[node]);
+        nodes.cold_sort_by_key(|&node| self.sizes[node]);
         let Some(large) = nodes.pop() else { return };
         let relief_min = RELIEF_MIN.max(self.sizes[large] / RELIEF_DIVISOR);
         for small in nodes {

@@ -12,6 +12,7 @@ use super::space::{DataSize, EMPTY_REPLICA_MEMORY_BYTES, Purpose, Room, Space};
 use super::view::{NodeView, ShardView, View};
 use crate::cluster::metadata::records::Reason;
 use crate::limits::SHARDS_MAX;
+use crate::ordered::{ColdSort, IntoTree};
 use crate::types::{NodeId, ShardId};
 
 /// Cores for each shard: one applies its log, and one serves its clients.
@@ -74,7 +75,7 @@ pub fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space
         }
         (*id, room)
     };
-    (each, view.nodes.iter().map(room_of).collect())
+    (each, view.nodes.iter().map(room_of).into_map())
 }
 
 /// The replicas of shards that the view does not have yet, each with its leader first. `None` if too few nodes take replicas and
@@ -84,7 +85,7 @@ pub fn place_shards(view: View, new: &[ShardId]) -> Option<BTreeMap<ShardId, Vec
 }
 
 fn place(mut view: View, new: &[ShardId], may_evict: bool) -> Option<BTreeMap<ShardId, Vec<NodeId>>> {
-    let mut placed: BTreeMap<ShardId, Vec<NodeId>> = new.iter().map(|id| (*id, Vec::new())).collect();
+    let mut placed: BTreeMap<ShardId, Vec<NodeId>> = new.iter().map(|id| (*id, Vec::new())).into_map();
     let mut led = BTreeMap::<NodeId, usize>::new();
     view.shards
         .values()
@@ -111,7 +112,7 @@ fn place(mut view: View, new: &[ShardId], may_evict: bool) -> Option<BTreeMap<Sh
         if replicas.len() < view.replication_factor.min(view.staying()) {
             return None;
         }
-        replicas.sort_by_key(|node| (!view.nodes[node].may_lead, led.get(node).copied()));
+        replicas.cold_sort_by_key(|node| (!view.nodes[node].may_lead, led.get(node).copied()));
         *led.entry(*replicas.first()?).or_default() += 1;
     }
     Some(placed)

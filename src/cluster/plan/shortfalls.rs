@@ -1,11 +1,10 @@
 //! The moves that a plan leaves out because they do not fit.
 
-use std::collections::BTreeMap;
-
 use super::replicas::plan_moves;
 use super::space::{Room, Space};
 use super::view::{View, purpose_of};
 use crate::cluster::metadata::records::{Move, Reason};
+use crate::ordered::VecMap;
 use crate::types::NodeId;
 
 /// A move that would be planned if its receiver had more room.
@@ -29,7 +28,7 @@ pub fn unmet_moves(view: &View, plan: &[Move]) -> Vec<UnmetMove> {
     for planned in plan {
         unlimited.shards.entry(planned.shard).and_modify(|shard| shard.replicas = planned.applied_to(&shard.replicas));
     }
-    let mut used = BTreeMap::<NodeId, Space>::new();
+    let mut used = VecMap::<NodeId, Space>::new();
     let mut account = |planned: Move| {
         let (to, purpose) = (planned.to?, purpose_of(planned.reason));
         let (needed, used) = (view.shards[&planned.shard].needs(purpose), used.entry(to).or_default());

@@ -6,11 +6,12 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use crate::codec::{Decode, Encode};
+use crate::ordered::{IntoTree, VecMap};
 use crate::types::{NodeId, ShardId};
 
 /// The probe interval of a small cluster.
@@ -106,7 +107,7 @@ pub(super) struct Findings {
     /// Pairs of running nodes of which the first cannot connect to the second.
     pub(super) broken_links: BTreeSet<(NodeId, NodeId)>,
     /// The nodes that run more than once, with the client address of each process.
-    pub(super) duplicates: BTreeMap<NodeId, Vec<String>>,
+    pub(super) duplicates: VecMap<NodeId, Vec<String>>,
     /// The addresses of nodes that take this node for a peer, and are not in its metadata.
     pub(super) unknown_peers: Vec<String>,
 }
@@ -144,17 +145,17 @@ struct BrokenLink {
 #[derive(Default)]
 pub(super) struct Reachability {
     timing: Timing,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: VecMap<NodeId, Peer>,
     /// The processes that call this node, by node and client address. The address outlasts their restarts.
-    processes: BTreeMap<(NodeId, SocketAddr), Span>,
+    processes: VecMap<(NodeId, SocketAddr), Span>,
     own: Condition,
     updated_at: Option<Instant>,
     /// The members that were running at the last update, this node included.
-    running: BTreeMap<NodeId, Condition>,
+    running: VecMap<NodeId, Condition>,
     /// The links that are broken, or were within the hold time.
-    links: BTreeMap<(NodeId, NodeId), BrokenLink>,
+    links: VecMap<(NodeId, NodeId), BrokenLink>,
     /// The nodes that were short of disk space within the hold time, and when last.
-    short_of_space: BTreeMap<NodeId, Instant>,
+    short_of_space: VecMap<NodeId, Instant>,
 }
 
 impl Reachability {
@@ -206,7 +207,7 @@ impl Reachability {
         self.processes.retain(|_, span| now.duration_since(span.last) <= PROCESS_SILENCE_MAX);
         let is_overdue = |at: Instant| now.duration_since(at) >= timing.unreachable_after;
         let unreachable = self.peers.iter().filter(|(_, it)| it.has_failed && it.reached_at.is_some_and(is_overdue));
-        own.unreachable = unreachable.map(|(node, _)| *node).collect();
+        own.unreachable = unreachable.map(|(node, _)| *node).into_set();
         let running = self.peers.iter().filter_map(|(node, peer)| {
             Some((*node, self.fresh(&peer.direct, now).or_else(|| self.fresh(&peer.relayed, now))?.clone()))
         });
@@ -275,7 +276,7 @@ impl Reachability {
     /// What the status is to know. `is_known` tells the members and former members.
     pub(super) fn findings(&self, is_known: impl Fn(NodeId) -> bool) -> Findings {
         let current = self.links.iter().filter(|(_, link)| Some(link.span.last) == self.updated_at);
-        let mut findings = Findings { broken_links: current.map(|(pair, _)| *pair).collect(), ..Findings::default() };
+        let mut findings = Findings { broken_links: current.map(|(pair, _)| *pair).into_set(), ..Findings::default() };
         for (&(node, address), span) in &self.processes {
             let overlap = |other: &Span| span.last.min(other.last).duration_since(span.first.max(other.first));
             let mut same_node = self.processes.iter().filter(|((other, _), _)| *other == node);

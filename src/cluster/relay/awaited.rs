@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use crate::cluster::node::{ClusterNode, services};
+use crate::runtime::join_all;
 use crate::stats::awaited::KeyHash;
 use crate::{clock, runtime};
 

@@ -3,12 +3,11 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use crate::bus::Class;
 use crate::cluster::node::subscriber::{ClientQuestion, Subscriber};
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec;
+use crate::runtime::join_all;
 use crate::types::NodeId;
 
 /// How long [`ask`] waits.

@@ -12,7 +12,6 @@ use std::cmp::Reverse;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use twox_hash::XxHash3_64;
 
 use crate::bus::{Body, BusError, Class};
@@ -21,6 +20,7 @@ use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, OptionalNode, services};
 use crate::codec::{Decode, Encode};
 use crate::limits::{EVICTION_ROUND_MAX_KEYS, EVICTION_SAMPLES_MAX};
+use crate::runtime::join_all;
 use crate::settings::{Setting, Settings};
 use crate::shard::{Candidate, Inquiry, Offer, Shard};
 use crate::stats::Counters;

@@ -12,7 +12,6 @@
 //! that overflows or loses an answer gets a new number. In every other case the node empties the caches of its clients:
 //! when the term or the feed changes, and again and again while no leader is heard.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,6 +25,7 @@ use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{DecodeError, Reader, push_varint};
 use crate::limits::TRACKING_SILENCE_MAX;
+use crate::ordered::VecMap;
 use crate::pubsub::{PeerQueue, Tracking};
 use crate::runtime;
 use crate::types::{NodeId, ShardId};
@@ -46,7 +46,7 @@ struct Feed {
 
 /// The feeds that this node fills.
 struct Feeds {
-    by_node: BTreeMap<NodeId, Feed>,
+    by_node: VecMap<NodeId, Feed>,
     /// Begins at random, so that a restart gives other numbers.
     last_number: u64,
 }
@@ -76,7 +76,7 @@ impl Feeds {
 
 /// Fills the feeds of other nodes, and reads this node's while it has trackers.
 pub(in crate::cluster) fn serve(node: &Arc<ClusterNode>) {
-    let feeds = Arc::new(Mutex::new(Feeds { by_node: BTreeMap::new(), last_number: node.process / 2 }));
+    let feeds = Arc::new(Mutex::new(Feeds { by_node: VecMap::new(), last_number: node.process / 2 }));
     let served = Arc::clone(&feeds);
     node.bus.serve(
         services::INVALIDATIONS,
@@ -140,7 +140,7 @@ struct Source {
 /// A node while it has trackers.
 struct Listener {
     node: Arc<ClusterNode>,
-    sources: Mutex<BTreeMap<ShardId, Source>>,
+    sources: Mutex<VecMap<ShardId, Source>>,
 }
 
 impl Listener {
@@ -199,7 +199,7 @@ impl Listener {
 async fn listen(node: &Arc<ClusterNode>) {
     let tracking = &node.factory.pubsub.tracking;
     let listener = Arc::new(Listener { node: Arc::clone(node), sources: Mutex::default() });
-    let (mut tasks, mut peers) = (JoinSet::new(), BTreeMap::new());
+    let (mut tasks, mut peers) = (JoinSet::new(), VecMap::new());
     let (mut needed_at, mut emptied_at) = (clock::instant(), clock::instant());
     loop {
         if tracking.counts().clients > 0 {
@@ -211,7 +211,8 @@ async fn listen(node: &Arc<ClusterNode>) {
         for &peer in state.nodes.keys().filter(|&&peer| peer != node.number) {
             peers.entry(peer).or_insert_with(|| tasks.spawn(Arc::clone(&listener).read_feed(peer)));
         }
-        peers.extract_if(.., |peer, _| !state.nodes.contains_key(peer)).for_each(|(_, task)| task.abort());
+        peers.iter().filter(|(peer, _)| !state.nodes.contains_key(peer)).for_each(|(_, task)| task.abort());
+        peers.retain(|peer, _| state.nodes.contains_key(peer));
         listener.hear(0, &led_shards(node));
         if emptied_at.elapsed() >= TRACKING_SILENCE_MAX {
             if !listener.hears_all() {

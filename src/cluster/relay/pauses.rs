@@ -9,13 +9,14 @@ use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use crate::cluster::node::pause::{ClientPause, IN_FLIGHT_MS, PauseOrder};
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
+use crate::runtime::join_all;
 use crate::types::NodeId;
 use crate::{clock, codec, runtime};
 

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -23,8 +22,9 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{DecodeError, Reader};
 use crate::level::Level;
 use crate::limits::PUBLISH_RETRY_MAX;
+use crate::ordered::IntoTree;
 use crate::pubsub::{Peer, PubSub};
-use crate::runtime;
+use crate::runtime::{self, join_all, spawn_on};
 use crate::types::NodeId;
 
 /// The pause before a chunk is repeated.
@@ -145,10 +145,10 @@ async fn follow_peers(node: Arc<ClusterNode>) {
             peers.entry(id).or_insert_with(|| {
                 let peer = Arc::<Peer>::default();
                 let sending = send_forever(Arc::clone(&node), id, Arc::clone(&peer));
-                (peer, node.bus.runtime().spawn(sending))
+                (peer, spawn_on(node.bus.runtime(), sending))
             });
         }
-        node.factory.pubsub.set_peers(peers.iter().map(|(&id, (peer, _))| (id, Arc::clone(peer))).collect());
+        node.factory.pubsub.set_peers(peers.iter().map(|(&id, (peer, _))| (id, Arc::clone(peer))).into_map());
         if states.changed().await.is_err() {
             return;
         }

@@ -5,7 +5,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -17,7 +16,7 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::raft::FsyncPolicy;
-use crate::runtime::block_in_place;
+use crate::runtime::{block_in_place, join_all};
 use crate::types::{NodeId, ShardId};
 
 /// How long a change of the metadata may take.

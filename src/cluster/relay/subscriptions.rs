@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::bus::Class;
@@ -13,6 +12,7 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
 use crate::limits::PUBSUB_QUESTIONS_IN_FLIGHT_MAX;
 use crate::pubsub::{Selection, SlotBits, SubscriberCounts, Subscription, Unannounced};
+use crate::runtime::join_all;
 use crate::types::NodeId;
 
 /// How long SPUBLISH waits for a node's number of subscribers.

@@ -5,8 +5,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::error::ClaimError;
 use super::history::{History, Position};
 use super::verifier::Stop;
@@ -18,7 +16,7 @@ use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::raft::restored::{self, LogEnd};
 use crate::raft::{Screen, rebuild};
-use crate::runtime;
+use crate::runtime::{self, join_all};
 use crate::types::{NodeId, ShardId};
 use crate::{clock, codec, datadir};
 
@@ -214,7 +212,7 @@ async fn rejoin(node: &ClusterNode) {
         return;
     }
     let dir = node.factory.dir.clone();
-    match runtime::spawn_blocking(move || datadir::note_replaced(&dir)).await {
+    match runtime::run_blocking(move || datadir::note_replaced(&dir)).await {
         Ok(Ok(())) => stop(node, Stop::Replaced),
         Ok(Err(error)) => tracing::error!(%error, "this node was replaced: restart it with an empty data directory"),
         Err(_) => {}
@@ -230,7 +228,7 @@ async fn take_claim(node: &ClusterNode, peer: NodeId, claim: &Claim) {
     screen.close();
     tracing::error!("node {:016x} has seen a later state of this data directory", peer.0);
     let dir = node.factory.dir.clone();
-    if let Ok(Err(error)) = runtime::spawn_blocking(move || datadir::note_restored(&dir, true)).await {
+    if let Ok(Err(error)) = runtime::run_blocking(move || datadir::note_restored(&dir, true)).await {
         tracing::error!(
             %error,
             "cannot mark the data directory as restored; the next start relies on other nodes to detect the restore"

@@ -11,7 +11,6 @@
 //!
 //! All numbers are hexadecimal. The file is replaced atomically.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -20,6 +19,7 @@ use std::time::UNIX_EPOCH;
 
 use crate::codec::{Decode, Encode};
 use crate::datadir::HISTORY;
+use crate::ordered::VecMap;
 use crate::types::NodeId;
 
 const HEADER: &str = "kvorum history 1";
@@ -84,7 +84,7 @@ impl History {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) own: History,
-    pub(super) peers: BTreeMap<NodeId, Position>,
+    pub(super) peers: VecMap<NodeId, Position>,
 }
 
 /// What was found in a data directory.

@@ -36,7 +36,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures_util::future::join_all;
 use tokio::time::Instant;
 
 pub(super) use error::{Lack, NoSource};
@@ -47,7 +46,7 @@ use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
 use crate::level::Level;
 use crate::raft::{Screen, rebuild, restored};
-use crate::runtime::block_in_place;
+use crate::runtime::{block_in_place, join_all, spawn_on};
 use crate::types::ShardId;
 use crate::{clock, datadir};
 use history::{Found, Record};
@@ -130,8 +129,8 @@ fn mark_replicas(node: &ClusterNode, groups: &[ShardId], evidence: &Evidence) ->
 pub(super) fn serve(node: &Arc<ClusterNode>) {
     if Level::newest() >= Level::INTEGRITY {
         exchange::serve(node);
-        node.bus.runtime().spawn(tasks::compare_forever(Arc::downgrade(node)));
-        node.bus.runtime().spawn(tasks::save_forever(Arc::downgrade(node)));
+        spawn_on(node.bus.runtime(), tasks::compare_forever(Arc::downgrade(node)));
+        spawn_on(node.bus.runtime(), tasks::save_forever(Arc::downgrade(node)));
     }
 }
 

@@ -1,17 +1,17 @@
 //! Decides what becomes of a restored replica: it is rebuilt from the others, kept, or left closed for now.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
-
-use futures_util::future::join_all;
 
 use super::error::NoSource;
 use super::exchange::{self, PeerReplica};
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::ask::{Question, Reply};
+use crate::ordered::VecMap;
 use crate::raft::rebuild::{self, Promise, UNHEARD_TERMS};
 use crate::raft::restored::{self, LogEnd};
+use crate::runtime::join_all;
 use crate::types::{NodeId, ShardId};
 
 /// Why a restored replica stays closed.
@@ -39,7 +39,7 @@ pub(in crate::cluster) enum RecoverError {
 
 /// What the other nodes say about a group.
 struct Answers {
-    replicas: BTreeMap<NodeId, PeerReplica>,
+    replicas: VecMap<NodeId, PeerReplica>,
     greatest_vote: Promise,
     voters: BTreeSet<NodeId>,
     /// Another member has the group open.

@@ -1,6 +1,5 @@
 //! The tasks that compare histories with peers and save them while the node runs.
 
-use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use super::verifier::Stop;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::node::ClusterNode;
 use crate::level::Level;
+use crate::ordered::VecMap;
 use crate::raft::restored;
 use crate::runtime;
 use crate::types::NodeId;
@@ -28,7 +28,7 @@ fn is_enabled(node: &ClusterNode) -> bool {
 
 /// Runs one task for each peer, so that a silent peer delays no other.
 pub(super) async fn compare_forever(weak: Weak<ClusterNode>) {
-    let mut tasks: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
+    let mut tasks: VecMap<NodeId, JoinHandle<()>> = VecMap::new();
     while let Some(node) = weak.upgrade() {
         tasks.retain(|_, task| !task.is_finished());
         if is_enabled(&node) {
@@ -82,7 +82,7 @@ fn log_progress(node: &ClusterNode) -> u64 {
 pub(super) async fn save(node: &ClusterNode, advances: bool) -> std::io::Result<()> {
     let Some(record) = node.verifier.next_record(node.process, advances) else { return Ok(()) };
     let dir = node.factory.dir.clone();
-    let saved = runtime::spawn_blocking(move || record.save(&dir).map(|()| record.own)).await;
+    let saved = runtime::run_blocking(move || record.save(&dir).map(|()| record.own)).await;
     let saved = saved.map_err(std::io::Error::other).and_then(|saved| saved);
     node.verifier.note_saved(saved.as_ref().ok().cloned());
     saved.map(drop)
@@ -95,7 +95,7 @@ async fn restart_if_metadata_diverged(node: &ClusterNode) {
     let was_restored = status.untrusted && !node.verifier.is_trusted();
     if status.contradicted && is_enabled(node) && (was_restored || !status.voters.contains(&node.number)) {
         let dir = node.factory.dir_of_group(METADATA_GROUP);
-        if let Ok(Ok(())) = runtime::spawn_blocking(move || restored::mark(&dir)).await {
+        if let Ok(Ok(())) = runtime::run_blocking(move || restored::mark(&dir)).await {
             exchange::stop(node, Stop::RolledBack);
         }
     }

@@ -1,12 +1,12 @@
 //! What this process has concluded about its data directory. It does no I/O.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::history::{History, Position, Record};
+use crate::ordered::VecMap;
 use crate::types::NodeId;
 
 /// How long a process counts as running after its last call.
@@ -75,11 +75,11 @@ struct State {
     /// A peer was met since the last position. A copy from before must not look current to it.
     has_met_peer: bool,
     /// For each peer, the bus address and time of its last accepted call.
-    calls: BTreeMap<NodeId, (String, Instant)>,
+    calls: VecMap<NodeId, (String, Instant)>,
     /// What each peer remembered of this node when the two first compared.
-    first_heard: BTreeMap<NodeId, Option<Position>>,
+    first_heard: VecMap<NodeId, Option<Position>>,
     /// For each peer, the process that is known to be its only one.
-    processes: BTreeMap<NodeId, u64>,
+    processes: VecMap<NodeId, u64>,
     stop: Option<Stop>,
 }
 

@@ -3,16 +3,16 @@
 //! Each range is digested at a log entry of its own (`shard/recovery/scrub.rs`). Ranges are small because a replica has to keep the old
 //! state of a range while it reads it, and a B+ tree's file grows meanwhile.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-
-use futures_util::future::join_all;
 
 use super::messages::{Request, send};
 use crate::clock;
 use crate::cluster::node::ClusterNode;
 use crate::level::Level;
+use crate::ordered::{IntoTree, VecMap};
+use crate::runtime::join_all;
 use crate::shard::{DigestState, Shard};
 use crate::storage::digest::Digest;
 use crate::types::{NodeId, SLOT_COUNT, ShardId, Slot};
@@ -35,7 +35,7 @@ enum Verdict {
     Conflict,
 }
 
-fn verdict(digests: &BTreeMap<NodeId, Digest>, voters: usize) -> Verdict {
+fn verdict(digests: &VecMap<NodeId, Digest>, voters: usize) -> Verdict {
     let votes = |digest: &Digest| digests.values().filter(|other| *other == digest).count();
     match digests.values().max_by_key(|digest| votes(digest)) {
         Some(best) if votes(best) < digests.len() && votes(best) * 2 > voters => {
@@ -100,10 +100,10 @@ impl Comparison<'_> {
         let id = self.shard.request_digest(first, last).await?;
         let answers = join_all(self.present.iter().map(|&voter| digest_of(node, voter, shard, id))).await;
         let bytes = answers.iter().flatten().map(|(_, bytes)| *bytes).max();
-        let digests: BTreeMap<NodeId, Digest> =
+        let digests: VecMap<NodeId, Digest> =
             self.present.iter().zip(answers).filter_map(|(voter, answer)| Some((*voter, answer?.0))).collect();
         self.is_complete &= digests.len() == self.present.len();
-        self.present = digests.keys().copied().collect();
+        self.present = digests.keys().copied().into_set();
         let slots = format!("slots {}-{}", first.0, last.0);
         match verdict(&digests, self.voters.len()) {
             Verdict::Equal => {}

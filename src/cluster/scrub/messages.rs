@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use crate::clock;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
+use crate::runtime::join_all;
 use crate::shard::DigestState;
 use crate::stats::scrub::Topic;
 use crate::types::{NodeId, ShardId};

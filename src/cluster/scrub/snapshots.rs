@@ -1,6 +1,5 @@
 //! Verifies the snapshot files that a restart would read, and replaces damaged ones while the state is still in memory.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use tokio::time::Instant;
 use super::messages::{Request, send};
 use crate::cluster::metadata::{METADATA_GROUP, Metadata, MetadataError, Transaction};
 use crate::cluster::node::ClusterNode;
+use crate::ordered::VecMap;
 use crate::raft::{Group, Role, SnapshotError, snapshot};
 use crate::runtime;
 use crate::shard::Shard;
@@ -86,7 +86,7 @@ impl Owner {
 
 /// The index of each group's snapshot, if that is damaged.
 #[derive(Default)]
-pub(super) struct DamagedSnapshots(Mutex<BTreeMap<ShardId, u64>>);
+pub(super) struct DamagedSnapshots(Mutex<VecMap<ShardId, u64>>);
 
 impl DamagedSnapshots {
     /// Reads a group's newest snapshot at the scrub's rate.
@@ -98,7 +98,7 @@ impl DamagedSnapshots {
             let is_cancelled = || read.is_stopped() || read.snapshot_index() != Some(index);
             snapshot::verify_paced(read.dir(), index, &mut |bytes| paced.scrub.pace(bytes, is_cancelled))
         };
-        let Ok(Err(error)) = runtime::spawn_blocking(verify).await else { return };
+        let Ok(Err(error)) = runtime::run_blocking(verify).await else { return };
         let id = owner.group().id();
         if owner.is_stopped() || owner.snapshot_index() != Some(index) {
             return;

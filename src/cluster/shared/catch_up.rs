@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::levels;
@@ -14,6 +13,7 @@ use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, services};
 use crate::level::Level;
+use crate::runtime::join_all;
 
 /// How long a change waits for another node.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::clock;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::ask::{Question, Reply};
-use crate::runtime;
+use crate::runtime::{self, join_all};
 use crate::types::NodeId;
 
 /// The interval between two comparisons. A machine that was paused has the wrong time for up to this long, and should
@@ -79,7 +79,7 @@ async fn ask(node: &Arc<ClusterNode>) -> Verdict {
     let voters = metadata.group().status().voters;
     let asked = voters.iter().map(|&voter| ask_one(node, voter));
     let asked_us = clock::steady_us();
-    let answers: Vec<_> = futures_util::future::join_all(asked).await.into_iter().flatten().collect();
+    let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
     let days: Vec<i64> = answers.iter().map(|&(day, _)| day).collect();
     let clocks: Vec<i64> = answers.iter().filter_map(|&(_, clock)| clock).collect();
     if voters.is_empty() || days.len() <= voters.len() / 2 {

@@ -5,7 +5,6 @@
 //! leader of the metadata commits it. So a single node with a different list changes nothing; `kvorum cluster status` names
 //! it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +13,8 @@ use crate::cluster::metadata::keyspace_records::wanted_value;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::subscriber::Subscriber;
 use crate::cluster::node::{ClusterNode, ask};
+use crate::ordered::VecMap;
+use crate::runtime::join_all;
 use crate::shard::Shard;
 use crate::storage::KeyspaceRules;
 use crate::types::NodeId;
@@ -59,14 +60,14 @@ async fn is_current(node: &ClusterNode, list: &KeyspaceRules) -> bool {
 }
 
 /// What all nodes say of their keyspaces; `None` of those that do not answer.
-async fn ask_all(node: &ClusterNode, state: &ClusterState) -> BTreeMap<NodeId, Option<ask::KeyspaceStatus>> {
+async fn ask_all(node: &ClusterNode, state: &ClusterState) -> VecMap<NodeId, Option<ask::KeyspaceStatus>> {
     let asking = state.nodes.keys().map(|&number| async move {
         match tokio::time::timeout(TIMEOUT, node.ask(number, &ask::Question::Keyspaces)).await {
             Ok(Ok(ask::Reply::Keyspaces(status))) => (number, Some(status)),
             _ => (number, None),
         }
     });
-    futures_util::future::join_all(asking).await.into_iter().collect()
+    join_all(asking).await.into_iter().collect()
 }
 
 /// The list in a node's configuration.

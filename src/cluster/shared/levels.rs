@@ -8,14 +8,13 @@
 //!
 //! So as long as one node runs the old build, every node can go back to that.
 
-use futures_util::future::join_all;
-
 use super::error::SharedError;
 use super::old_encodings;
 use crate::cluster::metadata::state::{ClusterState, level_value};
 use crate::cluster::metadata::{MetadataError, Transaction};
 use crate::cluster::node::{ClusterNode, ask};
 use crate::level::Level;
+use crate::runtime::join_all;
 use crate::types::NodeId;
 
 impl ClusterNode {

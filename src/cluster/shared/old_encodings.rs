@@ -4,11 +4,10 @@
 //! metadata. A mixed cluster has to do the same. The transaction that raises the level adopts the shards' values, and nothing in
 //! this file runs afterwards.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::SharedError;
@@ -22,7 +21,8 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::limits::FORWARD_TIMEOUT;
-use crate::runtime;
+use crate::ordered::VecMap;
+use crate::runtime::{self, join_all};
 use crate::settings::{Setting, Settings};
 use crate::shard::encoding;
 use crate::storage::EncodingSettings;
@@ -157,7 +157,7 @@ pub(super) async fn adoption(
 /// value wins. The oldest shard breaks a tie.
 fn adopted_value(reports: &[Report], position: usize, default: i64) -> Option<i64> {
     let replicas = || reports.iter().flat_map(|report| &report.replicas);
-    let mut newest = BTreeMap::new();
+    let mut newest = VecMap::new();
     for &(shard, applied, _) in replicas() {
         newest.entry(shard).and_modify(|index| *index = applied.max(*index)).or_insert(applied);
     }

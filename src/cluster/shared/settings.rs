@@ -8,7 +8,6 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering::Release;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::error::SharedError;
@@ -19,6 +18,7 @@ use crate::cluster::node::ClusterNode;
 use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::subscriber::Subscriber;
 use crate::level::Level;
+use crate::runtime::join_all;
 use crate::settings::{Group, Setting};
 use crate::shard::encoding;
 

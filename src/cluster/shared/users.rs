@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::error::SharedError;
@@ -25,7 +24,7 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::limits::{ACL_CHANGES_KEPT, ACL_USERS_MAX_BYTES};
-use crate::runtime;
+use crate::runtime::{self, join_all};
 use crate::settings::{Setting, replace_file};
 use crate::{clock, codec};
 
@@ -193,7 +192,7 @@ impl SharedUsers {
         let Some(list) = self.list()?.filter(is_new) else { return Ok(()) };
         (self.obey)(list.users()?, !self.is_confirmed());
         let (path, bytes) = (copy_path(&self.node), codec::encode(&list));
-        let written = runtime::spawn_blocking(move || replace_file(&path, &bytes?)).await;
+        let written = runtime::run_blocking(move || replace_file(&path, &bytes?)).await;
         if let Err(error) = written.map_err(std::io::Error::other).flatten() {
             tracing::error!(
                 %error,

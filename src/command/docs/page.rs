@@ -3,6 +3,7 @@
 use super::help::usage;
 use crate::command::spec::{CommandSpec, Group};
 use crate::command::table;
+use crate::ordered::ColdSort;
 
 const PREFACE: &str = "\
 # Commands
@@ -76,7 +77,7 @@ const EXCEPTIONS: &[(&str, [&str; 3])] = &[
 /// The text of `docs/reference/commands.md`: every command and subcommand, by group.
 pub fn commands_page() -> String {
     let mut specs: Vec<&CommandSpec> = table::all().collect();
-    specs.sort_by_key(|spec| (heading(spec.group), spec.name));
+    specs.cold_sort_by_key(|spec| (heading(spec.group), spec.name));
     let mut contents = String::new();
     let mut sections = String::new();
     for group in specs.chunk_by(|one, other| one.group == other.group) {
@@ -128,7 +129,7 @@ fn rows(spec: &CommandSpec) -> Vec<String> {
         row(&format!("{}{}", spec.name, usage(spec.args)), &summary, &cost(spec.name, spec.complexity))
     }];
     let mut subcommands: Vec<_> = spec.subcommands.iter().collect();
-    subcommands.sort_by_key(|subcommand| subcommand.name);
+    subcommands.cold_sort_by_key(|subcommand| subcommand.name);
     for subcommand in subcommands {
         let name = format!("{} {}", spec.name, subcommand.name);
         let syntax = format!("{name}{}", usage(subcommand.args));

@@ -14,6 +14,7 @@ use crate::command::gathered::Gathered;
 use crate::command::portions::in_portions;
 use crate::command::text::reply_len;
 use crate::level::Level;
+use crate::ordered::ColdSort;
 use crate::resp::Reply;
 use crate::storage::sets::SetEncoding;
 use crate::storage::{Kind, SetRead, StorageResult};
@@ -104,7 +105,7 @@ fn filter(
 /// At most `limit` of the members that all sets have. Costs the size of the smallest set, times the number of sets.
 fn intersection(sets: &dyn Sets, mut named: Vec<Named<'_>>, limit: usize) -> StorageResult<Vec<Vec<u8>>> {
     named = different(&named);
-    named.sort_by_key(|set| set.members);
+    named.cold_sort_by_key(|set| set.members);
     match named.split_first() {
         Some((first, others)) if first.members > 0 => filter(sets, *first, others, true, limit),
         _ => Ok(Vec::new()),
@@ -140,7 +141,7 @@ fn difference(sets: &dyn Sets, named: &[Named<'_>]) -> StorageResult<Vec<Vec<u8>
     let removals: usize = first.members + others.iter().map(|other| other.members).sum::<usize>();
     if lookups <= removals {
         // Members are most likely found in the largest sets.
-        others.sort_by_key(|other| std::cmp::Reverse(other.members));
+        others.cold_sort_by_key(|other| std::cmp::Reverse(other.members));
         return filter(sets, *first, &others, false, usize::MAX);
     }
     let mut left = union(sets, &[*first])?;

@@ -12,6 +12,7 @@ use crate::command::items::{Companion, Pairs};
 use crate::command::portions::in_portions;
 use crate::command::text::reply_len;
 use crate::level::Level;
+use crate::ordered::ColdSort;
 use crate::resp::Reply;
 use crate::storage::store::Store;
 use crate::storage::{Address, SetRead, StorageError, StorageResult, ZsetRead};
@@ -220,7 +221,7 @@ impl<'a, 'k> Query<'a, 'k> {
     fn evaluate(mut self) -> StorageResult<Vec<(Vec<u8>, f64)>> {
         if self.operation != Operation::Difference {
             // Sums depend on the order: Redis adds up from the smallest set to the largest.
-            self.sources.sort_by_key(|source| source.len);
+            self.sources.cold_sort_by_key(|source| source.len);
         }
         match self.operation {
             Operation::Union => self.union(),
@@ -341,7 +342,7 @@ fn reply_with(ctx: &ReadContext<'_>, args: &[&[u8]], operation: Operation, reply
 /// `ZINTERCARD numkeys key [key ...] [LIMIT limit]`
 pub(super) fn zintercard(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let mut query = Query::parse(Place::of_read(ctx), args, 1, Operation::Intersection, Form::Card)?;
-    query.sources.sort_by_key(|source| source.len);
+    query.sources.cold_sort_by_key(|source| source.len);
     let mut count = 0;
     query.intersect(&mut |_, _| {
         count += 1;

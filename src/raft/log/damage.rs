@@ -23,7 +23,6 @@
 //! Damage is told from the end of a log by what is known to have been on disk: the lock file says up to where (`recovery`), the
 //! records say so, and a segment is synced with its head before it has its name. An end is only what lies behind all of that.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -37,6 +36,7 @@ use super::spares::or_gone;
 use super::storage::{GroupLog, queue_entries};
 use super::{GroupView, LogError, Shared, SharedLog, segment};
 use crate::limits::LOG_DAMAGED_KEPT;
+use crate::ordered::{ColdSort, IntoTree};
 use crate::types::{NodeId, ShardId, is_damage};
 
 /// Bytes that are read at a time.
@@ -175,8 +175,8 @@ pub(super) fn report(shared: &Shared, holes: &[LogError]) {
         tracing::warn!(damage = %first, holes, "part of the raft log cannot be read; no group has lost data");
         return;
     }
-    entries.sort_unstable();
-    votes.sort_unstable();
+    entries.cold_sort();
+    votes.cold_sort();
     tracing::error!(
         damage = %first,
         holes,
@@ -191,7 +191,7 @@ pub(super) fn report(shared: &Shared, holes: &[LogError]) {
 pub(super) fn report_kept(shared: &Shared) {
     let mut groups: Vec<_> =
         shared.groups.read().values().filter(|group| group.is_in_doubt()).map(|group| group.id).collect();
-    groups.sort_unstable();
+    groups.cold_sort();
     tracing::warn!(
         ?groups,
         "the raft log keeps a damaged segment, and all later ones, until the listed groups have recovered or the \
@@ -220,7 +220,7 @@ impl SharedLog {
         let groups = self.shared.groups.read();
         let mut damaged: Vec<_> =
             groups.iter().filter(|(_, group)| group.inner.lock().doubt.is_any()).map(|(id, _)| ShardId(*id)).collect();
-        damaged.sort_unstable();
+        damaged.cold_sort();
         damaged
     }
 }
@@ -320,7 +320,7 @@ pub struct OnlyVoter {
 impl OnlyVoter {
     /// The first entry of a group that has this member, as raft would write it.
     fn founding_entry(&self) -> Entry {
-        let nodes = BTreeMap::from([(self.node.0, PeerNode { bus_address: self.bus_address.clone() })]);
+        let nodes = [(self.node.0, PeerNode { bus_address: self.bus_address.clone() })].into_map();
         let membership = Membership::new(vec![[self.node.0].into()], nodes).expect("a voter with its address");
         let log_id = LogId { leader_id: LeaderId { term: 0, node_id: self.node.0 }, index: 0 };
         Entry { log_id, payload: EntryPayload::Membership(membership) }

@@ -30,6 +30,7 @@ use std::path::{Path, PathBuf};
 use super::record::Framer;
 use crate::codec::Reader;
 use crate::disk::own_files;
+use crate::ordered::ColdSort;
 
 /// Bytes before the first record.
 pub(super) const HEADER_BYTES: usize = 32;
@@ -148,7 +149,7 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<u64>> {
             segments.push(number);
         }
     }
-    segments.sort_unstable();
+    segments.cold_sort();
     Ok(segments)
 }
 

@@ -20,6 +20,7 @@ use crate::raft::lease::{Gate, lease_of};
 use crate::raft::options::Timing;
 use crate::raft::screen::Screen;
 use crate::raft::types::{LeaderId, LogId, Vote};
+use crate::runtime::join_all;
 use crate::types::NodeId;
 
 /// Longest election timeouts without a new entry after which a group is idle.
@@ -140,7 +141,7 @@ impl Round {
         let (sent, sent_ns) = (Instant::now(), boottime_ns());
         let calls =
             self.peers.iter().map(|(peer, (heartbeats, _))| call(&self.bus, NodeId(*peer), heartbeats, timeout));
-        let answers = futures_util::future::join_all(calls).await;
+        let answers = join_all(calls).await;
         for ((peer, (_, places)), accepted) in self.peers.iter().zip(answers) {
             for (place, _) in places.iter().zip(accepted.unwrap_or_default()).filter(|(_, accepted)| *accepted) {
                 let group = &mut self.groups[*place];

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::clauses::{NEEDS_INDEX_EMPTY, affix, circle, slop};
 use super::scanner::{Parameters, Scanner};
 use super::syntax::{Node, Proximity, Query, Term};
+use crate::ordered::IntoTree;
 use crate::search::arguments::{Arguments, name_in};
 use crate::search::error::{Result, invalid, quoted};
 use crate::search::schema::definition::Definition;
@@ -54,7 +55,7 @@ impl<'q> Options<'q> {
             "NOSTOPWORDS" => self.keeps_stop_words = true,
             "SLOP" => self.proximity.slop = slop(args)?,
             "INORDER" => self.proximity.is_ordered = true,
-            "INFIELDS" => self.fields = Some(args.counted(word)?.0.iter().copied().collect()),
+            "INFIELDS" => self.fields = Some(args.counted(word)?.0.iter().copied().into_set()),
             "PARAMS" => {
                 let mut pairs = args.counted(word)?;
                 while let Some(name) = pairs.next() {

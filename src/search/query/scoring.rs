@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::matching::{Hit, Matched, Matcher};
 use super::syntax::Node;
 use crate::codec::{Decode, Encode};
+use crate::ordered::IntoTree;
 use crate::search::error::Result;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,10 +64,10 @@ impl Statistics {
         let frequencies = matcher.frequencies.into_iter().flatten();
         Ok(Self {
             documents: scope.unwrap_or(&index.live).len(),
-            words: matcher.texts.iter().map(words).collect(),
+            words: matcher.texts.iter().map(words).into_map(),
             frequencies: frequencies
                 .map(|(name, all)| (name, scope.map_or(all.len(), |it| it.intersection_len(&all))))
-                .collect(),
+                .into_map(),
         })
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::columns::bare;
+use crate::ordered::{ColdSort, IntoTree};
 use crate::search::arguments::Arguments;
 use crate::search::budget::Budget;
 use crate::search::error::{Result, invalid, quoted};
@@ -43,8 +44,8 @@ impl Excerpts {
             index.field(bare(name)).map_or_else(|| invalid(format!("Property `{}` is not in schema", quoted(name))), Ok)
         };
         let mut fields: BTreeSet<usize> = match args.accept("FIELDS").then(|| args.counted("FIELDS")).transpose()? {
-            Some(Arguments(names @ [_, ..])) => names.iter().map(named).collect::<Result<_>>()?,
-            _ => (0..index.fields.len()).collect(),
+            Some(Arguments(names @ [_, ..])) => names.iter().map(named).collect::<Result<Vec<_>>>()?.into_set(),
+            _ => (0..index.fields.len()).into_set(),
         };
         fields.retain(|&field| index.fields[field].kind == Kind::Text);
         if word == "HIGHLIGHT" {
@@ -131,10 +132,10 @@ impl Passages {
         groups.sort_by_cached_key(|group| {
             let matches =
                 words[group.clone()].iter().filter(|word| word.1).map(|word| text[word.0.clone()].to_ascii_lowercase());
-            Reverse((BTreeSet::from_iter(matches.clone()).len(), matches.count()))
+            Reverse((matches.clone().into_set().len(), matches.count()))
         });
         groups.truncate(self.count);
-        groups.sort_by_key(|group| group.start);
+        groups.cold_sort_by_key(|group| group.start);
         let mut end = 0;
         let with_context = |(at, group): (usize, &Range<usize>)| {
             let context = (self.words + 1).saturating_sub(group.len()).div_ceil(2);

@@ -1,11 +1,12 @@
 //! Parses the steps of FT.AGGREGATE.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::columns::{Columns, Origin, bare, not_loaded};
 use super::hybrid::{FUSED, Hybrid};
 use crate::level::Level;
+use crate::ordered::VecMap;
 use crate::search::aggregate::expression::{Expression, Rules};
 use crate::search::aggregate::groups::{Grouping, Reducer};
 use crate::search::aggregate::steps::{Order, Step};
@@ -95,7 +96,7 @@ pub(super) struct Pipeline {
     /// Of the rows after the last GROUPBY.
     pub(super) grouped: Option<Columns>,
     /// For a column of the reply, those that steps read in its place. The flag marks an [`Origin::LongAsText`].
-    pub(super) operands: BTreeMap<(usize, bool), usize>,
+    pub(super) operands: VecMap<(usize, bool), usize>,
     /// The names in all LOADs, with `*` for all fields.
     pub(super) loaded: BTreeSet<Vec<u8>>,
     /// See [`Request::parse`](super::Request::parse).

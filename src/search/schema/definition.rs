@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::field::Field;
 use super::filter::Filter;
+use crate::ordered::IntoTree;
 use crate::search::arguments::{Arguments, unknown};
 use crate::search::error::{Result, invalid, quoted, unsupported};
 use crate::search::text::{LANGUAGES, Language, is_default_stop_word, lowercase};
@@ -61,7 +62,9 @@ impl Definition {
                 "PREFIX" => index.prefixes.extend(args.counted(&word)?.0.iter().map(|it| it.to_vec())),
                 "LANGUAGE" => index.language = args.choice(&word, LANGUAGES)?,
                 "SCORE" => index.score = args.amount(&word)?,
-                "STOPWORDS" => index.stop_words = Some(args.counted(&word)?.0.iter().map(|it| lowercase(it)).collect()),
+                "STOPWORDS" => {
+                    index.stop_words = Some(args.counted(&word)?.0.iter().map(|it| lowercase(it)).into_set())
+                }
                 "SCORE_FIELD" => index.score_field = Some(args.value(&word)?.to_vec()),
                 "FILTER" if filter.is_some() => return invalid("an index can have only one FILTER"),
                 "FILTER" => filter = Some(args.value(&word)?),

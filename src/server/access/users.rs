@@ -10,6 +10,7 @@ use crate::acl::{AclError, Channels, DEFAULT_USER, User, Users};
 use crate::cluster::shared::users::SharedUsers;
 use crate::command::find;
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::pubsub::Subscription::{Channel, Pattern, ShardChannel};
 use crate::server::Server;
 use crate::server::connection::clients::Client;
@@ -56,7 +57,7 @@ fn as_declared(settings: &Settings, users: &str) -> String {
         let users = Users::parse(line.as_bytes(), default_channels(settings), "").ok()?;
         Some((users.get(name.as_bytes())?.line(), line))
     };
-    let declared: BTreeMap<Vec<u8>, &str> = declared.lines().filter_map(by_canonical).collect();
+    let declared: BTreeMap<Vec<u8>, &str> = declared.lines().filter_map(by_canonical).into_map();
     users.lines().map(|line| declared.get(line.as_bytes()).copied().unwrap_or(line)).collect::<Vec<_>>().join("\n")
 }
 

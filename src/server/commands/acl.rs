@@ -127,7 +127,7 @@ fn load(call: &Call<'_>) -> Executed {
     acl_file(&call.server.settings).ok_or(NO_FILE)?;
     later(call, |server, client| async move {
         let settings = Arc::clone(&server.settings);
-        let read = runtime::spawn_blocking(move || read_configured(&settings)).await;
+        let read = runtime::run_blocking(move || read_configured(&settings)).await;
         let read = read?.map_err(|why| UsersError::NotReloaded(why.into()))?;
         let changing = server.change_users(&client, ["ACL", "LOAD"], |users| {
             users.clone_from(&read);
@@ -143,7 +143,7 @@ fn save(call: &Call<'_>) -> Executed {
     later(call, |server, _| async move {
         let _turn = server.acl.changing.lock().await;
         let text = server.acl.users().text();
-        let written = runtime::spawn_blocking(move || replace_file(&path, &text)).await;
+        let written = runtime::run_blocking(move || replace_file(&path, &text)).await;
         written.map_err(std::io::Error::other).flatten().map_err(UsersError::NotSaved)?;
         Ok(late_ok())
     })

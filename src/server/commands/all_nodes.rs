@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::call::{Call, Executed, late_error, late_ok};
 use super::remote_redirect::deliver;
 use crate::cluster::node::ClusterNode;
@@ -14,7 +12,9 @@ use crate::cluster::node::subscriber::ClientQuestion;
 use crate::cluster::relay::clients::{ask, ask_all, live_peers};
 use crate::command::{CommandError, ServerCommand};
 use crate::level::Level;
+use crate::ordered::ColdSort;
 use crate::resp::{Reply, ReplyBuffer, ReplyReader};
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::connection::client_kind::ClientKind;
 use crate::server::connection::clients::Client;
@@ -121,7 +121,7 @@ impl Server {
 
     /// Caches the scripts that other nodes have under these names.
     pub(in crate::server) async fn fetch_scripts(self: Arc<Self>, node: Arc<ClusterNode>, mut names: Vec<Vec<u8>>) {
-        names.sort_unstable();
+        names.cold_sort();
         names.dedup();
         let flushed = self.known_scripts().flushed.clone();
         for text in ask_all(&node, &ClientQuestion::Scripts(names, flushed.clone())).await {

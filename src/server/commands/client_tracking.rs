@@ -10,6 +10,7 @@ use crate::command::CommandError::{self, Static};
 use crate::command::error::SYNTAX;
 use crate::level::Level;
 use crate::limits::{TRACKING_PREFIXES_MAX, TRACKING_SILENCE_MAX};
+use crate::ordered::ColdSort;
 use crate::pubsub::TrackingMode::{self, Broadcast, OptIn, OptOut, Reads};
 use crate::pubsub::{TrackerId, TrackingOptions};
 use crate::server::replies::lossy;
@@ -103,7 +104,7 @@ fn joined_prefixes(mut old: Vec<Vec<u8>>, new: Vec<Vec<u8>>) -> Result<Vec<Vec<u
         }
     }
     old.extend(if new.is_empty() { vec![Vec::new()] } else { new });
-    old.sort_unstable();
+    old.cold_sort();
     old.dedup();
     Ok(old)
 }

@@ -2,7 +2,7 @@
 //!
 //! [`Roles`] says who is a primary or a replica, and [`Topology`] where the nodes are.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use crate::clock;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::node::roles::Roles;
 use crate::command::error::SYNTAX;
+use crate::ordered::{ColdSort, IntoTree, VecMap};
 use crate::resp::Reply;
 use crate::server::Server;
 use crate::server::network::topology::{Address, EndpointType, Topology};
@@ -45,7 +46,7 @@ impl View {
         let topology = Topology::of(server, is_tls)?;
         let ranges = topology.state.owners.ranges();
         let owners: Vec<_> = ranges.iter().map(|range| ((range.start.0, range.end.0), range.shard)).collect();
-        let owning: BTreeSet<ShardId> = ranges.iter().map(|range| range.shard).collect();
+        let owning: BTreeSet<ShardId> = ranges.iter().map(|range| range.shard).into_set();
         let roles = topology.node.roles(&topology.state, owning.into_iter());
         Some(Self { topology, owners, roles })
     }
@@ -86,7 +87,7 @@ impl View {
     fn write_slots(&self, reply: &mut Reply<'_>) {
         let ranges = self.ranges();
         // All ranges of a primary have the same nodes: clients keep one list, or one counter, for each primary.
-        let mut rows: BTreeMap<NodeId, Vec<Address>> = BTreeMap::new();
+        let mut rows: VecMap<NodeId, Vec<Address>> = VecMap::new();
         reply.array(ranges.len());
         for ((first, last), primary) in ranges {
             if !rows.contains_key(&primary) {
@@ -123,7 +124,7 @@ impl View {
 
     /// Each Raft group that owns slots, with the main ports of its nodes.
     fn raft_groups(&self) -> Vec<Group> {
-        let mut ranges: BTreeMap<ShardId, Vec<Range>> = BTreeMap::new();
+        let mut ranges: VecMap<ShardId, Vec<Range>> = VecMap::new();
         self.owners.iter().for_each(|(range, shard)| ranges.entry(*shard).or_default().push(*range));
         let address = |node: &NodeId| Some((*node, self.topology.main_address(*node)?));
         let groups = self.roles.shards.iter().map(|(shard, placement)| Group {
@@ -150,7 +151,7 @@ impl View {
             }
         };
         let mut groups: Vec<Group> = masters.map(group).collect();
-        groups.sort_by_key(|group| group.ranges.first().map_or(SLOT_COUNT, |range| range.0));
+        groups.cold_sort_by_key(|group| group.ranges.first().map_or(SLOT_COUNT, |range| range.0));
         groups
     }
 

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures_util::future::join_all;
-
 use super::call::{Call, DONE, Executed, late_error, late_ok};
 use crate::cluster::node::shard_factory::snapshot_log_entries;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::limits::OUTPUT_CHUNK_BYTES;
-use crate::runtime;
+use crate::runtime::{self, join_all};
 use crate::server::Server;
 use crate::server::monitoring::{logging, memory};
 use crate::server::replies::{LateReply, lossy};
@@ -136,7 +134,7 @@ pub(super) async fn rewritten(server: Arc<Server>, protocol: crate::resp::Protoc
         return late_error(&server, protocol, &format!("ERR Rewriting config file: {problem}"));
     }
     let settings = Arc::clone(&server.settings);
-    match runtime::spawn_blocking(move || settings.rewrite_config_file()).await {
+    match runtime::run_blocking(move || settings.rewrite_config_file()).await {
         Ok(Ok(())) => {
             tracing::info!("CONFIG REWRITE wrote the configuration file");
             late_ok()

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::call::{Call, DONE, Executed, late_error};
 use crate::clock;
 use crate::command::CommandError;
+use crate::ordered::ColdSort;
 use crate::resp::Reply;
 use crate::runtime;
 use crate::server::Server;
@@ -44,7 +45,7 @@ fn keyspaces(rules: &KeyspaceRules, databases: u16) -> Vec<Keyspace> {
             configured: true,
         })
         .collect();
-    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all.cold_sort_by(|a, b| a.name.cmp(&b.name));
     for db in (0..databases).map(Db) {
         if !rules.rules().iter().any(|rule| rule.db == db && rule.prefix.is_empty()) {
             all.push(Keyspace {
@@ -116,7 +117,7 @@ fn info(call: &mut Call<'_>) -> Executed {
     Ok(Some(Box::pin(async move {
         let counted = {
             let (server, keyspace) = (Arc::clone(&server), keyspace.clone());
-            runtime::spawn_blocking(move || count(&server, &keyspace)).await
+            runtime::run_blocking(move || count(&server, &keyspace)).await
         };
         let figures = match counted {
             Ok(Ok(figures)) => figures,

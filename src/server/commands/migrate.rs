@@ -14,6 +14,7 @@ use crate::cluster::node::ask;
 use crate::cluster::node::router::{CROSS_SLOT, NO_SHARDS, Route, Target};
 use crate::command::error::SYNTAX;
 use crate::command::{CommandError, CommandOutcome, CommandSpec, find};
+use crate::ordered::IntoTree;
 use crate::resp::client::push_request;
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::Server;
@@ -126,7 +127,7 @@ pub(super) fn migrate(call: &mut Call<'_>) -> Executed {
         port: lossy(args[2]).parse().ok(),
         timeout: Duration::from_millis(timeout_ms),
         greeting,
-        keys: keys.iter().map(|key| key.to_vec()).collect(),
+        keys: keys.iter().map(|key| key.to_vec()).into_set(),
         copies,
         replaces,
         sent: BTreeSet::new(),

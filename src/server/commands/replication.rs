@@ -254,6 +254,6 @@ async fn count_copies(server: &Server, marks: &mut Marks, on_disk: bool, timeout
         return node.count_copies(marks, on_disk, timeout).await;
     }
     let log = Arc::clone(&server.log);
-    let syncing = runtime::spawn_blocking(move || log.policy() != FsyncPolicy::Memory && log.sync().is_ok());
+    let syncing = runtime::run_blocking(move || log.policy() != FsyncPolicy::Memory && log.sync().is_ok());
     (syncing.await.unwrap_or(false).into(), 0)
 }

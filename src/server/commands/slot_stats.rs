@@ -11,6 +11,7 @@ use crate::cluster::node::router::Router;
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
 use crate::limits::SLOT_STATS_WAITING_MAX;
+use crate::ordered::ColdSort;
 use crate::resp::Reply;
 use crate::runtime;
 use crate::server::Server;
@@ -67,7 +68,7 @@ pub(super) fn slot_stats(call: &mut Call<'_>) -> Executed {
         static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _turn = ONE_AT_A_TIME.lock().await;
         let walking = Arc::clone(&server);
-        let rows = match runtime::spawn_blocking(move || rows(&walking, db, &choice)).await {
+        let rows = match runtime::run_blocking(move || rows(&walking, db, &choice)).await {
             Ok(Ok(rows)) => rows,
             Ok(Err(error)) => return late_error(&server, protocol, &format!("ERR {error}")),
             Err(error) => return late_error(&server, protocol, &format!("ERR {error}")),
@@ -132,7 +133,7 @@ fn rows(server: &Server, db: Db, choice: &Choice) -> StorageResult<Vec<Row>> {
     let choose = |rows: &mut Vec<Row>| match *choice {
         Choice::Range(ref range) => rows.retain(|(slot, _)| range.contains(slot)),
         Choice::Order { metric, limit, ascends } => {
-            rows.sort_by_key(|(_, values)| if ascends { values[metric] } else { u64::MAX - values[metric] });
+            rows.cold_sort_by_key(|(_, values)| if ascends { values[metric] } else { u64::MAX - values[metric] });
             rows.truncate(limit);
         }
     };

@@ -37,7 +37,7 @@ pub(in crate::server) async fn accept_forever(entrance: Entrance, listener: TcpL
                 None => enter(&entrance, tcp.into(), peer),
                 Some(tls) => {
                     let (entrance, handshake) = (entrance.clone(), Arc::clone(tls).accept(tcp, peer));
-                    tokio::spawn(async move {
+                    crate::runtime::spawn(async move {
                         if let Some(stream) = handshake.await {
                             enter(&entrance, stream, peer);
                         }
@@ -111,7 +111,7 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer:
     } else if loopback && input.is_empty() {
         let is_known = |other: &Client| server.admits(other) && other.commands.load(Ordering::Relaxed) > 0;
         server.clients.insert_administrator(Arc::clone(&client), is_known);
-        tokio::spawn(administrators::serve(Arc::clone(server), stream, client));
+        crate::runtime::spawn(administrators::serve(Arc::clone(server), stream, client));
     } else {
         server.stats.rejected_connections.fetch_add(1, Ordering::Relaxed);
         serve::refuse(&mut stream, TOO_MANY_CLIENTS);

@@ -3,7 +3,6 @@
 //! While there is none, a command costs one relaxed load. Each has a feed of lines that its connection takes
 //! when it is poked; a client that does not read its feed is closed when the feed has grown too large.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,6 +12,7 @@ use parking_lot::Mutex;
 use super::clients::Client;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, Handler, find_subcommand};
+use crate::ordered::VecMap;
 use crate::script::{Invocation, Source};
 use crate::server::access::redact::redacted;
 use crate::types::{Db, NodeId};
@@ -28,7 +28,7 @@ pub struct Monitors {
     count: AtomicUsize,
     clients: Mutex<Vec<Arc<Client>>>,
     /// Those of them that stand for the monitors of another node.
-    pub(in crate::server) of_nodes: Mutex<BTreeMap<NodeId, Arc<Client>>>,
+    pub(in crate::server) of_nodes: Mutex<VecMap<NodeId, Arc<Client>>>,
     /// A task is fetching the lines of the other nodes.
     pub(in crate::server) is_following: AtomicBool,
 }

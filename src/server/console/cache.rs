@@ -8,6 +8,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
+use crate::runtime::spawn_on;
+
 /// How long a result is reused.
 const FRESH: Duration = Duration::from_secs(1);
 /// How long a request waits for a result.
@@ -37,7 +39,7 @@ impl Cache {
                 return Some(Arc::clone(text));
             }
             // The task keeps the lock, so requests that give up leave no further tasks behind.
-            let task = self.workers.spawn(async move {
+            let task = spawn_on(&self.workers, async move {
                 let value =
                     timeout(WORK_MAX, work).await.unwrap_or_else(|_| error("other nodes did not answer in time"));
                 Arc::clone(&last.insert((Instant::now(), value.to_string().into())).1)

@@ -2,12 +2,10 @@
 
 mod deferring;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
-
-use futures_util::future::join_all;
 
 use super::attempt::Attempt;
 use super::failure::{Apart, Failure, too_slow};
@@ -16,6 +14,8 @@ use super::predictions::Predictions;
 use super::routes::{Routes, brief};
 use crate::clock;
 use crate::cluster::participants::{Patience, Replica};
+use crate::ordered::VecMap;
+use crate::runtime::join_all;
 use crate::shard::WatchId;
 use crate::shard::locks::{Action, Call, Client, Outcome, Response, TransactionId, Try};
 use crate::types::{LogIndex, SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
@@ -69,13 +69,13 @@ pub(super) struct RetryHints {
 struct Trial {
     id: TransactionId,
     run: u32,
-    lock_entries: BTreeMap<ShardId, LogIndex>,
+    lock_entries: VecMap<ShardId, LogIndex>,
     locked: SlotSet,
     has_all_slots: bool,
     /// Whether it is worth waiting for this node's replicas, and predicting the replies of others.
     has_many_calls: bool,
     /// The replica that has each shard's part, and the number of calls that it has answered.
-    replicas: BTreeMap<ShardId, (Replica, u32)>,
+    replicas: VecMap<ShardId, (Replica, u32)>,
 }
 
 /// The keys of all shards, for one run.
@@ -84,7 +84,7 @@ pub(super) struct Access {
     /// `None` for reads without locks.
     trial: Option<Trial>,
     /// The watches of reads without locks.
-    watches: BTreeMap<ShardId, WatchId>,
+    watches: VecMap<ShardId, WatchId>,
     /// The latest time at which a shard has served a read without locks.
     observed_at: UnixMs,
     usage: Usage,
@@ -110,7 +110,7 @@ impl Access {
         Self {
             routes,
             trial: None,
-            watches: BTreeMap::new(),
+            watches: VecMap::new(),
             observed_at: UnixMs::default(),
             usage: Usage::default(),
             hints: RetryHints::default(),
@@ -128,7 +128,7 @@ impl Access {
 
     /// For a trial, which counts only if it stays within the attempt's locks.
     pub(super) fn locked(attempt: &Attempt, run: u32, has_many_calls: bool, mut hints: RetryHints) -> Self {
-        let (lock_entries, locked, replicas) = (attempt.lock_entries(), attempt.locked_slots(), BTreeMap::new());
+        let (lock_entries, locked, replicas) = (attempt.lock_entries(), attempt.locked_slots(), VecMap::new());
         let trial = Trial {
             id: attempt.id,
             run,
@@ -175,7 +175,7 @@ impl Access {
         if self.trial.is_none() && waited >= READ_WAIT_MIN {
             self.excuse(waited);
         }
-        let mut outcomes = BTreeMap::from_iter(outcomes.into_iter().map(|(shard, all)| (shard, all.into_iter())));
+        let mut outcomes = VecMap::from_iter(outcomes.into_iter().map(|(shard, all)| (shard, all.into_iter())));
         let in_order: Option<Vec<Outcome>> = order.iter().map(|shard| outcomes.get_mut(shard)?.next()).collect();
         in_order.ok_or(Stop::Retry)
     }
@@ -183,8 +183,8 @@ impl Access {
     /// The same for actions that are divided already, and whose slots are not noted.
     pub(super) async fn act_on_shards(
         &mut self,
-        shares: BTreeMap<ShardId, Vec<Action>>,
-    ) -> Result<BTreeMap<ShardId, Vec<Outcome>>, Stop> {
+        shares: VecMap<ShardId, Vec<Action>>,
+    ) -> Result<VecMap<ShardId, Vec<Outcome>>, Stop> {
         let responses = {
             let mut calling = Vec::with_capacity(shares.len());
             for (shard, actions) in shares {
@@ -192,7 +192,7 @@ impl Access {
             }
             join_all(calling).await
         };
-        let (mut all, mut failure) = (BTreeMap::new(), None);
+        let (mut all, mut failure) = (VecMap::new(), None);
         for (shard, response, replica) in responses {
             let is_remote = matches!(replica, Some(Replica::At(_)));
             self.routes.server.counters.cross_shard.remote_calls.fetch_add(is_remote.into(), Relaxed);

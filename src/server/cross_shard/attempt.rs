@@ -5,7 +5,7 @@ mod holding;
 mod locking;
 mod withdrawing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,7 @@ use super::renewing::Renewing;
 use super::routes::{Routes, until};
 use crate::clock;
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX};
+use crate::ordered::VecMap;
 use crate::runtime;
 use crate::shard::locks::{Answer, Basis, Call, Step, Steps, TransactionId};
 use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
@@ -46,7 +47,7 @@ pub(super) struct Attempt {
     begun: Instant,
     /// The shards that may have prepared it as a pipeline.
     marked: Vec<(ShardId, Basis)>,
-    held: BTreeMap<ShardId, Held>,
+    held: VecMap<ShardId, Held>,
     /// The shards that may have a record which the driver may still abort.
     abortable: BTreeSet<ShardId>,
     /// The `Commit` calls that follow an early reply.
@@ -65,7 +66,7 @@ impl Attempt {
             lag_max: None,
             begun: clock::instant(),
             marked: Vec::new(),
-            held: BTreeMap::new(),
+            held: VecMap::new(),
             abortable: BTreeSet::new(),
             deferred: None,
         }
@@ -81,7 +82,7 @@ impl Attempt {
     }
 
     /// For each shard with locks, the entry that a replica must have applied to have them.
-    pub(super) fn lock_entries(&self) -> BTreeMap<ShardId, LogIndex> {
+    pub(super) fn lock_entries(&self) -> VecMap<ShardId, LogIndex> {
         self.held.iter().map(|(&shard, held)| (shard, held.index)).collect()
     }
 

@@ -1,11 +1,12 @@
 //! Divides requests that need no trial among their shards, and puts the replies together.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::cluster::node::merge::{Merge, Part, merge};
 use crate::cluster::node::router::split_by_key;
 use crate::command::{CommandSpec, Flags, Shards, keys_of};
 use crate::level::Level;
+use crate::ordered::{IntoTree, VecMap};
 use crate::resp::{Protocol, Reply};
 use crate::shard::locks::Operation;
 use crate::shard::{Request, Step, adds_elements};
@@ -13,7 +14,7 @@ use crate::types::slot::slot_of;
 use crate::types::{ShardId, Slot, SlotSet};
 
 /// The replies of each shard, one for each of its operations. A shard is missing if its replies were lost.
-pub(super) type ShardReplies = BTreeMap<ShardId, Vec<Vec<u8>>>;
+pub(super) type ShardReplies = VecMap<ShardId, Vec<Vec<u8>>>;
 
 /// Whether each shard can execute its part of a command without the others.
 pub(super) fn is_divisible(spec: &CommandSpec, arg_count: usize, key_count: usize) -> bool {
@@ -47,7 +48,7 @@ pub(super) struct Assembly {
 /// The operations of each shard, in the order of the requests.
 #[derive(Default)]
 pub(super) struct Division {
-    pub(super) operations: BTreeMap<ShardId, Vec<Operation>>,
+    pub(super) operations: VecMap<ShardId, Vec<Operation>>,
     /// PUBLISH and SPUBLISH, which have no parts.
     pub(super) messages: Vec<Step>,
 }
@@ -80,7 +81,7 @@ impl Division {
             self.messages.push(Step { args: step.args.clone(), ..*step });
             None
         } else if step.spec.is_about_all_keys() {
-            let shards: BTreeSet<ShardId> = SlotSet::all().iter().map(shard_of).collect();
+            let shards: BTreeSet<ShardId> = SlotSet::all().iter().map(shard_of).into_set();
             parts.extend(shards.into_iter().map(|shard| (shard, step.args.clone())));
             // All shards give the same reply.
             None

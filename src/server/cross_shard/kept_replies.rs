@@ -1,6 +1,5 @@
 //! Recovers the replies to a commit, if its answer was lost or a leader has settled the transaction first.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::division::ShardReplies;
@@ -8,6 +7,7 @@ use super::routes::Routes;
 use crate::cluster::forwarding::recovery;
 use crate::cluster::node::lanes::Lane;
 use crate::cluster::node::router::Target;
+use crate::ordered::VecMap;
 use crate::resp::Protocol;
 use crate::shard::locks::Operation;
 use crate::shard::outcomes::{Attempt, Position};
@@ -19,7 +19,7 @@ pub(super) struct KeptReplies(Vec<(Target, Attempt, Lane)>);
 
 impl KeptReplies {
     /// Adds to the work of each shard that its replies are to be kept.
-    pub(super) fn request(routes: &Routes, work: &mut BTreeMap<ShardId, Vec<Operation>>, protocol: Protocol) -> Self {
+    pub(super) fn request(routes: &Routes, work: &mut VecMap<ShardId, Vec<Operation>>, protocol: Protocol) -> Self {
         let kept = work.iter_mut().filter_map(|(&shard, operations)| {
             let target = routes.participants().target(shard)?;
             let mut lane = target.lane()?;

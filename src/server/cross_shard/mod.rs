@@ -52,7 +52,6 @@ mod trial;
 mod validated;
 mod ways;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -63,6 +62,7 @@ use parking_lot::Mutex;
 pub(in crate::server) use settling::settle_forever;
 
 use crate::clock;
+use crate::ordered::VecMap;
 use crate::shard::locks::TransactionId;
 use crate::shard::{ExecuteOptions, Mailbox, Request, WatchId};
 use crate::types::{NodeId, ShardId, Slot};
@@ -106,7 +106,7 @@ pub(in crate::server) struct Driver {
     attempts: AtomicU64,
     groups: Mutex<Groups<Vec<Member>>>,
     /// The lock epoch that each shard has told last.
-    epochs: Mutex<BTreeMap<ShardId, u64>>,
+    epochs: Mutex<VecMap<ShardId, u64>>,
     gathering: gathering::Gathering,
     renewals: Renewals,
     is_ending: AtomicBool,

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::attempt::Attempt;
 use super::routes::brief;
 use crate::command::{Access, keys_of};
+use crate::ordered::VecMap;
 use crate::shard::locks::{Call, Command, Operation, Response};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ShardId, Slot};
@@ -63,7 +64,7 @@ impl Overtaking {
 
     /// The position of the first request that overtakes somebody; never 0. A leader that cannot answer has no blocked clients.
     pub(super) async fn first(&self, attempt: &Attempt) -> Option<usize> {
-        let mut keys = BTreeMap::<ShardId, Vec<Key>>::new();
+        let mut keys = VecMap::<ShardId, Vec<Key>>::new();
         for key in self.first_users.keys() {
             keys.entry(attempt.routes.shard_of(slot_of(&key.1))).or_default().push(key.clone());
         }

@@ -7,11 +7,11 @@
 //! If each call depends on the reply before it, a run gains only one call. A key with many wrong predictions therefore gets a
 //! [mirror](super::mirrors). Where that does not help, as in a chain of keys, the script goes back to waiting for each reply.
 
-use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 use hashbrown::{HashMap, HashSet};
 
+use crate::ordered::VecMap;
 use crate::shard::locks::{Action, Outcome};
 use crate::types::ShardId;
 
@@ -55,8 +55,8 @@ struct Run {
     counts: HashMap<u64, u32>,
     calls: usize,
     /// The calls that are not sent yet, and the outcomes that the script was given for them.
-    unsent: BTreeMap<ShardId, Vec<Action>>,
-    unchecked: BTreeMap<ShardId, Vec<(Tag, Option<Outcome>)>>,
+    unsent: VecMap<ShardId, Vec<Action>>,
+    unchecked: VecMap<ShardId, Vec<(Tag, Option<Outcome>)>>,
     batch: Batch,
     guesses_max: usize,
     /// The calls since the last one with new arguments.
@@ -230,13 +230,13 @@ impl Predictions {
     }
 
     /// Takes the batch. Its outcomes must be [checked](Self::check).
-    pub(super) fn take_unsent(&mut self) -> BTreeMap<ShardId, Vec<Action>> {
+    pub(super) fn take_unsent(&mut self) -> VecMap<ShardId, Vec<Action>> {
         self.run.batch = Batch::default();
         std::mem::take(&mut self.run.unsent)
     }
 
     /// Compares the outcomes of a batch with the predictions, and leaves those that were not predicted.
-    pub(super) fn check(&mut self, outcomes: &mut BTreeMap<ShardId, Vec<Outcome>>) {
+    pub(super) fn check(&mut self, outcomes: &mut VecMap<ShardId, Vec<Outcome>>) {
         let mut wrong = Vec::new();
         for (shard, calls) in std::mem::take(&mut self.run.unchecked) {
             let left = outcomes.entry(shard).or_default();

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::failure::Failure;
@@ -15,6 +14,8 @@ use crate::cluster::participants::{Participants, Patience};
 use crate::fail_point::FailPoint;
 use crate::level::Level;
 use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX, TRANSACTION_MAX_BYTES};
+use crate::ordered::{IntoTree, VecMap};
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::shard::locks::{Call, Response, TransactionId};
 use crate::types::{ReadPolicy, ShardId, Slot, UnixMs};
@@ -93,8 +94,8 @@ impl Routes {
     }
 
     /// Some slots by their shards.
-    pub(super) fn divide(&self, slots: impl IntoIterator<Item = Slot>) -> BTreeMap<ShardId, Vec<Slot>> {
-        let mut shards = BTreeMap::<ShardId, Vec<Slot>>::new();
+    pub(super) fn divide(&self, slots: impl IntoIterator<Item = Slot>) -> VecMap<ShardId, Vec<Slot>> {
+        let mut shards = VecMap::<ShardId, Vec<Slot>>::new();
         for slot in slots {
             shards.entry(self.shard_of(slot)).or_default().push(slot);
         }
@@ -169,7 +170,7 @@ impl Routes {
 
     /// The shards of some slots of which no leader is known.
     pub(super) fn doubtful(&self, slots: &[Slot]) -> BTreeSet<ShardId> {
-        let mut shards: BTreeSet<ShardId> = slots.iter().map(|&slot| self.shard_of(slot)).collect();
+        let mut shards: BTreeSet<ShardId> = slots.iter().map(|&slot| self.shard_of(slot)).into_set();
         shards.retain(|&shard| !self.participants().has_leader(shard));
         shards
     }
@@ -182,7 +183,7 @@ impl Routes {
         let patience = Patience { search_until: deadline.min(clock::instant() + LONG_SEARCH), ..brief(deadline) };
         let responses = self.call_all(probes, patience, None).await;
         let silent = responses.into_iter().filter(|(_, it)| matches!(it, Response::NotLeader(_) | Response::Unknown));
-        silent.map(|(shard, _)| shard).collect()
+        silent.map(|(shard, _)| shard).into_set()
     }
 }
 
@@ -219,7 +220,7 @@ impl Rounds {
             && let Some(state) = server.cluster.as_ref().and_then(|node| node.state())
         {
             let owner = |&slot: &Slot| self.hints.shard_of(&state, slot).map(|shard| (slot, shard));
-            routes.moved = self.moved.iter().filter_map(owner).collect();
+            routes.moved = self.moved.iter().filter_map(owner).into_map();
         }
         let mut doubtful = routes.doubtful(slots);
         doubtful.extend(self.suspect.take());

@@ -19,7 +19,7 @@ use crate::cluster::node::errors::NO_LEADER;
 use crate::cluster::participants::PAUSED;
 use crate::cluster::relay::pauses::is_cluster_paused;
 use crate::limits::LOCK_WAIT_MAX;
-use crate::runtime;
+use crate::runtime::{self, join_all, spawn_on};
 use crate::server::Server;
 use crate::server::dispatch::blocking::polling::probe_owner;
 use crate::shard::{self, CLIENT_LEFT, Probe};
@@ -121,7 +121,7 @@ async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, pr
     let waits =
         Vec::from_iter(probes.iter().filter_map(|probe| Some(probe_owner(&server, probe.slot()?, probe, turn))));
     // A shard that cannot answer will fail the transaction too.
-    drop(futures_util::future::join_all(waits).await);
+    drop(join_all(waits).await);
     renew_deadlines(&mut members);
     by_client(members.into()).into_iter().for_each(|own| submit(&server, own));
 }
@@ -160,7 +160,7 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>) {
     if server.driver.renewals.are_recent() {
         renew_deadlines(&mut members);
     }
-    runtime.spawn(async move {
+    spawn_on(&runtime, async move {
         let (mut guard, is_shared) =
             (GroupGuard { server, slots }, counts_by_client(members.make_contiguous()).len() > 1);
         let held_up = run(&guard, members, is_shared).await;

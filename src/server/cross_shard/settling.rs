@@ -15,6 +15,7 @@ use crate::clock;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::participants::Patience;
 use crate::limits::{FORGET_COMMIT_AFTER, FORWARD_TIMEOUT};
+use crate::ordered::VecMap;
 use crate::pubsub::Channels;
 use crate::runtime;
 use crate::server::Server;
@@ -43,7 +44,7 @@ pub(super) async fn ask_votes(
     shards: &[(ShardId, Basis)],
     patience: Patience,
     vote_of: impl Fn(&Response) -> Option<Answer>,
-) -> BTreeMap<ShardId, Option<Answer>> {
+) -> VecMap<ShardId, Option<Answer>> {
     let mut calls = Vec::with_capacity(shards.len());
     for &(shard, basis) in shards {
         calls.push((shard, Call::from(Step::Settle { id, basis })));

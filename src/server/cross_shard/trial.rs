@@ -7,6 +7,7 @@ use super::execute::{Results, TrialExecutor};
 use super::failure::{Failure, KILLED, is_shared_limit};
 use super::member::{Answered, Member};
 use crate::clock;
+use crate::ordered::IntoTree;
 use crate::server::Server;
 use crate::shard::locks::WatchedKeys;
 use crate::types::Slot;
@@ -34,7 +35,7 @@ pub(super) async fn run(
     let methods = |access: &Access| (access.hints.needs_overlay, access.hints.copies_documents);
     let (mut members_max, methods_before) = (access.hints.members_max, methods(&access));
     let mut executor =
-        TrialExecutor::new(Arc::clone(server), access, watched.iter().flatten().flatten().cloned().collect());
+        TrialExecutor::new(Arc::clone(server), access, watched.iter().flatten().flatten().cloned().into_set());
     let (mut answers, mut stop) = (Vec::new(), None);
     for (member, keys) in members.iter().zip(watched).take(members_max.unwrap_or(usize::MAX)) {
         let begun = clock::instant();

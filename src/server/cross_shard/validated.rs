@@ -1,6 +1,6 @@
 //! Reads without locks, and checks afterwards that all values were there at one moment.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,6 +13,7 @@ use super::running::{put_back, renew_deadlines, take_batch};
 use super::trial;
 use crate::clock;
 use crate::limits::FORWARD_TIMEOUT;
+use crate::ordered::VecMap;
 use crate::server::Server;
 use crate::shard::locks::{Action, Call, Client, Event, Operation, Outcome, REPLIES_TOO_LONG, Response, WatchedKeys};
 use crate::types::{ReadPolicy, ShardId};
@@ -127,7 +128,7 @@ async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>,
 }
 
 /// The reads of each shard, and how each member's reply is made of theirs.
-fn divide(routes: &Routes, batch: &[Member]) -> (BTreeMap<ShardId, Vec<Action>>, Vec<Assembly>) {
+fn divide(routes: &Routes, batch: &[Member]) -> (VecMap<ShardId, Vec<Action>>, Vec<Assembly>) {
     let mut division = Division::default();
     let assemblies = batch.iter().map(|member| division.add(&member.request, &|slot| routes.shard_of(slot))).collect();
     let action = |operation: Operation| match operation {
@@ -144,20 +145,20 @@ fn divide(routes: &Routes, batch: &[Member]) -> (BTreeMap<ShardId, Vec<Action>>,
 async fn read_in_turn(
     access: &mut Access,
     client: Client,
-    shares: BTreeMap<ShardId, Vec<Action>>,
+    shares: VecMap<ShardId, Vec<Action>>,
     events: &mut Vec<Event>,
 ) -> Result<ShardReplies, Stop> {
     let (mut all, mut bytes) = (ShardReplies::new(), 0);
     for share in shares {
         access.set_client(client.behind(bytes));
-        let replies = replies_of(access.act_on_shards(BTreeMap::from([share])).await?, events);
+        let replies = replies_of(access.act_on_shards(VecMap::from([share])).await?, events);
         bytes += replies.values().flatten().map(Vec::len).sum::<usize>();
         all.extend(replies);
     }
     Ok(all)
 }
 
-fn replies_of(outcomes: BTreeMap<ShardId, Vec<Outcome>>, all_events: &mut Vec<Event>) -> ShardReplies {
+fn replies_of(outcomes: VecMap<ShardId, Vec<Outcome>>, all_events: &mut Vec<Event>) -> ShardReplies {
     let mut reply = |outcome: Outcome| match outcome {
         Outcome::Replied { reply, events, .. } => {
             all_events.extend(events);

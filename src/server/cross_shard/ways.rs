@@ -1,6 +1,5 @@
 //! Takes a batch of members the direct or the locked way, and tries again while nothing is written.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -17,6 +16,7 @@ use super::stalls::{self, STALLS_MAX, Stall};
 use super::trial::{self, Ran};
 use crate::clock;
 use crate::fail_point::FailPoint;
+use crate::ordered::VecMap;
 use crate::server::Server;
 use crate::shard::locks::Client;
 use crate::stats::planted::Bug;
@@ -120,7 +120,7 @@ pub(super) async fn drive(
                 attempt.abort().await;
                 failure
             }
-            Err(failure) => transaction.stall(&Routes::new(server), failure, BTreeMap::new(), deadline),
+            Err(failure) => transaction.stall(&Routes::new(server), failure, VecMap::new(), deadline),
         };
         if failure == Failure::Conflict {
             counters.conflicts.fetch_add(1, Relaxed);
@@ -146,7 +146,7 @@ impl Transaction<'_> {
         let locks_first = need.locks_first(wanted.len(), self.has_conflicted, self.failed_attempts);
         if locks_first {
             if self.has_conflicted {
-                let lowest: BTreeMap<_, _> = wanted.clone().pop_first().into_iter().collect();
+                let lowest: VecMap<_, _> = wanted.clone().into_iter().take(1).collect();
                 attempt.lock(&lowest).await?;
             } else {
                 attempt.lock(&wanted).await?;
@@ -169,7 +169,7 @@ impl Transaction<'_> {
         Ok(answers)
     }
 
-    fn check_clients(&self, routes: &Routes, wanted: &BTreeMap<ShardId, Vec<Slot>>) -> Result<(), Failure> {
+    fn check_clients(&self, routes: &Routes, wanted: &VecMap<ShardId, Vec<Slot>>) -> Result<(), Failure> {
         let targets = wanted.keys().filter_map(|&shard| routes.participants().target(shard));
         let failed_us = targets.map(|target| target.heard().failed_us()).max().unwrap_or_default();
         if has_client_left(self.batch, failed_us) { Err(Failure::ClientLeft) } else { Ok(()) }
@@ -180,7 +180,7 @@ impl Transaction<'_> {
         &mut self,
         routes: &Routes,
         failure: Failure,
-        mut awaited: BTreeMap<ShardId, Stall>,
+        mut awaited: VecMap<ShardId, Stall>,
         deadline: Instant,
     ) -> Failure {
         if let Failure::NoLeader(shard) = failure
@@ -212,7 +212,7 @@ impl Transaction<'_> {
     async fn commit_untried(
         &self,
         attempt: &mut Attempt,
-        slots: BTreeMap<ShardId, Vec<Slot>>,
+        slots: VecMap<ShardId, Vec<Slot>>,
     ) -> Result<Vec<Answered>, Failure> {
         let batch = self.batch.as_slice();
         let watched = attempt.check_watches(batch, attempt.time().unwrap_or_default()).await?;

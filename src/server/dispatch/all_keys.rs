@@ -4,11 +4,9 @@
 //! scope. The slots of a part that was not executed are divided again. So every slot counts exactly once, each at a moment of
 //! its own.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::driven::{Single, execute_limited};
@@ -20,7 +18,9 @@ use crate::cluster::node::router::{Args, Target};
 use crate::command::{Combine, CommandSpec, Shards, find};
 use crate::level::Level;
 use crate::limits::FORWARD_TIMEOUT;
+use crate::ordered::VecMap;
 use crate::resp::{Reply, ReplyReader};
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::replies::LateReply;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Moved};
@@ -44,7 +44,7 @@ impl Server {
     ///
     /// `part` gets a shard and its scope. It answers `Moved` if the shard has done nothing. In the answer `None` stands for the
     /// slots that have found no owner in time.
-    pub(in crate::server) async fn each_slot_once<T, F: Future<Output = Result<T, Moved>>>(
+    pub(in crate::server) async fn each_slot_once<T: Send, F: Future<Output = Result<T, Moved>> + Send>(
         &self,
         mut left: SlotSet,
         part: impl Fn(Target, SlotSet) -> F,
@@ -82,7 +82,7 @@ impl Server {
             let scopes = (0..router.len()).map(|position| router.slots_at(position).intersection(slots));
             return router.targets().iter().cloned().zip(scopes).filter(|(_, scope)| !scope.is_empty()).collect();
         };
-        let (state, mut scopes) = (node.state().unwrap_or_default(), BTreeMap::<_, SlotSet>::new());
+        let (state, mut scopes) = (node.state().unwrap_or_default(), VecMap::<_, SlotSet>::new());
         let mut owners = slots.iter().map(|slot| (hints.shard_of(&state, slot), slot)).peekable();
         while let Some(&(shard, _)) = owners.peek() {
             let range = std::iter::from_fn(|| owners.next_if(|&(other, _)| other == shard));

@@ -12,6 +12,8 @@ use crate::cluster::node::ask;
 use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, Flags, Group, Handler, ServerCommand, database, find, keys_of};
 use crate::level::Level;
+use crate::ordered::IntoTree;
+use crate::runtime::spawn_on;
 use crate::script::{Kind, Source};
 use crate::server::Server;
 use crate::server::connection::session::Session;
@@ -204,7 +206,7 @@ impl WatchList {
         match (watch, self.shards.iter().position(|of| of.shard == shard)) {
             (Some(watch), Some(at)) if self.shards[at].watch == watch => self.shards[at].slots.extend(slots),
             (Some(watch), None) => {
-                self.shards.push(OfShard { shard, slot: slot_of(keys[0].as_ref()), slots: slots.collect(), watch });
+                self.shards.push(OfShard { shard, slot: slot_of(keys[0].as_ref()), slots: slots.into_set(), watch });
             }
             // After a migration, two parts of one WATCH may have begun a watch each at the same shard.
             _ => self.lost = true,
@@ -285,7 +287,7 @@ impl WatchList {
                 let question = ask::Question::Unwatch { shard: shard.0, watch: (watch.origin, watch.number) };
                 // If the message is lost, or the runtime is stopping, the leader's watch expires.
                 if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-                    runtime.spawn(async move {
+                    spawn_on(&runtime, async move {
                         let _ = server.ask_leader(&target, &question).await;
                     });
                 }

@@ -139,7 +139,7 @@ impl Read for Bounded<'_> {
 impl Parser {
     /// Once begun, this reads to the end of the file even if the future is dropped, so a staged copy is never half loaded.
     async fn run(self, file: Box<dyn Read + Send>) -> Result<u64, Fault> {
-        runtime::spawn_blocking(move || parse(self, file)).await.map_err(|error| Fault::Stop(error.to_string()))?
+        runtime::run_blocking(move || parse(self, file)).await.map_err(|error| Fault::Stop(error.to_string()))?
     }
 }
 

@@ -6,8 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::ImportError;
 use super::arguments::refusal;
 use super::fence::FencingToken;
@@ -19,6 +17,7 @@ use crate::command::error::unavailable_command;
 use crate::command::{CommandSpec, Handler, find};
 use crate::level::Level;
 use crate::resp::{Protocol, ReplyReader};
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::commands::scripts::LibraryChange;
 use crate::server::cross_shard::Job;

@@ -9,6 +9,7 @@ use tokio_rustls::TlsConnector;
 use crate::certificates::{self, Names, client_config, system_authorities};
 use crate::clock;
 use crate::cluster::metadata::records;
+use crate::ordered::ColdSort;
 use crate::runtime::block_in_place;
 use crate::server::network::remote::Remote;
 use crate::settings::{Setting, Settings};
@@ -122,7 +123,7 @@ pub(super) fn masters_in(nodes: &str, asked: &Address) -> Result<Vec<Master>, Fa
         let host = if host.is_empty() { &asked.host } else { host }.to_owned();
         masters.push(Master { address: Address { host, port }, slots: Some(slots.to_owned()) });
     }
-    masters.sort();
+    masters.cold_sort();
     if masters.is_empty() {
         Err(Fault::Link("the source cluster has no assigned slots".to_owned()))
     } else {

@@ -5,12 +5,12 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::source::{Fault, Master, Position, Source, ask, field, masters_in};
 use super::status::Phase;
 use crate::clock;
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::network::remote::Remote;
 

@@ -2,7 +2,6 @@
 //!
 //! A failure is a warning or an error with a field `error`. One with a field `client`, `peer` or `command` concerns a single request.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
@@ -12,6 +11,7 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
 use crate::clock;
+use crate::ordered::VecMap;
 use crate::stats::problems::{Code, Problem};
 
 /// Work keeps failing after so many failures, over at least this time.
@@ -21,7 +21,7 @@ const SPAN_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// By the place in the source that logs them, which bounds their number.
-static SERIES: Mutex<BTreeMap<&'static str, Series>> = Mutex::new(BTreeMap::new());
+static SERIES: Mutex<VecMap<&'static str, Series>> = Mutex::new(VecMap::new());
 
 struct Series {
     first: Instant,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::topology::Topology;
 use crate::cluster::node::ClusterNode;
+use crate::ordered::IntoTree;
 use crate::server::Server;
 use crate::settings::Setting;
 use crate::types::NodeId;
@@ -66,7 +67,7 @@ pub(in crate::server) async fn watch(server: Arc<Server>) {
 
 fn announce(server: &Server, old: &Master, new: &Master) {
     let clients = server.clients.all();
-    let with_tls: BTreeSet<u64> = clients.iter().filter(|it| server.is_tls_client(it)).map(|it| it.id).collect();
+    let with_tls: BTreeSet<u64> = clients.iter().filter(|it| server.is_tls_client(it)).map(|it| it.id).into_set();
     // A program that subscribes to `*` and knows nothing of Sentinel does not expect these messages.
     let to_patterns = server.has_sentinel_clients.load(Relaxed);
     let has_failed = server.cluster.as_ref().is_some_and(|node| node.is_down(old.0));

@@ -184,14 +184,14 @@ impl Tls {
             let interval_seconds = self.settings.unsigned(Setting::TlsAutoReloadInterval);
             if is_asked || (interval_seconds > 0 && last.elapsed().as_secs() >= interval_seconds) {
                 let tls = Arc::clone(&self);
-                if let Ok(Err(error)) = runtime::spawn_blocking(move || tls.reload()).await {
+                if let Ok(Err(error)) = runtime::run_blocking(move || tls.reload()).await {
                     tracing::warn!("TLS reload failed; the old certificates stay in use: {error:#}");
                 }
                 last = clock::instant();
             }
             if self.port().is_some() || self.bus.is_some() {
                 let tls = Arc::clone(&self);
-                versions = runtime::spawn_blocking(move || tls.check_files(versions)).await.unwrap_or_default();
+                versions = runtime::run_blocking(move || tls.check_files(versions)).await.unwrap_or_default();
             }
         }
     }

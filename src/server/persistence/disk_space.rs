@@ -14,6 +14,7 @@ use crate::clock;
 use crate::cluster::metadata::Metadata;
 use crate::cluster::release_log;
 use crate::disk::Purpose;
+use crate::ordered::ColdSort;
 use crate::runtime::{self, block_in_place};
 use crate::server::Server;
 use crate::shard::Shard;
@@ -73,7 +74,7 @@ async fn release_dead_space(server: Arc<Server>) {
         if !server.log.is_disk_full() {
             let shards = server.replicas();
             // A panic has been logged, and must not end this task.
-            drop(runtime::spawn_blocking(move || shards.iter().for_each(|shard| shard.release_dead_space())).await);
+            drop(runtime::run_blocking(move || shards.iter().for_each(|shard| shard.release_dead_space())).await);
         }
     }
 }
@@ -127,7 +128,7 @@ struct Cost {
 fn plan(costs: &[Cost], mut room_bytes: u64) -> Vec<usize> {
     let grows = |index: usize| costs[index].written_bytes > costs[index].freed_bytes;
     let mut order: Vec<usize> = (0..costs.len()).collect();
-    order.sort_by_key(|&index| (grows(index), costs[index].written_bytes));
+    order.cold_sort_by_key(|&index| (grows(index), costs[index].written_bytes));
     order.retain(|&index| {
         let left = room_bytes.checked_sub(costs[index].written_bytes);
         room_bytes = left.map_or(room_bytes, |left| left + costs[index].freed_bytes);

@@ -120,7 +120,7 @@ impl Server {
         // A Redis replica does not tell its version.
         let dialect = if options.is_valkey { Dialect::Valkey } else { Dialect::Redis70 };
         let server = Arc::clone(self);
-        let writing = runtime::spawn_blocking(move || {
+        let writing = runtime::run_blocking(move || {
             let _turn = turn;
             let file = tempfile::tempfile_in(server.data_dir.path())?;
             // Replicas send PSYNC. `redis-cli --rdb` sends SYNC, and its file is a backup.
@@ -176,7 +176,7 @@ impl Server {
         let part = self.data_dir.path().join(format!("{UNFINISHED_RDB_PREFIX}{}.rdb", std::process::id()));
         let in_file = |source| SaveError::File { path: path.clone(), source };
         let server = Arc::clone(self);
-        let written = runtime::spawn_blocking({
+        let written = runtime::run_blocking({
             let (part, name, files) = (part.clone(), name.to_owned(), RdbFiles::of(dir, &self.data_dir));
             move || {
                 let libraries = server.known_scripts().libraries.clone();

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::supervisor::{self, State};
 use crate::raft::SnapshotError;
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::persistence::save::error::{ImageError, SaveError};
 use crate::server::persistence::save::state::Occasion;

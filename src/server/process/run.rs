@@ -88,7 +88,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let data_dir = super::directory::open(&settings)?;
     // Only now, so that a second start by mistake leaves the file of the running server alone.
     runtime_files::write_pidfile(&settings);
-    let planning = runtime::spawn_blocking({
+    let planning = runtime::run_blocking({
         let settings = Arc::clone(&settings);
         move || InitialLoad::plan(&settings, &data_dir).map(|initial_load| (initial_load, data_dir))
     });
@@ -216,7 +216,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     let Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft } = what;
     let started = clock::instant();
     let has_copies = data_dir.has_peers()?;
-    let log = runtime::spawn_blocking({
+    let log = runtime::run_blocking({
         let (settings, dir) = (Arc::clone(&settings), data_dir.path().to_owned());
         move || open_log(&settings, &dir, machine_went_down, has_copies)
     });
@@ -405,7 +405,7 @@ async fn bounded<T>(work: impl Future<Output = T>) -> Option<T> {
 
 async fn close_log(server: &Server) -> anyhow::Result<()> {
     let log = Arc::clone(&server.log);
-    let closed = bounded(runtime::spawn_blocking(move || log.close())).await;
+    let closed = bounded(runtime::run_blocking(move || log.close())).await;
     Ok(closed.context("timed out waiting for the disk")???)
 }
 

@@ -26,7 +26,8 @@ pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     if could_evict_for_indexes(server) {
-        let (used_bytes, max_bytes) = (server.counters.budget.used_bytes(), server.settings.unsigned(Setting::Maxmemory));
+        let (used_bytes, max_bytes) =
+            (server.counters.budget.used_bytes(), server.settings.unsigned(Setting::Maxmemory));
         // Eviction begins just below the limit. The advice leaves more room, because the figure varies between starts.
         anyhow::ensure!(
             used_bytes + used_bytes / 200 <= max_bytes,

@@ -1,12 +1,13 @@
 //! Writes the state at a mark into an RDB file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::output::{Expiries, Output, Selection};
 use super::replay::{Opened, Replayer, on_large_stack};
 use super::{Progress, RestoreError, Stage};
 use crate::backup::{Archive, Plan};
+use crate::ordered::IntoTree;
 use crate::shard::resolution::{Share, Standing, resolve};
 use crate::types::UnixMs;
 
@@ -81,8 +82,8 @@ pub async fn write_rdb(
         let opened = replayer.open(header)?;
         write_share(&mut replayer, opened, share, &mut output)?;
     }
-    let prepared: BTreeSet<_> = standings.values().flat_map(Standing::prepared).collect();
-    let committed: BTreeSet<_> = shares.values().flat_map(|share| &share.commits).map(|(id, _)| id).collect();
+    let prepared = standings.values().flat_map(Standing::prepared).into_set();
+    let committed = shares.values().flat_map(|share| &share.commits).map(|(id, _)| id).into_set();
     Ok(Written {
         keys: output.keys,
         databases: output.databases,

@@ -1,6 +1,6 @@
 //! The `FT.*` commands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use super::rounds::{QUICK_ROWS_MAX, Rounds, aside};
 use crate::acl::{Context, Denial};
 use crate::command::{CommandError, CommandSpec, find};
 use crate::limits::FORWARD_TIMEOUT;
+use crate::ordered::{IntoTree, VecMap};
 use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::search::{Arguments, Definition, Result, SearchError, TIME_MAX, invalid, quoted};
 use crate::server::Server;
@@ -81,7 +82,7 @@ pub(in crate::server) fn execute(
 }
 
 fn words(outputs: Vec<Output>) -> BTreeSet<Vec<u8>> {
-    outputs.into_iter().flat_map(|output| if let Output::Words(words) = output { words } else { Vec::new() }).collect()
+    outputs.into_iter().flat_map(|output| if let Output::Words(words) = output { words } else { Vec::new() }).into_set()
 }
 
 impl Command {
@@ -272,7 +273,7 @@ impl Command {
             if self.caller.client.mailbox.requester().is_some_and(|requester| !requester.make_unstoppable()) {
                 return Err(SearchError::Unavailable(CLIENT_LEFT.to_owned()));
             }
-            let (router, mut by_shard) = (self.server.router(), BTreeMap::<usize, Vec<&[u8]>>::new());
+            let (router, mut by_shard) = (self.server.router(), VecMap::<usize, Vec<&[u8]>>::new());
             keys.iter().for_each(|key| by_shard.entry(router.position_of_key(key)).or_default().push(key));
             for (position, keys) in by_shard {
                 for keys in keys.chunks(DELETED_PER_BATCH) {

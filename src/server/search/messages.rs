@@ -10,6 +10,7 @@ use crate::cluster::relay::clients::ask_within;
 use crate::codec::{self, Decode, Encode};
 use crate::level::Level;
 use crate::limits::FORWARD_TIMEOUT;
+use crate::ordered::ColdSort;
 use crate::server::Server;
 use crate::shard::Shard;
 use crate::shard::search::{Answer, Question, define};
@@ -65,7 +66,7 @@ impl Message {
 async fn ask_built_replica(node: &ClusterNode, shard: &Shard, question: &Arc<Question>) -> Option<Answer> {
     let mut others =
         Vec::from_iter(shard.status().voters.into_iter().filter(|it| *it != node.number && node.is_connected(*it)));
-    others.sort_by_key(|other| Some(*other) != shard.leader());
+    others.cold_sort_by_key(|other| Some(*other) != shard.leader());
     let message = Message::IfBuilt(Arc::clone(question));
     for other in others {
         match message.send_while_up(node, other, question.timeout + FORWARD_TIMEOUT).await {

@@ -31,6 +31,7 @@ pub(super) use commands::{Command as SearchCommand, execute};
 pub(super) use definitions::follow_forever;
 pub(super) use service::serve;
 
+use crate::ordered::VecMap;
 use crate::search::Catalog;
 use crate::types::ShardId;
 
@@ -39,7 +40,7 @@ pub(super) struct Search {
     /// With the epoch of the metadata that it has followed.
     catalog: RwLock<(u64, Arc<Catalog>)>,
     /// The last stamp of each index on each shard.
-    stamps: Mutex<BTreeMap<u64, BTreeMap<ShardId, u64>>>,
+    stamps: Mutex<BTreeMap<u64, VecMap<ShardId, u64>>>,
     cursors: Mutex<cursors::Cursors>,
     locked_queries: AtomicU64,
 }

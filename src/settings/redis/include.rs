@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use crate::ordered::ColdSort;
 use crate::types::glob;
 
 /// Most bytes of a configuration file, and of all the files that it includes together.
@@ -76,7 +77,7 @@ impl Includes {
             }
         }
         paths.retain(|path| path.symlink_metadata().is_ok() && !path.is_dir());
-        paths.sort_by(|one, other| one.as_os_str().cmp(other.as_os_str()));
+        paths.cold_sort_by(|one, other| one.as_os_str().cmp(other.as_os_str()));
         Ok(paths)
     }
 

@@ -3,11 +3,12 @@
 //! The file is read as a start would read it, and only the settings that then differ from the server's are written. Included files
 //! are never changed: what one of them sets is overridden at the end of the main file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::directives::user_line;
 use super::syntax::{self, BYTE_ORDER_MARK, quote};
+use crate::ordered::{IntoTree, VecMap};
 use crate::settings::bytes;
 use crate::settings::error::RewriteError;
 use crate::settings::loader::Loader;
@@ -54,7 +55,7 @@ impl Settings {
         file.finish();
         let lines: Vec<Vec<u8>> = syntax::lines(text).map(<[u8]>::to_vec).collect();
         let ending = if lines.first().is_some_and(|line| line.ends_with(b"\r\n")) { "\r\n" } else { "\n" };
-        let mut positions: BTreeMap<Setting, Vec<usize>> = BTreeMap::new();
+        let mut positions: VecMap<Setting, Vec<usize>> = VecMap::new();
         for (position, line) in lines.iter().enumerate() {
             let name = syntax::words(line).unwrap_or_default().into_iter().next().unwrap_or_default();
             let name = if name.eq_ignore_ascii_case(b"user") { "users".into() } else { String::from_utf8_lossy(&name) };
@@ -95,7 +96,7 @@ impl Settings {
     /// cannot be overridden.
     fn rewrite_users(&self, file: &Loader, positions: &[usize], draft: &mut Draft) -> Result<(), RewriteError> {
         let users = self.string(Setting::Users);
-        let mut missing: BTreeSet<&str> = users.lines().filter(|line| line.trim_start().starts_with("user")).collect();
+        let mut missing: BTreeSet<&str> = users.lines().filter(|line| line.trim_start().starts_with("user")).into_set();
         for user in file.progress.users.iter().filter(|user| user.is_included) {
             if !missing.remove(user.text.as_str()) {
                 return Err(RewriteError::IncludedUser(user.place.clone()));

@@ -4,7 +4,7 @@
 
 mod joining;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use crate::clock;
 use crate::codec::{Decode, Encode};
 use crate::command::effects::{Effects, request, word};
+use crate::ordered::VecMap;
 use crate::shard::locks::TransactionId;
 use crate::types::{Db, NodeId, ShardId, SlotSet};
 use joining::{Joining, Requests, bytes_of};
@@ -55,7 +56,7 @@ struct State {
     relayed: Vec<Change>,
     relayed_bytes: usize,
     /// The time up to which each other node has sent the acknowledged writes.
-    current_at: BTreeMap<NodeId, Instant>,
+    current_at: VecMap<NodeId, Instant>,
     /// The shards that append to it.
     shards: BTreeSet<ShardId>,
     /// The database that the stream has selected.

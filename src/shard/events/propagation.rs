@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::key_events::{ChangedKeys, changed_keys, used_keys};
 use crate::command::effects::{Effects, word};
 use crate::command::{CommandSpec, Databases, Flags, Group, WriteContext};
+use crate::ordered::IntoTree;
 use crate::storage::{Address, StorageResult, StringValue, rdb};
 use crate::types::{Db, UnixMs};
 
@@ -126,7 +127,7 @@ fn derive(effects: &mut Effects, context: &WriteContext<'_>, spec: &CommandSpec,
             if super::json_effects::push_edit(effects, context, spec, args)? {
                 return Ok(());
             }
-            for key in written().collect::<BTreeSet<_>>() {
+            for key in written().into_set() {
                 if !effects.skip_unportable(context.store, context.at(key), context.now)? {
                     effects.push_value(context.store, context.at(key), context.now)?;
                 }

@@ -54,7 +54,7 @@ impl Shard {
             std::mem::replace(&mut *store, empty)
         };
         // Closing files takes its time.
-        let _ = runtime::spawn_blocking(move || drop(store)).await;
+        let _ = runtime::run_blocking(move || drop(store)).await;
     }
 
     /// Stops the shard after an error that other replicas would not have.

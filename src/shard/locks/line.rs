@@ -14,6 +14,7 @@ use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 
+use crate::ordered::IntoTree;
 use crate::types::{Slot, SlotSet};
 
 /// Which tickets for the same slot may be granted together.
@@ -112,7 +113,7 @@ impl State {
     /// Considers the first tickets of some slots, so many of each at most.
     fn advance(&mut self, slots: &[Slot], count_max: usize) {
         let free = slots.iter().filter(|&&slot| !self.locked.contains(slot));
-        let front: BTreeSet<u64> = free.flat_map(|&slot| self.reserved.front(slot).take(count_max)).collect();
+        let front: BTreeSet<u64> = free.flat_map(|&slot| self.reserved.front(slot).take(count_max)).into_set();
         for number in front {
             self.consider(number);
         }

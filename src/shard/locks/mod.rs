@@ -57,6 +57,7 @@ use super::Shard;
 use super::events::key_events::KeySubscriber;
 use crate::clock;
 use crate::limits::{DRIVER_SILENCE_MAX, LOCK_WAIT_MAX};
+use crate::ordered::IntoTree;
 use crate::stats::planted::Bug;
 use crate::storage::store::Store;
 use crate::types::{ShardId, Slot, UnixMs};
@@ -279,7 +280,7 @@ impl Shard {
         let freed: Vec<Slot> = known.locks.locked_slots().collect();
         let taken: Vec<Slot> = locks.locked_slots().collect();
         self.show_locks(store, &taken, &freed, locks.oldest());
-        let advanced_at = locks.transactions().map(|transaction| (transaction.id, now)).collect();
+        let advanced_at = locks.transactions().map(|transaction| (transaction.id, now)).into_map();
         *known = Known { locks, advanced_at, renewed_at: None, commits: known.commits + 1, votes: known.votes + 1 };
     }
 

@@ -14,6 +14,7 @@ use crate::clock;
 use crate::command::Group;
 use crate::level::Level;
 use crate::limits::LOCK_WAIT_MAX;
+use crate::ordered::IntoTree;
 use crate::shard::events::blocked_clients::yielding::Contested;
 use crate::shard::events::key_events::is_there;
 use crate::shard::{Shard, WatchId};
@@ -80,7 +81,7 @@ impl Shard {
         let Some(keys) = keys_read(actions, shared.databases) else { return Response::refused(INVALID) };
         let slots: Vec<Slot> = keys.iter().map(|(_, key)| slot_of(key)).collect();
         if self.events.blocked().has_claims() {
-            Box::pin(Contested(keys.iter().map(|(db, key)| (*db, key.to_vec())).collect()).outwait(self)).await;
+            Box::pin(Contested(keys.iter().map(|(db, key)| (*db, key.to_vec())).into_set()).outwait(self)).await;
         }
         let (until, mut ticket) = (clock::instant() + LOCK_WAIT_MAX, None);
         loop {

@@ -9,6 +9,7 @@ use super::{Queue, Waiting};
 use crate::clock;
 use crate::command::events::Notification;
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::shard::log_entry::{
     Encoder, FULL_KEYSPACES, Header, Marker, SCRIPT_TEXT, UNDOABLE, insert_settings, mark_for_sync, remove_guards,
     set_fence,
@@ -44,7 +45,7 @@ impl Queue {
         let Waiting { mut log, sweeps, must_sync, mut proposal, .. } = entry;
         let sources = proposal.batches.iter().flat_map(|batch| &batch.sources);
         let new = sources.filter(|source| !self.texts.lock().will_have(&source.id));
-        let new: Sources = new.map(|source| (source.id, Arc::clone(source))).collect();
+        let new: Sources = new.map(|source| (source.id, Arc::clone(source))).into_map();
         if !new.is_empty() {
             insert_settings(&mut log, SCRIPT_TEXT, new.values().map(|source| &*source.text));
         }

@@ -346,6 +346,6 @@ impl Reconciliation<'_> {
             Ok(())
         })?;
         let sync = move || jobs.into_iter().try_for_each(|job| job());
-        runtime::spawn_blocking(sync).await.unwrap_or_else(|error| Err(std::io::Error::other(error).into()))
+        runtime::run_blocking(sync).await.unwrap_or_else(|error| Err(std::io::Error::other(error).into()))
     }
 }

@@ -137,7 +137,7 @@ impl Shard {
             while let Some(start) = next.filter(|_| self.recovery.damage().is_none()) {
                 let shard = Arc::clone(self);
                 let step = move || shard.verify_step(kind, &start).inspect_err(|error| shard.scrub_failed(error));
-                next = runtime::spawn_blocking(step).await.ok().and_then(Result::ok).flatten();
+                next = runtime::run_blocking(step).await.ok().and_then(Result::ok).flatten();
             }
         }
     }

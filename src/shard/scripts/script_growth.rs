@@ -6,10 +6,11 @@
 //! A script may add as many bytes as it has steps. Before level 5 every stored copy counts in full, and the interpreter charges
 //! a price from the arguments. From level 5 on only growth counts, and the measured work has a bound of its own.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::command::{Access, CommandOutcome, CommandSpec, Flags, Group, Growth, keys_of};
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::script::{Abort, Environment, Invocation};
 use crate::shard::events::key_events::{ChangedKeys, changed_keys};
 use crate::storage::store::Store;
@@ -127,7 +128,7 @@ impl<'s> ScriptGrowth<'s> {
 
     fn written_size(&self, store: &Store, command @ (spec, db, args): Command<'_>) -> StorageResult<Size> {
         if let Group::Extension(id) = spec.group {
-            let keys: BTreeSet<_> = written_keys(command, self.environment.shared.databases).collect();
+            let keys = written_keys(command, self.environment.shared.databases).into_set();
             let each = keys.into_iter().map(|(db, key)| self.extension_bytes(store, Address::new(db, key), id));
             return Ok(Size { bytes: each.sum::<StorageResult<u64>>()?, elements: 0 });
         }

@@ -90,7 +90,7 @@ async fn maintain(shard: &Arc<Shard>) {
             }
             Ok(false)
         };
-        match runtime::spawn_blocking(turn).await {
+        match runtime::run_blocking(turn).await {
             Ok(Ok(true)) => {}
             Ok(Ok(false) | Err(SearchError::Outdated)) => return,
             Ok(Err(error)) => break error.to_string(),
@@ -197,6 +197,6 @@ pub(in crate::shard) async fn close(shard: &Shard) {
     }
     let all = shard.search.watcher.clear();
     if !all.is_empty() {
-        runtime::spawn_blocking(move || drop(all));
+        runtime::run_blocking(move || drop(all));
     }
 }

@@ -82,7 +82,7 @@ pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) {
         dropped.iter().for_each(|indexed| indexed.retire(&shard.space));
         let shard = Arc::clone(shard);
         // Freeing an index takes long too.
-        crate::runtime::spawn_blocking(move || {
+        crate::runtime::run_blocking(move || {
             dropped.into_iter().for_each(|it| files::remove(&shard.search.dir, it.id))
         });
     }

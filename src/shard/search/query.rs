@@ -168,7 +168,7 @@ impl Question {
     async fn meet_aside(self: &Arc<Self>, permit: impl Send + 'static, demand: Demand<'_>) -> Result<Answer> {
         let Demand { shard, indexed, since, deadline, mode } = demand;
         let (question, shard, indexed) = (Arc::clone(self), Arc::clone(shard), Arc::clone(indexed));
-        let running = runtime::spawn_blocking(move || {
+        let running = runtime::run_blocking(move || {
             let _permit = permit;
             question.meet(Demand { shard: &shard, indexed: &indexed, since, deadline, mode })
         });

@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use super::indexed::Indexed;
 use super::walk::Walks;
 use crate::clock;
+use crate::ordered::ColdSort;
 use crate::search::{Catalog, Definition, Summary};
 use crate::storage::StorageResult;
 use crate::storage::store::{Observer, Store};
@@ -155,7 +156,7 @@ impl Watcher {
                 let indexed =
                     Arc::new(Indexed::new(definition, store.is_in_memory(Db(0), &definition.prefixes[0]), is_new));
                 let mut prefixes = definition.prefixes.clone();
-                prefixes.sort_unstable();
+                prefixes.cold_sort();
                 prefixes.dedup_by(|later, first| later.starts_with(first));
                 prefixes.into_iter().for_each(|it| table.by_prefix.entry(it).or_default().push(Arc::clone(&indexed)));
                 indexed

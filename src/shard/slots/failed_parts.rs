@@ -7,11 +7,11 @@
 //! line = source ' ' term ' ' index        the first part that has failed of the last such arrival from that source
 //! ```
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::holdings::MigrationId;
+use crate::ordered::VecMap;
 use crate::shard::recovery::panics::replace_file;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::ShardId;
@@ -22,7 +22,7 @@ const FILE_NAME: &str = "failed-parts";
 pub(in crate::shard) struct FailedParts {
     path: PathBuf,
     /// By source, the place of the part in the log.
-    places: BTreeMap<ShardId, MigrationId>,
+    places: VecMap<ShardId, MigrationId>,
 }
 
 impl FailedParts {

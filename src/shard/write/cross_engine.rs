@@ -32,6 +32,7 @@ use crate::command::{
 };
 use crate::level::Level;
 use crate::limits::{DRY_RUN_MAX_COMMANDS, ENTRY_TARGET_BYTES, OUTPUT_TURN_BYTES};
+use crate::ordered::IntoTree;
 use crate::resp::Reply;
 use crate::script::{Abort, Environment, as_sent};
 use crate::shard::apply::guard::NOT_OWNED;
@@ -270,7 +271,7 @@ impl DryRun<'_> {
                 return Err(stops(Stop::Refused(text)));
             }
             let more: BTreeSet<Key> = working_set.scratch.take_asked();
-            let more: BTreeSet<Key> = more.into_iter().filter(|key| !working_set.before.contains_key(key)).collect();
+            let more: BTreeSet<Key> = more.into_iter().filter(|key| !working_set.before.contains_key(key)).into_set();
             if more.iter().any(|(_, key)| !store.owns(slot_of(key))) {
                 return Err(stops(Stop::Refused(NOT_OWNED)));
             }

@@ -18,6 +18,7 @@ use super::idle::IDLE_MIN_BYTES;
 use super::store::{FrozenRows, Rows, VisitRow};
 use super::{RowEngine, RowOptions};
 use crate::disk;
+use crate::ordered::ColdSort;
 use crate::storage::{Engine, StorageResult, SyncJob};
 
 /// Largest copy. The shard serves nobody while it is made.
@@ -182,7 +183,7 @@ impl RowEngine {
     /// Visits all rows but those in ranges whose removal has not reached the files.
     fn walk_live_rows(&self, visit: &mut VisitRow<'_>) -> StorageResult<()> {
         let mut dead: Vec<&RowRange> = self.overlay.removed().iter().collect();
-        dead.sort_unstable_by(|one, other| one.start.cmp(&other.start));
+        dead.cold_sort_by(|one, other| one.start.cmp(&other.start));
         // Rows begin with a letter.
         let last = RowRange { start: vec![0xff], end: vec![0xff] };
         let (mut start, mut goes_on) = (vec![0], true);

@@ -13,10 +13,9 @@
 //! Entries, nodes and pending entries are in the order of their ids, groups and consumers in that of their names.
 //! Runs and varints are those of [`crate::codec`]. The tail has the groups and the producers; see `tail`.
 
-use std::collections::BTreeMap;
-
 use super::{ConsumerId, GroupHead, GroupId, Holder, IdRange, NodeMark, Owner, Pending, Producers, StreamView, tail};
 use crate::codec::{Reader, push_sized, push_varint};
+use crate::ordered::{ColdSort, IntoTree};
 use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
 use crate::types::{StreamId, UnixMs};
@@ -187,7 +186,7 @@ impl StreamObject {
             named.push((name.to_vec(), id, *head));
             true
         })?;
-        named.sort_unstable_by(|(one, ..), (other, ..)| one.cmp(other));
+        named.cold_sort_by(|(one, ..), (other, ..)| one.cmp(other));
         let mut groups = Vec::with_capacity(named.len());
         for (name, id, head) in named {
             groups.push(StreamGroup::of(view, name, id, &head)?);
@@ -281,8 +280,8 @@ impl StreamGroup {
             consumers.push((id, StreamConsumer { name: name.to_vec(), seen_at, active_at }));
             true
         })?;
-        consumers.sort_unstable_by(|(_, one), (_, other)| one.name.cmp(&other.name));
-        let indexes: BTreeMap<_, _> = consumers.iter().enumerate().map(|(index, (id, _))| (*id, index)).collect();
+        consumers.cold_sort_by(|(_, one), (_, other)| one.name.cmp(&other.name));
+        let indexes = consumers.iter().enumerate().map(|(index, (id, _))| (*id, index)).into_map();
         let (mut pending, mut released) = (Vec::with_capacity(head.pending as usize), Vec::new());
         view.pending(Owner { group: id, consumer: None }, IdRange::ALL, &mut |id, &Pending { holder, deliveries }| {
             match holder {
@@ -298,7 +297,7 @@ impl StreamGroup {
             }
             true
         })?;
-        released.sort_by_key(|(turn, _)| *turn);
+        released.cold_sort_by_key(|(turn, _)| *turn);
         let released = released.into_iter().map(|(_, entry)| entry).collect();
         let consumers = consumers.into_iter().map(|(_, consumer)| consumer).collect();
         Ok(Self { name, last_id: head.last, entries_read: head.entries_read, consumers, pending, released })

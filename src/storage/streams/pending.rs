@@ -1,6 +1,7 @@
 //! Pending entries, and the order in which `XREADGROUP … CLAIM` takes them.
 
 use super::{ConsumerId, GroupId, IdRange, Owner, StreamView, VisitPending};
+use crate::ordered::ColdSort;
 use crate::storage::StorageResult;
 use crate::types::{StreamId, UnixMs};
 
@@ -103,7 +104,7 @@ pub(in crate::storage) fn visit_sorted(
         all.push((Rank::of(id, pending), *pending));
         true
     })?;
-    all.sort_unstable_by_key(|(rank, _)| *rank);
+    all.cold_sort_by_key(|(rank, _)| *rank);
     all.iter().all(|(rank, pending)| visit(rank.id(), pending));
     Ok(())
 }

@@ -17,6 +17,7 @@ use sha2::{Digest, Sha256};
 
 use super::{Message, Producer, ProducerLimits, Producers, StreamEdit, StreamView};
 use crate::codec::{Reader, push_varint};
+use crate::ordered::ColdSort;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::{StreamId, UnixMs};
 
@@ -272,7 +273,7 @@ impl Producers {
             let messages = messages.collect::<StorageResult<_>>()?;
             list.push(Producer { name: queue.name, messages });
         }
-        list.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        list.cold_sort_by(|one, other| one.name.cmp(&other.name));
         Ok(Self { limits: table.limits, added: table.added, duplicates: table.duplicates, list })
     }
 

@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use crate::ordered::ColdSort;
 use crate::types::StreamId;
 
 /// For how long a stream remembers messages, and how many.
@@ -73,7 +74,7 @@ impl Producers {
         }
         for producer in &self.list {
             let mut keys: Vec<_> = producer.messages.iter().map(|message| &message.key).collect();
-            keys.sort_unstable();
+            keys.cold_sort();
             if keys.is_empty() || keys.windows(2).any(|pair| pair[0] == pair[1]) {
                 return Err("a producer with duplicate idempotent IDs, or with none");
             }

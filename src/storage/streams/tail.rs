@@ -13,6 +13,7 @@
 use super::object::{read_count, read_id};
 use super::{Message, Producer, ProducerLimits, Producers, StreamGroup, StreamReleased};
 use crate::codec::{Reader, push_sized, push_varint};
+use crate::ordered::ColdSort;
 use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
 
@@ -88,7 +89,7 @@ fn decode_released(reader: &mut Reader<'_>, group: &mut StreamGroup) -> StorageR
     }
     let mut ids: Vec<_> = group.pending.iter().map(|entry| entry.id).collect();
     ids.extend(group.released.iter().map(|entry| entry.id));
-    ids.sort_unstable();
+    ids.cold_sort();
     if ids.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(corrupt(reader, "a duplicate pending entry"));
     }

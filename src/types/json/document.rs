@@ -8,6 +8,7 @@ use super::node::unpack;
 use super::path::Location;
 use super::value::Size;
 use super::{Node, Style, Value, cbor, codec, parse};
+use crate::ordered::ColdSort;
 use crate::types::compaction::{Compaction, Step};
 use crate::types::extension::{Extension, ExtensionId, Identity, Malformed, RdbField, RdbFields, Undo};
 
@@ -96,7 +97,7 @@ impl Document {
             return Ok(smallvec![edit_at(self, location)?]);
         }
         let mut order: Vec<_> = locations.iter().enumerate().collect();
-        order.sort_by_key(|(_, location)| std::cmp::Reverse(location.len()));
+        order.cold_sort_by_key(|(_, location)| std::cmp::Reverse(location.len()));
         let mut results = smallvec![None; locations.len()];
         let edit_all = |document: &mut Self| {
             order.into_iter().try_for_each(|(at, location)| edit_at(document, location).map(|it| results[at] = it))
@@ -120,11 +121,11 @@ impl Document {
 
     /// Removes values other than the root. Returns their number, without repetitions and those inside another.
     pub fn remove(&mut self, mut locations: Vec<Location>) -> usize {
-        locations.sort_unstable();
+        locations.cold_sort();
         locations.dedup_by(|later, earlier| later.starts_with(earlier));
         let mut children: Vec<_> = locations.iter().filter_map(|location| location.split_last()).collect();
         // The sort is stable, so siblings stay together and in order.
-        children.sort_by_key(|(_, parent)| std::cmp::Reverse(parent.len()));
+        children.cold_sort_by_key(|(_, parent)| std::cmp::Reverse(parent.len()));
         for siblings in children.chunk_by(|(_, one), (_, other)| one == other) {
             let positions = siblings.iter().map(|&(&position, _)| position);
             self.edit_node(siblings[0].1, &mut Work::default(), |parent| parent.remove_children(positions));

@@ -16,7 +16,6 @@ mod images;
 mod peers;
 mod segments;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +26,7 @@ use tokio::time::Instant;
 use super::state::Backups;
 use crate::backup::{ArchiveError, ChainId, EntryId};
 use crate::cluster::metadata::METADATA_GROUP;
+use crate::ordered::VecMap;
 use crate::raft::types::LogId;
 use crate::raft::{FsyncPolicy, SharedLog};
 use crate::runtime;
@@ -135,8 +135,8 @@ pub(super) fn start(backups: &Arc<Backups>) {
 }
 
 async fn archive_forever(backups: Arc<Backups>) {
-    let mut running: BTreeMap<ShardId, Running> = BTreeMap::new();
-    let mut retired = BTreeMap::new();
+    let mut running: VecMap<ShardId, Running> = VecMap::new();
+    let mut retired = VecMap::new();
     while !backups.is_ending() {
         let (replicas, recorded) = (backups.replicas(), backups.recorded_chain());
         backups.note_held_bytes(replicas.iter().map(|shard| shard.group().unarchived_bytes()).sum());
@@ -153,7 +153,7 @@ async fn archive_forever(backups: Arc<Backups>) {
 }
 
 /// Breaks the chain for a retired shard that has waited too long. Its archiver may hang in the storage, or may not have started.
-async fn give_up_on_retired(backups: &Backups, replicas: &[Arc<Shard>], since: &mut BTreeMap<ShardId, Instant>) {
+async fn give_up_on_retired(backups: &Backups, replicas: &[Arc<Shard>], since: &mut VecMap<ShardId, Instant>) {
     let Some((chain, state)) = backups.recorded_chain().zip(backups.node().and_then(|node| node.state())) else {
         return since.clear();
     };

@@ -145,5 +145,5 @@ fn readable<T: Default>(read: io::Result<T>) -> Result<T, Setback> {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Setback> {
-    runtime::spawn_blocking(work).await.map_err(Setback::transient)
+    runtime::run_blocking(work).await.map_err(Setback::transient)
 }

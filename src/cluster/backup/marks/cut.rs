@@ -1,6 +1,6 @@
 //! Finds the position of every shard at one instant.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use crate::backup::EntryId;
 use crate::cluster::backup::state::Backups;
 use crate::cluster::node::{ClusterNode, services};
 use crate::codec::{Decode, Encode};
+use crate::ordered::{IntoTree, VecMap};
 use crate::shard::Shard;
 use crate::types::{LogIndex, NodeId, ShardId};
 
@@ -40,7 +41,7 @@ fn answer(replicas: &[Arc<Shard>], request: Request) -> Positions {
         let id = shard.group().leader_position()?;
         Some((shard.id(), EntryId { term: id.leader_id.term, node: id.leader_id.node_id, index: LogIndex(id.index) }))
     };
-    let positions = leaders().filter_map(position).collect();
+    let positions = leaders().filter_map(position).into_map();
     if let Request::Resume = request {
         replicas.iter().for_each(|shard| shard.group().resume());
     }
@@ -58,7 +59,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 #[derive(Default)]
 struct Round {
     positions: Positions,
-    leaders: BTreeMap<ShardId, NodeId>,
+    leaders: VecMap<ShardId, NodeId>,
 }
 
 /// Asks nodes until every shard has an answer, so a node that leads nothing delays nothing.
@@ -112,7 +113,7 @@ impl Cutter {
     ) -> Result<Positions, Spoiled> {
         let present = |node: &Arc<ClusterNode>| {
             let all = node.state().map(|state| state.nodes.keys().copied().collect::<Vec<_>>());
-            all.into_iter().flatten().filter(|other| *other == node.number || !node.is_down(*other)).collect()
+            all.into_iter().flatten().filter(|other| *other == node.number || !node.is_down(*other)).into_set()
         };
         let nodes: BTreeSet<NodeId> = backups.node().map(present).unwrap_or_default();
         let look = ask(backups, (shards, &nodes), Request::Look, ROUND_TIMEOUT).await;
@@ -129,7 +130,7 @@ impl Cutter {
         {
             sleep_until(next_hold).await;
         }
-        let (leaders, limit, began) = (look.leaders.into_values().collect(), self.backoff.limit(), Instant::now());
+        let (leaders, limit, began) = (look.leaders.into_values().into_set(), self.backoff.limit(), Instant::now());
         let first = ask(backups, (shards, &leaders), Request::Hold { limit_ms: limit.as_millis() as u32 }, limit).await;
         self.seen = ask(backups, (shards, &leaders), Request::Resume, ROUND_TIMEOUT).await.positions;
         let took = began.elapsed();

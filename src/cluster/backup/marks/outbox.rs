@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::agreement::Positions;
 use crate::backup::{ChainId, Label};
+use crate::ordered::IntoTree;
 use crate::types::{NodeId, UnixMs};
 
 /// The most positions of shards in waiting marks, and the fewest marks that may wait regardless.
@@ -99,7 +100,7 @@ impl Outbox {
         {
             return;
         }
-        self.fan_out = primary.map(|node| FanOut { label: label.clone(), began: time, nodes: BTreeSet::from([node]) });
+        self.fan_out = primary.map(|node| FanOut { label: label.clone(), began: time, nodes: [node].into_set() });
         self.add(Taken { label: Some(label), ..mark });
     }
 

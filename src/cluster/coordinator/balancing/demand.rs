@@ -1,6 +1,5 @@
 //! Gathers the nodes' request counts, and writes the decisions of the [`DemandPlanner`] and the [`Sizer`] into the metadata.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -23,6 +22,7 @@ use crate::cluster::plan::ideal_shards;
 use crate::cluster::plan::sizing::{Facts, Load, Sizer};
 use crate::codec::{Decode, Encode};
 use crate::command::{CommandSpec, Flags, Handler, MultiKey, ServerCommand, table};
+use crate::ordered::{IntoTree, VecMap};
 use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 
@@ -67,7 +67,7 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
 /// What a coordinator remembers between rounds.
 #[derive(Default)]
 pub(super) struct DemandRounds {
-    last: BTreeMap<NodeId, Requests>,
+    last: VecMap<NodeId, Requests>,
     planner: DemandPlanner,
     sizer: Sizer,
 }
@@ -140,9 +140,9 @@ impl DemandRounds {
         node: &ClusterNode,
         state: &ClusterState,
         evidence: &Evidence,
-        (before, interval): (&BTreeMap<NodeId, Requests>, Duration),
+        (before, interval): (&VecMap<NodeId, Requests>, Duration),
     ) -> (Demand, Load) {
-        let leaders = BTreeSet::from_iter(state.shards.values().filter_map(|shard| shard.replicas.first()));
+        let leaders = state.shards.values().filter_map(|shard| shard.replicas.first()).into_set();
         let of_node = |(id, now): (&NodeId, &Requests)| {
             let before = before.get(id)?;
             let rate = |of: fn(&Requests) -> u64| of(now).saturating_sub(of(before)) as f64 / interval.as_secs_f64();
@@ -156,7 +156,7 @@ impl DemandRounds {
             };
             Some((*id, demand))
         };
-        let mut writes = BTreeMap::<ShardId, (f64, f64)>::new();
+        let mut writes = VecMap::<ShardId, (f64, f64)>::new();
         for ((_, claim), load) in state.owners.iter().zip(evidence.balancer.loads()) {
             // A follower's load is that of the writes, and of any reads that it serves instead of the leader.
             let (load, (sum, most)) = (load.follower.min(load.leader), writes.entry(claim.owner).or_default());
@@ -173,7 +173,7 @@ impl DemandRounds {
             shards: state.staying_shards(),
         };
         let load = Load {
-            machines: BTreeSet::from_iter(capacities.iter().map(|it| it.machine)).len(),
+            machines: capacities.iter().map(|it| it.machine).into_set().len(),
             shards_by_cores: ideal_shards(&capacities),
             shards_by_size: bytes.div_ceil(settings.unsigned(Setting::ClusterShardMaxBytes)) as usize,
             writes: writes.values().map(|(sum, most)| sum - most).fold(0.0, f64::max),

@@ -6,7 +6,6 @@
 mod demand;
 mod text;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -27,6 +26,8 @@ use crate::cluster::plan::evidence::LoadReport;
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::limits::LOAD_MAP_CELL_SLOTS;
+use crate::ordered::{ColdSort, VecMap};
+use crate::runtime::join_all;
 use crate::settings::{Setting, Settings};
 use crate::shard::Shard;
 use crate::stats::cpu::CpuTimes;
@@ -126,23 +127,19 @@ fn sizes(shard: &Shard) -> Option<Vec<(u16, u64, u64)>> {
 }
 
 /// The answers of all nodes to a service, which `report` gives here.
-async fn gather<R: Decode<()>>(
+async fn gather<R: Send + Decode<()>>(
     node: &ClusterNode,
     state: &ClusterState,
     service: u8,
     report: fn(&ClusterNode) -> R,
-) -> BTreeMap<NodeId, R> {
+) -> VecMap<NodeId, R> {
     let report_of = async |other: NodeId| {
         if other == node.number {
             return Some((other, report(node)));
         }
         Some((other, tokio::time::timeout(TIMEOUT, node.call(other, service, &())).await.ok()?.ok()?))
     };
-    futures_util::future::join_all(state.nodes.keys().map(|&other| report_of(other)))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
+    join_all(state.nodes.keys().map(|&other| report_of(other))).await.into_iter().flatten().collect()
 }
 
 /// Gathers loads and acts on them whenever this node leads the metadata, until the node ends.
@@ -282,11 +279,11 @@ async fn balance(node: &ClusterNode, urge: Urge) -> Result<String, BalanceError>
 
 /// The metadata with the wishes of a plan.
 fn decided(state: &ClusterState, plan: &Plan) -> Result<ClusterState, BalanceError> {
-    let (mut next, mut targets) = (state.clone(), BTreeMap::<ShardId, Vec<u16>>::new());
+    let (mut next, mut targets) = (state.clone(), VecMap::<ShardId, Vec<u16>>::new());
     for Decision { action, .. } in &plan.decisions {
         match action {
             Action::Lead { shard, to } => {
-                next.shards.entry(*shard).and_modify(|shard| shard.replicas.sort_by_key(|node| node != to));
+                next.shards.entry(*shard).and_modify(|shard| shard.replicas.cold_sort_by_key(|node| node != to));
             }
             Action::Move(planned) => {
                 let running = next.running_job(None, |kind| kind == JobKind::Balance);

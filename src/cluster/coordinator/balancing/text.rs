@@ -1,13 +1,12 @@
 //! Loads and plans for people.
 
-use std::collections::BTreeMap;
-
 use crate::cluster::coordinator::progress::describe_move;
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::plan::balance::{
     Action, DATA_AGE, Decision, LEADERS_AGE, OVERLOAD, Plan, Policy, SlotLoad, SlotSize, Why,
 };
 use crate::cluster::plan::evidence::Evidence;
+use crate::ordered::{ColdSort, VecMap};
 use crate::shard::Claim;
 use crate::types::human::{self, table};
 use crate::types::{NodeId, ShardId, Slot};
@@ -80,7 +79,7 @@ pub(super) fn describe(state: &ClusterState, evidence: &Evidence, plan: &Plan, p
     };
     let figures = evidence.balancer.loads().iter().zip(&evidence.balancer.sizes);
     let mut slots: Vec<_> = state.owners.iter().zip(figures).map(of_slot).collect();
-    let mut shards = BTreeMap::<ShardId, Sums>::new();
+    let mut shards = VecMap::<ShardId, Sums>::new();
     for &(_, owner, sums) in &slots {
         shards.entry(owner).and_modify(|all| *all = all.and(sums)).or_insert(sums);
     }
@@ -100,8 +99,8 @@ pub(super) fn describe(state: &ClusterState, evidence: &Evidence, plan: &Plan, p
         ]
     };
     let mut nodes: Vec<_> = plan.loads.iter().map(node_row).collect();
-    nodes.sort();
-    slots.sort_by(|(.., one), (.., other)| other.load.leader.total_cmp(&one.load.leader));
+    nodes.cold_sort();
+    slots.cold_sort_by(|(.., one), (.., other)| other.load.leader.total_cmp(&one.load.leader));
     let busiest =
         slots.iter().take(SLOTS_MAX).map(|(slot, owner, sums)| sums.row(slot.to_string(), owner.0.to_string()));
     let shard_rows = shards.iter().map(|(id, sums)| sums.row(id.0.to_string(), sums.slots.to_string()));

@@ -17,7 +17,6 @@ mod peers;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use self::decision::{Decision, Stage, decide};
@@ -32,7 +31,7 @@ use crate::cluster::node::errors::NodeError;
 use crate::cluster::node::reports::Reports;
 use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::shared::users::has_users;
-use crate::runtime;
+use crate::runtime::{self, join_all};
 use crate::settings::Setting;
 use crate::types::text::one_line;
 

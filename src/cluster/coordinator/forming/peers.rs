@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
 
-use futures_util::future::join_all;
 use sha2::{Digest, Sha256};
 
 use super::decision::Stage;
 use crate::cluster::metadata::records::{NodeRecord, address};
 use crate::cluster::node::{ClusterNode, addresses};
 use crate::codec::{Decode, Encode};
+use crate::runtime::join_all;
 use crate::settings::{Setting, peers};
 
 /// The bus addresses of the listed nodes, in order.

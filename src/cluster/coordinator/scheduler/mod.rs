@@ -2,7 +2,7 @@
 //!
 //! The scheduler changes a copy of the metadata and does nothing else. The coordinator commits the difference.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::survey::{Survey, job_of};
 use crate::cluster::capacity::forecast;
@@ -12,6 +12,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::plan::{View, plan_leaders, plan_moves, plan_voters, unmet_moves};
 use crate::level::Level;
 use crate::limits::{ENDED_JOBS_KEPT, NODE_MOVES_MAX};
+use crate::ordered::{ColdSort, IntoTree, VecMap};
 use crate::types::NodeId;
 
 #[cfg(test)]
@@ -84,7 +85,7 @@ fn abort_moves(state: &mut ClusterState, survey: &Survey) {
 /// Begins the first moves of the plan for which shard, sender and receiver are free.
 fn begin_moves(state: &mut ClusterState, survey: &Survey, view: &View, plan: &[Move]) {
     let reports = &survey.reports;
-    let (mut sending, mut receiving) = (BTreeMap::<NodeId, usize>::new(), BTreeMap::<NodeId, usize>::new());
+    let (mut sending, mut receiving) = (VecMap::<NodeId, usize>::new(), VecMap::<NodeId, usize>::new());
     // A move without a leader stands still, and must not hold up others.
     for Move { shard, to, .. } in state.moves.values().map(|record| record.planned) {
         if let Some((leader, to)) = reports.leader(shard).zip(to) {
@@ -128,7 +129,7 @@ fn choose_leaders(state: &mut ClusterState, mut view: View) {
     for (id, leader) in unchanged.chain(plan_leaders(&view)) {
         // The first replica of a new shard founds its group.
         if let Some(shard) = state.shards.get_mut(&id).filter(|_| state.founded.contains(&id)) {
-            shard.replicas.sort_by_key(|node| *node != leader);
+            shard.replicas.cold_sort_by_key(|node| *node != leader);
         }
     }
 }
@@ -137,7 +138,7 @@ fn end_jobs(state: &mut ClusterState, survey: &Survey, plan: &[Move]) {
     let Some(metadata) = survey.reports.led(METADATA_GROUP) else { return };
     let wanted_voters = plan_voters(&state.view(), &metadata.voters);
     let moves: Vec<Move> = state.moves.values().map(|record| record.planned).chain(plan.iter().copied()).collect();
-    let busy: BTreeSet<u64> = moves.iter().filter_map(|planned| job_of(state, planned).ok()).collect();
+    let busy: BTreeSet<u64> = moves.iter().filter_map(|planned| job_of(state, planned).ok()).into_set();
     let running: Vec<(u64, Job)> = state.running_jobs().map(|(number, job)| (number, job.clone())).collect();
     for (number, mut job) in running.into_iter().filter(|(number, _)| !busy.contains(number)) {
         let report = job.node.and_then(|node| survey.reports.nodes.get(&node));

@@ -30,7 +30,7 @@ struct Cluster {
     closed: BTreeSet<(ShardId, NodeId)>,
     over_memory: BTreeSet<NodeId>,
     /// The nodes that report their memory and disk.
-    health: BTreeMap<NodeId, Health>,
+    health: VecMap<NodeId, Health>,
     census: Census,
 }
 
@@ -67,7 +67,7 @@ impl Cluster {
         let answering = state.nodes.keys().filter(|id| !self.silent.contains(id));
         let report =
             |id| Report { away: away.clone(), is_over_memory: self.over_memory.contains(id), ..Report::default() };
-        let mut nodes: BTreeMap<_, _> = answering.map(|id| (*id, report(id))).collect();
+        let mut nodes: VecMap<_, _> = answering.map(|id| (*id, report(id))).collect();
         nodes.iter_mut().for_each(|(id, report)| report.health = self.health.get(id).cloned().unwrap_or_default());
         let metadata =
             (METADATA_GROUP, plan_voters(&state.view(), &BTreeSet::new()), state.nodes.keys().copied().collect());

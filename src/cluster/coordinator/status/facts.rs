@@ -1,6 +1,6 @@
 //! The facts of a status, and the judgements on them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use crate::cluster::plan::sizing::CROSSING_MAX;
 use crate::cluster::plan::{plan_moves, plan_voters};
 use crate::cluster::shared::keyspaces;
 use crate::level::Level;
+use crate::ordered::{IntoTree, VecMap};
 use crate::settings::Setting;
 use crate::stats::problems::Code;
 use crate::types::{NodeId, ShardId, human};
@@ -52,9 +53,9 @@ pub(super) struct Facts {
     /// `None` if no node has a `backup-url`.
     pub(super) backup: Option<BackupStatus>,
     /// By shard, the number of its slots.
-    pub(super) slots: BTreeMap<ShardId, u16>,
+    pub(super) slots: VecMap<ShardId, u16>,
     /// By group, the metadata's too.
-    pub(super) voters: BTreeMap<ShardId, BTreeSet<NodeId>>,
+    pub(super) voters: VecMap<ShardId, BTreeSet<NodeId>>,
     busy_keys: Vec<BusyKey>,
     /// The migrations that are held up, in words.
     delays: Vec<String>,
@@ -64,9 +65,9 @@ pub(super) struct Facts {
     pub(super) asked: NodeId,
     pub(super) unowned: Option<Unowned>,
     /// By node, another node that answers at its address.
-    pub(super) found_instead: BTreeMap<NodeId, NodeId>,
+    pub(super) found_instead: VecMap<NodeId, NodeId>,
     /// By node, why the handshake fails, unless another node runs at its address.
-    pub(super) handshake_errors: BTreeMap<NodeId, String>,
+    pub(super) handshake_errors: VecMap<NodeId, String>,
     /// Whether a node may take the place of a silent one without an operator.
     pub(super) replaces_wiped_nodes: bool,
 }
@@ -83,8 +84,8 @@ impl Facts {
             busy_keys,
             backup::of_cluster(node, &state)
         );
-        let mut voters: BTreeMap<ShardId, BTreeSet<NodeId>> =
-            state.shards.iter().map(|(id, record)| (*id, record.replicas.iter().copied().collect())).collect();
+        let mut voters: VecMap<ShardId, BTreeSet<NodeId>> =
+            state.shards.iter().map(|(id, record)| (*id, record.replicas.iter().copied().into_set())).collect();
         voters.insert(METADATA_GROUP, node.metadata()?.group().status().voters);
         for (group, voters) in &mut voters {
             reports.led(*group).inspect(|led| voters.clone_from(&led.voters));
@@ -92,7 +93,7 @@ impl Facts {
         let delays = describe_delays(node, &state, &reports).await;
         let survey = Survey::new(reports, node);
         let plan = plan_moves(&survey.view(&state));
-        let mut slots = BTreeMap::new();
+        let mut slots = VecMap::new();
         state.owners.iter().for_each(|(_, claim)| *slots.entry(claim.owner).or_default() += 1);
         let found_instead = |other: &NodeId| Some((*other, node.bus.found_instead_of(*other, Class::Forward)?));
         let handshake_error = |other: &NodeId| {
@@ -194,9 +195,9 @@ impl Facts {
     }
 
     /// The nodes whose machines must not be rebooted, each with its weightiest reason. A drained node is about to go down, so it stands in for no other.
-    pub(super) fn must_stay(&self) -> BTreeMap<NodeId, StayReason> {
+    pub(super) fn must_stay(&self) -> VecMap<NodeId, StayReason> {
         let machine = |node: NodeId| self.state.nodes.get(&node).and_then(NodeRecord::machine).ok_or(node);
-        let (links, mut needed) = (BrokenLinks::new(&self.state, self.reports()), BTreeMap::new());
+        let (links, mut needed) = (BrokenLinks::new(&self.state, self.reports()), VecMap::new());
         for (node, report) in &self.reports().nodes {
             let harm = report.problems().find(|problem| problem.code.forbids_restart());
             needed.extend(harm.map(|problem| (machine(*node), StayReason::Problem(problem.code.name()))));
@@ -230,7 +231,7 @@ impl Facts {
             && state.moves.is_empty()
             && self.slots_to_migrate() == 0
             && state.running_jobs().all(|(_, job)| job.kind.is_drain())
-            && BTreeSet::from_iter(plan_voters(&state.view(), voters)) == *voters
+            && plan_voters(&state.view(), voters).into_set() == *voters
     }
 
     /// Entries that a replica has applied less than its leader's log has; `None` unless it is open and answers.
@@ -327,7 +328,7 @@ impl Facts {
             }
         }
         let reports = self.reports().nodes.values().filter(|_| state.shards.len() > 1);
-        let prefixes: BTreeSet<_> = reports.flat_map(|it| it.health.common_prefixes.split_whitespace()).collect();
+        let prefixes = reports.flat_map(|it| it.health.common_prefixes.split_whitespace()).into_set();
         if !prefixes.is_empty() {
             notes.push(format!(
                 "many transactions across shards have keys with a common prefix: a new cluster with hash-tag-prefixes \

@@ -1,9 +1,10 @@
 //! What the nodes' probes say about the network and about who runs where, in words.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::reports::Reports;
+use crate::ordered::{IntoTree, VecMap};
 use crate::types::NodeId;
 
 /// The most broken links that get a line of their own.
@@ -16,7 +17,7 @@ impl BrokenLinks {
     pub(super) fn new(state: &ClusterState, reports: &Reports) -> Self {
         let all = reports.nodes.values().flat_map(|report| &report.health.network.broken_links);
         let of_members = all.filter(|(from, to)| state.nodes.contains_key(from) && state.nodes.contains_key(to));
-        Self(of_members.copied().collect())
+        Self(of_members.copied().into_set())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -31,7 +32,7 @@ impl BrokenLinks {
     /// One line for each node that is cut off in one direction, and one for each other pair.
     pub(super) fn describe(&self, state: &ClusterState, reports: &Reports) -> Vec<String> {
         let ends = self.0.iter().flat_map(|(from, to)| [*from, *to]);
-        let running: BTreeSet<NodeId> = reports.nodes.keys().copied().chain(ends).collect();
+        let running: BTreeSet<NodeId> = reports.nodes.keys().copied().chain(ends).into_set();
         let bus_address = |node: NodeId| state.nodes[&node].bus_address();
         let (mut rest, mut lines) = (self.0.clone(), Vec::new());
         for &node in running.iter().filter(|_| running.len() > 2) {
@@ -78,7 +79,7 @@ impl BrokenLinks {
 /// One line for each node that runs more than once, and for each that does not know all of its peers.
 pub(super) fn describe_identities(state: &ClusterState, reports: &Reports) -> Vec<String> {
     let mut lines = Vec::new();
-    let mut duplicates = BTreeMap::<NodeId, Vec<String>>::new();
+    let mut duplicates = VecMap::<NodeId, Vec<String>>::new();
     for (node, report) in &reports.nodes {
         let network = &report.health.network;
         duplicates.extend(network.duplicates.clone());

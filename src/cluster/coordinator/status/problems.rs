@@ -1,6 +1,6 @@
 //! The problems of a cluster: one for each cause, with the next step.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::facts::{Facts, name};
 use super::network::{BrokenLinks, describe_identities};
@@ -11,6 +11,7 @@ use crate::cluster::metadata::state::ClusterState;
 use crate::cluster::node::reports::{Report, StuckLocks, WriteRefusal};
 use crate::cluster::plan::plan_voters;
 use crate::level::Level;
+use crate::ordered::{IntoTree, VecMap};
 use crate::stats::problems::{Code, Problem, Problems};
 use crate::types::{NodeId, ShardId, human};
 
@@ -206,7 +207,7 @@ fn earlier_node_remedy(state: &ClusterState, member: NodeId, replaces_wiped_node
 fn missing_voters(facts: &Facts) -> Vec<String> {
     let state = &facts.state;
     let possible = state.replication_factor.min(state.nodes.keys().filter(|node| !state.is_leaving(**node)).count());
-    let mut short = BTreeMap::<(usize, usize, &str), Vec<ShardId>>::new();
+    let mut short = VecMap::<(usize, usize, &str), Vec<ShardId>>::new();
     for (group, voters) in facts.groups_in_use() {
         let under_way = state.moves.get(group).map(|record| &record.planned);
         let (recorded, wanted) = match state.shards.get(group).map(|record| &record.replicas) {
@@ -242,13 +243,13 @@ fn missing_voters(facts: &Facts) -> Vec<String> {
 /// The replicas on answering nodes that are not healthy, unless a full disk explains it.
 fn unhealthy_replicas(facts: &Facts) -> Vec<String> {
     let (state, reports) = (&facts.state, facts.reports());
-    let (mut lines, mut behind) = (Vec::new(), BTreeMap::<NodeId, usize>::new());
+    let (mut lines, mut behind) = (Vec::new(), VecMap::<NodeId, usize>::new());
     for (group, voters) in facts.groups_in_use() {
         // Every node takes its users and routes from the metadata, unless it is still joining.
         let has_joined = |node: &NodeId| reports.replica(*group, *node).is_some_and(|replica| replica.applied > 0);
         let learners = state.nodes.keys().copied().filter(|node| *group == METADATA_GROUP && has_joined(node));
-        let needed: BTreeSet<NodeId> = voters.iter().copied().chain(learners).collect();
-        let members: BTreeSet<NodeId> = needed.iter().copied().chain(state.holders(*group)).collect();
+        let needed: BTreeSet<NodeId> = voters.iter().copied().chain(learners).into_set();
+        let members: BTreeSet<NodeId> = needed.iter().copied().chain(state.holders(*group)).into_set();
         for node in members.into_iter().filter(|node| reports.has(*node) && !reports.is_healthy(*group, *node)) {
             let is_full = reports.replica_health(*group, node).is_some_and(|replica| replica.refusal.is_some());
             let (name, address) = (name(*group), state.address(node));

@@ -6,6 +6,7 @@ use crate::cluster::backup::BackupStatus;
 use crate::cluster::coordinator::progress::describe_move;
 use crate::cluster::metadata::METADATA_GROUP;
 use crate::cluster::metadata::records::JobState;
+use crate::ordered::ColdSort;
 use crate::types::human::{self, table};
 use crate::types::text::one_line;
 use crate::types::{NodeId, SLOT_COUNT, ShardId};
@@ -47,7 +48,7 @@ pub(super) fn status(facts: &Facts) -> String {
         if facts.has_automatic_shards() { "automatic" } else { "pinned" }
     ));
     let mut nodes: Vec<_> = state.nodes.iter().collect();
-    nodes.sort_by_key(|(_, record)| (&record.host, record.port));
+    nodes.cold_sort_by_key(|(_, record)| (&record.host, record.port));
     let head = ["NODE", "ADDRESS", "ZONE", "STATE", "LEADS", "REPLICAS", "SIZE", "METADATA"];
     lines.push(table(head, nodes.into_iter().map(|(node, _)| node_row(facts, *node))));
     let head = ["SHARD", "SLOTS", "TERM", "KEYS", "LEADER", "OTHER REPLICAS (LAG IN ENTRIES)"];

@@ -5,13 +5,14 @@
 use std::collections::BTreeSet;
 
 use super::{Members, Ring, slots_of, total_weight};
+use crate::ordered::{ColdSort, IntoTree};
 use crate::types::{SLOT_COUNT, ShardId};
 
 impl Ring {
     /// Removes shards. Their slots go to the shards that own less than their share, and no other slot moves.
     pub fn dissolve(&mut self, going: &BTreeSet<ShardId>) {
         let members: Members =
-            self.members.iter().filter(|(id, _)| !going.contains(id)).map(|(id, it)| (*id, *it)).collect();
+            self.members.iter().filter(|(id, _)| !going.contains(id)).map(|(id, it)| (*id, *it)).into_map();
         if members.len() == self.members.len() {
             return;
         }
@@ -23,7 +24,7 @@ impl Ring {
         });
         // Shard by shard, so that each has few takers: every pair of shards costs a migration.
         let mut given: Vec<usize> = (0..self.owners.len()).filter(|&slot| going.contains(&self.owners[slot])).collect();
-        given.sort_by_key(|&slot| self.owners[slot]);
+        given.cold_sort_by_key(|&slot| self.owners[slot]);
         let mut owners = self.owners.to_vec();
         given.into_iter().zip(takers).for_each(|(slot, taker)| owners[slot] = taker);
         *self = if members.is_empty() { Self::new() } else { self.with_owners(owners.into_iter()) };

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
 use super::{Member, Ring, RingError, Slots, slots_of};
+use crate::ordered::ColdSort;
 use crate::types::ShardId;
 
 impl Ring {
@@ -35,7 +36,7 @@ impl Ring {
         if given.len() < coming.len() {
             return Err(RingError::Full);
         }
-        given.sort_by_key(|&slot| self.owners[slot]);
+        given.cold_sort_by_key(|&slot| self.owners[slot]);
         let takers: Vec<ShardId> = coming.iter().copied().collect();
         let mut owners = self.owners.to_vec();
         for (position, &slot) in given.iter().enumerate() {

@@ -31,6 +31,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::ordered::IntoTree;
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 
 /// Virtual nodes of an added shard of average weight, unless the operator says otherwise.
@@ -173,7 +174,7 @@ impl Ring {
         let members = shards.iter().map(|shard| (*shard, Member { weight: DEFAULT_WEIGHT, virtual_nodes: 1 }));
         let token =
             |(index, &shard)| Token { slot: narrow(index * u64::from(SLOT_COUNT) / shards.len() as u64), shard };
-        Self::from_parts(members.collect(), (0u64..).zip(shards).map(token).collect())
+        Self::from_parts(members.into_map(), (0u64..).zip(shards).map(token).collect())
     }
 
     /// The ring of a standalone server: [`Ring::even`], with the borders rounded up as its router has them.
@@ -236,7 +237,7 @@ impl Ring {
         tokens.dedup_by_key(|token| token.shard);
         let returning = Member { weight: DEFAULT_WEIGHT, virtual_nodes: 1 };
         let member = |token: &Token| (token.shard, self.members.get(&token.shard).copied().unwrap_or(returning));
-        Self::from_parts(tokens.iter().map(member).collect(), tokens)
+        Self::from_parts(tokens.iter().map(member).into_map(), tokens)
     }
 
     /// The slots of a shard.
@@ -344,7 +345,7 @@ fn arcs(tokens: &[Token]) -> impl Iterator<Item = Arc> + '_ {
 
 /// The number of slots of every member, 0 included.
 fn slots_of(members: &Members, tokens: &[Token]) -> Slots {
-    let mut slots: Slots = members.keys().map(|&shard| (shard, 0)).collect();
+    let mut slots: Slots = members.keys().map(|&shard| (shard, 0)).into_map();
     for arc in arcs(tokens) {
         *slots.entry(arc.shard).or_default() += u64::from(arc.len());
     }

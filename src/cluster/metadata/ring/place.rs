@@ -16,6 +16,7 @@
 use twox_hash::XxHash3_64;
 
 use super::{Arc, Members, Slots, Token, arcs, narrow, slots_of, total_weight};
+use crate::ordered::ColdSort;
 use crate::types::{SLOT_COUNT, ShardId};
 
 /// Slots that each virtual node chooses from.
@@ -140,7 +141,7 @@ impl Placing<'_> {
         let mut donors: Vec<_> = self.members.keys().copied().filter(may_give).collect();
         let has_slot_too_much = |shard| self.excess(shard) >= self.total_weight.cast_signed();
         let weight = |shard: ShardId| u64::from(self.members[&shard].weight);
-        donors.sort_by(|&a, &b| {
+        donors.cold_sort_by(|&a, &b| {
             let clear = (has_slot_too_much(a), has_slot_too_much(b));
             let order = match clear {
                 (true, true) => (self.slots[&b] * weight(a)).cmp(&(self.slots[&a] * weight(b))),

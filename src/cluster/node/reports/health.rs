@@ -3,7 +3,7 @@
 //! It is the last field of a report. Older builds ignore the bytes after the fields that they know, and their own reports
 //! end before it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::clock;
@@ -12,6 +12,7 @@ use crate::cluster::node::allocator::allocator;
 use crate::cluster::plan::Space;
 use crate::cluster::reachability::Findings;
 use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder};
+use crate::ordered::VecMap;
 use crate::settings::Setting;
 use crate::shard::Shard;
 use crate::shard::slots::MigrationId;
@@ -27,12 +28,12 @@ pub(in crate::cluster) struct Health {
     pub(in crate::cluster) memory: Option<Memory>,
     pub(in crate::cluster) disk: Option<Disk>,
     /// The open replicas of shards.
-    pub(in crate::cluster) replicas: BTreeMap<ShardId, ReplicaHealth>,
+    pub(in crate::cluster) replicas: VecMap<ShardId, ReplicaHealth>,
     /// The free memory and disk that are promised to migrations.
     pub(in crate::cluster) reserved: Space,
     pub(in crate::cluster) network: Findings,
     /// The slots of the shards that it leads.
-    pub(in crate::cluster) slots: BTreeMap<ShardId, Slots>,
+    pub(in crate::cluster) slots: VecMap<ShardId, Slots>,
     /// The names of its planted bugs, from level 6 on. The fields from here on are encoded only from that level on.
     pub(in crate::cluster) planted_bugs: String,
     /// `total_error_replies`, from level 6 on.

@@ -26,7 +26,7 @@ fn report() -> Report {
     let health = Health {
         memory: Some(Memory { used_bytes: 1, limit_bytes: 2, is_maxmemory: true, ..Memory::default() }),
         disk: Some(Disk { free_bytes: 3, total_bytes: 4 }),
-        replicas: BTreeMap::from([(ShardId(1), replica)]),
+        replicas: VecMap::from([(ShardId(1), replica)]),
         ..Health::default()
     };
     Report { process: 7, clock_ahead_ms: -8, troubles: vec!["damaged".into()], health, ..Report::default() }

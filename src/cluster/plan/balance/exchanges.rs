@@ -4,6 +4,7 @@ use super::layout::{Layout, SLACK_BYTES};
 use super::model::{Action, Decision, Why};
 use crate::cluster::metadata::records::{Move, Reason};
 use crate::cluster::plan::space::Purpose;
+use crate::ordered::ColdSort;
 use crate::types::ShardId;
 
 /// The least part of a node's load for which an exchange is made.
@@ -47,7 +48,7 @@ impl Layout<'_> {
             layout.add_load(best.partner, best.load);
             for (shard, to) in [(best.there, best.partner)].into_iter().chain(best.back.map(|back| (back, busy))) {
                 is_free[shard] = false;
-                layout.shards[shard].replicas.sort_by_key(|node| *node != to);
+                layout.shards[shard].replicas.cold_sort_by_key(|node| *node != to);
                 let action = Action::Lead { shard: layout.shards[shard].id, to: layout.nodes[to].id };
                 layout.decisions.push(Decision { action, why: Why::Load(layout.nodes[busy].id), bytes: 0 });
             }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::model::{AIM, Decision, OVERLOAD, Plan, Policy, SlotLoad, SlotSize};
 use crate::cluster::plan::space::{Purpose, Space};
 use crate::cluster::plan::view::{NodeView, ShardView, View};
+use crate::ordered::IntoTree;
 use crate::types::{NodeId, ShardId};
 
 /// The least part of a node's load for which data are moved. Less is within the noise of the samples.
@@ -107,7 +108,7 @@ impl<'a> Layout<'a> {
             }
         }
         let counted = nodes.iter().enumerate().filter(|(_, node)| node.view.may_lead && !node.held.is_empty());
-        let ranks: BTreeSet<_> = counted.map(|(position, node)| (node.load.to_bits(), position)).collect();
+        let ranks = counted.map(|(position, node)| (node.load.to_bits(), position)).into_set();
         let mean = ranks.iter().map(|&(_, node)| nodes[node].load).sum::<f64>() / ranks.len().max(1) as f64;
         let owning = shards.iter().filter(|shard| !shard.slots.is_empty()).count().max(1) as u64;
         let mean_bytes = shards.iter().map(|shard| shard.bytes).sum::<u64>() / owning;
@@ -172,7 +173,7 @@ impl<'a> Layout<'a> {
     }
 
     pub(super) fn into_plan(self) -> Plan {
-        let loads = self.nodes.iter().map(|node| (node.id, [node.load_before, node.load])).collect();
+        let loads = self.nodes.iter().map(|node| (node.id, [node.load_before, node.load])).into_map();
         Plan { decisions: self.decisions, loads, mean: self.mean }
     }
 }

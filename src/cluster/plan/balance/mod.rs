@@ -23,12 +23,13 @@ mod slots;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::leaders::plan_leaders;
 use super::replicas::plan_moves;
 use super::view::View;
 use crate::cluster::metadata::records::Reason;
+use crate::ordered::{IntoTree, VecMap};
 use crate::types::{NodeId, SLOT_COUNT, ShardId};
 use layout::Layout;
 pub use model::{AIM, Action, Decision, HOT, OVERLOAD, Plan, Policy, SlotLoad, SlotSize, Why};
@@ -55,9 +56,9 @@ pub struct Balancer {
     /// The sum of the weights in the averages. It approaches 1.
     weight: f64,
     now_ms: u64,
-    overloaded_since_ms: BTreeMap<NodeId, u64>,
-    leaders_rest_until_ms: BTreeMap<ShardId, u64>,
-    replicas_rest_until_ms: BTreeMap<ShardId, u64>,
+    overloaded_since_ms: VecMap<NodeId, u64>,
+    leaders_rest_until_ms: VecMap<ShardId, u64>,
+    replicas_rest_until_ms: VecMap<ShardId, u64>,
     slots_rest_until_ms: Vec<u64>,
     /// The slots that the last plan migrates, each with its source.
     migrating: Vec<(u16, ShardId)>,
@@ -75,9 +76,9 @@ impl Default for Balancer {
             loads: vec![SlotLoad::default(); slots],
             weight: 0.0,
             now_ms: 0,
-            overloaded_since_ms: BTreeMap::new(),
-            leaders_rest_until_ms: BTreeMap::new(),
-            replicas_rest_until_ms: BTreeMap::new(),
+            overloaded_since_ms: VecMap::new(),
+            leaders_rest_until_ms: VecMap::new(),
+            replicas_rest_until_ms: VecMap::new(),
             slots_rest_until_ms: vec![0; slots],
             migrating: Vec::new(),
             pause_until_ms: 0,
@@ -138,7 +139,7 @@ impl Balancer {
     pub fn plan_due(&self, view: &View, owners: &[ShardId], policy: &Policy) -> Plan {
         let overloaded_for = |half_lives: u64| {
             let is_old = |since_ms: u64| self.now_ms - since_ms >= half_lives * policy.half_life_ms;
-            self.overloaded_since_ms.iter().filter(|(_, since_ms)| is_old(**since_ms)).map(|(node, _)| *node).collect()
+            self.overloaded_since_ms.iter().filter(|(_, since_ms)| is_old(**since_ms)).map(|(node, _)| *node).into_set()
         };
         let has_budget = self.now_ms >= self.next_budget_ms.max(DATA_AGE * policy.half_life_ms);
         let for_data = has_budget.then(|| overloaded_for(DATA_AGE));
@@ -149,7 +150,7 @@ impl Balancer {
     /// The decisions for the load as it is known now, however young the evidence.
     pub fn plan_now(&self, view: &View, owners: &[ShardId], policy: &Policy) -> Plan {
         let layout = Layout::new(view, owners, (&self.loads, &self.sizes), policy);
-        let overloaded = layout.overloaded().collect();
+        let overloaded = layout.overloaded().into_set();
         self.plan(view, layout, &overloaded, Some(&overloaded))
     }
 
@@ -166,7 +167,7 @@ impl Balancer {
         if !is_wanted || !is_settled(view) {
             return unchanged.into_plan();
         }
-        let is_free = |rests: &BTreeMap<ShardId, u64>, shard| rests.get(&shard).is_none_or(|ms| *ms <= self.now_ms);
+        let is_free = |rests: &VecMap<ShardId, u64>, shard| rests.get(&shard).is_none_or(|ms| *ms <= self.now_ms);
         let slot_is_free = |slot: usize| self.slots_rest_until_ms[slot].max(self.pause_until_ms) <= self.now_ms;
         let mut layout = unchanged.clone();
         layout.exchange_leaders(&|shard| is_free(&self.leaders_rest_until_ms, shard));
@@ -175,7 +176,7 @@ impl Balancer {
         }
         let Some(for_data) = for_data else { return layout.into_plan() };
         // Leaders may have been enough.
-        let for_data = layout.overloaded().filter(|node| for_data.contains(node)).collect();
+        let for_data = layout.overloaded().filter(|node| for_data.contains(node)).into_set();
         let mut with_data = layout.clone();
         with_data.exchange_replicas(&|shard| is_free(&self.replicas_rest_until_ms, shard), &slot_is_free);
         with_data.migrate_for_load(&slot_is_free);

@@ -3,11 +3,12 @@
 //! Slots move in *pieces*, and each becomes a virtual node of its target. A piece is a busy slot alone, or a block of
 //! neighbours. Blocks keep the ring short, and their loads are less noisy than those of single slots.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 
 use super::layout::{Layout, RELIEF_MIN, SLACK_BYTES};
 use super::model::{AIM, Action, Decision, HOT, SlotLoad, Why};
+use crate::ordered::{ColdSort, VecMap};
 
 /// Blocks in a shard with the mean number of slots, about.
 const BLOCKS_PER_SHARD: usize = 32;
@@ -79,7 +80,7 @@ impl Layout<'_> {
         let all = self.nodes[node].held.iter().flat_map(|&shard| self.pieces(shard, is_free));
         let mut pieces: Vec<Piece> = all.filter(is_worth).collect();
         let density = |piece: &Piece| load(piece) / piece.cost_bytes() as f64;
-        pieces.sort_by(|one, other| density(other).total_cmp(&density(one)));
+        pieces.cold_sort_by(|one, other| density(other).total_cmp(&density(one)));
         pieces
     }
 
@@ -201,7 +202,7 @@ impl Layout<'_> {
             let mut pieces = self.pieces(source, is_free);
             pieces.retain(|piece| piece.bytes >= PIECE_OVERHEAD_BYTES);
             let density = |piece: &Piece| piece.load.leader / piece.bytes as f64;
-            pieces.sort_by(|one, other| density(one).total_cmp(&density(other)).then(other.bytes.cmp(&one.bytes)));
+            pieces.cold_sort_by(|one, other| density(one).total_cmp(&density(other)).then(other.bytes.cmp(&one.bytes)));
             let mut placed = Vec::new();
             for piece in pieces {
                 let fits =
@@ -218,8 +219,8 @@ impl Layout<'_> {
 
     /// Makes one decision for each pair of source and target.
     fn decide(&mut self, mut placed: Vec<(Piece, usize)>, why: Why) {
-        placed.sort_by_key(|(piece, _)| piece.slots.start);
-        let mut pairs = BTreeMap::<(usize, usize), (Vec<RangeInclusive<u16>>, u64)>::new();
+        placed.cold_sort_by_key(|(piece, _)| piece.slots.start);
+        let mut pairs = VecMap::<(usize, usize), (Vec<RangeInclusive<u16>>, u64)>::new();
         for (piece, target) in placed {
             let (ranges, bytes) = pairs.entry((piece.source, target)).or_default();
             let (first, last) = (piece.slots.start as u16, piece.slots.end as u16 - 1);

@@ -1,10 +1,11 @@
 //! The filters by which `CLIENT KILL` and `CLIENT LIST` choose clients: those of Redis, and Valkey's additions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::command::CommandError;
 use crate::command::error::SYNTAX;
+use crate::ordered::{IntoTree, VecMap};
 use crate::server::commands::call::Call;
 use crate::server::connection::clients::Client;
 use crate::server::replies::lossy;
@@ -96,7 +97,7 @@ impl Test<'_> {
 /// Chooses the clients that fit all its parts.
 pub(in crate::server::commands) struct Filter<'a> {
     /// By the option's name, so that the last of a name counts. The flag is set for `NOT-` options.
-    tests: BTreeMap<String, (Test<'a>, bool)>,
+    tests: VecMap<String, (Test<'a>, bool)>,
     /// The ID of the client that asks.
     own_id: u64,
     skips_own: bool,
@@ -110,7 +111,7 @@ impl<'a> Filter<'a> {
 
     /// Reads the arguments after the subcommand. `skips_own` is the default of SKIPME.
     pub(in crate::server::commands) fn parse(call: &Call<'a>, skips_own: bool) -> Result<Self, CommandError> {
-        let mut filter = Self { tests: BTreeMap::new(), own_id: call.session.client.id, skips_own };
+        let mut filter = Self { tests: VecMap::new(), own_id: call.session.client.id, skips_own };
         let mut args = call.args[2..].iter().copied().peekable();
         while let Some(option) = args.next() {
             let (option, value) = (lossy(option).to_ascii_lowercase(), args.next().ok_or(SYNTAX)?);
@@ -122,7 +123,7 @@ impl<'a> Filter<'a> {
                 }
                 ("id", _) => {
                     let more = std::iter::from_fn(|| args.next_if(|arg| parse_i64(arg).is_some()));
-                    Test::Ids(std::iter::once(value).chain(more).map(id).collect::<Result<_, _>>()?)
+                    Test::Ids(std::iter::once(value).chain(more).map(id).collect::<Result<Vec<_>, _>>()?.into_set())
                 }
                 ("type", _) => Test::Class(Class::named(value)?),
                 ("addr", _) => Test::Address(value),
@@ -177,7 +178,7 @@ fn database(option: &str, value: &[u8], count: i64) -> Result<i64, CommandError>
 
 fn letters(name: &str, is_negated: bool, value: &[u8], known: &[u8]) -> Result<BTreeSet<u8>, CommandError> {
     if value.iter().all(|letter| known.contains(letter)) {
-        return Ok(known.iter().copied().filter(|letter| value.contains(letter)).collect());
+        return Ok(known.iter().copied().filter(|letter| value.contains(letter)).into_set());
     }
     let filter = if is_negated { format!("NOT-{}", name.to_ascii_uppercase()) } else { "provided".to_owned() };
     Err(CommandError::Text(format!("ERR Unknown {name} found in the {filter} filter: {}", lossy(value))))

@@ -119,7 +119,7 @@ pub(super) fn replica_digests(call: &mut Call<'_>) -> Executed {
         };
         let failed =
             |error: &dyn std::fmt::Display| late_error(&server, protocol, &format!("ERR the digest failed: {error}"));
-        match runtime::spawn_blocking(work).await {
+        match runtime::run_blocking(work).await {
             Ok(Ok(digests)) => {
                 let mut out = Vec::new();
                 let mut reply = Reply::new(&mut out, protocol);

@@ -1,12 +1,12 @@
 //! The numbers of keys and changes that nodes send each other, for INFO and save points.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use crate::clock;
 use crate::codec::{Decode, Encode};
+use crate::ordered::VecMap;
 use crate::types::{Db, NodeId, ShardId};
 
 /// How often they are fetched for save points.
@@ -34,7 +34,7 @@ pub(super) struct Report {
 
 #[derive(Default)]
 struct State {
-    reports: BTreeMap<ShardId, (NodeId, Report)>,
+    reports: VecMap<ShardId, (NodeId, Report)>,
     changes: u64,
     last_turn: Option<Instant>,
 }

@@ -2,10 +2,9 @@
 //!
 //! They come from a walk over all keys, so that writes do not pay for them. Hence the section appears only if it is named.
 
-use std::collections::BTreeMap;
-
 use super::Writer;
 use crate::clock;
+use crate::ordered::VecMap;
 use crate::server::Server;
 use crate::shard::Shard;
 use crate::storage::{Address, Engine, EngineKind, Kind, ScanCursor, StorageResult};
@@ -24,7 +23,7 @@ const HISTOGRAMS: [(Kind, &str); 5] = [
 ];
 
 /// The number of values in each bucket. A bucket is the base 2 logarithm of a size, and `None` for empty strings.
-type Histogram = BTreeMap<Option<u32>, u64>;
+type Histogram = VecMap<Option<u32>, u64>;
 
 /// Writes the section. It blocks for the whole walk.
 pub(super) fn key_sizes(out: &mut Writer, server: &Server) -> StorageResult<()> {

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::average_ttl::average_ttl_ms;
 use super::key_counts::{Count, Counts, Report};
 use super::{Wanted, Writer};
@@ -14,6 +12,8 @@ use crate::bus::Class;
 use crate::cluster::node::subscriber::ClientQuestion;
 use crate::cluster::relay::clients::ask_within;
 use crate::codec;
+use crate::ordered::VecMap;
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::shard::Shard;
@@ -78,7 +78,7 @@ impl Server {
     /// Asks for reports on the shards that this node lacks, if it is to cover any.
     pub(in crate::server) fn fetch_counts(self: &Arc<Self>) -> Option<impl Future<Output = ()> + use<>> {
         let node = self.cluster.as_ref().filter(|_| self.covers_other_nodes())?;
-        let mut by_peer = BTreeMap::<NodeId, Vec<ShardId>>::new();
+        let mut by_peer = VecMap::<NodeId, Vec<ShardId>>::new();
         for target in self.router().targets().iter().filter(|target| !self.keeps(target)) {
             let down = target.leader(node.number, None).filter(|&peer| node.is_down(peer));
             if let Some(peer) = target.leader(node.number, down).filter(|&peer| !node.is_down(peer)) {

@@ -174,7 +174,7 @@ pub(super) fn info(call: &mut Call<'_>) -> Executed {
     let walk = move || key_sizes::key_sizes(&mut writer, &walker).map(|()| writer.text);
     Ok(Some(Box::pin(async move {
         let failed = |error: &dyn Display| late_error(&server, protocol, &format!("ERR reading keys failed: {error}"));
-        match runtime::spawn_blocking(walk).await {
+        match runtime::run_blocking(walk).await {
             Ok(Ok(text)) => {
                 let mut out = Vec::new();
                 Reply::new(&mut out, protocol).verbatim("txt", text.as_bytes());

@@ -1,9 +1,8 @@
 //! Sends a trial's calls to other nodes in batches, while the run goes on with predicted outcomes.
 
-use std::collections::BTreeMap;
-
 use super::{Access, Stop};
 use crate::cluster::participants::Replica;
+use crate::ordered::VecMap;
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::mirrors::simple_command;
 use crate::shard::locks::{Action, Outcome};
@@ -23,7 +22,7 @@ impl Access {
         &mut self,
         actions: Vec<(ShardId, Action)>,
         may_predict: bool,
-    ) -> Result<BTreeMap<ShardId, Vec<Outcome>>, Stop> {
+    ) -> Result<VecMap<ShardId, Vec<Outcome>>, Stop> {
         if self.client != self.deferring_client {
             self.check_predictions().await?;
             self.deferring_client = self.client;
@@ -33,8 +32,7 @@ impl Access {
                 self.mirror(*shard, action).await?;
             }
         }
-        let (mut shares, mut remote, mut choices) =
-            (BTreeMap::<ShardId, Vec<Action>>::new(), Vec::new(), BTreeMap::new());
+        let (mut shares, mut remote, mut choices) = (VecMap::<ShardId, Vec<Action>>::new(), Vec::new(), VecMap::new());
         for (shard, action) in actions {
             if *choices.entry(shard).or_insert_with(|| self.is_deferred(shard)) {
                 remote.push((shard, self.hints.predictions.tag(&action), action));
@@ -67,17 +65,17 @@ impl Access {
             return Ok(());
         }
         let client = std::mem::replace(&mut self.client, self.deferring_client);
-        let sent = self.send_deferred(BTreeMap::new(), true).await;
+        let sent = self.send_deferred(VecMap::new(), true).await;
         self.client = client;
         sent.map(drop)
     }
 
     async fn send_deferred(
         &mut self,
-        mut shares: BTreeMap<ShardId, Vec<Action>>,
+        mut shares: VecMap<ShardId, Vec<Action>>,
         has_predicted: bool,
-    ) -> Result<BTreeMap<ShardId, Vec<Outcome>>, Stop> {
-        shares.append(&mut self.hints.predictions.take_unsent());
+    ) -> Result<VecMap<ShardId, Vec<Outcome>>, Stop> {
+        shares.extend(self.hints.predictions.take_unsent());
         match self.act_on_shards(shares).await {
             Ok(mut outcomes) => {
                 self.hints.predictions.check(&mut outcomes);
@@ -116,6 +114,6 @@ impl Access {
     async fn ask(&mut self, shard: ShardId, action: Action) -> Result<Outcome, Stop> {
         let tag = self.hints.predictions.tag(&action);
         self.hints.predictions.defer(shard, action, tag, None);
-        self.send_deferred(BTreeMap::new(), true).await?.get_mut(&shard).and_then(Vec::pop).ok_or(Stop::Retry)
+        self.send_deferred(VecMap::new(), true).await?.get_mut(&shard).and_then(Vec::pop).ok_or(Stop::Retry)
     }
 }

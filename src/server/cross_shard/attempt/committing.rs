@@ -1,6 +1,5 @@
 //! Prepares a transaction, decides it by the votes, and commits it.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -9,6 +8,7 @@ use crate::clock;
 use crate::cluster::participants::Patience;
 use crate::fail_point::FailPoint;
 use crate::limits::FORWARD_RETRY;
+use crate::ordered::VecMap;
 use crate::server::cross_shard::division::ShardReplies;
 use crate::server::cross_shard::early_replies;
 use crate::server::cross_shard::failure::{ENTRY_TOO_LARGE, Failure};
@@ -32,12 +32,12 @@ const COMMIT_DELAY_MS: u64 = 5;
 /// What a transaction is to do.
 #[derive(Default)]
 pub(in crate::server::cross_shard) struct Proposal {
-    pub(in crate::server::cross_shard) operations: BTreeMap<ShardId, Vec<Operation>>,
-    pub(in crate::server::cross_shard) events: BTreeMap<ShardId, Vec<Event>>,
+    pub(in crate::server::cross_shard) operations: VecMap<ShardId, Vec<Operation>>,
+    pub(in crate::server::cross_shard) events: VecMap<ShardId, Vec<Event>>,
     /// PUBLISH and SPUBLISH commands.
     pub(in crate::server::cross_shard) messages: Vec<shard::Step>,
     /// The slots that `Prepare` has to take on shards without locks.
-    pub(in crate::server::cross_shard) slots: BTreeMap<ShardId, Vec<Slot>>,
+    pub(in crate::server::cross_shard) slots: VecMap<ShardId, Vec<Slot>>,
     pub(in crate::server::cross_shard) client: Client,
     /// Whether there was no trial.
     pub(in crate::server::cross_shard) answers: bool,
@@ -61,7 +61,7 @@ impl Proposal {
 /// What the shards have said to `Prepare` and `Settle`.
 #[derive(Default)]
 struct Votes {
-    answers: BTreeMap<ShardId, Option<Answer>>,
+    answers: VecMap<ShardId, Option<Answer>>,
     /// Why a shard has refused.
     failure: Option<Failure>,
     /// The replies of the only shard, if it has committed in the same entry.

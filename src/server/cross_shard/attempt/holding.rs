@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Attempt, Proposal, Renewing};
 use crate::clock;
 use crate::limits::LOCK_WAIT_MAX;
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::cross_shard::routes::{Rounds, Routes};
 use crate::shard::Shard;
@@ -66,7 +67,7 @@ impl Server {
 
 impl Attempt {
     async fn is_applied_by(&self, replicas: &[Arc<Shard>]) -> bool {
-        let catching_up = futures_util::future::join_all(Vec::from_iter(replicas.iter().map(|it| it.catch_up())));
+        let catching_up = join_all(Vec::from_iter(replicas.iter().map(|it| it.catch_up())));
         let timeout = self.routes.server.counters.cross_shard.overdue_after();
         tokio::time::timeout(timeout, catching_up).await.is_ok_and(|all| !all.contains(&false))
     }

@@ -1,10 +1,10 @@
 //! Takes locks in an order that cannot deadlock, and checks watches under them.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Attempt;
 use crate::clock;
+use crate::ordered::VecMap;
 use crate::server::cross_shard::failure::Failure;
 use crate::server::cross_shard::member::Member;
 use crate::server::cross_shard::routes::brief;
@@ -37,7 +37,7 @@ impl Attempt {
     /// Locks the slots of the shards on which it holds nothing yet. Nothing may have been read: locks are dropped and taken again.
     pub(in crate::server::cross_shard) async fn lock(
         &mut self,
-        wanted: &BTreeMap<ShardId, Vec<Slot>>,
+        wanted: &VecMap<ShardId, Vec<Slot>>,
     ) -> Result<(), Failure> {
         let mut busy = None;
         loop {
@@ -68,7 +68,7 @@ impl Attempt {
     async fn take_round(
         &mut self,
         round: &Round,
-        wanted: &BTreeMap<ShardId, Vec<Slot>>,
+        wanted: &VecMap<ShardId, Vec<Slot>>,
     ) -> Result<Option<ShardId>, Failure> {
         let (id, mut calls) = (self.id, Vec::new());
         for &shard in &round.release {
@@ -133,7 +133,7 @@ impl Attempt {
         members: &[Member],
         time: UnixMs,
     ) -> Result<Vec<Option<WatchedKeys>>, Failure> {
-        let mut asked = BTreeMap::<ShardId, (Vec<usize>, Vec<WatchId>)>::new();
+        let mut asked = VecMap::<ShardId, (Vec<usize>, Vec<WatchId>)>::new();
         for (position, member) in members.iter().enumerate() {
             for watched in &member.watches {
                 let (positions, watches) = asked.entry(watched.shard).or_default();

@@ -3,12 +3,11 @@
 //! One withdrawn vote rules the commit out. A shard that is cut off may still execute its part alone, so that part is repeated
 //! only after the shard has confirmed its abort.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
-
 use super::Attempt;
+use crate::ordered::VecMap;
+use crate::runtime::join_all;
 use crate::server::cross_shard::routes::until;
 use crate::server::cross_shard::stalls::{self, Stall};
 use crate::shard::locks::{Answer, Basis, Call, Step};
@@ -23,19 +22,19 @@ impl Attempt {
         &mut self,
         shards: &[(ShardId, Basis)],
         deadline: Instant,
-    ) -> BTreeMap<ShardId, Option<Answer>> {
+    ) -> VecMap<ShardId, Option<Answer>> {
         let calls = Vec::from_iter(
             shards.iter().map(|&(shard, basis)| (shard, Call::from(Step::Withdraw { id: self.id, basis }))),
         );
         let responses = self.routes.call_all_within(WITHDRAW_LAG_MAX, calls, until(deadline), None).await;
-        let votes = BTreeMap::from_iter(responses.iter().map(|(shard, it)| (*shard, stalls::vote_of(it, self.begun))));
+        let votes = VecMap::from_iter(responses.iter().map(|(shard, it)| (*shard, stalls::vote_of(it, self.begun))));
         self.abortable.retain(|shard| votes.get(shard) != Some(&Some(Answer::No)));
         votes
     }
 
     /// Aborts the parts that shards could execute alone. Returns those that are not confirmed within `wait_max`.
-    pub(in crate::server::cross_shard) async fn abort_parts(&mut self, wait_max: Duration) -> BTreeMap<ShardId, Stall> {
-        let mut aborts = BTreeMap::new();
+    pub(in crate::server::cross_shard) async fn abort_parts(&mut self, wait_max: Duration) -> VecMap<ShardId, Stall> {
+        let mut aborts = VecMap::new();
         for (shard, basis) in std::mem::take(&mut self.marked) {
             if self.abortable.remove(&shard) {
                 aborts.insert(shard, stalls::abort(self.routes.clone(), self.id, (shard, basis), self.begun));

@@ -9,6 +9,7 @@ use crate::cluster::node::merge::{Merge, merge};
 use crate::command::slot_walk::{Place, Step, step_start};
 use crate::command::{Replacement, ScanOptions};
 use crate::level::Level;
+use crate::ordered::ColdSort;
 use crate::resp::{Reply, ReplyReader};
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Operation;
@@ -137,7 +138,7 @@ impl TrialExecutor {
             let own = self.access.own_shards();
             shards.retain(|(shard, _)| own.contains(shard));
         }
-        shards.sort_unstable();
+        shards.cold_sort();
         let parts: Vec<Part> = shards.into_iter().map(|(_, slot)| Part::read_at(slot, db, args, &[])).collect();
         self.probe(parts).await
     }

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::parts::Part;
 use super::sets::{collection, found, look_up};
-use super::whole::{Complete, Values, value_of};
+use super::whole::{Complete, value_of};
 use super::{Command, TrialExecutor, failed, is_error};
 use crate::command::{Group, MultiKey};
+use crate::ordered::IntoTree;
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Value;
 use crate::storage::{Kind, Object};
@@ -29,8 +30,8 @@ type Members = BTreeMap<Vec<u8>, f64>;
 
 fn members_of(value: &Value) -> Result<Members, Stop> {
     match Object::decode(&value.object).map_err(failed)? {
-        Object::Set(members) => Ok(members.into_iter().map(|member| (member, 1.0)).collect()),
-        Object::Zset(members) => Ok(members.into_iter().collect()),
+        Object::Set(members) => Ok(members.into_iter().map(|member| (member, 1.0)).into_map()),
+        Object::Zset(members) => Ok(members.into_map()),
         // Without locks, the key may have changed its kind.
         _ => Err(Stop::Retry),
     }
@@ -68,7 +69,7 @@ impl TrialExecutor {
         let (key, fetched_before, mut named) = (args[1], self.fetched_bytes, BTreeSet::new());
         let others = Vec::from_iter(others.into_iter().map(|other| (db, other.to_vec())));
         let (fetched, _) = self.fetch(&others, Vec::new(), false).await?;
-        let mut values = Values::from_iter(others.into_iter().zip(fetched));
+        let mut values = others.into_iter().zip(fetched).into_map();
         for value in values.values().flatten() {
             named.extend(members_of(value)?.into_keys());
         }
@@ -121,7 +122,7 @@ impl TrialExecutor {
         let count_min = COPIED_MAX_MEMBERS + DESTINATION_RATIO_MIN * others.iter().map(|it| it.0).sum::<usize>();
         Ok(match own[..] {
             [(count, _, stored)] if stored == kind && count > count_min => {
-                Some((count, kind, others.iter().map(|it| it.1).collect()))
+                Some((count, kind, others.iter().map(|it| it.1).into_set()))
             }
             _ => None,
         })

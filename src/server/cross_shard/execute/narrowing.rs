@@ -2,13 +2,12 @@
 //!
 //! Reads at the source's shard find those elements. The command's own handler then runs on a value that has little else.
 
-use std::collections::BTreeSet;
-
 use super::parts::{Part, kind_of};
 use super::sets::{collection, found, look_up, strings};
 use super::whole::{Values, value_of};
 use super::{Command, Key, TrialExecutor, is_error};
 use crate::command::{MultiKey, SortOption, field_of_pattern};
+use crate::ordered::IntoTree;
 use crate::resp::{Protocol, ReplyReader};
 use crate::server::cross_shard::access::Stop;
 use crate::shard::locks::Client;
@@ -86,7 +85,7 @@ impl TrialExecutor {
         }
         let reply = self.probe(vec![look_up(db, source, Kind::Zset, &members)]).await?.swap_remove(0);
         let kept = Some(found(&members, &reply)?).filter(|kept| !kept.is_empty()).ok_or(Stop::Retry)?;
-        let values = Values::from([((db, source.to_vec()), Some(value_of(&collection(Kind::Zset, kept), None)))]);
+        let values = [((db, source.to_vec()), Some(value_of(&collection(Kind::Zset, kept), None)))].into_map();
         Ok(Narrowed { values, args: (name == "ZRANGE").then(|| [&args[..3], &range].concat()) })
     }
 
@@ -96,7 +95,7 @@ impl TrialExecutor {
         (spec, _, args): Command<'_>,
         keys: Vec<Key>,
     ) -> Result<Values, Stop> {
-        let fields = BTreeSet::from_iter(spec.key_patterns(args).filter_map(field_of_pattern));
+        let fields = spec.key_patterns(args).filter_map(field_of_pattern).into_set();
         let mut probes = Vec::new();
         for (db, key) in &keys {
             probes.push(Part::read(*db, &[b"GET", key]));
@@ -113,7 +112,7 @@ impl TrialExecutor {
             let hash = Some(Vec::from_iter(found)).filter(|it| !it.is_empty()).map(Object::Hash);
             hash.or_else(|| text(&replies[0]).map(Object::String)).map(|object| value_of(&object, None))
         };
-        Ok(keys.into_iter().zip(replies.chunks(1 + fields.len()).map(value)).collect())
+        Ok(keys.into_iter().zip(replies.chunks(1 + fields.len()).map(value)).into_map())
     }
 
     /// With LIMIT and without weights in other keys, the source's shard can sort.
@@ -141,7 +140,7 @@ impl TrialExecutor {
             elements.push(Vec::new());
             rest.extend([&b"LIMIT"[..], b"0", b"0"]);
         }
-        let values = Values::from([((db, args[1].to_vec()), Some(value_of(&Object::List(elements), None)))]);
+        let values = [((db, args[1].to_vec()), Some(value_of(&Object::List(elements), None)))].into_map();
         Ok(Narrowed { values, args: Some(rest) })
     }
 }

@@ -7,6 +7,7 @@ use super::{Command, TrialExecutor, is_error};
 use crate::cluster::node::merge::{Merge, merge};
 use crate::command::{Combine, Databases, Handler, MultiKey, Shards, keys_of};
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::resp::{Protocol, Reply, ReplyReader};
 use crate::server::cross_shard::access::Stop;
 use crate::types::slot::slot_of;
@@ -167,7 +168,7 @@ impl TrialExecutor {
     fn may_set_key_by_key(&self, keys: &[&[u8]]) -> bool {
         Level::LONG_TRANSACTIONS.is_in_force()
             && !self.access.hints.copies_documents
-            && keys.chunk_by(|one, next| one == next).count() == std::collections::BTreeSet::from_iter(keys).len()
+            && keys.chunk_by(|one, next| one == next).count() == keys.into_set().len()
     }
 
     /// A command that reads some keys to write others copies nothing if one engine of one shard has them all.

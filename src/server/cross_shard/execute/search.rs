@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 
 use super::parts::{Part, kind_of};
 use super::{Command, Key, TrialExecutor, encoded, failed};
+use crate::ordered::IntoTree;
 use crate::runtime::block_in_place;
 use crate::script::NO_SEARCH;
 use crate::search::{Definition, SearchError, invalid};
@@ -49,7 +50,7 @@ impl TrialExecutor {
     /// The keys of an index that the writes from a position on may have changed.
     fn written_keys(&self, index: &Definition, first: usize) -> BTreeSet<Key> {
         let keys = self.results.writes[first..].iter().filter_map(|(_, operation)| operation.written_keys()).flatten();
-        keys.filter(|(db, key)| *db == Db(0) && index.covers(key)).map(|(db, key)| (db, key.to_vec())).collect()
+        keys.filter(|(db, key)| *db == Db(0) && index.covers(key)).map(|(db, key)| (db, key.to_vec())).into_set()
     }
 
     async fn uncommitted(&mut self, index: &Arc<Definition>) -> Result<&Uncommitted, Stop> {

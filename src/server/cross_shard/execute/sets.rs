@@ -9,6 +9,7 @@ use super::parts::Part;
 use super::whole::{Values, value_of};
 use super::{Command, TrialExecutor, failed, is_error};
 use crate::command::{Access, MultiKey, keys_of};
+use crate::ordered::{ColdSort, IntoTree};
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::access::Stop;
 use crate::storage::{Kind, Object};
@@ -62,7 +63,7 @@ fn scores(reply: &[u8]) -> Result<impl Iterator<Item = Option<f64>>, Stop> {
 
 /// The members that [`look_up`] has found, with their scores.
 pub(super) fn found(members: &[Vec<u8>], reply: &[u8]) -> Result<BTreeMap<Vec<u8>, f64>, Stop> {
-    Ok(members.iter().zip(scores(reply)?).filter_map(|(member, score)| score.map(|it| (member.clone(), it))).collect())
+    Ok(members.iter().zip(scores(reply)?).filter_map(|(member, score)| score.map(|it| (member.clone(), it))).into_map())
 }
 
 pub(super) fn collection(kind: Kind, members: BTreeMap<Vec<u8>, f64>) -> Object {
@@ -113,7 +114,7 @@ impl TrialExecutor {
             Err(stand_ins) => return Ok(stand_ins),
         };
         if spec.multi_key != MultiKey::Difference {
-            sources.sort_by_key(|it| it.0);
+            sources.cold_sort_by_key(|it| it.0);
         }
         let Some((&(base_count, base, kind), others)) = sources.split_first() else { return Ok(values) };
         let is_large =
@@ -138,7 +139,7 @@ impl TrialExecutor {
         };
         values.insert((db, base.to_vec()), value);
         sources.retain(|it| is_large(it, members.len()));
-        sources.sort_by_key(|it| it.0);
+        sources.cold_sort_by_key(|it| it.0);
         let probes = sources.iter().map(|&(_, key, kind)| look_up(db, key, kind, &members)).collect();
         let (replies, filler) = (self.probe(probes).await?, self.seeds.next_u64());
         for (&(count, key, kind), reply) in sources.iter().zip(replies) {

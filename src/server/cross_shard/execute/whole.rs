@@ -7,6 +7,7 @@ use super::parts::{Part, checked, kind_of};
 use super::{Command, Key, REPLY_TOO_LONG, TrialExecutor, failed};
 use crate::command::events::{EventClass, Notification};
 use crate::command::{Access, Databases, Flags, keys_of};
+use crate::ordered::IntoTree;
 use crate::resp::ReplyBuffer;
 use crate::runtime::block_in_place;
 use crate::server::cross_shard::access::Stop;
@@ -35,7 +36,7 @@ impl Ran {
     /// Every change has an event. The declared keys would not do: GEORADIUS may name a destination that it ignores.
     pub(super) fn changed_keys(&self) -> BTreeSet<Key> {
         let changes = self.notifications.iter().filter(|event| event.class != EventClass::KeyMiss);
-        changes.map(|event| (event.db, event.key.clone())).collect()
+        changes.map(|event| (event.db, event.key.clone())).into_set()
     }
 }
 
@@ -134,7 +135,7 @@ impl TrialExecutor {
     /// Decides `type_changed` by the real values, because the command has seen stand-ins.
     async fn correct_type_change(&mut self, events: &mut Vec<Notification>, changes: &Values) -> Result<(), Stop> {
         let overwritten = events.iter().filter(|event| event.class == EventClass::Overwritten);
-        let keys = BTreeSet::from_iter(overwritten.map(|event| (event.db, event.key.clone())));
+        let keys = overwritten.map(|event| (event.db, event.key.clone())).into_set();
         let probes = keys.iter().map(|(db, key)| Part::type_of(*db, key)).collect();
         let mut retyped = BTreeSet::new();
         for (key, reply) in keys.into_iter().zip(self.probe(probes).await?) {

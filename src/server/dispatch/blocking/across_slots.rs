@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use futures_util::future::join_all;
-
 use super::command::BlockingCommand;
 use super::polling::{poll, probe_for_reply, turn_of};
 use super::queues::QueueTicket;
@@ -17,7 +15,7 @@ use super::{Blocking, End};
 use crate::clock;
 use crate::cluster::node::errors;
 use crate::command::{CommandOutcome, Group};
-use crate::runtime;
+use crate::runtime::{self, join_all};
 use crate::server::cross_shard::Job;
 use crate::server::dispatch::dispatcher::Timed;
 use crate::server::dispatch::driven::{as_one_reply, execute_limited};

@@ -4,10 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
-
 use super::polling::probe_owner;
 use crate::command::{CommandSpec, Flags, keys_of};
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::Dispatcher;
 use crate::server::dispatch::request::{Command, Request};

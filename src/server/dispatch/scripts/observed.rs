@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::command::ServerCommand;
 use crate::level::Level;
+use crate::ordered::IntoTree;
 use crate::pubsub::{PubSub, Subscription};
 use crate::resp::{ReplyBuffer, ReplyReader};
 use crate::script::{Channels, Program, Subscriptions};
@@ -88,5 +89,5 @@ fn channels(pubsub: &PubSub, (kind, is_local): (Subscription, bool), all_max: us
         let count = pubsub.known_subscribers(kind, is_local, &name);
         (count > 0 || !is_complete).then_some((name, count))
     });
-    Channels { is_complete, subscribers: counted.collect() }
+    Channels { is_complete, subscribers: counted.into_map() }
 }

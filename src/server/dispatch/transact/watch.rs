@@ -1,16 +1,15 @@
 //! WATCH: each shard's leader watches its share of the keys.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-
-use futures_util::future::join_all;
 
 use crate::clock;
 use crate::cluster::node::ask;
 use crate::cluster::node::router::{Args, CROSS_SLOT, NO_SHARDS, Router};
 use crate::command::CommandError;
+use crate::ordered::VecMap;
 use crate::resp::Protocol;
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::dispatch::dispatcher::{Dispatcher, Outcome, Timed};
 use crate::server::dispatch::request::Request;
@@ -23,8 +22,8 @@ use crate::types::{Db, ReadPolicy, ShardId};
 const TOO_MANY_WATCHED: &str = "ERR this client watches too many keys; release them with EXEC or UNWATCH";
 
 /// Keys by the position of their shard.
-fn by_shard<'k>(router: &Router, keys: &[&'k [u8]]) -> BTreeMap<usize, Args<'k>> {
-    let mut shares = BTreeMap::<usize, Args<'k>>::new();
+fn by_shard<'k>(router: &Router, keys: &[&'k [u8]]) -> VecMap<usize, Args<'k>> {
+    let mut shares = VecMap::<usize, Args<'k>>::new();
     for &key in keys {
         shares.entry(router.position_of_key(key)).or_default().push(key);
     }

@@ -1,6 +1,5 @@
 //! Fetches the shards of which this node has no replica: their images as fragments of an RDB file, and their later changes.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::{Arc, Weak};
 
@@ -20,6 +19,7 @@ use crate::datadir::random_id;
 use crate::disk::Reserve;
 use crate::level::Level;
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::ordered::VecMap;
 use crate::server::Server;
 use crate::shard::Feed;
 use crate::storage::rdb::file::FileWriter;
@@ -44,7 +44,7 @@ impl Source {
         if !Level::CLUSTER_SCOPE.is_in_force() {
             return Err(ImageError::NeedsLevel);
         }
-        let mut by_peer = BTreeMap::<NodeId, Vec<&Target>>::new();
+        let mut by_peer = VecMap::<NodeId, Vec<&Target>>::new();
         for target in targets {
             let unknown = || ImageError::Unavailable(target.id().0, "its leader is unknown".to_owned());
             by_peer.entry(target.leader(node.number, None).ok_or_else(unknown)?).or_default().push(target);

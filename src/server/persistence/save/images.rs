@@ -1,6 +1,5 @@
 //! Takes images of several shards at one moment, here and on other nodes.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use super::error::ImageError;
 use super::fetching::Source;
 use crate::cluster::node::router::{Router, Target};
 use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::ordered::IntoTree;
 use crate::server::Server;
 use crate::settings::Setting;
 use crate::shard::locks::Phase;
@@ -75,7 +75,7 @@ impl Server {
     pub(super) async fn images(&self, shards: Vec<Arc<Shard>>, feed: Option<Arc<Feed>>) -> Result<Images, ImageError> {
         let taking =
             move || shards.iter().map(|shard| ShardImage::of(shard, feed.as_ref())).collect::<Result<Vec<_>, _>>();
-        let mut local = runtime::spawn_blocking(taking).await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        let mut local = runtime::run_blocking(taking).await.map_err(io::Error::other)?.map_err(io::Error::other)?;
         let mut covered = SlotSet::all();
         if self.may_migrate_slots() {
             covered = SlotSet::new();
@@ -94,9 +94,7 @@ impl Server {
             // Whatever one replica has committed, the others have at least prepared after this.
             self.complete_replicas(&own).await?;
             let open = Vec::from_iter(shards.iter().flat_map(|shard| shard.locks.open_transactions(Duration::ZERO)));
-            let ids = |is_in: fn(Phase) -> bool| {
-                BTreeSet::from_iter(open.iter().filter(|it| is_in(it.phase)).map(|it| it.id))
-            };
+            let ids = |is_in: fn(Phase) -> bool| open.iter().filter(|it| is_in(it.phase)).map(|it| it.id).into_set();
             let images = self.images(shards.clone(), None).await?;
             if commits() == before && ids(Phase::is_prepared).is_disjoint(&ids(Phase::is_committed)) {
                 return Ok(images);

@@ -9,7 +9,6 @@ use std::io::{BufReader, Seek};
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
-use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 use super::progress::Progress;
@@ -19,7 +18,7 @@ use crate::cluster::node::router::Target;
 use crate::command::find;
 use crate::limits::{IMPORT_CHUNK_BYTES, IMPORT_CHUNKS_MAX};
 use crate::resp::{Protocol, ReplyReader};
-use crate::runtime;
+use crate::runtime::{self, join_all};
 use crate::server::Server;
 use crate::server::commands::scripts::LibraryChange;
 use crate::server::dispatch::driven::execute_batch;
@@ -143,7 +142,7 @@ pub(super) async fn load_rdb(server: &Server, path: &Path) -> Result<(), LoadErr
 pub(super) async fn load_aof(server: &Server, files: AofFiles) -> Result<(), LoadError> {
     const REPLAY_SHARE: f64 = 0.5;
     let settings = std::sync::Arc::clone(&server.settings);
-    let replaying = runtime::spawn_blocking(move || -> Result<_, LoadError> {
+    let replaying = runtime::run_blocking(move || -> Result<_, LoadError> {
         let failed = |error| LoadError::File(FileError::Io(error));
         let mut progress = Progress::begin(&files.path, files.bytes, "loading append-only files");
         progress.begin_step(0.0..REPLAY_SHARE, files.bytes);
@@ -163,7 +162,7 @@ pub(super) async fn load_aof(server: &Server, files: AofFiles) -> Result<(), Loa
 async fn store(server: &Server, file: File, mut progress: Progress, last_message: &str) -> Result<(), LoadError> {
     let (pieces, mut received) = mpsc::channel(IMPORT_CHUNKS_MAX);
     let reader = open(file)?;
-    let reading = runtime::spawn_blocking(move || read(reader, &pieces));
+    let reading = runtime::run_blocking(move || read(reader, &pieces));
     let mut keys = 0;
     while let Some(piece) = received.recv().await {
         match piece {

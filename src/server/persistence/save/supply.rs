@@ -2,7 +2,6 @@
 //!
 //! Pieces and changes are numbered from 1, and the last answer is kept, so a request can be repeated after a broken connection.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::values::{Format, write_values};
 use crate::codec::{self, Decode, Encode};
+use crate::ordered::VecMap;
 use crate::shard::{Change, Feed, ShardImage};
 use crate::storage::rdb::file::{FileWriter, FragmentEnd};
 use crate::types::{ShardId, SlotSet};
@@ -59,7 +59,7 @@ pub(super) struct Changes {
 type Pieces = Result<Piece, String>;
 
 /// The open exports, by ID.
-pub(super) type Supplies = Mutex<BTreeMap<String, Arc<Supply>>>;
+pub(super) type Supplies = Mutex<VecMap<String, Arc<Supply>>>;
 
 pub(super) struct Supply {
     unencoded: Mutex<Option<(Vec<ShardImage>, mpsc::Sender<Pieces>)>>,
@@ -131,7 +131,7 @@ impl Supply {
     pub(super) fn encode(&self, format: Format, mut covered: SlotSet) {
         let Some((mut images, sender)) = self.unencoded.lock().take() else { return };
         let feed = self.feed.clone();
-        runtime::spawn_blocking(move || {
+        runtime::run_blocking(move || {
             images.iter_mut().for_each(|image| image.cover(&mut covered));
             let mut writer = FileWriter::fragment(Pipe(&sender)).with_dialect(format.dialect);
             let end = write_values(&mut writer, images, format, feed.as_deref()).and_then(|()| writer.end_fragment());

@@ -3,10 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::supply::{GIVEN_UP, HEARTBEAT, Request, SILENCE_MAX, Supply};
+use crate::runtime::join_all;
 use crate::server::Server;
 use crate::shard::{Feed, Shard};
 use crate::types::{ShardId, SlotSet};

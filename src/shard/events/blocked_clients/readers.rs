@@ -1,10 +1,9 @@
 //! Blocked readers of streams. XREAD is not logged, so only the leader answers it, between the requests of an entry.
 
-use std::collections::BTreeSet;
-
 use super::{BlockedClients, Stage, State};
 use crate::command::ReadContext;
 use crate::command::streams::has_news;
+use crate::ordered::IntoTree;
 use crate::shard::queue::command_batch::Step;
 use crate::shard::queue::submitted::Submitted;
 use crate::shard::serves_keys;
@@ -56,13 +55,13 @@ impl BlockedClients {
     pub(super) fn claimed_keys(&self) -> Vec<(Db, Vec<u8>)> {
         let state = self.state.lock();
         let clients = state.claimers.iter().filter_map(|order| state.clients.get(order));
-        clients.flat_map(|client| &client.keys).collect::<BTreeSet<_>>().into_iter().cloned().collect()
+        clients.flat_map(|client| &client.keys).into_set().into_iter().cloned().collect()
     }
 
     /// Number of keys whose deletion would end a wait: those that consumer groups read.
     pub fn keys_waited_by_groups(&self) -> usize {
         let state = self.state.lock();
         let clients = state.clients.values().filter(|client| client.group.is_some());
-        clients.flat_map(|client| &client.keys).collect::<BTreeSet<_>>().len()
+        clients.flat_map(|client| &client.keys).into_set().len()
     }
 }

@@ -8,6 +8,7 @@ use super::{BlockedClient, Stage, State};
 use crate::clock;
 use crate::command::streams::has_work;
 use crate::command::{Handler, ReadContext};
+use crate::ordered::IntoTree;
 use crate::shard::Shard;
 use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::queue::command_batch::{CommandBatch, Push};
@@ -64,7 +65,7 @@ impl Shard {
             let mut busy_left = busy_here.len();
             let served = busy_here.into_iter().filter(|client| client.stage == Stage::Served);
             left = left.saturating_sub(served.clone().count());
-            let mut groups: BTreeSet<Vec<u8>> = served.filter_map(|client| client.group.clone()).collect();
+            let mut groups: BTreeSet<Vec<u8>> = served.filter_map(|client| client.group.clone()).into_set();
             // Clients that already wait come before a new one. Readers of streams take nothing from each other.
             let takes = left > 0 && kind.is_some_and(|kind| kind != Kind::Stream);
             let claimed = kind.map_or(u64::MAX, |kind| claims.first((*db, key, kind, None), None));

@@ -1,6 +1,6 @@
 //! Commands let a client that has [claimed](super::claims) an element pop it before they look at its key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::BlockedClients;
@@ -10,6 +10,8 @@ use super::serving::available;
 use crate::clock;
 use crate::command::streams::{consumer_group, has_work};
 use crate::command::{Access, CommandSpec, Databases, Flags, Group, Waiting, keys_of};
+use crate::ordered::IntoTree;
+use crate::runtime::join_all;
 use crate::shard::Shard;
 use crate::shard::queue::command_batch::{CommandBatch, Op};
 use crate::storage::Kind;
@@ -106,7 +108,7 @@ impl Contested {
     pub(in crate::shard) async fn outwait(self, shard: &Arc<Shard>) {
         let (turn, probes) = (QueuePosition::behind_all(), self.probes(shard, true).await);
         let waits = Vec::from_iter(probes.iter().map(|probe| probe.find(shard, Some(turn))));
-        futures_util::future::join_all(waits).await;
+        join_all(waits).await;
     }
 
     /// For each key that may have an element, a probe that is answered once the earlier clients have had their turn.
@@ -121,7 +123,7 @@ impl Contested {
             context.touch = false;
             let state = shard.events.blocked.state.lock();
             let commands =
-                BTreeMap::from_iter(state.claims.on(db, &key).map(|(kind, group)| (wait_for(&key, kind, group), kind)));
+                state.claims.on(db, &key).map(|(kind, group)| (wait_for(&key, kind, group), kind)).into_map();
             drop(state);
             for (args, kind) in commands {
                 let has_element = match kind {

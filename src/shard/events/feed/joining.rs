@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::ordered::VecMap;
 use crate::shard::locks::TransactionId;
 use crate::types::{Db, ShardId};
 
@@ -16,7 +17,7 @@ type Whole = (TransactionId, usize);
 /// The held requests, by shard.
 #[derive(Default)]
 pub(super) struct Joining {
-    queues: BTreeMap<ShardId, VecDeque<(Option<Whole>, Requests)>>,
+    queues: VecMap<ShardId, VecDeque<(Option<Whole>, Requests)>>,
     pub(super) bytes: usize,
 }
 

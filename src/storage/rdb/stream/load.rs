@@ -5,6 +5,7 @@ use super::super::kinds::{STREAM, STREAM_3, STREAM_4, STREAM_5};
 use super::super::listpack::{self, Item};
 use super::{FLAG_REMOVED, FLAG_SAME_FIELDS, READ_UNKNOWN};
 use crate::codec::DecodeError;
+use crate::ordered::ColdSort;
 use crate::storage::streams::{
     Message, Producer, ProducerLimits, Producers, StreamConsumer, StreamEntry, StreamGroup, StreamHead, StreamNode,
     StreamObject, StreamPending, StreamReleased,
@@ -74,7 +75,7 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
         let group = group(form, input, &object)?;
         object.groups.push(group);
     }
-    object.groups.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    object.groups.cold_sort_by(|one, other| one.name.cmp(&other.name));
     if object.groups.windows(2).any(|pair| pair[0].name == pair[1].name) {
         return Err(input.error("duplicate consumer group"));
     }
@@ -96,7 +97,7 @@ fn producers(input: &mut Input<'_>) -> Result<Producers, DecodeError> {
         }
         list.extend(Some(producer).filter(|producer| !producer.messages.is_empty()));
     }
-    list.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    list.cold_sort_by(|one, other| one.name.cmp(&other.name));
     let (added, duplicates) = (input.length()?.min(COUNT_MAX), input.length()?.min(COUNT_MAX));
     let producers = Producers { limits, added, duplicates, list };
     producers.check().map_err(|reason| input.error(reason))?;
@@ -244,7 +245,7 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
         let (id, delivered_at, deliveries) = (raw_id(input)?, time(input)?, input.length()?);
         group.pending.push(StreamPending { id, consumer: NO_CONSUMER, delivered_at, deliveries });
     }
-    group.pending.sort_unstable_by_key(|pending| pending.id);
+    group.pending.cold_sort_by_key(|pending| pending.id);
     if group.pending.windows(2).any(|pair| pair[0].id == pair[1].id) {
         return Err(input.error("duplicate pending entry"));
     }
@@ -261,7 +262,7 @@ fn group(form: u8, input: &mut Input<'_>, stream: &StreamObject) -> Result<Strea
         }
         consumers.push((StreamConsumer { name, seen_at, active_at }, ids));
     }
-    consumers.sort_unstable_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+    consumers.cold_sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
     if consumers.windows(2).any(|pair| pair[0].0.name == pair[1].0.name) {
         return Err(input.error("duplicate consumer"));
     }

@@ -5,6 +5,7 @@ use super::super::kinds::{STREAM_2, STREAM_3, STREAM_4, STREAM_5};
 use super::super::listpack::Writer;
 use super::super::output::Output;
 use super::{FLAG_SAME_FIELDS, READ_UNKNOWN};
+use crate::ordered::ColdSort;
 use crate::storage::streams::{Producers, StreamConsumer, StreamEntry, StreamGroup, StreamObject};
 use crate::types::{StreamId, UnixMs};
 
@@ -129,7 +130,7 @@ fn save_group(group: &StreamGroup, form: u8, out: &mut Output<'_>) {
     let delivered = group.pending.iter().map(|entry| (entry.id, entry.delivered_at, entry.deliveries));
     let mut pending: Vec<_> =
         delivered.chain(group.released.iter().map(|it| (it.id, UnixMs(0), it.deliveries))).collect();
-    pending.sort_by_key(|&(id, ..)| id);
+    pending.cold_sort_by_key(|&(id, ..)| id);
     out.count(pending.len());
     for (id, delivered_at, deliveries) in pending {
         out.raw(&id.to_bytes());

@@ -16,7 +16,7 @@ impl Cluster {
                 let kept = self.state.shards.iter().filter(|(_, shard)| shard.replicas.contains(id));
                 let replica =
                     ReplicaHealth { memory_bytes: SHARD_BYTES, hash_bytes: SHARD_BYTES, ..Default::default() };
-                let replicas: BTreeMap<_, _> = kept.map(|(shard, _)| (*shard, replica)).collect();
+                let replicas: VecMap<_, _> = kept.map(|(shard, _)| (*shard, replica)).collect();
                 let (used_bytes, limit_bytes) = (SHARD_BYTES * replicas.len() as u64, limit_mib * MIB);
                 assert!(used_bytes <= limit_bytes, "{id:?} has {} replicas", replicas.len());
                 let memory = Some(Memory { used_bytes, limit_bytes, ..Memory::default() });
