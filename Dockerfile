@@ -10,6 +10,7 @@ RUN apt-get update \
 WORKDIR /build
 # Dependencies are compiled before the sources are there, so that a change of ours keeps that layer:
 # RocksDB alone takes a quarter of an hour.
+COPY .cargo ./.cargo
 COPY Cargo.toml Cargo.lock ./
 RUN mkdir src benches \
     && echo 'fn main() {}' > src/main.rs \
