@@ -1,4 +1,4 @@
-# One place for every command that a developer or CI runs; `make help` lists them.
+# One place for every command that a developer or CI runs; `make help-all` lists them.
 #
 # Everything is built with the release profile, lints and tests included: another profile would
 # compile all libraries again. The build goes to the cache directory, so that it outlives a
@@ -37,7 +37,7 @@ PREFIX ?= $(or $(CARGO_HOME),$(HOME)/.cargo)
 PORT ?= 6379
 # The number of shards of `make run-cluster`; empty for the cluster's own choice.
 SHARDS ?=
-# Whether `make test` skips a case whose peer or tool is not installed, instead of installing it or failing.
+# Whether `make test` skips a case whose tool, such as redis-cli, is not installed, instead of failing.
 SKIP_MISSING ?= yes
 # More arguments for the tool that a target runs, for example
 #   make bench ARGS="--only hash --commands SET,GET --pipelines 16"
@@ -56,10 +56,16 @@ WORKERS ?= $(if $(filter 1 2,$(shell nproc)),7,8)
 QUEUE := $(PYTEST) --numprocesses $(WORKERS)
 SYSTEM_TESTS := tests/system tests/s3 tests/kvrocks tests/test_listed_programs.py
 
-.PHONY: help
-help: ## list the targets
-	@sed -nE 's/^([a-z-]+):[^#]*## (.*)/\1\t\2/p' $(MAKEFILE_LIST) | \
-		while IFS=$$'\t' read -r name does; do printf 'make %-22s%s\n' "$$name" "$$does"; done
+MENU := run run-cluster build install test test-rest check dev lint docs redis-tests faults bench dist help-all
+# Prints each target that matches the pattern $(1), with the text after its ##.
+describe = sed -nE "s/^($(1)):[^\#]*\#\# (.*)/\1\t\2/p" Makefile | \
+	while IFS=$$'\t' read -r name does; do printf 'make %-22s%s\n' "$$name" "$$does"; done
+
+.PHONY: help help-all
+help: ## list the main targets
+	@for target in $(MENU); do $(call describe,$$target); done
+help-all: ## list all targets, including the long tests and the other benchmarks
+	@$(call describe,[a-z0-9-]+)
 
 .PHONY: setup setup-build setup-test setup-fuzz
 setup: ## install all tools and peers that tests, lints and benchmarks need
@@ -68,10 +74,10 @@ setup-build setup-test setup-fuzz:
 	@scripts/setup $(@:setup-%=%)
 
 .PHONY: build
-# RocksDB compiles beside the library, on the cores that rustc leaves idle. Unlike `&`, a pipeline passes Ctrl-C to both.
+# The library comes first, because RocksDB can compile beside it.
 build: setup-build ## build the server
-	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: about 20 minutes on two cores"
-	@scripts/rocksdb >&2 | scripts/cargo build --lib --release --locked
+	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: about 15 minutes on two cores"
+	@scripts/cargo build --lib --release --locked
 	@scripts/cargo build --release --locked --bin kvorum
 
 .PHONY: install
@@ -331,7 +337,7 @@ microbench: setup-build ## criterion benchmarks of single parts
 
 .PHONY: docs
 docs: setup-build ## regenerate docs/reference/commands.md and docs/reference/settings.md from the tables in the code
-	UPDATE_DOCS=1 scripts/cargo-tests test --release --locked --test docs
+	UPDATE_DOCS=1 scripts/cargo-tests test --release --locked --test integration docs::
 
 .PHONY: hot-functions
 hot-functions: setup build ## regenerate src/hot-functions.txt, by which the linker orders the code; needs valgrind

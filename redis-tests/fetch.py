@@ -13,7 +13,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "scripts"))
 from debian_archive import Archive
-from harness import alone, cache_dir, skip_if_optional
+from harness import alone, cache_dir, refuse_in_quick_suite
 
 SERIES = "8.0"
 DEBIAN_RELEASE = "trixie"
@@ -24,9 +24,9 @@ def redis_source() -> Path:
     if os.environ.get("REDIS_SOURCE"):
         return Path(os.environ["REDIS_SOURCE"]).resolve()
     tree = cache_dir() / f"redis-{SERIES}"
+    refuse_in_quick_suite("Redis's source")
     with alone("redis-source"):
         if not (tree / ".complete").exists():
-            skip_if_optional("Redis's source")
             fetch(tree)
     return tree
 

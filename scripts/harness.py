@@ -45,8 +45,13 @@ def skip(reason: str) -> None:
     raise SystemExit(CANNOT_RUN)
 
 
+def refuse_in_quick_suite(needed: str) -> None:
+    """The result of `make test` must not depend on the peers and client libraries that a machine has."""
+    assert os.environ.get("KVORUM_SUITE") != "quick", f"this case needs {needed}: mark it `peer`"
+
+
 def skip_if_optional(missing: str) -> None:
-    """The quick suite installs no peer, client library or tool, and skips the cases that lack one."""
+    """The quick suite installs no tool, and skips the cases that lack one."""
     if os.environ.get("KVORUM_SKIP_MISSING") == "yes":
         skip(f"needs {missing}, which `make test-rest` installs")
 
@@ -348,10 +353,10 @@ class Server:
         self.prefix = list(prefix)
         # Another build than the one under test.
         self.program = None
-        if kind not in ("kvorum", "redis"):
-            from peers import program
+        if kind != "kvorum":
+            from peers import installed_redis, program
 
-            self.program = str(program(kind))
+            self.program = str(installed_redis() if kind == "redis" else program(kind))
         self.process = None
 
     @property
@@ -367,7 +372,7 @@ class Server:
     def command(self) -> list:
         """The command line."""
         if self.kind != "kvorum":
-            line = [*self.prefix, self.program or "redis-server", "--bind", HOST, "--daemonize", "no"]
+            line = [*self.prefix, self.program, "--bind", HOST, "--daemonize", "no"]
             defaults = {"save": ""}
         else:
             line = [*self.prefix, self.program or kvorum_binary(), "server"]

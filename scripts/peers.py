@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from debian_archive import Archive, output_of
-from harness import alone, cache_dir, skip_if_optional
+from harness import alone, cache_dir, refuse_in_quick_suite
 
 
 class Unavailable(Exception):
@@ -69,20 +69,28 @@ def install(peer: str, prefix: Path) -> None:
 
 def program(peer: str, name: str | None = None) -> Path:
     """The path of one of a peer's programs; by default, of its server."""
+    refuse_in_quick_suite(peer)
     server, prefix = peer if peer == "kvrocks" else PEERS[peer].server, cache_dir() / "peers" / peer
     if peer == "kvrocks" and (found := shutil.which(name or server)):
         return Path(found)
     with alone(f"peer-{peer}"):
         if not (prefix / ".complete").exists():
-            skip_if_optional(f"the peer {peer}")
             shutil.rmtree(prefix, ignore_errors=True)
             install(peer, prefix)
             (prefix / ".complete").touch()
     return prefix / "bin" / (name or server)
 
 
+def installed_redis() -> Path:
+    """The machine's own Redis, or else Redis 8. Valkey and other forks also install a `redis-server`."""
+    refuse_in_quick_suite("Redis")
+    found = shutil.which("redis-server")
+    return Path(found) if found and output_of(found, "--version").startswith("Redis server") else program("redis8")
+
+
 def conda_tool(group: str, packages: tuple[str, ...], name: str) -> Path:
     """The path of a program in a group of packages that only conda-forge has."""
+    refuse_in_quick_suite(name)
     prefix = cache_dir() / "peers" / group
     with alone(f"peer-{group}"):
         if not (prefix / ".complete").exists():

@@ -12,14 +12,15 @@ import pytest
 from cases import SEED
 from harness import alone, skip_if_optional
 from programs import run_program
-from scheduling import UNKNOWN_TIMES, Controller, Worker, read_times, write_times
+from progress import Progress
+from scheduling import Controller, Worker, read_times, write_times
 
 CPU_BEFORE_S = pytest.StashKey[float]()
 SUMMARY = pytest.StashKey[list]()
-# A case in system/ belongs to the quick suite if times.txt records no more than this.
-QUICK_WALL_S, QUICK_CPU_S = 5, 1
+# A case belongs to the quick suite unless it has one of these marks.
+NOT_QUICK = ("heavy", "peer", "quiet", "root", "slow")
 # Programs that quick cases use, but `make test` does not install.
-OPTIONAL_TOOLS = ("git", "node", "openssl", "promtool", "redis-benchmark", "redis-cli", "redis-server", "strace")
+OPTIONAL_TOOLS = ("git", "node", "openssl", "promtool", "redis-benchmark", "redis-cli", "strace")
 
 
 def pytest_addoption(parser):
@@ -38,19 +39,18 @@ def pytest_configure(config):
     config.add_cleanup(directory.cleanup)
     config.pluginmanager.register(Controller(Path(directory.name) / "jobs.json"))
     config.pluginmanager.register(Report(config))
-
-
-def is_quick(item, times):
-    wall_s, cpu_s = times.get(item.nodeid, UNKNOWN_TIMES)
-    is_plain = not any(map(item.get_closest_marker, ("root", "slow", "quiet", "required_in_ci")))
-    return item.nodeid.startswith("system/") and is_plain and wall_s <= QUICK_WALL_S and cpu_s <= QUICK_CPU_S
+    # Workers and test programs inherit these.
+    os.environ["KVORUM_RUST_TESTS"] = f"{directory.name}/rust-tests.json"
+    os.environ["KVORUM_SUITE"] = config.option.markexpr
+    if config.option.numprocesses:
+        config.pluginmanager.register(Progress(Path(os.environ["KVORUM_RUST_TESTS"])))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(items):
-    collected, times = list(items), read_times()
+    collected = list(items)
     for item in items:
-        if is_quick(item, times):
+        if not any(map(item.get_closest_marker, NOT_QUICK)):
             item.add_marker("quick")
     result = yield
     if using_rust_tests := [item for item in items if "rust_tests" in item.fixturenames]:
@@ -159,11 +159,10 @@ def summary(request):
 
 
 @pytest.fixture
-def rust_tests(request, tmp_path_factory):
+def rust_tests():
     """Builds the Rust tests and the differential client, once for each run. Returns the test binaries by name."""
-    shared = tmp_path_factory.getbasetemp()
-    shared = shared.parent if hasattr(request.config, "workerinput") else shared
-    listing, begun = shared / "rust-tests.json", shared / "rust-tests-begun"
+    listing = Path(os.environ["KVORUM_RUST_TESTS"])
+    begun = listing.with_suffix(".begun")
     with alone("build-tests"):
         if not begun.exists():
             begun.touch()

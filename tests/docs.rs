@@ -1,8 +1,6 @@
 //! The pages generated from the code are up to date. `UPDATE_DOCS=1` writes them (`make docs`).
 
-#[path = "docs/command_facts.rs"]
 mod command_facts;
-#[path = "docs/moved_paths.rs"]
 mod moved_paths;
 
 use kvorum::command::docs::commands_page;

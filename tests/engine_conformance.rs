@@ -5,15 +5,10 @@
 
 #![allow(clippy::unwrap_used, reason = "clippy knows that a #[test] is a test, and not its helpers")]
 
-#[path = "engine_conformance/extensions.rs"]
 mod extensions;
-#[path = "engine_conformance/model.rs"]
 mod model;
-#[path = "engine_conformance/stream_formats.rs"]
 mod stream_formats;
-#[path = "engine_conformance/streams.rs"]
 mod streams;
-#[path = "engine_conformance/zsets.rs"]
 mod zsets;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -358,7 +353,7 @@ fn a_killed_process_leaves_the_state_of_an_entry() {
         for seed in CRASH_SEEDS {
             let dir = tempfile::tempdir().unwrap();
             let output = Command::new(std::env::current_exe().unwrap())
-                .args(["--exact", "crashing_child", "--nocapture"])
+                .args(["--exact", "engine_conformance::crashing_child", "--nocapture"])
                 .env(CRASH_DIRECTORY, dir.path())
                 .env(CRASH_ENGINE, fixture.name)
                 .env(CRASH_SEED, seed.to_string())

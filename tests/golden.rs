@@ -10,14 +10,12 @@
 //! - `@keyspace name db prefix engine` adds a keyspace. A script with keyspaces runs once, with the hash engine
 //!   as the default; the others run once for each engine.
 //!
-//! `UPDATE_GOLDEN=1 cargo test --test golden` writes what was answered into the scripts, to be reviewed.
-
-mod client;
+//! `UPDATE_GOLDEN=1 cargo test --test integration golden::` writes what was answered into the scripts, to be reviewed.
 
 use std::fmt::Write as _;
 use std::path::Path;
 
-use client::Client;
+use crate::client::Client;
 use kvorum::level::Level;
 use kvorum::resp::Protocol;
 use kvorum::storage::{EngineKind, KeyspaceRule};

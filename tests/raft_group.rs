@@ -1,7 +1,5 @@
 //! Raft groups of one voter: proposals, restarts, crashes, snapshots.
 
-mod crash_image;
-
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -215,7 +213,7 @@ async fn everything_acknowledged_survives_a_crash() {
             }
         }
         let expected = acknowledged.lock().clone();
-        crash_image::copy_dir(&live, &copy);
+        crate::crash_image::copy_dir(&live, &copy);
         drop(node);
         let node = start(&copy, policy).await;
         let numbers = node.numbers();

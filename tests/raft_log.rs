@@ -1,15 +1,9 @@
 //! The shared write-ahead log, seen through the traits that openraft uses it by.
 
-#[path = "raft_log/anew.rs"]
 mod anew;
-mod crash_image;
-#[path = "raft_log/damage.rs"]
 mod damage;
-#[path = "raft_log/power.rs"]
 mod power;
-#[path = "raft_log/purges.rs"]
 mod purges;
-#[path = "raft_log/syncs.rs"]
 mod syncs;
 
 use std::collections::BTreeMap;
@@ -20,8 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU8, Ordering::Se
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::crash_image::copy_dir;
 use bytes::Bytes;
-use crash_image::copy_dir;
 use kvorum::raft::log::{GroupLog, LogFile, LogFiles, OsFiles, check_segment};
 use kvorum::raft::types::{Entry, EntryPayload, Flushed, LeaderId, LogId, Payload, TypeConfig, Vote};
 use kvorum::raft::{FsyncPolicy, LogError, LogOptions, SharedLog, StallReason};

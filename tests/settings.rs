@@ -1,7 +1,6 @@
 //! The settings as their users meet them: the table, `CONFIG`, files, and the shipped
 //! configurations.
 
-#[path = "settings/redis_format.rs"]
 mod redis_format;
 
 use std::fs;

@@ -1,8 +1,5 @@
 //! A shard from the outside: runs in, replies out, restarts, snapshots, engines that recover apart.
 
-mod crash_image;
-mod own_process;
-
 use std::path::Path;
 use std::sync::Arc;
 
@@ -557,7 +554,7 @@ async fn writes_are_kept_when_an_engine_is_ahead_of_the_end_of_the_log() {
         node.shard.shutdown().await;
         node.log.close().expect("the log closes");
         drop(node);
-        crash_image::copy_dir(&dir.path().join("log"), &dir.path().join("log.old"));
+        crate::crash_image::copy_dir(&dir.path().join("log"), &dir.path().join("log.old"));
 
         let node = open(dir.path(), three_engines()).await;
         let value = "x".repeat(20_000);

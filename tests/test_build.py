@@ -14,11 +14,14 @@ import libraries
 # At low priority, a command may get little of the CPU for most of a run.
 pytestmark = pytest.mark.timeout(5400)
 # The Rust test binaries; `kvorum` is that of the library.
-TIMED = ("kvorum", "raft_group", "raft_log", "shard")
+TIMED = ("kvorum", "integration")
 # These wait for nothing, so they can run at low priority.
-COMPUTING = ("balance", "differential", "docs", "engine_conformance", "faults", "golden", "plans", "settings", "tidy", "walks")
+COMPUTING = ("balance", "differential")
+# The library's simulations and model checkers, which are too heavy for the quick suite.
+SEARCHES = ("raft::tests::simulation::", "shard::slots::model::", "shard::locks::model::", "backup::marks::model::")
 
 
+@pytest.mark.peer
 @pytest.mark.builds("client_libraries")
 @pytest.mark.needs
 def test_client_libraries_install():
@@ -33,26 +36,35 @@ def test_client_libraries_install():
     assert (libraries.install_node(programs / "node", libraries.NODE_PROGRAMS) / "bullmq").is_dir()
 
 
-@pytest.mark.quick
 @pytest.mark.builds("rust_tests")
 @pytest.mark.needs
 @pytest.mark.low_priority
 def test_rust_tests_compile(rust_tests):
     assert set(rust_tests) == {*TIMED, *COMPUTING}, "add a new test binary to TIMED or COMPUTING"
+    declared = set(re.findall(r"(?m)^mod (\w+);", (ROOT / "tests/integration.rs").read_text()))
+    assert {it.stem for it in ROOT.glob("tests/*.rs")} - declared == {"integration"}, "declare it in tests/integration.rs"
 
 
-@pytest.mark.quick
 @pytest.mark.needs
-@pytest.mark.parametrize("binary", [*TIMED, *(pytest.param(it, marks=pytest.mark.low_priority) for it in COMPUTING)])
-def test_rust_tests_pass(rust_tests, summary, binary):
-    """Runs a binary as `cargo test` does, with all its tests in one process, but without waiting for cargo's lock."""
-    output = run_program(rust_tests[binary], limit_s=1800, low_priority=binary in COMPUTING)
+@pytest.mark.parametrize(
+    ("binary", "search"),
+    [
+        *(pytest.param(it, None, id=it) for it in TIMED),
+        *(pytest.param(it, None, id=it, marks=pytest.mark.low_priority) for it in COMPUTING),
+        *(pytest.param("kvorum", it, id=it.strip(":").replace("::", "-"), marks=pytest.mark.heavy) for it in SEARCHES),
+    ],
+)
+def test_rust_tests_pass(rust_tests, summary, binary, search):
+    """Runs a binary as `cargo test` does, with its tests in one process, but without waiting for cargo's lock."""
+    filters = [search] if search else [f"--skip={it}" for it in SEARCHES]
+    output = run_program(rust_tests[binary], *filters, limit_s=1800, low_priority=binary in COMPUTING)
     passed = int(re.findall(r"test result: ok\. (\d+) passed", output)[-1])
     assert passed > 0
-    summary.append(f"{passed:4} Rust tests pass in {binary}")
+    summary.append(f"{passed:4} Rust tests pass in {search or binary}")
     summary += [f"     ignored {name}: {why}" for name, why in re.findall(r"(?m)^test (\S+) \.\.\. ignored, (.*)", output)]
 
 
+@pytest.mark.heavy
 @pytest.mark.low_priority
 @pytest.mark.needs
 @pytest.mark.parametrize("target", ["lint-format", "lint-scripts", "lint-dependencies"])
@@ -61,6 +73,7 @@ def test_lint(target, summary):
     summary += re.findall(r"(?m)^(?:NOTE|advisories):.*", output)
 
 
+@pytest.mark.heavy
 @pytest.mark.low_priority
 @pytest.mark.needs("rust_tests")
 def test_lint_with_the_compiler():

@@ -116,6 +116,7 @@ PROGRAMS = [
 ]
 
 
+@pytest.mark.heavy
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("command", PROGRAMS)
 def test_program(command):

@@ -1,10 +1,8 @@
 //! Walks and draws over more keys and fields than fit one step, on every engine.
 
-mod client;
-
 use std::collections::BTreeSet;
 
-use client::Client;
+use crate::client::Client;
 use kvorum::resp::Protocol;
 use kvorum::storage::{EngineKind, KeyspaceRule};
 use kvorum::types::slot::slot_of;

@@ -6,7 +6,7 @@ import subprocess
 import venv
 from pathlib import Path
 
-from harness import alone, skip_if_optional
+from harness import alone, refuse_in_quick_suite
 
 PYTHON_PACKAGES = {"redis": "8.1.0"}
 EMBEDDING_PACKAGES = {"huggingface_hub": "2.8.0", "onnxruntime": "1.32.0", "redis": "8.1.0", "tokenizers": "1.0.1"}
@@ -43,9 +43,9 @@ def install_python(place: Path, packages: dict = PYTHON_PACKAGES, *flags) -> str
     """A virtual environment with the Python packages; returns its interpreter."""
     wanted = " ".join(f"{name}=={version}" for name, version in packages.items())
     stamp, python = place / ".installed", str(place / "bin" / "python")
+    refuse_in_quick_suite("client libraries")
     with alone("clients"):
         if not stamp.exists() or stamp.read_text() != wanted:
-            skip_if_optional("client libraries")
             venv.create(place, with_pip=True, clear=True)
             subprocess.run([python, "-m", "pip", "install", "--quiet", *flags, *wanted.split()], check=True)
             stamp.write_text(wanted)
@@ -56,9 +56,9 @@ def install_node(place: Path, packages: dict = NODE_PACKAGES) -> Path:
     """A folder with the Node packages; returns their node_modules."""
     wanted = json.dumps({"private": True, "dependencies": packages})
     stamp = place / ".installed"
+    refuse_in_quick_suite("client libraries")
     with alone("clients"):
         if not stamp.exists() or stamp.read_text() != wanted:
-            skip_if_optional("client libraries")
             place.mkdir(parents=True, exist_ok=True)
             (place / "package.json").write_text(wanted)
             quiet = ["--no-package-lock", "--no-audit", "--no-fund", "--loglevel=error"]

@@ -43,6 +43,7 @@ def call(container, *args):
         return client.call(*args)
 
 
+@pytest.mark.peer
 def test_secrets_are_required(tmp_path):
     done = config(tmp_path, {})
     assert done.returncode != 0

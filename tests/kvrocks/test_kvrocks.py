@@ -62,6 +62,7 @@ def report(comparison):
             print(f"  expected: {expected}, by {', '.join(applied)}")
 
 
+@pytest.mark.peer
 @pytest.mark.timeout(600 + COMMANDS // 50)
 def test_same_results_as_kvrocks(comparison):
     ours, theirs = map(extension_commands, (comparison.engines["hash"], comparison.kvrocks))

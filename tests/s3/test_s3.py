@@ -13,6 +13,8 @@ from harness import Server, wait_until
 from relay import relay
 from seaweed import BUCKET, KEY_ID, SECRET, Seaweed
 
+pytestmark = pytest.mark.peer
+
 
 @pytest.fixture(scope="module")
 def s3(tmp_path_factory):

@@ -8,6 +8,7 @@ FEW_THREADS = {"io-threads": 2}
 REFUSAL = r"OOM .*ulimit -v"
 
 
+@pytest.mark.heavy
 def test_a_document_stops_growing_in_time(server):
     node, length = server(FEW_THREADS, prefix=LIMITED), 0
     node.call("JSON.SET", "document", "$", '""')

@@ -57,6 +57,7 @@ def wait_for_resident(node, limit):
         raise AssertionError(f"{node.resident_bytes('RssAnon') / MIB:.1f} MiB, not {limit / MIB:.1f}") from None
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.replace(" ", "_"))
 def test_a_mass_deletion_returns_the_memory(server, kind):
     count, add, remove = KINDS[kind]
@@ -73,6 +74,7 @@ def test_a_mass_deletion_returns_the_memory(server, kind):
         assert aged.call("DEBUG", "DIGEST") == fresh.call("DEBUG", "DIGEST")
 
 
+@pytest.mark.heavy
 def test_every_replica_of_a_cache_stays_near_maxmemory_while_lengths_drift(cluster):
     nodes = cluster(settings={"maxmemory": "24mb", "maxmemory-policy": "allkeys-lfu"}).nodes
     empty = [warmed_up(node)[0] for node in nodes]
@@ -101,6 +103,7 @@ def test_memory_purge_compacts_what_is_too_little_to_start_a_pass(server):
     assert node.call("MGET", 1, 2, 1999) == [b"x" * 400, None, b"x" * 400]
 
 
+@pytest.mark.heavy
 def test_the_copies_of_a_large_value_refuse_no_writes(cluster):
     nodes = cluster(settings={"maxmemory": "100mb"}).nodes
     ((_, _, leader),) = leader_ports(nodes[0])

@@ -44,6 +44,7 @@ def test_random_blocks_agree_with_one_engine_on_one_shard(server, two_engines, s
         assert ours.pipeline(everything) == expected[-len(everything) :]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_one_shard_finishes_a_long_and_large_script_across_engines(server, cluster, two_engines, is_cluster):
     settings = two_engines | {"cross-shard-max-ms": 10, "cross-shard-max-bytes": 1024, "script-max-steps": 10**10}

@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from harness import Client, wait_until
 
 LINE = re.compile(r'(?m)^\S+ +INFO audit event=(\w+) outcome=(\w+) user="(.*)" address=127.0.0.1:\d+ command="(.*)"$')
@@ -37,6 +38,7 @@ def test_each_change_has_one_line_without_secrets(sharded):
     assert "hunter2" not in node.log_path.read_text()
 
 
+@pytest.mark.heavy
 def test_text_stays_text_and_a_flood_hides_no_other_event(server):
     node = server()
     with node.client() as client:

@@ -90,6 +90,7 @@ def test_a_copy_never_takes_the_archive_from_a_running_server(server, archive, r
     save(own, staging.start(), "staging")
 
 
+@pytest.mark.heavy
 def test_a_server_whose_copy_took_over_says_so_and_can_take_the_archive_back(server, archive, restored):
     production = server(archive.settings)
     save(archive, production, "production")
@@ -142,6 +143,7 @@ def test_a_deleted_full_backup_is_replaced(server, archive, restored):
     assert restored() == b"new"
 
 
+@pytest.mark.heavy
 def test_rebooted_nodes_continue_their_chain(cluster, archive, restored):
     made = cluster(nodes=4, shards=3, settings=archive.settings)
     save(archive, made.nodes[0], "before")
@@ -158,6 +160,7 @@ def test_rebooted_nodes_continue_their_chain(cluster, archive, restored):
     assert backup_status(made.nodes[0])["chain"] == chain
 
 
+@pytest.mark.heavy
 def test_a_rebuilt_server_is_told_how_to_continue_the_archive(server, archive, restored):
     lost = server(archive.settings)
     save(archive, lost, "old")
@@ -362,6 +365,7 @@ def test_a_prefix_or_a_database_goes_into_a_live_cluster(server, cluster, archiv
         assert client.pipeline([("CONFIG", "GET", "timeout"), ("SELECT", 1), ("KEYS", "*")]) == [[b"timeout", b"0"], "OK", [b"user:3"]]
 
 
+@pytest.mark.heavy
 def test_a_held_feature_level_keeps_the_way_back_open(server, archive, restored):
     node = server(archive.settings, start=False)
     old = os.environ.get("KVORUM_OLD_BIN")

@@ -236,6 +236,7 @@ def test_a_flush_is_marked_after_a_start_without_the_storage(server, archive):
     assert node.call("GET", "key") == b"value"
 
 
+@pytest.mark.heavy
 def test_a_hung_mount_does_not_use_up_threads(server, archive):
     node = server(archive.settings | QUICK)
     chain = wait_for_chain(node)

@@ -121,6 +121,7 @@ def shares():
             first += rounds
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("source_engine", "marks", "seeds"), list(shares()))
 def test_marks_restore_to_states_that_existed(tmp_path, servers, server, cluster, summary, source_engine, marks, seeds):
     archive, stage, chance = Archive(tmp_path), Stage(tmp_path / "source", source_engine), Random(seeds[0])
@@ -170,6 +171,7 @@ def start_copy(stage, copy):
     wait_until("the copy gives up", lambda: "another server or cluster writes" in backup_status(first)["storage_error"])
 
 
+@pytest.mark.heavy
 def test_marks_beside_a_copy_clock_steps_and_an_expiry_rule(tmp_path, servers, server, cluster, summary):
     archive, stage, chance = Archive(tmp_path), Stage(tmp_path / "source", "hash"), Random(SEED)
     for node in stage.nodes:

@@ -139,6 +139,7 @@ def test_the_committed_pages_follow_from_the_committed_results():
         assert path.read_text() == text, f"{path} is stale: run `make bench ARGS=--pages-only`"
 
 
+@pytest.mark.peer
 def test_kvrocks_is_unavailable_without_micromamba(monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
@@ -147,6 +148,7 @@ def test_kvrocks_is_unavailable_without_micromamba(monkeypatch, tmp_path):
         peers.program("kvrocks")
 
 
+@pytest.mark.peer
 def test_gets_and_pops_find_their_data(server, monkeypatch):
     node = server()
     contender = Contender(HASH, [node], tags=["{a}", "{b}"])

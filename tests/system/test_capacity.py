@@ -161,6 +161,7 @@ def test_a_repair_waits_for_memory(cluster):
     assert count_keys(made) == keys
 
 
+@pytest.mark.heavy
 def test_a_full_cache_is_repaired_and_resharded(cluster):
     made = cluster(
         nodes=4, shards=2, settings={**QUICK_REPAIR, "maxmemory-policy": "allkeys-lru"}
@@ -202,6 +203,7 @@ def test_a_node_reports_the_memory_of_data_that_has_just_arrived(cluster):
             assert report["memory"]["used_bytes"] > count * 16 * MIB
 
 
+@pytest.mark.heavy
 def test_a_small_new_node_gets_what_fits(cluster, server):
     made = cluster(shards=4)
     # A node needs this much only once it has joined.

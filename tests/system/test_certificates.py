@@ -154,6 +154,7 @@ def issue_for_nodes(ca="self", usage="serverAuth,clientAuth", days=30):
     openssl(f"x509 -req -in node.csr -CA {ca}.pem -CAkey {ca}.key -days {days} -extfile extensions -out node.pem")
 
 
+@pytest.mark.heavy
 def test_a_renewed_certificate_is_verified_as_peers_would(cluster):
     certify("other")
     issue_for_nodes()

@@ -53,6 +53,7 @@ def test_every_executable_is_run():
     assert not not_run - NOT_TESTS, "add these to tests/test_listed_programs.py"
 
 
+@pytest.mark.heavy
 def test_few_cases_are_left_out():
     command = [sys.executable, "-m", "pytest", "tests", "--collect-only", "--quiet", "-m", "slow"]
     left_out = [line for line in run_program(*command).splitlines() if "::" in line]
@@ -108,6 +109,7 @@ def test_time_limit_kills_the_process_group(tmp_path):
     wait_until("the program's child ends", lambda: not child.exists() or not child.read_bytes(), 10)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("crate", "is_found"), [("itoa", True), ("not-a-dependency", False)])
 def test_an_advisory_fails_the_dependency_check(tmp_path, crate, is_found):
     # cargo-deny names the folder after the database's address.

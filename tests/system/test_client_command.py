@@ -2,6 +2,7 @@
 
 from contextlib import ExitStack
 
+import pytest
 from harness import ReplyError, wait_until
 
 FILTERS = """
@@ -18,6 +19,7 @@ def fields(line: bytes) -> dict:
     return dict(pair.split("=", 1) for pair in line.decode().split())
 
 
+@pytest.mark.peer
 def test_filters_choose_what_valkey_chooses(server):
     def chosen(node):
         with ExitStack() as stack:
@@ -46,6 +48,7 @@ def test_filters_choose_what_valkey_chooses(server):
     assert ours["killed"] == [0, 1, 1]
 
 
+@pytest.mark.peer
 def test_counters_and_errors_are_those_of_redis(server):
     def seen(node):
         with node.client() as client:
@@ -67,6 +70,7 @@ def test_secrets_are_redacted_under_any_name(server):
         assert "primaryauth" in logged and "hunter2" not in logged
 
 
+@pytest.mark.peer
 def test_acl_rules_may_name_every_command_of_the_peers(server, tmp_path):
     names = set()
     for kind in "redis8", "valkey":

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+import pytest
 from harness import ROOT, cache_dir
 
 sys.path.append(str(ROOT / "tests" / "clients"))
@@ -23,10 +24,12 @@ def run_libraries(node, *modes):
         assert passed.splitlines() == [f"{mode} RESP{protocol}" for mode in modes for protocol in (2, 3)]
 
 
+@pytest.mark.peer
 def test_json_and_bloom_apis_on_a_server(server):
     run_libraries(server(), "plain")
 
 
+@pytest.mark.heavy
 def test_json_and_bloom_apis_on_a_cluster(cluster):
     settings = {"appendfsync": "no", "cluster-balance": "off", "enable-debug-command": "yes", "cross-shard-max-ms": 30_000}
     made = cluster(shards=3, settings=settings)

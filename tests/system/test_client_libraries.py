@@ -75,6 +75,7 @@ def survive_the_master(made, programs):
         assert set(map(ask, clients)) <= set(ports) - {master}
 
 
+@pytest.mark.heavy
 def test_libraries_on_a_default_cluster(cluster):
     made = filled(cluster, 4)
     for program in (redis_py(), node_js(), glide()):
@@ -84,6 +85,7 @@ def test_libraries_on_a_default_cluster(cluster):
     survive_the_master(made, [redis_py(), node_js()])
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize(("shards", "routing"), [(1, "proxy"), (2, "proxy"), (4, "redirect")])
 def test_libraries_with_replicas_or_redirection(cluster, shards, routing):
     made = filled(cluster, shards)

@@ -69,6 +69,7 @@ def test_a_transaction_waits_while_its_leaders_are_paused(divided):
         assert writer.read() == "OK"
 
 
+@pytest.mark.peer
 def test_a_leader_refuses_the_writes_of_a_node_that_has_missed_an_import(divided, server):
     (_, first, unaware, one, other), source = divided, server(kind="redis")
     wait_until("the import begins", lambda: first.call("REPLICAOF", HOST, source.port))

@@ -57,6 +57,7 @@ def saved(server):
     return load
 
 
+@pytest.mark.peer
 def test_a_file_and_the_counts_have_all_keys(cluster, saved, engine):
     node, other, _ = cluster(shards=3, replicas=1, engine=engine, settings=STILL).nodes
     remote, large = keys_by_leader(fill(node))[identity(other)], os.urandom(3 << 20)
@@ -73,6 +74,7 @@ def test_a_file_and_the_counts_have_all_keys(cluster, saved, engine):
     assert (node.directory / "dump.rdb").read_bytes()[:9] == b"REDIS0012"
 
 
+@pytest.mark.peer
 def test_an_upgraded_cluster_keeps_a_file_for_each_node(cluster, saved):
     made = cluster(nodes=2, shards=2, replicas=1, settings={**STILL, "max-feature-level": 5})
     node = fill(made.nodes[0])
@@ -141,6 +143,7 @@ def test_save_points_count_the_changes_of_other_nodes(cluster):
     wait_until("the file has it", lambda: b"<third>" in (node.directory / "dump.rdb").read_bytes())
 
 
+@pytest.mark.peer
 def test_a_redis_replica_misses_nothing_of_a_node_that_stalls_or_restarts(cluster, server):
     node, other, _ = cluster(shards=3, replicas=1, settings=STILL).nodes
     keys, replica = keys_by_leader(fill(node)), server(kind="redis8")

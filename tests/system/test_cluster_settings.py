@@ -4,15 +4,23 @@ import re
 
 import pytest
 from backups import Archive, wait_for_full_backup
-from cluster_settings import ENCODINGS, OF_NODES, OF_SHARDS, key_of_each_shard, prepare, set_all, shown, values, without_effect
+from cluster_settings import (
+    ENCODINGS,
+    OF_NODES,
+    OF_SHARDS,
+    key_of_each_shard,
+    prepare,
+    set_all,
+    shown,
+    values,
+    without_effect,
+)
 from harness import ROOT, ReplyError, free_port, wait_until
 from upgrading import level, make_old
 
 ALL = OF_SHARDS | OF_NODES
 # The first level that has the encoding settings in the metadata.
 SHARED_LEVEL = 8
-
-pytestmark = pytest.mark.quick
 
 
 def restart_all(made):

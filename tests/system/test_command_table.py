@@ -78,6 +78,7 @@ def tables(tmp_path_factory):
     return of("kvorum"), of("redis8"), of("valkey")
 
 
+@pytest.mark.peer
 def test_shared_commands_are_described_alike(tables):
     ours, redis, valkey = tables
     reference = valkey | redis
@@ -93,6 +94,7 @@ def test_shared_commands_are_described_alike(tables):
     assert KNOWN.keys() <= differences.keys()
 
 
+@pytest.mark.peer
 def test_all_options_are_documented(tables):
     ours, *peers = tables
     missing = {}
@@ -103,6 +105,7 @@ def test_all_options_are_documented(tables):
     assert missing == UNSUPPORTED
 
 
+@pytest.mark.peer
 def test_the_announced_version_has_all_its_commands(tables, server):
     ours, redis, _ = tables
     assert pairs(server().call("HELLO"))[b"version"] == b"%d.%d.0" % ANNOUNCED

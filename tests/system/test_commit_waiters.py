@@ -68,6 +68,7 @@ def test_a_waiter_that_gets_nothing_does_not_cost_each_script_a_transaction(serv
         assert 0 < int(info(producer, "stats")["cross_shard_commits"]) < 300
 
 
+@pytest.mark.peer
 def test_a_redis_replica_gets_the_pop_inside_the_whole_transaction(server):
     node = server({"shards": 4})
     with ExitStack() as stack, node.client() as producer, server(kind="redis8").client() as replica:

@@ -44,6 +44,7 @@ def settings(node, *patterns):
     return dict(zip(flat[::2], flat[1::2], strict=True))
 
 
+@pytest.mark.peer
 def test_a_file_means_what_it_means_to_redis(start, tmp_path):
     (tmp_path / "part-1.conf").write_text("timeout 1\nsave 7 7\n")
     (tmp_path / "part-2.conf").write_text("timeout 2\n")
@@ -76,6 +77,7 @@ def test_data_survives_with_the_defaults_of_redis(start):
     assert node.start().call("GET", "key") == b"value"
 
 
+@pytest.mark.peer
 def test_without_persistence_every_start_loads_the_last_save(start):
     redis = start('save ""\n', kind="redis8")
     redis.call("SET", "count", 0)
@@ -106,6 +108,7 @@ def test_a_refused_start_without_persistence_keeps_the_log(start):
     assert start("appendonly yes\n").call("GET", "unsaved") == b"1"
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("kind", ["redis8", "valkey"])
 def test_every_setting_of_a_peer_is_known(server, start, kind):
     theirs = settings(server(kind=kind), "*")
@@ -115,6 +118,7 @@ def test_every_setting_of_a_peer_is_known(server, start, kind):
     assert set(theirs) - set(settings(node, *theirs)) == set()
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("kind", ["redis", "redis8"])
 def test_stock_files_are_valid(tmp_path, kind):
     file = Path("/etc/redis/redis.conf") if kind == "redis" else peers.program(kind).parents[1] / "etc/redis.conf"
@@ -181,6 +185,7 @@ def test_renames_are_those_of_the_clients_node(cluster, tmp_path):
         assert second.call("SET", key, "3", "GET") == b"2"
 
 
+@pytest.mark.peer
 def test_rewrite_keeps_users_and_redis_reads_the_result(start, tmp_path):
     (tmp_path / "users.conf").write_text("user shared on >one +get ~*\n")
     kept = f'# users\ninclude {tmp_path}/users.conf\nuser app on ">two words" "(~a:* +get)"\n'

@@ -79,6 +79,7 @@ def proxy():
         yield make
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("rules", ["~* +@all", READER, f"{READER} +info -memory", f"{READER} -memory -strlen"])
 @pytest.mark.parametrize("kind", ["redis8", "valkey"])
 def test_a_nearly_full_source_evicts_nothing(server, kind, rules):
@@ -94,6 +95,7 @@ def test_a_nearly_full_source_evicts_nothing(server, kind, rules):
     assert contents(target) == expected
 
 
+@pytest.mark.peer
 def test_an_export_of_long_names_and_values_evicts_nothing(server, tmp_path):
     source, target = server(kind="redis8"), server()
     write(source, [("SET", os.urandom(3000), os.urandom(6000)) for _ in range(300)] + [("SELECT", 1), *sessions(8, 150_000)])
@@ -105,6 +107,7 @@ def test_an_export_of_long_names_and_values_evicts_nothing(server, tmp_path):
     assert contents(target) == expected
 
 
+@pytest.mark.peer
 def test_a_value_above_the_free_memory_is_never_dumped(server):
     source, target = server(kind="redis8"), server()
     write(source, sessions(1, 1_000_000))
@@ -122,6 +125,7 @@ def test_a_value_above_the_free_memory_is_never_dumped(server):
     assert contents(target) == expected
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize(("rule", "cause"), [("+info", "has evicted"), ("-info", "may be evicting")])
 def test_a_copy_fails_if_the_source_evicts_meanwhile(server, proxy, rule, cause):
     source = server(kind="redis8")
@@ -136,6 +140,7 @@ def test_a_copy_fails_if_the_source_evicts_meanwhile(server, proxy, rule, cause)
     assert cause in copy(url_for(source, f"~* +@all {rule}").replace(source.address, address), server(), code=1)
 
 
+@pytest.mark.peer
 def test_keys_that_scan_omits_are_noticed(server, proxy):
     source = server(kind="redis8")
     write(source, sessions(20))
@@ -152,6 +157,7 @@ def test_a_failure_to_list_indexes_is_not_an_empty_list(server, proxy):
     assert contents(target) == contents(source)
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("state", ["primary", "paused", "replica"])
 def test_expired_keys_that_are_still_counted_are_not_missed(server, state):
     source = primary = server(SYNC_AT_ONCE | {"enable-debug-command": "yes"}, kind="redis8")
@@ -184,6 +190,7 @@ def primaries(server):
     return nodes
 
 
+@pytest.mark.peer
 def test_a_restricted_user_copies_all_of_a_full_cluster_or_nothing(server, primaries, tmp_path):
     (first, second), target = primaries, server()
     expected, users = contents(first) | contents(second), ("~app:* +@all", f"{READER} +cluster|slots")
@@ -218,6 +225,7 @@ def test_a_restricted_user_reads_a_kvorum_cluster_through_the_main_port(server, 
     assert "only its own keys" in kvorum("export", tmp_path / "part.rdb", "--port", member_port, code=1)
 
 
+@pytest.mark.peer
 def test_a_copy_from_kvrocks_does_not_depend_on_its_last_count(server, servers, tmp_path):
     try:
         servers.append(source := Kvrocks("kvrocks", tmp_path / "kvrocks"))
@@ -232,6 +240,7 @@ def test_a_copy_from_kvrocks_does_not_depend_on_its_last_count(server, servers, 
         assert contents(target) == contents(source, databases=1)
 
 
+@pytest.mark.peer
 def test_a_live_import_keeps_its_keys_until_all_new_files_are_complete(server, primaries):
     (quick, slow), target = primaries, server()
     target.call("REPLICAOF", HOST, quick.port)

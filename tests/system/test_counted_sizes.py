@@ -21,8 +21,6 @@ KINDS = {
     "filter": (["BF.ADD @ item"], 436),
 }
 
-pytestmark = pytest.mark.quick
-
 
 @pytest.fixture
 def client(tmp_path, server):

@@ -18,6 +18,7 @@ def two_engines(tmp_path):
     return config
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("shards", [1, 4])
 def test_a_second_engine_changes_no_result(server, two_engines, shards):
     node, redis = server({"config": two_engines, "shards": shards, "cross-shard-max-ms": 30000}), server(kind="redis8")
@@ -50,6 +51,7 @@ def test_a_script_in_a_block_reaches_an_undeclared_engine(server, two_engines, s
         assert client.pipeline([("MULTI",), ("EVAL", script, 1, "a"), ("EXEC",)])[-1] == [1]
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("shards", [1, 4])
 def test_undone_requests_stay_undone_when_the_disk_engine_is_ahead(server, two_engines, shards):
     node, redis = server({"config": two_engines, "shards": shards, "cross-shard-max-ms": 30000}), server(kind="redis8")

@@ -85,6 +85,7 @@ def test_other_files_are_not_taken_for_the_pidfile(server, tmp_path):
     assert node.stop() == 0 and pidfile.exists()
 
 
+@pytest.mark.heavy
 def test_a_daemon_restarts_itself_with_its_pid_and_its_standard_input(cluster, start, tmp_path):
     """A node restarts itself when it learns that its directory is an old copy."""
     made, backup = grown_from_one(cluster, "files")

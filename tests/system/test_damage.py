@@ -328,6 +328,7 @@ def churn(node, stop):
             )
 
 
+@pytest.mark.heavy
 def test_scrub_reports_no_false_difference(cluster, tmp_path):
     """Three engines, thresholds that differ by node, expiry, migrating slots and a restart."""
     config = tmp_path / "kvorum.toml"
@@ -408,6 +409,7 @@ def test_old_file_gains_checksums_across_crashes(server, run_old_build):
     assert read_all(node)
 
 
+@pytest.mark.heavy
 def test_node_can_go_back_until_the_level_is_in_force(cluster, run_old_build):
     made = cluster(settings={"node-timeout": 2000}, engine="btree", start=False)
     for node in made.nodes:

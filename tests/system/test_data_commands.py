@@ -17,6 +17,7 @@ def sample_doubles() -> list[float]:
     return [value for value in (*any_bits, *prices, *powers, *neighbours) if not math.isnan(value)]
 
 
+@pytest.mark.peer
 def test_doubles_have_the_digits_of_redis(server):
     values = sample_doubles()
     texts = []
@@ -66,6 +67,7 @@ def test_replies_change_with_level_5(server, level):
         assert count == (level == 4)
 
 
+@pytest.mark.peer
 def test_a_list_is_a_listpack_while_it_fits_one_node(server, engine):
     encodings = []
     for node in server({"appendonly": "no"}, engine), server(kind="redis8"):

@@ -28,6 +28,7 @@ def test_one_shard_until_the_nodes_outnumber_the_replicas(cluster, server):
     assert node.call("MGET", *KEYS) == [key.encode() for key in KEYS]
 
 
+@pytest.mark.heavy
 def test_a_large_shard_splits_unless_the_number_is_pinned(cluster):
     settings = QUICK | {"cluster-shard-max-bytes": "2mb"}
     pinned, automatic = (cluster(shards=shards, settings=settings).nodes[0] for shards in (1, "auto"))
@@ -52,6 +53,7 @@ def test_an_upgraded_cluster_keeps_its_shards(cluster):
         assert shards_and_notes(node)[0] == expected
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("nodes", "shards"), [(3, 1), (4, 4)])
 def test_leaders_follow_the_clients(cluster, nodes, shards):
     cluster = cluster(nodes=nodes, shards=shards, settings=QUICK)

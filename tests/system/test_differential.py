@@ -11,6 +11,7 @@ RUN = "tests/differential/run"
 pytestmark = pytest.mark.usefixtures("rust_tests")
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("peer", ["redis8", "valkey"])
 def test_standalone_replies_match(peer):
     run_program(RUN, "--peer", peer, "--commands", 100_000, "--seed", 804910919119 + FIXED_SEED)

@@ -54,6 +54,7 @@ def check_polls(node, redis):
             assert "WRONGTYPE" in str(ours.pipeline([("LPOP", "{q}text")]))
 
 
+@pytest.mark.peer
 def test_misses_and_empty_polls(nodes, server):
     check_misses(nodes)
     redis = server(kind="redis8")

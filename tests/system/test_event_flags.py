@@ -42,6 +42,7 @@ def field_cases():
         yield key, [("EVAL", "redis.call('INCR', 'x') redis.call(unpack(ARGV))", 3, key, "x", "y", *it) for it in commands]
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("shards", [1, 4])
 def test_events_are_those_of_redis(server, tmp_path, shards):
     keyspaces = (f'[[keyspace]]\nname = "{it}"\ndatabase = 0\nprefix = "{it}."\nengine = "{it}"\n' for it in ENGINES)
@@ -56,6 +57,7 @@ def test_events_are_those_of_redis(server, tmp_path, shards):
         assert heard == expected
 
 
+@pytest.mark.peer
 def test_fields_cross_the_bus(sharded, server):
     sharded[0].call("CONFIG", "SET", "notify-keyspace-events", FLAGS["notify-keyspace-events"])
     theirs = server(FLAGS, kind="redis8")

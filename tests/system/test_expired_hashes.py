@@ -28,6 +28,7 @@ def let_expire(client):
     time.sleep(0.005)
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("shards", [1, 4])
 def test_commands_find_no_key(server, engine, shards):
     debug = {"enable-debug-command": "yes"}

@@ -126,6 +126,7 @@ def test_files_and_migrate_carry_both_types_to_kvorum(server, engine, tmp_path):
     assert {key: target.call("DUMP", key) for key in payloads} == payloads
 
 
+@pytest.mark.peer
 def test_a_redis_replica_follows_without_the_filters(server):
     master = server({"shards": 4, "cross-shard-max-ms": 30_000})
     replica = server({"propagation-error-behavior": "panic"}, kind="redis8")

@@ -149,6 +149,7 @@ def test_replies_past_the_bound_are_unknown_and_not_kept(three):
     assert all(0 < number(each, "stats", "outcome_table_bytes") < 100_000 for each in network.nodes)
 
 
+@pytest.mark.heavy
 def test_a_slow_read_is_retried_only_once(three):
     network, leader, node, _ = three
     node.call("HSET", "hash", "a" * 600_000, 1)
@@ -176,6 +177,7 @@ def test_a_delayed_write_is_fenced(three):
     assert client.call("GET", "k") == b"first,second"
 
 
+@pytest.mark.heavy
 def test_after_a_long_outage_nothing_abandoned_takes_effect(three):
     network, leader, node, _ = three
     writer, waiter = send(node), send(node, ("BRPOP", "jobs", 0))

@@ -25,10 +25,10 @@ def play_with_lease(fault, *options):
 
 # These fill the cluster as fast as it can write. Without enough CPU, the writes that probe for outages time out meanwhile.
 FILLING = dict.fromkeys(("near_memory", "near_disk"), pytest.mark.quiet)
-MARKS = FILLING | {"kill": pytest.mark.quick}
+MARKS = FILLING | {"kill": ()}
 
 
-@pytest.mark.parametrize("fault", [pytest.param(it, marks=MARKS.get(it, ())) for it in tables_of(RUN).KINDS])
+@pytest.mark.parametrize("fault", [pytest.param(it, marks=MARKS.get(it, pytest.mark.heavy)) for it in tables_of(RUN).KINDS])
 def test_round(fault):
     play("round", fault)
 

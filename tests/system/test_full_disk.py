@@ -213,6 +213,7 @@ def stored_bytes(node):
     return total
 
 
+@pytest.mark.heavy
 def test_idle_servers_give_back_all_the_space_of_deleted_keys(server):
     nodes = [server({"shards": 1, "snapshot-log-bytes": "16mb"}, engine) for engine in ("hash", "lsm", "btree")]
     kept = []
@@ -230,6 +231,7 @@ def test_idle_servers_give_back_all_the_space_of_deleted_keys(server):
         assert node.call("DBSIZE") == len(values)
 
 
+@pytest.mark.heavy
 def test_idle_servers_give_back_the_space_of_small_shards_and_overwritten_values(server):
     cases = [*itertools.product(["lsm", "btree"], [(8, None), (1, b"x")], [True]), ("lsm", (8, b"x"), False)]
     nodes = []

@@ -49,6 +49,7 @@ def test_an_overflow_closes_subscribers_of_every_kind(cluster, subscribe):
         assert info(bystander, "stats")["client_output_buffer_limit_disconnections"] == "0"
 
 
+@pytest.mark.heavy
 def test_a_gap_is_reported_around_a_broken_link(cluster, request, subscribe):
     made = cluster(start=False)
     network = start_behind_proxies(made, request)
@@ -61,6 +62,7 @@ def test_a_gap_is_reported_around_a_broken_link(cluster, request, subscribe):
     assert [reached.read()[-1] for _ in range(2)] == [b"lost", b"next"]
 
 
+@pytest.mark.heavy
 def test_a_long_absence_closes_only_those_who_missed_a_message(cluster, subscribe):
     sender, other, absent = cluster().nodes
     stayed = subscribe(other.port)
@@ -76,6 +78,7 @@ def test_a_long_absence_closes_only_those_who_missed_a_message(cluster, subscrib
     assert [it.read()[-1] for it in (stayed, stayed, new)] == [b"lost", b"next", b"next"]
 
 
+@pytest.mark.heavy
 def test_a_node_without_a_majority_closes_its_subscribers(cluster, subscribe):
     alone, other = cluster(nodes=2, replicas=2).nodes
     subscriber = subscribe(alone.port)

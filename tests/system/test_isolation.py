@@ -70,6 +70,7 @@ def test_a_pipeline_waits_for_a_long_script_without_locks(shards):
         assert [client.read() for _ in range(24)] == [1] * 12 + [2] * 12
 
 
+@pytest.mark.heavy
 def test_shards_finish_a_pipeline_whose_driver_is_lost_with_a_shard(shards):
     (node, first), (_, second), (driver, third) = shards
     driver.call("DEBUG", "FAIL", "driver-all-prepared", "KILL")

@@ -6,6 +6,7 @@ import pytest
 from harness import ENGINES, info
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("engine", ENGINES)
 def test_key_sizes_are_those_of_redis(server, engine):
     commands = [

@@ -59,6 +59,7 @@ def test_a_node_that_accepts_no_connections_stops_leading(cluster, request, grou
     wait_until("the metadata can change", lambda: others[0].call("CONFIG", "SET", "maxmemory-policy", "volatile-ttl"))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_watched", [False, True])
 def test_leadership_avoids_both_ends_of_a_cut_link(cluster, request, is_watched):
     cluster = cluster(nodes=3, shards=3, settings=SETTINGS, start=False)
@@ -98,6 +99,7 @@ def write_until_refused(node):
     raise AssertionError("no write was refused")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_watched", [False, True])
 def test_a_leader_whose_engine_is_full_stops_leading(cluster, is_watched):
     cluster = cluster(nodes=3, shards=3, settings=SETTINGS, engine="btree", start=False)
@@ -117,6 +119,7 @@ def test_a_leader_whose_engine_is_full_stops_leading(cluster, is_watched):
         assert_leaders_stay(other, [victim], [shard])
 
 
+@pytest.mark.heavy
 def test_the_leader_stays_when_all_engines_are_full(cluster):
     nodes = cluster(3, shards=1, settings={**SETTINGS, "btree-map-bytes": "16mb"}, engine="btree")
     asked = nodes.nodes[0]

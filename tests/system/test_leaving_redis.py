@@ -58,6 +58,7 @@ def tls(tmp_path):
     return {"tls-port": free_port()} | {name: tmp_path / file for name, file in files.items()}
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("kind", ["redis8", "valkey", "redis"])
 def test_a_copy_needs_neither_replication_nor_a_plain_port(server, tls, kind):
     source, target = server(tls, kind=kind), server({"shards": 3})
@@ -79,6 +80,7 @@ def test_a_copy_needs_neither_replication_nor_a_plain_port(server, tls, kind):
     assert "70 keys" in copy(url + "/5", target, *files, "--check")
 
 
+@pytest.mark.peer
 def test_a_copy_of_one_database_needs_only_read_access(server):
     source, target = server(kind="redis8"), server()
     fill(source, 70)
@@ -87,6 +89,7 @@ def test_a_copy_of_one_database_needs_only_read_access(server):
     assert "compared 70 keys" in copy(f"redis://reader:secret@{source.address}/0", target)
 
 
+@pytest.mark.peer
 def test_a_copy_reads_all_primaries_of_a_redis_cluster(server, cluster):
     sources = [server({"cluster-enabled": "yes", "cluster-port": free_port()}, kind="redis8") for _ in range(2)]
     for number, source in enumerate(sources):
@@ -119,6 +122,7 @@ def test_a_copy_from_kvorum_changes_the_prefix_rules(server, cluster, port):
     assert target.call("FT.SEARCH", "index", "word")[0] == 100
 
 
+@pytest.mark.peer
 def test_the_comparison_finds_what_writers_did_meanwhile(server):
     source, target = server(kind="redis8"), server()
     source.call("MSET", "changed", 1, "deleted", 1, "expiring", 1, "same", 1)
@@ -150,6 +154,7 @@ def switch_over(target):
     assert "starting over" not in target.log_path.read_text()
 
 
+@pytest.mark.peer
 def test_a_live_import_speaks_tls(server, tls):
     source = server(tls | SYNC_AT_ONCE, kind="redis8")
     identity = {"tls-client-cert-file": tls["tls-cert-file"], "tls-client-key-file": tls["tls-key-file"]}
@@ -176,6 +181,7 @@ ACROSS_SLOTS = """RPUSH list 3 1 2 5 4 6; SADD set a b c; SADD set2 b; ZADD zset
     SWAPDB 0 3; SET last 1; SELECT 3; RENAME p r; SELECT 4; MSET a 1 b 2; FLUSHDB"""
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("transactions", ["yes", "no"])
 def test_a_live_import_takes_writes_across_slots(server, sharded, transactions):
     source, target = server(SYNC_AT_ONCE, kind="redis8"), sharded[0]
@@ -188,6 +194,7 @@ def test_a_live_import_takes_writes_across_slots(server, sharded, transactions):
     assert contents(target) == contents(source)
 
 
+@pytest.mark.peer
 def test_busy_queues_are_imported_into_six_shards(server, cluster, tmp_path):
     commands = PROGRAMS.commands(install_python(cache_dir() / "programs" / "python", PYTHON_PROGRAMS))
     paths = {"NODE_PATH": str(install_node(cache_dir() / "programs" / "node", NODE_PROGRAMS)), "PYTHONPATH": str(PROGRAMS.APPS)}

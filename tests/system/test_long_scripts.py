@@ -48,6 +48,7 @@ def stat(client, name):
     return int(info(client, "stats")[f"cross_shard_{name}"])
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("events", ["", "KEA"])
 def test_scripts_on_the_shards_of_other_nodes_answer_as_redis_does(cluster, server, events):
     node = cluster(nodes=4, shards=4, replicas=1).nodes[0]

@@ -4,6 +4,7 @@ import re
 from contextlib import ExitStack
 from random import Random
 
+import pytest
 from cases import FIXED_SEED, seed_of
 from harness import HOST, Client, ReplyError, free_port, wait_until
 
@@ -36,6 +37,7 @@ def normal(reply, ports):
     return reply
 
 
+@pytest.mark.heavy
 def test_member_ports_answer_as_redis_cluster_does(cluster, server):
     made = cluster(nodes=4, shards=8, settings={"cluster-balance": "off"})
     made.wait_leaders_at_home()

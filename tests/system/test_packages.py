@@ -114,6 +114,7 @@ def test_the_drop_in_runs_kvorum_with_debians_filter(tmp_path, package):
     assert merged["SystemCallErrorNumber"] == ["EPERM"]
 
 
+@pytest.mark.heavy
 def test_the_unit_allows_what_the_server_does(tmp_path):
     need("systemd-analyze", "strace")
     allowed = set(system_calls(re.search(r"(?m)^SystemCallFilter=(.*)", UNIT.read_text())[1].split()))
@@ -148,6 +149,7 @@ def dist(tmp_path_factory):
     return output
 
 
+@pytest.mark.heavy
 def test_the_tarball(dist, tmp_path):
     (tarball,) = dist.glob("*.tar.gz")
     assert f"{hashlib.sha256(tarball.read_bytes()).hexdigest()}  {tarball.name}" in (dist / "SHA256SUMS").read_text()

@@ -101,6 +101,7 @@ FORMATS = {
 }
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("kind", OWN)
 @pytest.mark.parametrize("form", FORMATS)
 def test_kvorum_starts_in_the_directory_of_a_stopped_peer(server, kind, form):
@@ -120,6 +121,7 @@ def test_kvorum_starts_in_the_directory_of_a_stopped_peer(server, kind, form):
     assert files.items() <= files_of(node.directory).items()
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("appendonly", ["no", "yes"])
 def test_kvorum_replaces_debians_redis_with_its_stock_file(server, tmp_path, appendonly):
     stock, file = Path("/etc/redis/redis.conf"), tmp_path / "redis.conf"
@@ -133,7 +135,7 @@ def test_kvorum_replaces_debians_redis_with_its_stock_file(server, tmp_path, app
         text, count = re.subn(f"(?m)^{name} .*", f"{name} {setting}", text)
         assert count == 1, name
     file.write_text(text)
-    redis.command, node.command = (lambda: ["redis-server", file]), (lambda: [kvorum_binary(), "server", file])
+    redis.command, node.command = (lambda: [redis.program, file]), (lambda: [kvorum_binary(), "server", file])
     fill(redis.start(), "redis")
     expected = content(redis, times=False)
     assert redis.stop() == 0
@@ -145,6 +147,7 @@ def test_kvorum_replaces_debians_redis_with_its_stock_file(server, tmp_path, app
     assert ("loaded the append-only files" in paths["logfile"].read_text()) == (appendonly == "yes")
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("kind", KINDS)
 def test_data_goes_through_pipes_and_back(server, kind):
     peer, node = server({"repl-diskless-sync-delay": 0}, kind=kind), server({"shards": 2})
@@ -173,6 +176,7 @@ def test_data_goes_through_pipes_and_back(server, kind):
     assert content(replica, times=False) == content(peer, times=False)
 
 
+@pytest.mark.peer
 def test_an_export_loads_in_every_server_that_it_names(server, tmp_path):
     node, file = server(), tmp_path / "out.rdb"
     fill(node, "redis")
@@ -192,6 +196,7 @@ def test_an_export_loads_in_every_server_that_it_names(server, tmp_path):
     assert valkey.start().call("XAUTOCLAIM", "stream0", "group", "next", 10**9, 0, "JUSTID")[1] == [b"1-1"]
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("kind", OWN)
 def test_payloads_go_both_ways(server, kind):
     peer, node, has_times = server(kind=kind), server(), kind != "redis"
@@ -210,6 +215,7 @@ def test_payloads_go_both_ways(server, kind):
     assert (content(peer, has_times), node.call("DBSIZE")) == (expected, 0)
 
 
+@pytest.mark.peer
 def test_arrays_are_named_and_the_other_keys_imported(server):
     peer, node = server(kind="redis8"), server()
     with peer.client() as client:
@@ -220,6 +226,7 @@ def test_arrays_are_named_and_the_other_keys_imported(server):
     assert node.call("DBSIZE") == 20
 
 
+@pytest.mark.peer
 def test_append_only_files_go_into_a_cluster_that_redirects(server, cluster, tmp_path):
     peer = server(FORMATS["aof"], kind="redis8")
     fill(peer, "redis8")

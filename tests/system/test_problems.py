@@ -155,6 +155,7 @@ def test_a_disk_is_low_before_it_is_full(server, small_disk):
     wait_for_problem(node, "disk-low", "enlarge")
 
 
+@pytest.mark.heavy
 def test_a_task_that_keeps_failing_is_listed_whatever_is_logged(server):
     node = server({"save": "1 1", "loglevel": "nothing"})
     (node.directory / "dump.rdb").mkdir()
@@ -200,6 +201,7 @@ def test_only_the_rebuild_of_an_index_is_critical(server):
         wait_until("a rebuild is critical", rebuild)
 
 
+@pytest.mark.peer
 def test_a_live_import_forbids_the_reboot_that_would_stop_it(cluster, server):
     (importer, asked, _), source = cluster().nodes, server({"repl-diskless-sync-delay": 0}, kind="redis8")
     wait_healthy(asked)

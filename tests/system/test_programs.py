@@ -10,6 +10,7 @@ RUN = "tests/clients/programs"
 PROGRAMS = tables_of(RUN)
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("name", PROGRAMS.commands())
 def test_program_on_a_server(name):
     run_program(RUN, "--only", name)

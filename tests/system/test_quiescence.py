@@ -2,6 +2,7 @@
 
 import signal
 
+import pytest
 from clusters import identity, keys_by_leader, leaders, terms, wait_served
 from harness import wait_until
 
@@ -12,6 +13,7 @@ def wait_quiescent(nodes):
     wait_until("all replicas are quiescent", lambda: nodes.total("cluster", "cluster_quiescent_replicas") == 3 * SHARDS)
 
 
+@pytest.mark.heavy
 def test_quiescent_shards_wake_without_elections_and_survive_their_leader(cluster):
     nodes = cluster(nodes=3, shards=SHARDS)
     nodes.wait_leaders_at_home()

@@ -22,6 +22,7 @@ def wait_for_all_keys(node):
     assert wait_until("a reply", lambda: node.call("MGET", *KEYS)) == [b"1"] * len(KEYS)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("count", "restarts"), [(3, False), (3, True), (5, False)])
 def test_a_lost_majority_is_recovered(cluster, count, restarts):
     made = cluster(nodes=count, shards=4)
@@ -49,6 +50,7 @@ def test_a_lost_majority_is_recovered(cluster, count, restarts):
     wait_for_all_keys(new[0])
 
 
+@pytest.mark.heavy
 def test_lost_nodes_that_return_undo_no_later_write(cluster):
     made = cluster(shards=3)
     survivor, *lost = made.nodes
@@ -68,6 +70,7 @@ def test_lost_nodes_that_return_undo_no_later_write(cluster):
     wait_for_all_keys(survivor)
 
 
+@pytest.mark.heavy
 def test_wiped_nodes_wait_for_the_recovery(cluster):
     made = cluster(nodes=5, shards=2, settings={"node-timeout": 2000})
     fill(made)

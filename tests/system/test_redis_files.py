@@ -70,6 +70,7 @@ def beside(server, tmp_path):
     return make
 
 
+@pytest.mark.peer
 def test_first_start_loads_the_dump_once(server, engine):
     redis = server({"enable-debug-command": "yes"}, kind="redis")
     with redis.client() as client:

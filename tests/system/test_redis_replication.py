@@ -13,6 +13,7 @@ def replication(node):
         return info(client, "replication")
 
 
+@pytest.mark.peer
 def test_replicas_attached_at_different_times_can_follow_each_other(server):
     master = server({"repl-ping-replica-period": 3600})
     early, late = (server({"repl-diskless-sync-delay": 0}, kind="redis") for _ in range(2))
@@ -30,6 +31,7 @@ def test_replicas_attached_at_different_times_can_follow_each_other(server):
     assert late.call("GET", "counter") == b"40"
 
 
+@pytest.mark.peer
 def test_sentinel_promotes_the_real_replica_during_an_import(server, tmp_path):
     master = server({"repl-diskless-sync-delay": 0}, kind="redis")
     # Sentinel prefers lower numbers, and assumes 100 where INFO has none.
@@ -54,7 +56,7 @@ def test_sentinel_promotes_the_real_replica_during_an_import(server, tmp_path):
         fields = [dict(zip(each[::2], each[1::2], strict=True)) for each in ask("REPLICAS")]
         return [(int(each[b"port"]), each[b"slave-priority"]) for each in fields]
 
-    sentinel = start_process(["redis-server", config, "--sentinel"], stdout=subprocess.DEVNULL)
+    sentinel = start_process([master.program, config, "--sentinel"], stdout=subprocess.DEVNULL)
     try:
         wait_until("Sentinel offers only the real replica", lambda: offered() == [(replica.port, b"101")], 30)
         master.kill()
@@ -123,6 +125,7 @@ def test_import_names_a_key_that_it_cannot_read(server, scripted_master):
         node.call("REPLICAOF", "NO", "ONE")
 
 
+@pytest.mark.peer
 def test_a_tracking_client_hears_of_its_own_migrate(server):
     node, target = server(), server(kind="redis")
     node.call("SET", "key", 1)

@@ -131,6 +131,7 @@ def test_a_copy_from_when_the_node_was_alone_does_not_lead(cluster, kind):
     assert read(made.nodes[1]) == {b"new"}
 
 
+@pytest.mark.heavy
 def test_a_copy_that_served_alone_is_rebuilt_when_the_others_return(cluster):
     made, backup = grown_from_one(cluster, "files")
     first, *others = made.nodes
@@ -145,6 +146,7 @@ def test_a_copy_that_served_alone_is_rebuilt_when_the_others_return(cluster):
     assert_recovered(made, b"new")
 
 
+@pytest.mark.heavy
 def test_a_copy_that_served_alone_does_not_win_by_its_term(cluster):
     made, backup = grown_from_one(cluster, "volume")
     first, second, third = made.nodes
@@ -164,6 +166,7 @@ def test_a_copy_that_served_alone_does_not_win_by_its_term(cluster):
     assert_recovered(made, b"new")
 
 
+@pytest.mark.heavy
 def test_a_marked_copy_does_not_serve_alone(cluster):
     made, backup = grown_from_one(cluster, "volume")
     first, *others = made.nodes
@@ -186,6 +189,7 @@ def lose_the_second_copy(made, backup):
     restore(second, backup)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "evidence",
     ["files", "peer", "peer-later", "command"],
@@ -211,6 +215,7 @@ def test_a_restored_voter_does_not_elect_a_stale_leader(three, evidence):
     assert_recovered(made, b"new")
 
 
+@pytest.mark.heavy
 def test_an_operator_can_accept_the_loss_of_the_newest_replica(three):
     made = three()
     _, second, third = made.nodes
@@ -268,6 +273,7 @@ def test_all_nodes_are_restored_at_new_addresses(three):
     assert_recovered(made, b"old")
 
 
+@pytest.mark.heavy
 def test_a_single_node_cluster_serves_from_a_copy(cluster):
     node = cluster(nodes=1, replicas=1).nodes[0]
     write(node, "old")
@@ -308,6 +314,7 @@ def test_a_clone_of_a_running_node_is_refused(three, server):
     assert_recovered(made, b"new")
 
 
+@pytest.mark.heavy
 def test_a_node_that_was_replaced_without_its_volume_joins_again(three):
     made = three(**{"node-timeout": 2000})
     node = made.nodes[2]

@@ -69,6 +69,7 @@ def test_a_spare_replaces_a_lost_replica(cluster, server):
     assert spare.call("EXISTS", *KEYS) == len(KEYS)
 
 
+@pytest.mark.heavy
 def test_shards_follow_the_traffic(cluster, server):
     made = cluster(shards="auto", settings=QUICK)
     tagged = [("SET", "{tag}" + key, 1) for key in KEYS]
@@ -88,6 +89,7 @@ def test_shards_follow_the_traffic(cluster, server):
     assert (shards(made), made.nodes[0].call("DBSIZE")) == (1, 2 * len(KEYS))
 
 
+@pytest.mark.heavy
 def test_shards_merge_when_their_data_is_gone(cluster):
     made = cluster(shards="auto", settings=QUICK | {"cluster-shard-max-bytes": "2mb"})
     for key in KEYS:
@@ -109,6 +111,7 @@ def fill(made, numbers, request):
     return node.call("DBSIZE")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru", "volatile-ttl"])
 def test_one_node_relieves_full_memory(cluster, server, policy):
     made = cluster(shards="auto", settings=DEBUG | {"maxmemory": "100mb", "maxmemory-policy": policy})
@@ -131,6 +134,7 @@ def fill_share(made, share):
                 return number + 1
 
 
+@pytest.mark.heavy
 def test_a_well_filled_cache_does_not_merge_for_its_traffic(cluster):
     made = cluster(nodes=6, shards="auto", settings=QUICK | {"maxmemory": "100mb", "maxmemory-policy": "allkeys-lru"})
     fill_share(made, 0.5)
@@ -141,6 +145,7 @@ def test_a_well_filled_cache_does_not_merge_for_its_traffic(cluster):
         time.sleep(0.2)
 
 
+@pytest.mark.heavy
 def test_a_removal_that_does_not_fit_begins_no_merge(cluster):
     made = cluster(nodes=4, shards="auto", settings={"maxmemory": "100mb"})
     keys, order = fill_share(made, 0.8), ("--node", made.nodes[0].address)
@@ -226,6 +231,7 @@ def test_a_job_says_that_full_disks_leave_no_room_for_a_split(cluster, server, s
     assert shards(made) == 1
 
 
+@pytest.mark.heavy
 def test_a_job_that_cannot_relieve_the_cluster_stays_open(cluster, server):
     made = cluster(shards=1, settings={"maxmemory": "100mb"})
     fill(made, itertools.count(), lambda key: ("SETRANGE", key, 8000, "x"))
@@ -236,6 +242,7 @@ def test_a_job_that_cannot_relieve_the_cluster_stays_open(cluster, server):
     assert len(shards_on(made.nodes[3])) == 3
 
 
+@pytest.mark.heavy
 def test_a_changed_engine_stays_when_a_minority_restarts_first(cluster):
     made = cluster(nodes=5, shards=5, settings=DEBUG)
     nodes = made.nodes

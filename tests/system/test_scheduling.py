@@ -38,7 +38,7 @@ def test_choice_of_the_next_test(waiting, running, expected):
 def run_queue(tmp_path):
     """Runs a file of tests in a copy of the queue. Returns the exit status and the output."""
     (tests := tmp_path / "tests").mkdir()
-    for name in ("pytest.ini", "conftest.py", "programs.py", "scheduling.py"):
+    for name in ("pytest.ini", "conftest.py", "programs.py", "progress.py", "scheduling.py"):
         shutil.copy(ROOT / "tests" / name, tests)
     (tests / "faults").symlink_to(ROOT / "tests/faults")
     (tmp_path / "scripts").symlink_to(ROOT / "scripts")

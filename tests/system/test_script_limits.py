@@ -86,6 +86,7 @@ def test_work_without_growth_uses_up_the_budget(server):
     assert STEPS in str(repeat(client, 500, "'setrange', 'tmp', 5e5, 'x'", "'del', 'tmp'"))
 
 
+@pytest.mark.peer
 def test_long_keys_have_the_order_that_they_have_in_redis(server):
     """The order shows that all bytes are hashed."""
     script = "local t, order = {}, {} for i, job in ipairs(ARGV) do t[job] = i end "
@@ -94,6 +95,7 @@ def test_long_keys_have_the_order_that_they_have_in_redis(server):
     assert ours == theirs
 
 
+@pytest.mark.heavy
 def test_a_long_list_of_similar_jobs_is_read_before_the_cut_off(server):
     client = server({"script-max-steps": 100_000_000}).client(120)
     client.call("RPUSH", "jobs", *jobs(120_000))
@@ -181,6 +183,7 @@ def test_reading_scripts_on_a_follower_share_one_bound(cluster, holder):
     assert 0 < peak_growth_bytes(follower, clients, [request] * len(clients)) < 250 * MIB
 
 
+@pytest.mark.heavy
 def test_logged_scripts_of_many_shards_share_the_bound(cluster):
     [node] = cluster(nodes=1, shards=12, replicas=1, settings={"busy-reply-threshold": 0}).nodes
     script = HOLDERS["heap"] + " redis.call('set', KEYS[1], tostring({}))" + BUSY_FOR_A_WHILE
@@ -292,6 +295,7 @@ def test_lack_of_address_space_is_named_and_is_not_damage(server):
     assert node.start().call("GET", "runs") == b"3"
 
 
+@pytest.mark.heavy
 def test_the_client_of_a_script_that_is_cut_off_hears_why(cluster):
     node = cluster(settings={"script-max-steps": 100_000_000}).nodes[0]
     script = "redis.call('incr', KEYS[1]) local s = ('x'):rep(3e7) while s <= s do end"

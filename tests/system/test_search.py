@@ -109,6 +109,7 @@ def test_scores_and_groups_do_not_depend_on_the_shards(server, sharded):
     assert sorted(row[1].decode() for row in rows) == sorted(found(single))
 
 
+@pytest.mark.heavy
 def test_accounts_keep_their_sum_through_migrations_and_a_failover(cluster, engine):
     made, done = cluster(nodes=4, shards=2, engine=engine), threading.Event()
     victim = next(node for node in made.nodes if identity(node) in str(leaders(node)))

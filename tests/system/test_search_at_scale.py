@@ -152,6 +152,7 @@ def test_each_document_counts_once_after_an_interrupted_migration(cluster, step)
     assert [count_of(node) for node in made.nodes] == [500] * 3
 
 
+@pytest.mark.heavy
 def test_a_replica_that_builds_its_index_asks_another(cluster):
     nodes = cluster(shards=1, settings={"read-policy": "follower"}).nodes
     create(nodes[0])
@@ -172,6 +173,7 @@ def test_a_replica_that_builds_its_index_asks_another(cluster):
         wait_until("an answer", search)
 
 
+@pytest.mark.heavy
 def test_a_search_beside_plain_pipelines_locks_nothing(server):
     node = server({"shards": 4})
     create(node)

@@ -5,6 +5,7 @@ import shlex
 import subprocess
 import sys
 
+import pytest
 from harness import HOST, ROOT, cache_dir
 
 sys.path.append(str(ROOT / "tests" / "clients"))
@@ -36,6 +37,7 @@ def test_the_commands_print_what_is_shown(server):
         assert output_of(program, "--no-raw", "-h", HOST, "-p", str(node.port), *command) == shown, line
 
 
+@pytest.mark.peer
 def test_the_program_prints_what_is_shown(server):
     [program], [shown] = blocks("python"), blocks("text")
     assert set(blocks("sh")[0].removeprefix("pip install").split()) == set(EMBEDDING_PACKAGES)

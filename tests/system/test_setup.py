@@ -7,8 +7,6 @@ import debian_archive
 import pytest
 from harness import ROOT
 
-pytestmark = pytest.mark.quick
-
 
 class Machine:
     """An unprivileged user's machine with all compilers, and no package manager."""

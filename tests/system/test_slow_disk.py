@@ -131,6 +131,7 @@ def test_a_pause_waits_for_a_write_whose_rows_are_being_read(server):
         assert slow.read() == "OK"
 
 
+@pytest.mark.heavy
 def test_forwarded_commands_and_followers_wait_without_the_lock(cluster):
     made = cluster(settings=SETTINGS | {"read-policy": "stale"}, engine="lsm")
     nodes = made.nodes

@@ -74,6 +74,7 @@ def result(client, command, tag):
     return str(sorted(reply) if is_unordered else reply), client.call(name, out, *options)
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_a_small_result_copies_no_large_key(server, engine, protocol):
     node = server({"shards": 4, "cross-shard-max-bytes": "64kb"}, engine)
@@ -117,6 +118,7 @@ def effects(node, command, tag):
         return str(reply), events, watcher.pipeline([("MULTI",), ("EXEC",)]), expiry, client.call(name, words[1], *options)
 
 
+@pytest.mark.peer
 def test_a_large_key_is_not_copied_to_add_or_subtract_a_small_one(server, engine):
     node, redis = server({"shards": 4}, engine), server(kind="redis8")
     for each in (node, redis):
@@ -138,6 +140,7 @@ def test_a_union_in_place_changes_the_sign_of_zero(server):
         assert client.call("ZSCORE", "a", "new") == b"-0"
 
 
+@pytest.mark.peer
 def test_a_script_across_shards_edits_a_long_list_of_pending_entries(server):
     script = "redis.call('DEL', KEYS[2]) return redis.call(unpack(ARGV))"
     commands = """XREADGROUP GROUP g one COUNT 4000 STREAMS a >

@@ -47,6 +47,7 @@ def fill_shard_of(cluster, node, count, value):
     return keys
 
 
+@pytest.mark.heavy
 def test_a_restarted_node_does_not_evict_by_a_replaced_policy(cluster):
     cluster = cluster(nodes=3, shards=3, replicas=1)
     node, *others = cluster.nodes
@@ -70,6 +71,7 @@ def test_a_restarted_node_does_not_evict_by_a_replaced_policy(cluster):
     wait_until("it evicts by a current policy", lambda: node.call("EXISTS", *keys) < len(keys))
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("count", [3, 5])
 def test_a_restarted_node_does_not_undo_an_engine_change(cluster, count):
     cluster = cluster(nodes=count, shards=count, replicas=1, engine="hash")

@@ -95,6 +95,7 @@ def fields(reply):
     return dict(zip(reply[::2], reply[1::2], strict=True))
 
 
+@pytest.mark.peer
 def test_random_commands_answer_as_in_redis(server, engine):
     with server(SETTINGS, engine).client() as ours, server(SETTINGS, kind="redis8").client() as redis:
         for seed in range(ROUNDS):
@@ -104,6 +105,7 @@ def test_random_commands_answer_as_in_redis(server, engine):
                 assert comparable(found) == comparable(expected), (seed, number, commands[number])
 
 
+@pytest.mark.peer
 def test_errors_and_events_are_those_of_redis(server):
     lines = """
         XADD s 5 f v; XGROUP CREATE s g 0; SET text v; XDEL s 5; XSETID s 1; XADD s 6 f v
@@ -251,6 +253,7 @@ def test_a_blocked_claimer_prunes_trimmed_entries_that_become_idle(server):
         assert waiter.read() == [[b"s", [[b"1001-0", [b"f", b"v"], 0, 0]]]]
 
 
+@pytest.mark.peer
 def test_a_redis_replica_reaches_the_same_state(server):
     # The replica cuts its nodes elsewhere. It has its own times for consumers, and sees no duplicates.
     ignored = (b"radix-tree-keys", b"radix-tree-nodes", b"seen-time", b"active-time", b"iids-duplicates")

@@ -315,6 +315,7 @@ def test_a_string_that_loads_in_parts_is_whole(instance, home, engine):
     assert (node.call("GET", "large") == value, node.call("PEXPIRETIME", "large")) == (True, expiry)
 
 
+@pytest.mark.peer
 def test_collections_that_load_in_parts_are_whole(instance, engine):
     redis, draw = instance("", kind="redis8").start(), random.Random(1)
     items = [draw.randbytes(500) for _ in range(2000)]
@@ -334,6 +335,7 @@ def test_collections_that_load_in_parts_are_whole(instance, engine):
         assert info(client, "persistence")["rdb_last_load_keys_loaded"] == "5"
 
 
+@pytest.mark.heavy
 def test_clients_log_in_during_the_load_and_keep_their_state(instance, home):
     write(home, {"appendonly.aof": aof(("EVAL", "for i = 1, 4e8 do end", 0), "SELECT 2", "SET key 1")})
     node = instance("appendonly yes\nrequirepass secret")
@@ -350,6 +352,7 @@ def test_clients_log_in_during_the_load_and_keep_their_state(instance, home):
         assert client.pipeline([("GET", "key"), ("CLIENT", "GETNAME"), ("PUBLISH", "news", 1)]) == [b"1", b"early", 1]
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("kind", ["redis8", "valkey"])
 @pytest.mark.parametrize("conf", ["", "appendonly yes", 'appendonly yes\nappendfilename "my log"\ndbfilename my.db'])
 def test_the_way_there_and_back(instance, home, kind, conf):

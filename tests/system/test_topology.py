@@ -43,6 +43,7 @@ def cluster_tool(kind, *args):
     return done.returncode, done.stdout + done.stderr
 
 
+@pytest.mark.peer
 def test_both_kinds_of_port(cluster):
     made = cluster(shards=4, settings={"cluster-balance": "off"}, start=False)
     first, second, third = made.nodes
@@ -209,6 +210,7 @@ def test_standalone_server_is_its_own_sentinel(server):
         node.call("SENTINEL", "MASTER", "three")
 
 
+@pytest.mark.peer
 def test_failover_fails_as_in_redis(server):
     forms = ["", "ABORT", "abort x", "TIMEOUT 0", "TIMEOUT x", "TO h", "TO h x", "FORCE FORCE", "TO h 1 FORCE TIMEOUT 5"]
     commands = [["FAILOVER", *form.split()] for form in forms]
@@ -216,6 +218,7 @@ def test_failover_fails_as_in_redis(server):
         assert list(map(str, ours.pipeline(commands))) == list(map(str, theirs.pipeline(commands)))
 
 
+@pytest.mark.heavy
 def test_no_slot_has_several_owners(cluster):
     made = cluster(shards=4)
     made.wait_leaders_at_home()

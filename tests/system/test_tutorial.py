@@ -118,6 +118,7 @@ def terminal(tmp_path):
             os.kill(daemon.pid, signal.SIGKILL)
 
 
+@pytest.mark.peer
 def test_the_tutorial_works(terminal):
     page = PAGE.read_text()
     ports = {port: str(free_port()) for port in set(PORT.findall(page))}

@@ -79,6 +79,7 @@ def test_read_index_trusts_no_lease(cluster, request, tmp_path, chosen_by):
             assert isinstance(client.read(), ReplyError), commands
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("policy", ["lease", "read-index", "follower"])
 def test_a_read_through_another_node_settles_an_unknown_outcome(cluster, request, policy):
     made = cluster(shards=6, settings=SETTINGS | {"read-policy": policy}, start=False)
@@ -123,6 +124,7 @@ def test_a_read_settles_the_writes_in_the_queue_of_a_stopped_leader(cluster, req
     assert leader.call("MGET", *keys) == seen
 
 
+@pytest.mark.heavy
 def test_a_failover_after_a_forgotten_commit_is_only_a_pause(cluster):
     made = cluster(nodes=4, shards=4, settings=SETTINGS)
     node = next(it for it in made.nodes if any(it.port not in ports(shard) for shard in raft_shards(it)))

@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from harness import ReplyError
 
 SETUP = """FLUSHALL; XADD a 1 f v; XADD a 2 f v; XADD a 3 f v; XGROUP CREATE a g 0; XGROUP CREATE a other 0;
@@ -17,6 +18,7 @@ def split(text):
     return [command.split() for command in text.split(";")]
 
 
+@pytest.mark.peer
 def test_a_watch_fails_when_it_does_in_redis(server, engine):
     def outcomes(node):
         with node.client() as writer, node.client() as watcher:

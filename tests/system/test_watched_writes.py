@@ -41,6 +41,7 @@ def failed_watches(client, write):
     return [key for key in KEYS if key in write and fails(key)]
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("shards", [1, 4])
 def test_watches_fail_as_in_redis(server, shards):
     with server({"shards": shards}).client() as ours, server(kind="redis8").client() as theirs:

@@ -61,6 +61,7 @@ def test_a_file_has_whole_transactions(sharded):
             assert values == [values[0]] * len(KEYS)
 
 
+@pytest.mark.peer
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_a_redis_replica_has_whole_transactions(server, cluster, is_cluster):
     master = cluster(nodes=5, shards=5).nodes[0] if is_cluster else server({"shards": 4})
