@@ -107,7 +107,7 @@ run-cluster: build ## start a cluster of three nodes on ports 7001 to 7003 (SHAR
 	SHARDS=$(SHARDS) exec scripts/run-cluster $(KVORUM) $(ARGS)
 
 .PHONY: test test-rest test-all
-test: setup-test build ## the quick suite: Rust tests, quick system tests and one fault round
+test: setup-test build ## the quick suite: Rust tests, and system tests with failovers, splits and restores
 	KVORUM_SKIP_MISSING=$(SKIP_MISSING) $(QUEUE) tests -m quick $(ARGS)
 test-rest: setup build ## what CI runs after `make test`: lints, and all other system tests except the slow ones
 	$(QUEUE) tests -m "not quick and not slow" $(ARGS)

@@ -20,7 +20,7 @@ from atomicity.stage import SETTINGS, SHARDS, Stage, check_no_panic, wait_unlock
 from cases import FIXED_SEED, SEED, WIDE_DELAY_MS, WIDE_NODES, seed_of
 from harness import ENGINES, Violation
 
-pytestmark = pytest.mark.required_in_ci
+pytestmark = [pytest.mark.required_in_ci, pytest.mark.heavy]
 
 LONG_PLANS = [plan(SEED + number) for number in range(int(os.environ.get("KVORUM_ROUNDS", 0)))]
 ROUNDS_OF_A_CLUSTER = 20

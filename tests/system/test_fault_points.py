@@ -12,7 +12,7 @@ from cases import SEED, seed_of, tables_of
 from harness import ENGINES, Cluster, info, wait_until
 from programs import run_program
 
-pytestmark = pytest.mark.required_in_ci
+pytestmark = [pytest.mark.required_in_ci, pytest.mark.heavy]
 
 MEMBERS, SLOTS = tables_of("tests/faults/members"), tables_of("tests/faults/slots")
 SLOT_POINTS = SLOTS.SOURCE_POINTS + SLOTS.TARGET_POINTS

@@ -33,6 +33,7 @@ def test_round(fault):
     play("round", fault)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("fault", AGAINST_THE_LEASE)
 def test_round_with_lease(fault):
     play_with_lease(fault)
@@ -44,25 +45,30 @@ def test_round_on_six_nodes(fault):
     play("wide", fault, *WIDE)
 
 
+@pytest.mark.heavy
 def test_ordinary_round_finds_reads_without_lease():
     """With `--planted`, the program succeeds only if the round fails with lost or wrong data."""
     play_with_lease("isolate", "--planted", "read")
 
 
+@pytest.mark.heavy
 def test_ordinary_round_finds_early_acknowledgements():
     play_with_lease("isolate", "--planted", "acknowledge")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("fault", "bug"), [("stall", "repeat"), ("long_stall", "no-fence"), ("outage", "resend")])
 def test_stalls_find_repeated_and_late_writes(fault, bug):
     """The search ends with the first round that finds the bug. In one round, an election may hide it."""
     play_with_lease(fault, "--planted", bug, "--rounds", 8)
 
 
+@pytest.mark.heavy
 def test_round_during_an_upgrade():
     play("upgrade", "stall", "--upgrade-from", 6)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("where", ["server", "cluster"])
 def test_clock_jumps(where):
     run_program("tests/faults/clocks", "--where", where)
@@ -72,5 +78,6 @@ def test_killed_leader_loses_no_write():
     run_program("tests/faults/failover", "kill", "--rounds", 3, "--no-limits")
 
 
+@pytest.mark.heavy
 def test_paused_leader_serves_no_stale_read():
     run_program("tests/faults/failover", "pause", "--rounds", 5)
