@@ -5,7 +5,8 @@ import re
 import pytest
 from harness import info, wait_until
 
-DOCUMENTS = 4000
+# The check must last long enough for the leader to try to raise the level.
+DOCUMENTS = 12_000
 OLD = {"max-feature-level": 6, "maxmemory-policy": "allkeys-lru"}
 
 
@@ -15,7 +16,7 @@ def field(node, name):
 
 
 def fill(node):
-    """The keys take about 1 MB, and their index more than 10 MB."""
+    """The keys take about 4 MB, and their index more than 30 MB."""
     node.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "NOSTEM")
     with node.client() as client:
         client.pipeline([("HSET", f"d{n}", "t", " ".join(f"{40 * n + it:x}" for it in range(40))) for n in range(DOCUMENTS)])
@@ -29,16 +30,17 @@ def upgrade(node, **settings):
     node.start()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_an_upgrade_that_would_evict_stops_and_names_the_limit(server, cluster, nodes):
     *others, last = [server(OLD)] if nodes == 1 else cluster(settings=OLD).nodes
-    without_index = field(last, "used_memory") + 6_000_000
+    without_index = field(last, "used_memory") + 15_000_000
     fill(last)
     for node in others:
         upgrade(node)
     with pytest.raises(RuntimeError, match="this upgrade would evict keys") as refusal:
         upgrade(last, maxmemory=without_index)
-    assert [it.read_text().strip() for it in last.directory.rglob("VERSION")] == ["6"]
+    assert [it.read_text().strip() for node in (*others, last) for it in node.directory.rglob("VERSION")] == ["6"] * nodes
     assert all(field(node, "feature_level") == 6 for node in others)
 
     upgrade(last, maxmemory=re.search(r"Start with maxmemory (\d+mb)", str(refusal.value))[1])
@@ -47,10 +49,22 @@ def test_an_upgrade_that_would_evict_stops_and_names_the_limit(server, cluster, 
     assert field(last, "evicted_keys") == 0
 
 
+@pytest.mark.heavy
 def test_a_server_that_is_held_back_is_checked_only_once(server):
     node = server(OLD)
-    without_index = field(node, "used_memory") + 6_000_000
+    without_index = field(node, "used_memory") + 15_000_000
     fill(node)
     upgrade(node, maxmemory="1gb", **OLD)
     upgrade(node, maxmemory=without_index, **OLD)
     wait_until("the lower limit evicts", lambda: field(node, "evicted_keys") > 0)
+
+
+def test_a_full_cache_with_a_negligible_index_is_upgraded(server):
+    node = server(OLD | {"maxmemory": "40mb"})
+    node.call("FT.CREATE", "i", "PREFIX", 1, "none:", "SCHEMA", "t", "TEXT")
+    with node.client() as client:
+        for batch in range(50):
+            client.pipeline([("SET", f"{batch}:{n}", "x" * 4000) for n in range(250)])
+    assert field(node, "evicted_keys") > 0
+    upgrade(node)
+    assert field(node, "feature_level") > 6

@@ -53,12 +53,12 @@ pub(in crate::cluster) async fn follow(node: &ClusterNode, state: &ClusterState)
 pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) -> Result<(), SharedError> {
     let leading = node.metadata().filter(|metadata| metadata.group().read_gate());
     let Some((metadata, level)) = leading.zip(node.next_level(state)) else { return Ok(()) };
+    // A node with data of 0.6.0 refuses even the present level until its memory check has passed. The others must stay able to roll back.
+    if state.level == Level::SEARCH && require_everywhere(node, state, state.level).await.is_err() {
+        return Ok(());
+    }
     let Some(mut changes) = old_encodings::adoption(node, state, level).await? else { return Ok(()) };
-    let asking = state.nodes.keys().map(|&other| async move {
-        let asked = node.ask(other, &ask::Question::RequireLevel(level.0)).await;
-        asked.map_err(|why| SharedError::LevelWaits(level, other.0, why))
-    });
-    join_all(asking).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    require_everywhere(node, state, level).await?;
     let (name, value) = level_value(level);
     changes.push((name, Some(value)));
     // Not if a node was added or a setting was changed meanwhile.
@@ -68,4 +68,12 @@ pub(in crate::cluster) async fn raise(node: &ClusterNode, state: &ClusterState) 
         Err(error) => return Err(SharedError::LevelNotCommitted(level, error)),
     }
     Ok(())
+}
+
+async fn require_everywhere(node: &ClusterNode, state: &ClusterState, level: Level) -> Result<(), SharedError> {
+    let asking = state.nodes.keys().map(|&other| async move {
+        let asked = node.ask(other, &ask::Question::RequireLevel(level.0)).await;
+        asked.map_err(|why| SharedError::LevelWaits(level, other.0, why))
+    });
+    join_all(asking).await.into_iter().try_for_each(|answer| answer.map(drop))
 }

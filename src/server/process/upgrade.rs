@@ -1,13 +1,13 @@
 //! The first start on data of 0.6.0, whose search indexes took less memory. If the data no longer fits `maxmemory`, the start
 //! fails before a key is evicted and before the feature level rises.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::datadir::{self, DataDir, DataDirError};
 use crate::level::Level;
 use crate::server::state::Server;
 use crate::settings::Setting;
-use crate::shard::search::Build;
 
 /// Records a passed check. A full cache that `max-feature-level` holds back must not be refused at a later start.
 const CHECKED_FILE: &str = "kvorum-memory-checked";
@@ -20,17 +20,24 @@ pub(super) fn is_check_due(data_dir: &DataDir) -> Result<bool, DataDirError> {
 /// Waits for the indexes if they could cause evictions. The evictor must not run yet.
 pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
     if could_evict_for_indexes(server) {
-        tracing::info!("building the search indexes of 0.6.0 to check that they fit maxmemory; clients wait");
-    }
-    while could_evict_for_indexes(server) && !is_loaded(server) {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    if could_evict_for_indexes(server) {
+        tracing::info!(
+            "building the search indexes of 0.6.0 to check that they fit maxmemory; clients wait, and a cluster's majority must be up"
+        );
+        // This suspends the limit. Otherwise forwarded writes would wait for the evictor.
+        server.saves.is_loading.store(true, Relaxed);
+        server.sample_memory();
+        while !is_loaded(server) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        server.sample_memory();
         let (used_bytes, max_bytes) =
             (server.counters.budget.used_bytes(), server.settings.unsigned(Setting::Maxmemory));
-        // Eviction begins just below the limit. The advice leaves more room, because the figure varies between starts.
+        let index_bytes: u64 = server.replicas().iter().map(|replica| replica.search.summary().bytes).sum();
+        // Eviction begins this far below the limit, so a full cache does not notice smaller indexes.
+        let slack_bytes = max_bytes / 200;
+        // The advice leaves more room, because the figure varies between starts.
         anyhow::ensure!(
-            used_bytes + used_bytes / 200 <= max_bytes,
+            used_bytes + slack_bytes <= max_bytes || index_bytes <= slack_bytes,
             "search indexes take more memory than in 0.6.0, and this upgrade would evict keys: {used_bytes} bytes are in \
              use, and maxmemory is {max_bytes}. Start with maxmemory {}mb or more. Nothing was evicted, and 0.6.0 can still \
              open the data",
@@ -53,5 +60,8 @@ fn could_evict_for_indexes(server: &Server) -> bool {
 fn is_loaded(server: &Server) -> bool {
     let catalog = server.catalog();
     server.cluster.as_ref().is_none_or(|node| !node.is_starting())
-        && server.replicas().iter().all(|replica| replica.search.build(&catalog) != Some(Build::Repeated))
+        && server.replicas().iter().all(|replica| {
+            replica.search.built_count() >= catalog.indexes().count()
+                && catalog.indexes().all(|index| replica.search.is_built(index.id))
+        })
 }
