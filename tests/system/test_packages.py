@@ -104,6 +104,7 @@ def redis_service(directory, package, with_drop_in=True):
 
 
 @pytest.mark.parametrize("package", REDIS_UNITS)
+@pytest.mark.peer
 def test_the_drop_in_runs_kvorum_with_debians_filter(tmp_path, package):
     need("systemd-analyze")
     debian, merged = redis_service(tmp_path / "before", "debian", with_drop_in=False), redis_service(tmp_path / "after", package)

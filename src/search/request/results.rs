@@ -8,7 +8,6 @@ use super::columns::{Columns, Origin};
 use super::hybrid::{FUSED, Ranking, Scores};
 use super::portion::Part;
 use super::{Layout, Request, SCORE_COLUMN, SORT_COLUMN, check_count};
-use crate::ordered::ColdSort;
 use crate::resp::{Protocol, Reply};
 use crate::search::aggregate::groups::Groups;
 use crate::search::aggregate::steps::Step;
@@ -117,7 +116,7 @@ impl Request {
         let count = self.query.nearest.as_ref().map_or(usize::MAX, |nearest| nearest.target.count);
         let total = parts.iter().map(|part| part.total).sum::<u64>().min(count as u64);
         let mut rows = Vec::from_iter(parts.into_iter().flat_map(|part| part.rows));
-        rows.cold_sort_by(|one, other| one.distance.total_cmp(&other.distance).then_with(|| one.key.cmp(&other.key)));
+        rows.sort_by(|one, other| one.distance.total_cmp(&other.distance).then_with(|| one.key.cmp(&other.key)));
         rows.truncate(count);
         budget.keep(rows.iter().map(Row::bytes).sum()).map(|()| (total, rows))
     }

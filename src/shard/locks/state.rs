@@ -26,7 +26,6 @@ use std::mem;
 
 use super::step::{Answer, Basis, Step, TransactionId, Work};
 use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encoder};
-use crate::ordered::IntoTree;
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
 
 /// How far a transaction has come on one shard.
@@ -259,7 +258,7 @@ impl Locks {
     fn take(&mut self, id: TransactionId, mut slots: Vec<Slot>, now: UnixMs) -> (Vec<Slot>, &mut Transaction) {
         // A map is built from sorted slots many times faster than they are inserted.
         if self.holders.is_empty() && slots.is_sorted_by(|one, next| one < next) {
-            self.holders = slots.iter().map(|&slot| (slot, id)).into_map();
+            self.holders = slots.iter().map(|&slot| (slot, id)).collect();
         } else {
             slots.retain(|slot| self.holders.insert(*slot, id).is_none());
         }

@@ -30,8 +30,8 @@ type Members = BTreeMap<Vec<u8>, f64>;
 
 fn members_of(value: &Value) -> Result<Members, Stop> {
     match Object::decode(&value.object).map_err(failed)? {
-        Object::Set(members) => Ok(members.into_iter().map(|member| (member, 1.0)).into_map()),
-        Object::Zset(members) => Ok(members.into_map()),
+        Object::Set(members) => Ok(members.into_iter().map(|member| (member, 1.0)).collect()),
+        Object::Zset(members) => Ok(members.into_iter().collect()),
         // Without locks, the key may have changed its kind.
         _ => Err(Stop::Retry),
     }

@@ -9,7 +9,7 @@ use super::parts::Part;
 use super::whole::{Values, value_of};
 use super::{Command, TrialExecutor, failed, is_error};
 use crate::command::{Access, MultiKey, keys_of};
-use crate::ordered::{ColdSort, IntoTree};
+use crate::ordered::ColdSort;
 use crate::resp::ReplyReader;
 use crate::server::cross_shard::access::Stop;
 use crate::storage::{Kind, Object};
@@ -63,7 +63,7 @@ fn scores(reply: &[u8]) -> Result<impl Iterator<Item = Option<f64>>, Stop> {
 
 /// The members that [`look_up`] has found, with their scores.
 pub(super) fn found(members: &[Vec<u8>], reply: &[u8]) -> Result<BTreeMap<Vec<u8>, f64>, Stop> {
-    Ok(members.iter().zip(scores(reply)?).filter_map(|(member, score)| score.map(|it| (member.clone(), it))).into_map())
+    Ok(members.iter().zip(scores(reply)?).filter_map(|(member, score)| score.map(|it| (member.clone(), it))).collect())
 }
 
 pub(super) fn collection(kind: Kind, members: BTreeMap<Vec<u8>, f64>) -> Object {
