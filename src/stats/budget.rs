@@ -138,7 +138,7 @@ pub fn evictable(amounts: [Amount; 2], policy: Policy) -> Amount {
     [false, true].into_iter().filter(|&it| policy.evicts(it)).map(|it| amounts[usize::from(it)]).sum()
 }
 
-fn slack_bytes(limit: u64) -> u64 {
+pub(crate) fn slack_bytes(limit: u64) -> u64 {
     (limit / SLACK_DIVISOR).min(EVICTION_SLACK_MAX_BYTES)
 }
 

@@ -8,9 +8,12 @@ use crate::datadir::{self, DataDir, DataDirError};
 use crate::level::Level;
 use crate::server::state::Server;
 use crate::settings::Setting;
+use crate::stats::budget::slack_bytes;
 
 /// Records a passed check. A full cache that `max-feature-level` holds back must not be refused at a later start.
 const CHECKED_FILE: &str = "kvorum-memory-checked";
+/// An estimate for the default `M`. The check cannot wait for the graphs, because steady writes may keep them behind.
+const LINK_BYTES_PER_VECTOR: u64 = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) fn is_check_due(data_dir: &DataDir) -> Result<bool, DataDirError> {
@@ -26,15 +29,19 @@ pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
         // This suspends the limit. Otherwise forwarded writes would wait for the evictor.
         server.saves.is_loading.store(true, Relaxed);
         server.sample_memory();
-        while !is_loaded(server) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    }
+    while could_evict_for_indexes(server) && !is_loaded(server) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    if could_evict_for_indexes(server) {
         server.sample_memory();
-        let (used_bytes, max_bytes) =
-            (server.counters.budget.used_bytes(), server.settings.unsigned(Setting::Maxmemory));
-        let index_bytes: u64 = server.replicas().iter().map(|replica| replica.search.summary().bytes).sum();
+        let indexes = Vec::from_iter(server.replicas().iter().map(|replica| replica.search.summary()));
+        let graph_bytes: u64 = indexes.iter().map(|it| it.unlinked * LINK_BYTES_PER_VECTOR).sum();
+        let index_bytes = graph_bytes + indexes.iter().map(|it| it.bytes).sum::<u64>();
+        let used_bytes = graph_bytes + server.counters.budget.used_bytes();
+        let max_bytes = server.settings.unsigned(Setting::Maxmemory);
         // Eviction begins this far below the limit, so a full cache does not notice smaller indexes.
-        let slack_bytes = max_bytes / 200;
+        let slack_bytes = slack_bytes(max_bytes);
         // The advice leaves more room, because the figure varies between starts.
         anyhow::ensure!(
             used_bytes + slack_bytes <= max_bytes || index_bytes <= slack_bytes,
@@ -51,17 +58,14 @@ pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
 }
 
 fn could_evict_for_indexes(server: &Server) -> bool {
-    server.sample_memory();
+    let of_keyspaces = server.counters.budget.keyspaces().iter().filter_map(|keyspace| keyspace.limit.policy);
     server.settings.unsigned(Setting::Maxmemory) > 0
-        && server.counters.budget.policies().iter().any(|policy| policy.order().is_some())
+        && of_keyspaces.chain([server.settings.eviction_policy()]).any(|policy| policy.order().is_some())
         && !server.catalog().is_empty()
 }
 
 fn is_loaded(server: &Server) -> bool {
     let catalog = server.catalog();
     server.cluster.as_ref().is_none_or(|node| !node.is_starting())
-        && server.replicas().iter().all(|replica| {
-            replica.search.built_count() >= catalog.indexes().count()
-                && catalog.indexes().all(|index| replica.search.is_built(index.id))
-        })
+        && server.replicas().iter().all(|replica| catalog.indexes().all(|index| replica.search.is_built(index.id)))
 }
