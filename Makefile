@@ -76,7 +76,7 @@ setup-build setup-test setup-fuzz:
 .PHONY: build
 # The library comes first, because RocksDB can compile beside it.
 build: setup-build ## build the server
-	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: about 15 minutes on two cores"
+	@[ -e $(KVORUM) ] || echo "compiling kvorum and its libraries: about 16 minutes on two cores"
 	@scripts/cargo build --lib --release --locked
 	@scripts/cargo build --release --locked --bin kvorum
 

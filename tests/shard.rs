@@ -469,6 +469,9 @@ async fn a_restart_after_a_correction_of_the_time_lets_nothing_expire() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_are_hashed_with_a_secret() {
+    if crate::own_process::ran_in_own_process() {
+        return;
+    }
     let dir = tempfile::tempdir().expect("a directory");
     let node = open(dir.path(), one_engine(EngineKind::Hash)).await;
     assert_ne!(keyed_hash(b"name"), 0x7a2b_e546_0bac_bcdf, "the hash that anybody can compute");

@@ -1,5 +1,6 @@
 """The Rust tests, the lints and the installation of client libraries, as entries of the queue."""
 
+import os
 import re
 import sys
 
@@ -57,7 +58,9 @@ def test_rust_tests_compile(rust_tests):
 def test_rust_tests_pass(rust_tests, summary, binary, search):
     """Runs a binary as `cargo test` does, with its tests in one process, but without waiting for cargo's lock."""
     filters = [search] if search else [f"--skip={it}" for it in SEARCHES]
-    output = run_program(rust_tests[binary], *filters, limit_s=1800, low_priority=binary in COMPUTING)
+    # Many tests wait for timers, and would leave two cores idle.
+    threads = f"--test-threads={max(4, len(os.sched_getaffinity(0)))}"
+    output = run_program(rust_tests[binary], threads, *filters, limit_s=1800, low_priority=binary in COMPUTING)
     passed = int(re.findall(r"test result: ok\. (\d+) passed", output)[-1])
     assert passed > 0
     summary.append(f"{passed:4} Rust tests pass in {search or binary}")
