@@ -30,6 +30,9 @@ pub mod fail_point;
 pub mod level;
 #[path = "../../src/limits.rs"]
 pub mod limits;
+#[allow(dead_code, reason = "only higher layers use some methods")]
+#[path = "../../src/ordered/mod.rs"]
+mod ordered;
 #[path = "../../src/raft/mod.rs"]
 pub mod raft;
 #[path = "../../src/resp/mod.rs"]
