@@ -34,6 +34,13 @@ def keeps(count, log, command):
     return answers(count, *[command] * (count + 1), log)
 
 
+def logs_every_command(count):
+    """A busy machine puts a few commands into the slow log with any threshold, but not this many in a row."""
+    texts = [str(number) for number in range(count + 1)]
+    commands = ("SLOWLOG RESET", *(f"ECHO {text}" for text in texts), "SLOWLOG GET")
+    return lambda client, key: [entry[3][-1].decode() for entry in replies(client, key, *commands)[-1]] == texts[:0:-1]
+
+
 def reports(field, text):
     return lambda client, _: text in info(client).get(field, "")
 
@@ -120,8 +127,8 @@ OF_NODES = {
     "search-min-prefix": (1, answers([1, b"note:1"], "FT.SEARCH notes w* NOCONTENT")),
     "search-timeout": (60_000, None),
     "sentinel-master-name": ("orders", mentions("orders", "SENTINEL MASTERS")),
-    "slowlog-log-slower-than": (0, mentions("ECHO", "ECHO quick", "SLOWLOG GET")),
-    "slowlog-max-len": (5, keeps(5, "SLOWLOG LEN", "ECHO quick")),
+    "slowlog-log-slower-than": (0, logs_every_command(5)),
+    "slowlog-max-len": (5, logs_every_command(5)),
     "snapshot-bytes-per-second": (64 * MIB, None),
     "tcp-keepalive": (200, None),
     "timeout": (600, None),
