@@ -358,6 +358,17 @@ class Server:
 
             self.program = str(installed_redis() if kind == "redis" else program(kind))
         self.process = None
+        self.conditions = None
+
+    def impose(self, **limits):
+        """Sets fields of `conditions.Conditions`. The first call, even without any, must come before the server starts."""
+        if self.conditions is None:
+            from conditions import Conditions
+
+            assert not self.alive, "a running server cannot be given conditions"
+            self.conditions = Conditions.create()
+        self.conditions.set(**limits)
+        return self
 
     @property
     def name(self) -> str:
@@ -387,9 +398,10 @@ class Server:
     def launch(self):
         """Starts the process."""
         self.log_path = self.directory / "server.log"
+        throttle = self.conditions.prefix() if self.conditions else []
         with open(self.log_path, "ab") as log:
             self.process = start_process(
-                self.command(), cwd=self.directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                throttle + self.command(), cwd=self.directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
     def start(self, ready_within_s: float = 60.0):
@@ -488,6 +500,12 @@ class Cluster:
         for number in range(1, nodes + 1):
             own = {"cluster-enabled": "yes", "cluster-port": free_port(), **(settings or {})}
             self.nodes.append(Server("kvorum", Path(directory) / f"node-{number}", own, engine))
+
+    def impose(self, **limits):
+        """`Server.impose` on every node. Round trips and bandwidth need a `network.Network`, made after the first call."""
+        for node in self.nodes:
+            node.impose(**limits)
+        return self
 
     def addresses(self) -> list:
         """Where clients reach the nodes."""

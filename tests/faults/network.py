@@ -8,6 +8,7 @@ import struct
 import threading
 import time
 
+from conditions import DelayLine, Uplink
 from harness import HOST, Cluster, info
 
 # What a stream waits before it sends again what was lost (RFC 6298's minimum, as Linux has it).
@@ -17,6 +18,8 @@ LINGER_S = 0.5
 # Of a frame on the bus (`src/bus/frame.rs`): its header, and the length field, which does not count itself.
 HEADER_BYTES, LENGTH_BYTES = 20, 4
 PROOF_BYTES = 32
+# Under conditions: with its default size, the proxy's buffer would take seconds of a slow link's data off the sender.
+RECEIVE_BUFFER_BYTES = 128 << 10
 
 
 def bus_number(name: str) -> int:
@@ -37,7 +40,10 @@ def dialler(sent: bytes):
 
 
 class Network:
-    """The bus between the nodes: a proxy before each, which knows who dials."""
+    """The bus between the nodes: a proxy before each, which knows who dials.
+
+    If the nodes have conditions (`Server.impose`), it applies their round trips and bandwidths, which `heal` leaves in force.
+    """
 
     def __init__(self, nodes, latency_s=0.0):
         self.nodes = list(nodes)
@@ -55,6 +61,8 @@ class Network:
         self.lock = threading.Lock()
         self.closed = False
         self.listeners = []
+        self.uplinks = [Uplink(node.conditions) for node in self.nodes if getattr(node, "conditions", None)]
+        assert len(self.uplinks) in (0, len(self.nodes)), "only some nodes have conditions"
         for index, node in enumerate(nodes):
             listener = socket.create_server((HOST, 0))
             self.listeners.append(listener)
@@ -82,6 +90,9 @@ class Network:
             threading.Thread(target=self._connect, args=(index, node, inside), daemon=True).start()
 
     def _connect(self, index, node, inside):
+        if self.uplinks:
+            # TCP's handshake.
+            time.sleep(node.conditions.round_trip_ms / 1000)
         try:
             outside = socket.create_connection((HOST, int(node.settings["cluster-port"])), timeout=2)
             outside.settimeout(None)
@@ -90,6 +101,8 @@ class Network:
             return
         for end in (inside, outside):
             end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if self.uplinks:
+                end.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
         pair = (inside, outside)
         with self.lock:
             self.connections.add(pair)
@@ -98,14 +111,14 @@ class Network:
         self._copy(outside, inside, who, index, False, pair)
 
     def _copy(self, source, sink, who, index, forward, pair):
-        first = b""
+        first, line = b"", DelayLine(sink.sendall) if self.uplinks else None
         try:
             while data := source.recv(1 << 16):
                 # Both sides speak before it is known who dials; nothing but the greeting passes a cut so.
                 if forward and who[0] is None:
                     first += data
-                    if (node := dialler(first)) is not None:
-                        who[0] = self.names.get(node, -1)
+                    who[0] = self.index_of_dialler(first)
+                    if who[0] is not None:
                         self.diallers[pair] = (who[0], index)
                 if (who[0], index) in self.refused:
                     self.held_back = True
@@ -122,9 +135,14 @@ class Network:
                 while direction in self.blocked and not self.closed:
                     self.held_back = True
                     time.sleep(0.002)
-                sink.sendall(data)
+                if line:
+                    line.send(data, self._arrival(direction, len(data)))
+                else:
+                    sink.sendall(data)
         except OSError:
             pass
+        if line:
+            line.close()
         while any(self._is_stalled(pair, way, LINGER_S) for way in (True, False)):
             time.sleep(0.01)
         with self.lock:
@@ -136,6 +154,17 @@ class Network:
             except OSError:
                 pass
             end.close()
+
+    def index_of_dialler(self, sent: bytes):
+        """None until the first bytes of a connection tell, and -1 if it is no known node."""
+        node = dialler(sent)
+        return None if node is None else self.names.get(node, -1)
+
+    def _arrival(self, direction, size) -> float:
+        """Waits for the sender's bandwidth. Returns when the bytes arrive."""
+        known = [index for index in direction if index not in (None, -1)]
+        left_at = self.uplinks[direction[0]].transmit(size) if direction[0] in known else time.monotonic()
+        return left_at + max(self.nodes[index].conditions.round_trip_ms for index in known) / 2000
 
     def _is_stalled(self, pair, forward, longer_s=0.0) -> bool:
         return time.monotonic() < self.stalled.get((pair, forward), -math.inf) + longer_s

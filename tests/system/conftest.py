@@ -7,6 +7,8 @@ import subprocess
 
 import pytest
 from harness import ENGINES, Cluster, Server
+from network import Network
+from network import make as make_behind
 
 
 def pytest_runtest_setup(item):
@@ -64,26 +66,37 @@ def servers():
 
 @pytest.fixture
 def server(tmp_path, servers):
-    """`server(settings, engine, kind="kvorum", directory=None, start=True)` makes a `harness.Server`."""
+    """`server(settings, engine, kind="kvorum", directory=None, start=True, conditions=None)` makes a `harness.Server`."""
     numbers = itertools.count(1)
 
-    def make(settings=None, engine=None, *, kind="kvorum", directory=None, start=True, **options):
+    def make(settings=None, engine=None, *, kind="kvorum", directory=None, start=True, conditions=None, **options):
         node = Server(kind, directory or tmp_path / f"{kind}-{next(numbers)}", settings, engine, **options)
         servers.append(node)
+        if conditions is not None:
+            node.impose(**conditions)
         return node.start() if start else node
 
     return make
 
 
 @pytest.fixture
-def cluster(tmp_path, servers):
-    """`cluster(nodes=3, shards=1, replicas=3, settings=None, engine=None, start=True)` makes a `harness.Cluster`."""
+def cluster(tmp_path, servers, request):
+    """`cluster(nodes=3, shards=1, replicas=3, settings=None, engine=None, start=True)` makes a `harness.Cluster`.
+
+    With `conditions`, even `{}`, the nodes accept `impose`, and the bus goes through the proxies in `.network`.
+    """
     numbers = itertools.count(1)
 
-    def make(nodes=3, shards=1, replicas=3, settings=None, engine=None, *, start=True):
+    def make(nodes=3, shards=1, replicas=3, settings=None, engine=None, *, start=True, conditions=None):
         made = Cluster(tmp_path / f"cluster-{next(numbers)}", nodes, shards, replicas, settings, engine)
         servers.extend(made.nodes)
-        if start:
+        if conditions is not None:
+            made.network = Network(made.impose(**conditions).nodes)
+            request.addfinalizer(made.network.close)
+            if start:
+                make_behind(made, made.network)
+                made.wait_healthy()
+        elif start:
             made.start().wait_healthy()
         return made
 
