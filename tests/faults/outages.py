@@ -36,7 +36,8 @@ class Outages:
     the recorder's history, where they expose the stale reads of a leader that was replaced.
     """
 
-    def __init__(self, nodes, recorder):
+    def __init__(self, nodes, recorder, slower_s=0.0):
+        self.patience_s = PATIENCE_S + slower_s
         self.done, self.recorder, self.values = threading.Event(), recorder, itertools.count()
         # For each node and key: when a write began, and its error if it failed.
         self.attempts = {(node, key): [] for key in key_of_each_shard(nodes[0]) for node in nodes}
@@ -57,7 +58,7 @@ class Outages:
     def _write(self, node, key):
         while not self.done.wait(PAUSE_S):
             began, value = time.monotonic(), f"v{next(self.values)}"
-            error = self.recorder.record(node, key, {"set": value}, ["SET", value], PATIENCE_S)
+            error = self.recorder.record(node, key, {"set": value}, ["SET", value], self.patience_s)
             self.attempts[node, key].append((began, error and repr(error)))
 
     def _ask(self, node):
@@ -75,7 +76,7 @@ class Outages:
         """Reads from every shard through one node, and returns when all reads have ended."""
         keys = [key for asked, key in self.attempts if asked is node]
         with ThreadPoolExecutor(len(keys)) as pool:
-            list(pool.map(lambda key: self.recorder.record(node, key, "get", ["GET"], 3 * PATIENCE_S), keys))
+            list(pool.map(lambda key: self.recorder.record(node, key, "get", ["GET"], 3 * self.patience_s), keys))
 
     def is_served_since(self, moment, without=None):
         """Whether a write to each shard through each running node began after this moment, and succeeded."""

@@ -29,7 +29,7 @@ def make_old(nodes, old: str):
             node.program = os.path.abspath(old)
 
 
-def upgrade_around(strike, faults):
+def upgrade_around(strike, faults, when_upgraded):
     """Upgrades node by node. The fault strikes the mixed cluster, and again once the feature level has risen."""
     nodes, chance = faults.cluster.nodes, faults.chance
     old_level = level(nodes[0])
@@ -44,4 +44,5 @@ def upgrade_around(strike, faults):
         faults.wait_recovered()
     wait_until("the feature level rises", lambda: all(level(node) > old_level for node in nodes))
     faults.recorder.expects_fence = True
+    when_upgraded()
     strike()
