@@ -20,7 +20,7 @@
 //! | `kvorum-backup-place` | only with backups: tells a copy of the directory from the original (`cluster/backup/writer.rs`) |
 //! | `kvorum-identity` | only after `kvorum repair --new-identity`: the new and the former ID, in 32 hexadecimal digits each |
 //! | `kvorum-instance` | the names of the RDB and append-only files by which a server finds this directory |
-//! | `kvorum-memory-checked` | only after an upgrade from 0.6.0: the data has fitted `maxmemory` (`server/process/upgrade.rs`) |
+//! | `kvorum-memory-checked` | only at the feature level of 0.6.0: the start since which the data is known to fit `maxmemory` (`server/process/upgrade.rs`) |
 //! | `kvorum-redis-files` | Redis's files, as they were when they were loaded or ignored (`server/persistence/save/known.rs`) |
 //! | `kvorum-tag-prefixes` | only with `hash-tag-prefixes`: the value by which the keys here got their slots |
 //! | `BOOT` | the boot id of the machine at the last start |
@@ -47,6 +47,7 @@ pub use instance::{Instance, data_directories};
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
@@ -217,7 +218,9 @@ pub struct DataDir {
     path: PathBuf,
     node_id: String,
     /// Its lock is the process's claim on the directory.
-    _lock: File,
+    lock: File,
+    /// The [start mark](Self::start_mark) of the process that had the directory before.
+    pub(crate) previous_start_mark: Option<String>,
 }
 
 impl DataDir {
@@ -229,6 +232,7 @@ impl DataDir {
     /// Claims a directory, and creates it when it is missing.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         disk::create_dir_all(path).map_err(failed("create the directory", path))?;
+        let previous_start_mark = start_mark(fs::metadata(path.join(LOCK)));
         let lock = claim(path)?;
         if level(path)?.is_none() {
             write_file(path, VERSION, &Level::FIRST.to_string())?;
@@ -237,13 +241,18 @@ impl DataDir {
         check_identity(path)?;
         let node_id = node_id(path)?;
         remove_unfinished_files(path);
-        let opened = Self { path: path.to_owned(), node_id, _lock: lock };
+        let opened = Self { path: path.to_owned(), node_id, lock, previous_start_mark };
         opened.finish_setting_aside().map(|()| opened)
     }
 
     /// The directory.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// A text that is different after each start of any release, because all of them rewrite the lock file.
+    pub(crate) fn start_mark(&self) -> Option<String> {
+        start_mark(self.lock.metadata())
     }
 
     /// The name of this node: 40 hexadecimal digits that stay the same for the life of the directory.
@@ -477,6 +486,10 @@ fn remove_unfinished_files(directory: &Path) {
             let _ = fs::remove_file(directory.join(&name));
         }
     }
+}
+
+fn start_mark(lock: io::Result<fs::Metadata>) -> Option<String> {
+    lock.ok().map(|lock| format!("{}.{:09}", lock.mtime(), lock.mtime_nsec()))
 }
 
 /// Locks the directory and writes the process id into the lock file.

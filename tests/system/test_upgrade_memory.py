@@ -1,6 +1,8 @@
 """Indexes take more memory than in 0.6.0. An upgrade that would evict keys for them stops, and names the limit that it needs."""
 
+import random
 import re
+import struct
 
 import pytest
 from harness import info, wait_until
@@ -23,8 +25,12 @@ def fill(node):
     assert node.call("FT.SEARCH", "i", "*", "LIMIT", 0, 0) == [DOCUMENTS]
 
 
-def upgrade(node, **settings):
+def upgrade(node, is_from_release=True, **settings):
+    """This build at level 6 stands in for 0.6.0, which would have rewritten the lock file and nothing else of the check."""
     node.stop()
+    if is_from_release:
+        for lock in node.directory.rglob("VERSION"):
+            lock.with_name("LOCK").touch()
     node.settings.pop("max-feature-level", None)
     node.settings |= settings
     node.start()
@@ -55,8 +61,31 @@ def test_a_server_that_is_held_back_is_checked_only_once(server):
     without_index = field(node, "used_memory") + 15_000_000
     fill(node)
     upgrade(node, maxmemory="1gb", **OLD)
-    upgrade(node, maxmemory=without_index, **OLD)
+    upgrade(node, is_from_release=False, **OLD)
+    upgrade(node, is_from_release=False, maxmemory=without_index, **OLD)
     wait_until("the lower limit evicts", lambda: field(node, "evicted_keys") > 0)
+
+
+@pytest.mark.heavy
+def test_data_that_this_build_has_written_is_not_checked(server):
+    node = server(OLD)
+    without_index = field(node, "used_memory") + 15_000_000
+    fill(node)
+    upgrade(node, is_from_release=False, maxmemory=without_index, **OLD)
+    wait_until("the lower limit evicts", lambda: field(node, "evicted_keys") > 0)
+
+
+@pytest.mark.heavy
+def test_vectors_that_fit_are_upgraded(server):
+    node, draw = server(OLD), random.Random(1)
+    empty = field(node, "used_memory")
+    schema = ("v", "VECTOR", "HNSW", 8, "TYPE", "FLOAT32", "DIM", 8, "DISTANCE_METRIC", "L2", "EF_CONSTRUCTION", 20)
+    node.call("FT.CREATE", "i", "SCHEMA", *schema)
+    with node.client() as client:
+        client.pipeline([("HSET", n, "v", struct.pack("8f", *(draw.random() for _ in range(8)))) for n in range(30_000)])
+    # The keys and their index take about 13 MB.
+    upgrade(node, maxmemory=empty + 18_000_000)
+    assert field(node, "feature_level") > 6 and node.call("DBSIZE") == 30_000
 
 
 def test_a_full_cache_with_a_negligible_index_is_upgraded(server):

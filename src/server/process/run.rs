@@ -163,7 +163,13 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         }
     }
     if checks_memory {
-        if let Err(refusal) = signals.unless_asked_to_end(upgrade::check_memory(&server)).await {
+        let checking = async {
+            tokio::select! {
+                checked = upgrade::check_memory(&server) => checked,
+                why = until_broken(&server) => Err(why),
+            }
+        };
+        if let Err(refusal) = signals.unless_asked_to_end(checking).await {
             return shut_down(&server, alone.as_deref()).await.and(Err(refusal));
         }
         if !clustered {

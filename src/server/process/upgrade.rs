@@ -10,14 +10,32 @@ use crate::server::state::Server;
 use crate::settings::Setting;
 use crate::stats::budget::slack_bytes;
 
-/// Records a passed check. A full cache that `max-feature-level` holds back must not be refused at a later start.
+/// Records a passed check. A full cache that `max-feature-level` holds back must not be refused at a later start. The file names
+/// the last start of this build, so it is void after a rollback.
 const CHECKED_FILE: &str = "kvorum-memory-checked";
-/// An estimate for the default `M`. The check cannot wait for the graphs, because steady writes may keep them behind.
-const LINK_BYTES_PER_VECTOR: u64 = 256;
+/// An estimate for the default `M`, for the vectors that steady writes keep from being linked.
+const LINK_BYTES_PER_VECTOR: u64 = 160;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The check waits for the graphs as long as they advance within this time.
+const LINKING_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Whether 0.6.0 may have run last. If not, the record of an earlier check is renewed.
 pub(super) fn is_check_due(data_dir: &DataDir) -> Result<bool, DataDirError> {
-    Ok(datadir::level(data_dir.path())? == Some(Level::SEARCH) && data_dir.read(CHECKED_FILE)?.is_none())
+    let has_old_level = datadir::level(data_dir.path())? == Some(Level::SEARCH);
+    if has_old_level && data_dir.read(CHECKED_FILE)?.is_none_or(|mark| Some(mark) != data_dir.previous_start_mark) {
+        return Ok(true);
+    }
+    if has_old_level || Level::newest() == Level::SEARCH {
+        record_check(data_dir);
+    }
+    Ok(false)
+}
+
+fn record_check(data_dir: &DataDir) {
+    let mark = data_dir.start_mark().unwrap_or_default();
+    if let Err(error) = crate::runtime::block_in_place(|| data_dir.update(CHECKED_FILE, &mark)) {
+        tracing::warn!(%error, "cannot record the memory check; the next start may repeat it");
+    }
 }
 
 /// Waits for the indexes if they could cause evictions. The evictor must not run yet.
@@ -34,27 +52,36 @@ pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     if could_evict_for_indexes(server) {
+        let unlinked = wait_for_graphs(server).await;
         server.sample_memory();
-        let indexes = Vec::from_iter(server.replicas().iter().map(|replica| replica.search.summary()));
-        let graph_bytes: u64 = indexes.iter().map(|it| it.unlinked * LINK_BYTES_PER_VECTOR).sum();
-        let index_bytes = graph_bytes + indexes.iter().map(|it| it.bytes).sum::<u64>();
-        let used_bytes = graph_bytes + server.counters.budget.used_bytes();
+        let index_bytes = server.sum(|replica| replica.search.summary().bytes);
+        let used_bytes = server.counters.budget.used_bytes() + unlinked * LINK_BYTES_PER_VECTOR;
         let max_bytes = server.settings.unsigned(Setting::Maxmemory);
         // Eviction begins this far below the limit, so a full cache does not notice smaller indexes.
         let slack_bytes = slack_bytes(max_bytes);
         // The advice leaves more room, because the figure varies between starts.
         anyhow::ensure!(
             used_bytes + slack_bytes <= max_bytes || index_bytes <= slack_bytes,
-            "search indexes take more memory than in 0.6.0, and this upgrade would evict keys: {used_bytes} bytes are in \
+            "search indexes take more memory than in 0.6.0, and this upgrade would evict keys or refuse writes: {used_bytes} bytes are in \
              use, and maxmemory is {max_bytes}. Start with maxmemory {}mb or more. Nothing was evicted, and 0.6.0 can still \
              open the data",
             (used_bytes + used_bytes / 20).div_ceil(1 << 20) + 1
         );
     }
-    if let Err(error) = crate::runtime::block_in_place(|| server.data_dir.update(CHECKED_FILE, "yes")) {
-        tracing::warn!(%error, "cannot record the memory check; the next start may repeat it");
-    }
+    record_check(&server.data_dir);
     Ok(())
+}
+
+/// Waits while the vector graphs advance, and returns the number of vectors that they still lack.
+async fn wait_for_graphs(server: &Server) -> u64 {
+    let mut before = u64::MAX;
+    loop {
+        let unlinked = server.sum(|replica| replica.search.summary().unlinked);
+        if unlinked == 0 || unlinked >= std::mem::replace(&mut before, unlinked) {
+            return unlinked;
+        }
+        tokio::time::sleep(LINKING_INTERVAL).await;
+    }
 }
 
 fn could_evict_for_indexes(server: &Server) -> bool {
@@ -67,5 +94,9 @@ fn could_evict_for_indexes(server: &Server) -> bool {
 fn is_loaded(server: &Server) -> bool {
     let catalog = server.catalog();
     server.cluster.as_ref().is_none_or(|node| !node.is_starting())
-        && server.replicas().iter().all(|replica| catalog.indexes().all(|index| replica.search.is_built(index.id)))
+        && server
+            .replicas()
+            .iter()
+            .filter(|replica| !replica.has_failed())
+            .all(|replica| catalog.indexes().all(|index| replica.search.is_built(index.id)))
 }
