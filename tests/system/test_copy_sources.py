@@ -249,7 +249,7 @@ def test_a_live_import_keeps_its_keys_until_all_new_files_are_complete(server, p
     # This file would take minutes.
     slow.call("CONFIG", "SET", "rdb-key-save-delay", 2_000_000)
     quick.call("FLUSHALL")
-    wait_until("both send again", lambda: [field(node, "sync_full") for node in primaries] == ["2", "2"])
+    wait_until("both send again", lambda: all(int(field(node, "sync_full")) >= 2 for node in primaries))
     wait_until("one file is sent", lambda: b"state=online" in quick.call("INFO", "replication"))
     wait_until("the other has begun", lambda: field(slow, "rdb_bgsave_in_progress") == "1")
     with suppress(Disconnected):

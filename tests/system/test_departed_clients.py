@@ -1,13 +1,14 @@
 """A node begins no attempt for a client that has given up, and still serves one that sends and closes."""
 
 import contextlib
+import os
 import signal
 import socket
 import time
 
 import pytest
-from clusters import identity, keys_by_leader, start_behind_proxies
-from harness import HOST, Client, Disconnected, info, wait_until
+from clusters import identity, keys_by_leader, leaders, start_behind_proxies
+from harness import HOST, Client, info, wait_until
 
 SETTINGS = {"cluster-balance": "off", "enable-debug-command": "yes"}
 SET_ALL = "for _, key in ipairs(KEYS) do redis.call('SET', key, 1) end"
@@ -68,6 +69,8 @@ def test_a_stalled_node_drops_the_requests_of_departed_clients(cluster, request,
     time.sleep(1)
     hang_up(departed)
     time.sleep(1.5)
+    peer, stalled = next(it for it in made.nodes if it is not node), {None, identity(node)}
+    wait_until("the stalled node is replaced", lambda: stalled.isdisjoint(leaders(peer).values()))
     patient = send(node, [("SET", one, "patient")])
     network.reset(set(network.links(node)))
     network.heal()
@@ -106,13 +109,13 @@ def test_writes_that_waited_in_the_sockets_of_a_stopped_node_are_dropped(cluster
 
 
 @pytest.mark.quiet
-def test_writes_that_waited_for_the_locks_of_a_stopped_driver_are_dropped(cluster):
+def test_writes_that_waited_for_the_locks_of_a_stopped_driver_are_dropped(cluster, request):
     made = cluster(nodes=3, shards=2, settings=SETTINGS)
     made.wait_leaders_at_home()
     driver, one, other = follower_and_keys(made.nodes)
     driver.call("DEBUG", "FAIL", "driver-locked", "STOP")
-    with contextlib.suppress(TimeoutError, Disconnected):
-        driver.call("RENAME", one, other, timeout_s=0.3)
+    request.addfinalizer(send(driver, [("RENAME", one, other)]).close)
+    os.waitid(os.P_PID, driver.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
     survivors = [node for node in made.nodes if node is not driver]
     departed = [send(node, commands) for node in survivors for commands in writes(one, other)]
     time.sleep(0.4)
