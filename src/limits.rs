@@ -219,6 +219,8 @@ pub const LOG_UNSYNCED_MAX_BYTES: u64 = 8 * 1024 * 1024;
 /// Usual length of a sync, in microseconds, up to which a task of the runtime does it itself: two changes of thread cost
 /// about as much.
 pub const LOG_TASK_SYNC_MAX_US: u64 = 150;
+/// A write or sync of the log that is overdue by this much marks the disk as stalled.
+pub(crate) const DISK_STALLED_AFTER: Duration = Duration::from_secs(2);
 /// How long opening a group waits for the previous owner of its part of the log.
 pub const LOG_OWNER_TIMEOUT_MS: u64 = 5000;
 /// Longest payload of one log entry, in bytes.
@@ -252,8 +254,8 @@ pub const LOADING_REQUEST_MAX_BYTES: usize = 64 * 1024;
 /// Files that one LSM engine keeps open, at most.
 pub const LSM_FILES_MAX: u64 = 1024;
 
-/// Connections that other nodes may have open to this one: four from each of a thousand.
-pub const BUS_CONNECTIONS_MAX: usize = 4096;
+/// Connections that other nodes may have open to this one: five from each of a thousand.
+pub const BUS_CONNECTIONS_MAX: usize = 5120;
 /// How long nothing may come over a connection that another node has dialled until that node counts as gone.
 pub const BUS_INBOUND_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Connections to the bus that have not greeted yet.
@@ -282,7 +284,7 @@ pub const BUS_STRANGERS_LOGGED_MAX: usize = 256;
 pub const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
 /// Append requests of one group to one follower that may be unanswered at a time.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 64;
-/// Bytes of append requests of one group to one follower that may be unanswered before the next is sent.
+/// Bytes of append requests to one node that may be unanswered. Beyond them, each group has one request in flight.
 pub const APPENDS_IN_FLIGHT_MAX_BYTES: usize = 16 * 1024 * 1024;
 /// Bytes of long payloads that wait in memory for one state machine; the last one may exceed this.
 pub const APPLY_PREFETCH_MAX_BYTES: usize = 8 * 1024 * 1024;

@@ -247,7 +247,7 @@ where
     let ours = Opening::new(class.code())?;
     said.add(&ours.encode());
     send(writer, Kind::Hello, ours.encode()).await?;
-    let payload = receive(reader, Side::Dialled).await?;
+    let payload = within_step(receive(reader, Side::Dialled)).await?;
     let opening = Opening::decode(&payload)?;
     ours.check_fits(&opening)?;
     said.add(&payload);
@@ -256,11 +256,17 @@ where
     let introduction = Introduction::encode(own.cluster, own.node, prove);
     said.add(&introduction);
     send(writer, Kind::Hello, introduction).await?;
-    let theirs = receive(reader, Side::Dialled).await?;
+    let theirs = within_step(receive(reader, Side::Dialled)).await?;
     let theirs = Introduction::decode(&theirs)?;
     check_secret(own.secrets, &said.with(Side::WasDialled, theirs.proven), &theirs.proofs)?;
     let is_member = check_cluster(own, theirs.cluster, theirs.node)?;
     Ok(Peer { node: theirs.node, class, is_member, newest_level: *opening.levels.end() })
+}
+
+/// Bounds one round trip of a dial. A bound on the whole dial, which takes four with TLS, would shut out distant nodes.
+pub(super) async fn within_step<T, E: From<io::Error>>(step: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    const STEP_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+    tokio::time::timeout(STEP_MAX, step).await.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
 }
 
 /// Runs the listener's side of the handshake. A refused peer is told the reason.

@@ -36,9 +36,9 @@ use crate::types::NodeId;
 /// Pause after the operating system refused to accept: there are no file descriptors, say.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// How often a node says that it is there while it reads nothing.
+/// How often a node sends a pong unasked while pings cannot reach it: behind a backlog of data, or while it reads nothing.
 const SIGN_OF_LIFE: Duration = Duration::from_millis(250);
-/// For how long it does.
+/// For how long a node that reads nothing sends them.
 const FULL_MAX: Duration = Duration::from_secs(10);
 
 /// A connection that another node dialled.
@@ -78,6 +78,10 @@ impl Inbound {
             Ok(body) => self.reply(request, Kind::Answer, body, urgency),
             Err(why) => self.reply(request, Kind::Refusal, why.into_bytes().into(), urgency),
         }
+    }
+
+    fn pong(&self) {
+        self.reply(&Header::plain(Kind::Pong), Kind::Pong, Body::default(), Urgency::Now);
     }
 
     fn reply(&self, request: &Header, kind: Kind, body: Body, urgency: Urgency) {
@@ -236,12 +240,21 @@ async fn greet(shared: &Shared, socket: Socket) -> Result<Greeted, GreetingError
 async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReader<ReadHalf<BusStream>>) {
     let places_max = if inbound.is_member { BUS_REQUESTS_IN_FLIGHT_MAX } else { BUS_GUEST_REQUESTS_IN_FLIGHT_MAX };
     let places = Arc::new(Semaphore::new(places_max));
+    // When data last began to arrive, and how many frames had been sent by then.
+    let (mut arriving_since, mut frames_sent) = (Duration::ZERO, u64::MAX);
     loop {
         let count_bytes = |count: usize| {
             inbound.counters.bytes_in.fetch_add(count as u64, Relaxed);
             inbound.counters.frames_in.fetch_add(1, Relaxed);
-            inbound.heard_ms.store(inbound.since.elapsed().as_millis() as u64, Relaxed);
+            let (now, sent) = (inbound.since.elapsed(), inbound.counters.frames_out.load(Relaxed));
+            inbound.heard_ms.store(now.as_millis() as u64, Relaxed);
             inbound.silent_checks.store(0, Relaxed);
+            if std::mem::replace(&mut frames_sent, sent) != sent {
+                arriving_since = now;
+            } else if now - arriving_since >= SIGN_OF_LIFE && inbound.is_member {
+                arriving_since = now;
+                inbound.pong();
+            }
         };
         let is_wanted = |header: &Header| shared.service(header.service, inbound.is_member).is_some();
         let (header, payload) = match reader.next(count_bytes, is_wanted).await {
@@ -295,9 +308,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
                 place = Arc::clone(&places).acquire_owned() => break Some(place.expect("the semaphore is never closed")),
                 // Nobody reads pings meanwhile, and the other is not to take this node for dead. If nothing ends for so long, a new
                 // connection with new places is better.
-                () = tokio::time::sleep(SIGN_OF_LIFE), if full_since.elapsed() < FULL_MAX => {
-                    inbound.reply(&Header::plain(Kind::Pong), Kind::Pong, Body::default(), Urgency::Now);
-                }
+                () = tokio::time::sleep(SIGN_OF_LIFE), if full_since.elapsed() < FULL_MAX => inbound.pong(),
             }
         };
         let inbound = Arc::clone(&inbound);

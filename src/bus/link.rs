@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::frame::{Body, Header, Kind, OutFrame};
-use super::greeting::{self, GREETING_MAX_BYTES, GreetingError, Peer};
+use super::greeting::{self, GREETING_MAX_BYTES, GreetingError, Peer, within_step};
 use super::outbox::{Outbox, Urgency, write_frames};
 use super::socket::Socket;
 use super::stream::{BusStream, FrameReader};
@@ -30,8 +30,6 @@ use crate::limits::BUS_FRAME_MAX_BYTES;
 use crate::runtime::spawn_on;
 use crate::types::NodeId;
 
-/// How long connecting and greeting may take.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after a failure before the peer is dialled again; doubled with each failure in a row.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -79,6 +77,8 @@ struct State {
     retry_at: Option<Instant>,
     failures: u32,
     last_error: Option<BusError>,
+    /// When a connection last ended with unanswered requests, unless the peer has answered or dialled since.
+    lost_requests_at: Option<Instant>,
     /// The last wrong node that answered at the peer's address.
     wrong_node: Option<NodeId>,
 }
@@ -198,6 +198,13 @@ impl Link {
         let mut state = self.state.lock();
         state.retry_at = None;
         state.failures = 0;
+        state.lost_requests_at = None;
+    }
+
+    /// A loss counts only while callers keep retrying: nothing else would show that the link works again.
+    pub(super) fn is_losing_requests(&self) -> bool {
+        let state = self.state.lock();
+        state.lost_requests_at.is_some_and(|at| !state.pending.is_empty() || at.elapsed() < 2 * BACKOFF_MAX)
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -246,6 +253,9 @@ impl Link {
             state.silent_since = None;
             state.writing = None;
             state.last_error = Some(outcome.clone());
+            if !state.pending.is_empty() {
+                state.lost_requests_at = Some(Instant::now());
+            }
             self.outbox.clear();
             std::mem::take(&mut state.pending)
         };
@@ -258,13 +268,10 @@ impl Link {
 
     /// Returns why the connection ended.
     async fn connect_and_serve(self: &Arc<Self>, shared: &Arc<Shared>) -> BusError {
-        let unreachable = |error: io::Error| BusError::Unreachable(format!("{}: {error}", self.target));
-        let greeted = match tokio::time::timeout(DIAL_TIMEOUT, self.dial(shared)).await {
-            Ok(Ok(greeted)) => greeted,
-            Ok(Err(error)) => return error,
-            Err(_) => return unreachable(io::ErrorKind::TimedOut.into()),
+        let (reader, mut writer, peer) = match self.dial(shared).await {
+            Ok(greeted) => greeted,
+            Err(error) => return error,
         };
-        let (reader, mut writer, peer) = greeted;
         {
             let mut state = self.state.lock();
             state.connected = Some((Instant::now(), peer));
@@ -309,11 +316,12 @@ impl Link {
             shared.log_stranger(&address, &why);
             BusError::Stranger(why)
         };
-        let socket = Socket::connect(&address).await.map_err(unreachable)?;
+        let socket = within_step(Socket::connect(&address)).await.map_err(unreachable)?;
         if self.class == Class::Forward {
             socket.reset_on_close().map_err(unreachable)?;
         }
-        let stream = BusStream::dialled(socket, shared.tls.as_ref()).await.map_err(|error| match error.kind() {
+        let stream = within_step(BusStream::dialled(socket, shared.tls.as_ref())).await;
+        let stream = stream.map_err(|error| match error.kind() {
             // It does not speak TLS, or its certificate is from another CA.
             io::ErrorKind::InvalidData => stranger(format!("{address}: {error}")),
             _ => unreachable(error),
@@ -369,6 +377,7 @@ impl Link {
             };
             let waiting = {
                 let mut state = self.state.lock();
+                state.lost_requests_at = None;
                 let waiting = state.pending.remove(&header.request);
                 if state.pending.is_empty() {
                     state.silent_since = None;

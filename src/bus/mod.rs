@@ -112,7 +112,7 @@ pub const SERVICE_FIRST_FREE: u8 = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Class {
-    /// Raft's own messages, and what is as small and as urgent.
+    /// Heartbeats, votes, probes, and other messages that are as small and as urgent.
     Raft = 0,
     /// Commands of clients, and invalidations.
     Forward = 1,
@@ -120,13 +120,19 @@ pub enum Class {
     Bulk = 2,
     /// Published messages, which must not wait for a busy worker. The other node sees a second connection of [`Class::Forward`].
     Publish,
+    /// Log entries, behind which no heartbeat may wait. The other node sees a second connection of [`Class::Raft`].
+    Append,
     /// Whatever a newer node that dialled wants it for.
     Other = 255,
 }
 
 impl Class {
     fn code(self) -> u8 {
-        (if self == Class::Publish { Class::Forward } else { self }) as u8
+        match self {
+            Class::Publish => Class::Forward as u8,
+            Class::Append => Class::Raft as u8,
+            other => other as u8,
+        }
     }
 
     fn from_code(code: u8) -> Self {
@@ -141,7 +147,7 @@ impl Class {
     /// Its name in INFO.
     pub fn name(self) -> &'static str {
         match self {
-            Class::Raft => "raft",
+            Class::Raft | Class::Append => "raft",
             Class::Forward | Class::Publish => "forward",
             Class::Bulk => "bulk",
             Class::Other => "other",
@@ -549,6 +555,11 @@ impl Bus {
     /// Whether a request would be sent without waiting for a new connection.
     pub(crate) fn has_link(&self, target: &Target, class: Class) -> bool {
         self.link(target, class).is_connected()
+    }
+
+    /// Whether requests of a class are lost with their connections, and none has been answered since.
+    pub(crate) fn is_losing_requests(&self, node: NodeId, class: Class) -> bool {
+        self.shared.links.read().get(&(node.into(), class)).is_some_and(|link| link.is_losing_requests())
     }
 
     /// Ready when the queue to a peer is below its bound.

@@ -1,6 +1,7 @@
 //! Log compaction: a group writes a snapshot, and purges the entries that nobody needs any more.
 
 use std::future::ready;
+use std::sync::atomic::Ordering::Relaxed;
 
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -145,6 +146,7 @@ impl Group {
             return direct.purge(machine, upto.0).map_err(|_| SnapshotError::Stopped);
         }
         let core = self.core.get().ok_or(SnapshotError::Stopped)?;
+        self.gate().purge_before.fetch_max(upto.0 + 1, Relaxed);
         core.trigger().purge_log(upto.0).await.map_err(|_| SnapshotError::Stopped)
     }
 }

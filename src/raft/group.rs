@@ -315,6 +315,10 @@ impl Group {
         self.id
     }
 
+    pub(crate) fn node(&self) -> NodeId {
+        self.node
+    }
+
     /// Queues a payload to be replicated and applied. Waits only while raft's queue is full or a quiescent group wakes, not
     /// for the outcome: `done` is called exactly once, with the index after the entry was applied here,
     /// or with an error. It runs on a task of raft's, or before this returns, and must be short.
@@ -490,10 +494,16 @@ impl Group {
         let now = metrics.borrow_watched();
         let membership = now.membership_config.membership();
         let matched = now.replication.iter().flatten().filter(|(node, _)| **node != now.id);
+        // The core's metrics stand still while it waits for the disk.
+        let (term, leader, state) = if term > now.current_term {
+            (term, leader, role)
+        } else {
+            (now.current_term, now.current_leader.map(NodeId), Role::from_state(now.state))
+        };
         GroupStatus {
-            term: now.current_term,
-            leader: now.current_leader.map(NodeId),
-            state: Role::from_state(now.state),
+            term,
+            leader,
+            state,
             last_log_index: now.last_log_index,
             committed: now.local_committed.map(|id| id.index),
             applied,

@@ -41,7 +41,7 @@ use super::demand::Demand;
 use super::hold::Hold;
 use super::proposals::Proposals;
 use super::quiescence::Quiescence;
-use super::types::{LogId, TypeConfig};
+use super::types::{LogId, TypeConfig, Vote};
 use crate::types::{LogIndex, NodeId};
 
 /// Part of the longest election timeout that is left for clocks that run at different rates.
@@ -111,6 +111,10 @@ pub(super) struct Gate {
     pub(super) quiescence: Quiescence,
     /// The term in which this node has asked another to lead, or 0.
     given_up_term: AtomicU64,
+    /// The vote of the newest leader that has called. openraft reports a leader only once that vote is on disk.
+    heard_leader: watch::Sender<Option<Vote>>,
+    /// The entries before this index are to be purged.
+    pub(super) purge_before: AtomicU64,
     /// The raft core has ended.
     pub(super) stopped: AtomicBool,
     /// This replica's state is not what the log leads to.
@@ -147,6 +151,8 @@ impl Default for Gate {
             is_lease_published: AtomicBool::new(false),
             quiescence: Quiescence::default(),
             given_up_term: AtomicU64::new(0),
+            heard_leader: watch::Sender::new(None),
+            purge_before: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
             unfit: AtomicBool::new(false),
             contradicted: AtomicBool::new(false),
@@ -234,6 +240,13 @@ impl Gate {
     /// Leadership is about to be offered to another node: no read of this term trusts the lease any more.
     pub(super) fn give_up(&self, term: u64) {
         self.given_up_term.store(term, SeqCst);
+    }
+
+    /// Notes the vote of a leader's request. Clients can then be sent to that leader even while the disk here hangs.
+    pub(super) fn note_leader(&self, vote: Vote) {
+        if vote.committed && *self.heard_leader.borrow() < Some(vote) {
+            self.heard_leader.send_replace(Some(vote));
+        }
     }
 
     /// This node has voted for another: should it lead still, no read trusts its lease any more.
@@ -352,7 +365,7 @@ pub(super) async fn watch_leadership(
     lease: Duration,
     state: watch::Sender<Leadership>,
 ) {
-    let mut seen = server.borrow_watched().clone();
+    let (mut seen, mut heard_leader) = (server.borrow_watched().clone(), gate.heard_leader.subscribe());
     gate.server_changed.notify_one();
     loop {
         // From here on no answer is missed.
@@ -362,12 +375,15 @@ pub(super) async fn watch_leadership(
         let looked_ns = now_ns();
         let (mut now, own, voters) = {
             let metrics = server.borrow_watched();
-            let now = Leadership {
-                term: metrics.vote.leader_id.term,
-                leader: metrics.current_leader.map(NodeId),
-                role: Role::from_state(metrics.state),
-                lease: false,
+            let role = Role::from_state(metrics.state);
+            let (term, leader, role) = match heard_leader.borrow_and_update().filter(|heard| *heard > metrics.vote) {
+                Some(Vote { leader_id, .. }) => {
+                    let role = if matches!(role, Role::Leader | Role::Candidate) { Role::Follower } else { role };
+                    (leader_id.term, Some(leader_id.node_id), role)
+                }
+                None => (metrics.vote.leader_id.term, metrics.current_leader, role),
             };
+            let now = Leadership { term, leader: leader.map(NodeId), role, lease: false };
             (now, metrics.id, metrics.membership_config.membership().get_joint_config().clone())
         };
         let leads = now.role == Role::Leader;
@@ -418,6 +434,7 @@ pub(super) async fn watch_leadership(
                 gate.server_changed.notify_one();
                 runs
             }
+            _ = heard_leader.changed() => true,
             () = acknowledged => true,
             () = applied => true,
             () = expired => true,

@@ -16,19 +16,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
 use super::lease::Gate;
-use super::types::{EntryPayload, LogId};
+use super::types::LogId;
 use super::wire;
-use crate::limits::{APPENDS_IN_FLIGHT_MAX_BYTES, COMMIT_NOTICE_DELAY};
+use crate::limits::COMMIT_NOTICE_DELAY;
 use crate::types::{LogIndex, NodeId};
-
-/// Whether a request takes so long to send that it uses a dedicated connection.
-pub(super) fn is_long(request: &wire::Append) -> bool {
-    let payloads = request.entries.iter().filter_map(|entry| match &entry.payload {
-        EntryPayload::Normal(payload) => Some(payload.0.len()),
-        _ => None,
-    });
-    payloads.sum::<usize>() >= APPENDS_IN_FLIGHT_MAX_BYTES
-}
 
 /// The commit that a request tells of. What is committed counts elsewhere when this leader has applied it: no replica shows what a read
 /// here may miss. Before it has applied an entry of its own term nobody reads here, and voters that have lost entries wait for that
@@ -61,15 +52,13 @@ pub(super) struct Paced<S> {
     is_first: bool,
     told: Option<LogIndex>,
     held: Option<Held>,
-    /// A request that would bring the commit too late, so the notice has gone first.
-    long: Option<wire::Append>,
     delay: Pin<Box<Sleep>>,
 }
 
 impl<S> Paced<S> {
     pub(super) fn new(input: S, gate: Arc<Gate>, follower: NodeId) -> Self {
         let delay = Box::pin(tokio::time::sleep(COMMIT_NOTICE_DELAY));
-        Self { input: Some(input), gate, follower, is_first: true, told: None, held: None, long: None, delay }
+        Self { input: Some(input), gate, follower, is_first: true, told: None, held: None, delay }
     }
 
     /// A notice that replaces another keeps its deadline.
@@ -117,17 +106,10 @@ impl<S: Stream<Item = wire::Append> + Unpin> Stream for Paced<S> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<wire::Append>> {
         let this = &mut *self;
-        if let Some(long) = this.long.take() {
-            return this.pass(Some(long));
-        }
         while let Some(input) = &mut this.input {
             match Pin::new(input).poll_next(context) {
                 Poll::Ready(Some(request)) if request.entries.is_empty() => {
                     this.hold(request);
-                }
-                Poll::Ready(Some(request)) if this.held.is_some() && is_long(&request) => {
-                    this.long = Some(request);
-                    break;
                 }
                 Poll::Ready(Some(request)) => {
                     this.held = None;
@@ -152,7 +134,7 @@ mod tests {
     use futures_util::StreamExt;
     use tokio::sync::mpsc;
 
-    use super::super::types::{Entry, LeaderId, Payload, Vote};
+    use super::super::types::{Entry, EntryPayload, LeaderId, Vote};
     use super::*;
 
     const FOLLOWER: NodeId = NodeId(2);
@@ -211,14 +193,6 @@ mod tests {
         let mut leader = Leader::new(true).await;
         assert_eq!(leader.offer([notice(2), entry(3)]).await, Some((Duration::ZERO, 1, 2)));
         assert_eq!(leader.offer([]).await, None);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_notice_goes_ahead_of_a_long_entry() {
-        let (mut leader, mut long) = (Leader::new(true).await, entry(3));
-        long.entries[0].payload = EntryPayload::Normal(Payload(vec![0; APPENDS_IN_FLIGHT_MAX_BYTES].into()));
-        assert_eq!(leader.offer([notice(2), long]).await, Some((Duration::ZERO, 0, 2)));
-        assert_eq!(leader.offer([]).await, Some((Duration::ZERO, 1, 2)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::future::Future;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Weak};
 
@@ -24,6 +25,7 @@ use super::types::{LeaderId, TypeConfig, Vote};
 use super::votes::{Progress, Votes};
 use super::wire;
 use crate::bus::{Answer, Bus, Class, Handler, Incoming, Urgency, services};
+use crate::ordered::VecMap;
 use crate::runtime::spawn_on;
 use crate::types::{NodeId, ShardId};
 
@@ -116,6 +118,7 @@ impl Member {
             );
         }
         self.note_entries(&request.entries);
+        self.gate.note_leader(request.vote);
         let progress = self.votes.is_in_doubt().then(|| Progress::of(&request));
         let answer = self.raft.append_entries(request).await.map_err(text)?;
         if progress.is_some_and(|progress| progress.is_complete(&answer)) {
@@ -256,6 +259,7 @@ pub(crate) struct Registry {
     /// Groups that could not be opened at the last attempt, because their files are damaged.
     damaged: Mutex<BTreeSet<u32>>,
     screen: Screen,
+    windows: Mutex<VecMap<NodeId, Arc<AtomicUsize>>>,
 }
 
 impl Screen {
@@ -329,6 +333,11 @@ impl Registry {
             };
             Box::pin(std::future::ready(answer))
         })
+    }
+
+    /// The count of bytes in append requests that a node has not answered.
+    pub(super) fn window(&self, node: NodeId) -> Arc<AtomicUsize> {
+        Arc::clone(self.windows.lock().entry(node).or_default())
     }
 
     pub(super) fn members(&self) -> Vec<Arc<Member>> {

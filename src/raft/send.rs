@@ -1,11 +1,12 @@
 //! Sending a snapshot to a follower that is too far behind for the log.
+//!
+//! No step has a deadline. The bus ends the calls to a peer that is gone, and a retry would have to write the copy again.
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -17,11 +18,6 @@ use super::wire::{self, SnapshotAnswer, SnapshotCall};
 use crate::bus::{Bus, BusError, Class, PendingCall, Target, Urgency, services};
 use crate::fail_point::FailPoint;
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX};
-
-/// How long an answer to a step may take; syncing a chunk's worth of pages included.
-const STEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long verifying and installing may take. A peer that dies meanwhile is noticed by the bus.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Why a snapshot did not arrive.
 #[derive(Debug, thiserror::Error)]
@@ -49,8 +45,7 @@ impl Sender<'_> {
         let file = Arc::clone(&snapshot.file);
         let announced = read(move || snapshot::announce(&file)).await?;
         let snapshot::Announced { length, check, header } = announced;
-        let begin =
-            self.step(&SnapshotCall::Begin { vote, length, check, header: header.into() }, STEP_TIMEOUT).await?;
+        let begin = self.step(&SnapshotCall::Begin { vote, length, check, header: header.into() }).await?;
         let (transfer, mut offset) = match begin {
             SnapshotAnswer::GoOn { transfer, offset } if offset <= length => (transfer, offset),
             SnapshotAnswer::GoOn { .. } => return Err(SendError::Answer("its offset is past the end of the snapshot")),
@@ -70,8 +65,7 @@ impl Sender<'_> {
                 continue;
             }
             let (expected, call) = under_way.pop_front().expect("a request is in flight");
-            let answer = tokio::time::timeout(STEP_TIMEOUT, call).await.map_err(|_| BusError::Timeout)??;
-            match decode(&answer)? {
+            match decode(&call.await?)? {
                 SnapshotAnswer::GoOn { offset, .. } if offset == expected => {
                     self.sending.inspect(|it| it.note(CopyProgress { sent_bytes: offset, total_bytes: length }));
                     if offset >= length / 2 {
@@ -82,7 +76,7 @@ impl Sender<'_> {
                 SnapshotAnswer::Vote(vote) => return Ok(vote),
             }
         }
-        match self.step(&SnapshotCall::Finish { transfer, vote }, FINISH_TIMEOUT).await? {
+        match self.step(&SnapshotCall::Finish { transfer, vote }).await? {
             SnapshotAnswer::Vote(vote) => Ok(vote),
             SnapshotAnswer::GoOn { .. } => Err(SendError::Answer("it did not complete the transfer")),
         }
@@ -93,9 +87,8 @@ impl Sender<'_> {
         self.bus.start_call(self.target, Class::Bulk, services::SNAPSHOT, self.group, body, Urgency::Now)
     }
 
-    async fn step(&self, call: &SnapshotCall, timeout: Duration) -> Result<SnapshotAnswer, SendError> {
-        let answer = tokio::time::timeout(timeout, self.start(call)?).await.map_err(|_| BusError::Timeout)??;
-        decode(&answer)
+    async fn step(&self, call: &SnapshotCall) -> Result<SnapshotAnswer, SendError> {
+        decode(&self.start(call)?.await?)
     }
 }
 

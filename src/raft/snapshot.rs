@@ -44,7 +44,7 @@ const HEADER_MAX_BYTES: u32 = 16 * 1024 * 1024;
 const BUFFER_BYTES: usize = 256 * 1024;
 /// Bytes between two syncs while writing: the disk is kept busy, but the log's own syncs do not
 /// have to wait for a whole snapshot.
-const SYNC_EVERY_BYTES: u64 = 16 * 1024 * 1024;
+const SYNC_EVERY_BYTES: u64 = 2 * 1024 * 1024;
 const PREFIX: &str = "snapshot-";
 const SUFFIX: &str = ".kvs";
 

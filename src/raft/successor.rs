@@ -39,6 +39,7 @@ impl Member {
             if let Some(vote) = self.vote_of(successor, interval).await.filter(is_new_leader) {
                 // A committed vote belongs to an elected leader, and this is the heartbeat that it would send first.
                 let heartbeat = wire::Append { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+                self.gate.note_leader(vote);
                 drop(self.raft.append_entries(heartbeat).await);
             }
         }

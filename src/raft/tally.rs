@@ -61,6 +61,8 @@ struct Round {
     vote: Vote,
     /// By voter: the answer to what it was asked last.
     words: BTreeMap<u64, Word>,
+    /// The voters whose answer may still come.
+    awaited: BTreeSet<u64>,
     /// A warning was given that this election may lose entries.
     is_told: bool,
 }
@@ -80,16 +82,18 @@ impl Tally {
     /// not count any more.
     pub(super) fn ask(&self, election: &Election, node: u64) {
         let mut round = self.round.lock();
-        match &mut *round {
-            Some(round) if round.vote == election.vote => drop(round.words.remove(&node)),
-            _ => *round = Some(Round { vote: election.vote, words: BTreeMap::new(), is_told: false }),
-        }
+        round.take_if(|round| round.vote != election.vote);
+        let new = Round { vote: election.vote, words: BTreeMap::new(), awaited: BTreeSet::new(), is_told: false };
+        let round = round.get_or_insert(new);
+        round.words.remove(&node);
+        round.awaited.insert(node);
     }
 
-    /// Notes what a voter has said, unless another election has begun meanwhile.
-    pub(super) fn note(&self, election: &Election, node: u64, word: Word) {
+    /// Notes a voter's answer, or that none will come, unless another election has begun meanwhile.
+    pub(super) fn note(&self, election: &Election, node: u64, word: Option<Word>) {
         if let Some(round) = self.round.lock().as_mut().filter(|round| round.vote == election.vote) {
-            round.words.insert(node, word);
+            round.words.extend(word.map(|word| (node, word)));
+            round.awaited.remove(&node);
         }
         self.changed.notify_waiters();
     }
@@ -108,23 +112,30 @@ impl Tally {
         may_lose && round.as_mut().is_some_and(|round| !std::mem::replace(&mut round.is_told, true))
     }
 
-    /// Whether the votes that the candidate gets make a leader; known at the deadline at the latest. `is_there` returns whether
-    /// a node that says nothing can be reached.
-    pub(super) async fn elects(&self, election: &Election, deadline: Instant, is_there: impl Fn(u64) -> bool) -> bool {
-        let enough = async {
-            loop {
-                let changed = self.changed.notified();
-                tokio::pin!(changed);
-                // From here on no answer is missed.
-                changed.as_mut().enable();
-                if is_enough(&election.voters, &self.words(election)) {
-                    return;
-                }
-                changed.await;
+    /// Whether the votes that the candidate gets make a leader. An accepted loss counts only from `not_before` on, and no refusal
+    /// is final until then or while an answer may come. `is_there` returns whether a node that says nothing can be reached.
+    pub(super) async fn elects(
+        &self,
+        election: &Election,
+        not_before: Instant,
+        is_there: impl Fn(u64) -> bool,
+    ) -> bool {
+        loop {
+            let changed = self.changed.notified();
+            let is_awaited =
+                self.round.lock().as_ref().is_some_and(|it| it.vote == election.vote && !it.awaited.is_empty());
+            let (words, is_due) = (self.words(election), Instant::now() >= not_before);
+            if is_enough(&election.voters, &words)
+                || (is_due && is_enough_with_loss(&election.voters, &words, &is_there))
+            {
+                return true;
             }
-        };
-        tokio::time::timeout_at(deadline, enough).await.is_ok()
-            || is_enough_with_loss(&election.voters, &self.words(election), is_there)
+            match (is_due, is_awaited) {
+                (false, _) => drop(tokio::time::timeout_at(not_before, changed).await),
+                (true, true) => changed.await,
+                (true, false) => return false,
+            }
+        }
     }
 }
 
@@ -161,6 +172,8 @@ fn is_enough_with_loss(voters: &[BTreeSet<u64>], words: &BTreeMap<u64, Word>, is
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use futures_util::FutureExt;
 
     use super::super::types::LeaderId;
     use super::*;
@@ -230,18 +243,30 @@ mod tests {
         let elects = async |term| tally.elects(&election(term, WHOLE), Instant::now(), |_| true).await;
         let say = |term, node, word| {
             tally.ask(&election(term, WHOLE), node);
-            tally.note(&election(term, WHOLE), node, word);
+            tally.note(&election(term, WHOLE), node, Some(word));
         };
         say(4, 2, WHOLE);
         assert!(elects(4).await && !elects(5).await);
         tally.ask(&election(4, WHOLE), 2);
-        assert!(!elects(4).await, "it is asked again");
+        assert!(elects(4).now_or_never().is_none_or(|elected| !elected), "it is asked again");
         say(5, 3, CUT);
-        tally.note(&election(4, WHOLE), 2, WHOLE);
+        tally.note(&election(4, WHOLE), 2, Some(WHOLE));
         assert!(!elects(4).await && !elects(5).await);
         let (fifth, waits) = (election(5, WHOLE), Instant::now() + Duration::from_secs(60));
         let (elected, ()) = tokio::join!(tally.elects(&fifth, waits, |_| true), async {
             say(5, 2, CUT);
+        });
+        assert!(elected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_early_vote_waits_for_the_slow_vote_that_completes_the_majority() {
+        let (tally, election) = (Tally::default(), Election { voters: vec![(1..=5).collect()], ..election(4, WHOLE) });
+        [2, 3].into_iter().for_each(|node| tally.ask(&election, node));
+        tally.note(&election, 2, Some(WHOLE));
+        let (elected, ()) = tokio::join!(tally.elects(&election, Instant::now(), |_| true), async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            tally.note(&election, 3, Some(WHOLE));
         });
         assert!(elected);
     }
@@ -253,7 +278,7 @@ mod tests {
         let deadline = Instant::now() + Duration::from_millis(20);
         for (node, word) in [(2, CUT), (3, Word::Damaged)] {
             tally.ask(&election, node);
-            tally.note(&election, node, word);
+            tally.note(&election, node, Some(word));
         }
         assert!(tally.elects(&election, deadline, |_| true).await);
     }

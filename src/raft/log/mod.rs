@@ -8,6 +8,7 @@
 //! | `record`, `segment` | the bytes |
 //! | `spares` | files for segments to come |
 //! | `space` | the reserve, and giving space back on a full disk |
+//! | `stall` | how long the running write or sync has taken |
 //! | `mount` | whether the file system was mounted again |
 //! | `group` | what memory holds of a group: state, recent entries, index |
 //! | `queue`, `writer` | from encoded records to durable ones, batched across all groups |
@@ -53,6 +54,7 @@ mod scan;
 mod segment;
 mod space;
 mod spares;
+mod stall;
 mod storage;
 mod threads;
 mod writer;
@@ -345,6 +347,7 @@ struct Shared {
     collecting: Mutex<()>,
     reserve: Reserve,
     stats: Counters,
+    disk_timer: stall::DiskTimer,
     orders: Mutex<threads::Orders>,
     writer_wake: Condvar,
     syncer_wake: Condvar,

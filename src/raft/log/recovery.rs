@@ -90,6 +90,7 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
         task_sync_max_us: options.task_sync_max_us,
         always_synced: options.always_synced.map(|shard| shard.0),
         tail_bytes: AtomicU64::new(LOG_TAIL_KEPT_BYTES),
+        disk_timer: Default::default(),
         usual_fsync_us: AtomicU64::new(FSYNC_SLOW_US),
         lock: Mutex::new(Some(lock)),
     };

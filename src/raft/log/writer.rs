@@ -180,7 +180,7 @@ impl Writer {
                 self.fail_batch(&error);
                 continue;
             }
-            match self.write_batch(shared) {
+            match shared.disk_timer.time_write(self.batch.len() as u64, || self.write_batch(shared)) {
                 Ok(()) => {
                     shared.stall.store(0, Release);
                     self.complete_batch(shared);
@@ -503,7 +503,7 @@ pub(super) fn sync_written(shared: &Shared, file: &dyn LogFile) -> io::Result<()
     let has_new_name = shared.has_unsynced_name.swap(false, Acquire);
     let sync_name = |()| if has_new_name { shared.files.sync_open_dir(&shared.dir, &shared.open_dir) } else { Ok(()) };
     if shared.failed.get().is_none()
-        && let Err(error) = timed_sync(shared, file).and_then(sync_name)
+        && let Err(error) = shared.disk_timer.time_sync(|| timed_sync(shared, file).and_then(sync_name))
     {
         shared.fail(&format!("writing the raft log in {} failed: the sync failed: {error}", shared.dir.display()));
     }

@@ -45,7 +45,7 @@ struct Idle {
 }
 
 impl Member {
-    fn election_max(&self) -> Duration {
+    pub(in crate::raft) fn election_max(&self) -> Duration {
         Duration::from_millis(self.raft.config().election_timeout_max)
     }
 

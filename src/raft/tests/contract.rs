@@ -80,7 +80,7 @@ async fn a_stalled_peer_does_not_hold_the_log_of_a_group_that_has_ended() {
     eventually("the entry is in flight", || cluster.group(2).status().last_log_index >= Some(written.0)).await;
     cluster.group(1).shutdown().await;
     let reopened = tokio::time::timeout(4 * EARLY, cluster.nodes[&1].log.group_when_free(GROUP)).await;
-    assert!(matches!(reopened, Ok(Ok(_))), "the log is free before the request times out");
+    assert!(matches!(reopened, Ok(Ok(_))), "the request in flight holds the log");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -16,6 +16,7 @@ mod reads;
 mod restored;
 pub(super) mod simulation;
 mod snapshots;
+mod stalls;
 mod votes;
 
 use std::collections::BTreeMap;

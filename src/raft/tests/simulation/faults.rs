@@ -9,7 +9,7 @@ use super::world::{Order, World, name};
 use super::{Members, chance};
 use crate::types::NodeId;
 
-/// The longest that a message takes when nothing is wrong with the network.
+/// The most that a message takes beyond the distance when nothing is wrong with the network.
 pub(super) const USUAL_LATENCY: Duration = Duration::from_millis(4);
 
 /// How a fault ends.
@@ -34,6 +34,8 @@ enum Founder {
 /// The faults of one simulation.
 pub(super) struct Faults {
     nodes: u64,
+    /// What every message takes at least.
+    distance: Duration,
     next: Duration,
     next_change: Duration,
     founder: Founder,
@@ -49,11 +51,12 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    pub(super) fn new(nodes: u64) -> Self {
+    pub(super) fn new(nodes: u64, distance: Duration) -> Self {
         // First they are to become a group.
         let next = Duration::from_millis(1500);
         Self {
             nodes,
+            distance,
             next,
             next_change: Duration::from_millis(200),
             founder: Founder::Alone,
@@ -171,7 +174,7 @@ impl Faults {
             6 => self.cut_between(node, other, until, End::Repair, || sim.partition_oneway(name(node), name(other))),
             7 => self.cut_between(node, other, until, End::Release, || sim.hold(name(node), name(other))),
             8 => {
-                sim.set_max_message_latency(Duration::from_millis(chance::between(20, 200)));
+                sim.set_max_message_latency(self.distance + Duration::from_millis(chance::between(20, 200)));
                 self.ends.push((until, End::Latency));
             }
             9 => {
@@ -219,7 +222,7 @@ impl Faults {
                 self.cut.remove(&(a.min(b), a.max(b)));
                 sim.release(name(a), name(b));
             }
-            End::Latency => sim.set_max_message_latency(USUAL_LATENCY),
+            End::Latency => sim.set_max_message_latency(self.distance + USUAL_LATENCY),
             End::Loss => sim.set_fail_rate(0.0),
         }
     }

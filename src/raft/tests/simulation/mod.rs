@@ -10,6 +10,8 @@
 //!
 //! With two seeds of five the clients write in bursts, so that the group quiesces and faults find it so.
 //!
+//! With one seed of four, fixed members are up to 250 ms apart for the whole run. Once healed, they must keep one leader, and its lease.
+//!
 //! Everything follows from a seed: the faults, the network, elections, and the order in which tasks wake
 //! (`chance`). So a run that failed can be reproduced:
 //!
@@ -31,7 +33,7 @@ mod runtime;
 mod world;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,6 +49,8 @@ use world::World;
 const STORM: Duration = Duration::from_secs(20);
 /// How long nodes may take to agree when there are no more faults.
 const RECOVERY: Duration = Duration::from_secs(60);
+/// How long distant nodes may take to elect a leader after the last fault, and for how long they must then keep it.
+const CALM: Duration = Duration::from_secs(5);
 /// Simulations of the short form.
 const SIMULATIONS: u64 = 8;
 /// Simulations of the short form in which the members change.
@@ -115,13 +119,19 @@ fn has_lulls(seed: u64) -> bool {
     matches!(seed % 5, 0 | 2)
 }
 
+/// The least time that a message takes.
+fn distance(seed: u64, members: Members) -> Duration {
+    let is_distant = members == Members::Fixed && seed % 4 == 2;
+    if is_distant { Duration::from_millis(50 + 25 * (seed % 7) / 2) - faults::USUAL_LATENCY } else { Duration::ZERO }
+}
+
 fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
     let nodes = if members == Members::Changing || seed.is_multiple_of(4) { 5 } else { 3 };
-    let mut builder = turmoil::Builder::new();
+    let (mut builder, distance) = (turmoil::Builder::new(), distance(seed, members));
     builder
         .simulation_duration(STORM + 2 * RECOVERY)
-        .min_message_latency(Duration::ZERO)
-        .max_message_latency(faults::USUAL_LATENCY)
+        .min_message_latency(distance)
+        .max_message_latency(distance + faults::USUAL_LATENCY)
         .tcp_capacity(1 << 20)
         .rng_seed(seed);
     let mut sim = builder.build();
@@ -131,7 +141,7 @@ fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
         let world = Arc::clone(&world);
         sim.host(world::name(id), move || node::live(Arc::clone(&world), id));
     }
-    let mut faults = Faults::new(nodes);
+    let mut faults = Faults::new(nodes, distance);
     let mut steps = 0;
     let mut step = |sim: &mut turmoil::Sim<'_>| {
         sim.step().map_err(|error| error.to_string())?;
@@ -147,6 +157,22 @@ fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
         faults.come_and_go(&mut sim, &world);
     }
     faults.end(&mut sim);
+    if !distance.is_zero() && defect == Defect::None {
+        let (mut leaders, mut leaderless_ms, mut steps) = (BTreeSet::new(), 0, 0);
+        while sim.elapsed() < STORM + 2 * CALM {
+            step(&mut sim)?;
+            if sim.elapsed() > STORM + CALM {
+                let term = world.leading_group().map(|group| group.leadership().borrow().term);
+                leaders.extend(term);
+                (leaderless_ms, steps) = (leaderless_ms + u32::from(term.is_none()), steps + 1);
+            }
+        }
+        if leaders.len() != 1 || leaderless_ms > steps / 10 {
+            return Err(format!(
+                "distant nodes had leaders in the terms {leaders:?}, and no lease for {leaderless_ms} ms"
+            ));
+        }
+    }
     world.stop_writing();
     let deadline = sim.elapsed() + RECOVERY;
     let list = loop {
@@ -208,7 +234,8 @@ fn one_simulation() {
         Ok(Summary { acknowledged, reads, crashes, wipes, quiescent_faults, trace }) => {
             let faults = format!("{crashes} crashes, {wipes} wipes, {quiescent_faults} faults while quiescent");
             println!("\nseed {seed}: {acknowledged} writes, {reads} reads, {faults}, trace {trace:016x}");
-            assert!(acknowledged > 100 && reads > 100, "hardly anything was asked");
+            let least = if distance(seed, members).is_zero() { 100 } else { 10 };
+            assert!(acknowledged > least && reads > 100, "hardly anything was asked");
         }
         Err(problem) => panic!("{problem}"),
     }

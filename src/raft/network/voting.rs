@@ -1,0 +1,143 @@
+//! A candidate's requests for votes and pre-votes.
+//!
+//! An election takes two syncs and a round trip, and the winner needs another sync before it is heard. That can be longer than
+//! openraft's election timeout, and then each election would overtake the last. So a replica holds back its pre-votes for longer
+//! after each election that has brought no leader.
+
+use std::time::Duration;
+
+use openraft::errors::Unreachable;
+use openraft::raft::{VoteRequest, VoteResponse};
+use tokio::time::Instant;
+
+use super::{Peer, RpcError, rpc_error};
+use crate::bus::{BusError, services};
+use crate::raft::peers::{DAMAGED, Member, Registry};
+use crate::raft::tally::{Election, Standing, Tally, Word};
+use crate::raft::types::{TypeConfig, Vote};
+use crate::raft::wire;
+use crate::types::NodeId;
+
+/// The longest back-off, in longest election timeouts.
+const BACKOFF_MAX_TIMEOUTS: u32 = 8;
+
+/// How a candidate asks for votes.
+pub(super) struct Asking {
+    service: u8,
+    /// The service of nodes that have no other.
+    older: u8,
+    tally: fn(&Member) -> &Tally,
+}
+
+pub(super) const VOTES: Asking =
+    Asking { service: services::BALLOT, older: services::VOTE, tally: |member| &member.tally };
+pub(super) const PRE_VOTES: Asking =
+    Asking { service: services::PRE_BALLOT, older: services::PRE_VOTE, tally: |member| &member.pre_tally };
+
+fn not_granted(why: impl ToString) -> RpcError {
+    Unreachable::from_string(why).into()
+}
+
+/// For how many longest election timeouts after its last vote the replica on node `own` begins no election. `log_term` is the
+/// term of its last entry.
+///
+/// A candidate hears the outcome before its voters do, so it waits half as long, and not at all after its first attempt.
+fn backoff_timeouts(own: NodeId, vote: Vote, log_term: u64) -> u32 {
+    let elections = if vote.committed { 0 } else { vote.leader_id.term.saturating_sub(log_term) };
+    match elections.saturating_sub(u64::from(vote.leader_id.node_id == own.0)) {
+        0 => 0,
+        count => 1 << (count - 1).min(BACKOFF_MAX_TIMEOUTS.ilog2().into()),
+    }
+}
+
+impl Peer {
+    /// Asks for this voter's vote, and answers that it is granted only when it elects, together with others (`tally`).
+    /// `patience` is the least time that the other voters get before an accepted loss counts.
+    pub(super) async fn stand(
+        &self,
+        asking: &Asking,
+        request: &VoteRequest<TypeConfig>,
+        patience: Duration,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let begun = Instant::now();
+        let member = Registry::of(&self.bus).member(self.group);
+        let member = member.ok_or_else(|| not_granted("the group is not open yet"))?;
+        let voting = self.gate.quiescence.begin_vote(request.leadership_transfer_from);
+        let _voting = voting.ok_or_else(|| not_granted("this voter has heard its leader"))?;
+        let own = Word::Granted { standing: member.votes.standing(), accepts_loss: member.votes.accepts_loss() };
+        let state = member.raft.with_raft_state(|state| {
+            let voters = state.membership_state.effective().get_joint_config().clone();
+            (voters, *state.vote_ref(), state.vote_last_modified())
+        });
+        let (voters, vote, voted_at) = state.await.map_err(not_granted)?;
+        let backoff = backoff_timeouts(member.node, vote, request.last_log_id.map_or(0, |id| id.leader_id.term));
+        if asking.service == services::PRE_BALLOT
+            && voted_at.is_some_and(|at| openraft::Instant::elapsed(&at) < member.election_max() * backoff)
+        {
+            return Err(not_granted("the last election may still succeed"));
+        }
+        let election = Election { vote: request.vote, voters, own };
+        let tally = (asking.tally)(&member);
+        tally.ask(&election, self.node);
+        // By then this election has been won, or overtaken by the next.
+        let useless_after = 2 * BACKOFF_MAX_TIMEOUTS * member.election_max();
+        let answered = tokio::time::timeout(useless_after, self.ask_for_vote(asking, request)).await;
+        let answered = answered.unwrap_or(Err(BusError::Timeout));
+        let word = match &answered {
+            Ok(ballot) if ballot.answer.vote_granted => {
+                Some(Word::Granted { standing: ballot.standing, accepts_loss: ballot.accepts_loss })
+            }
+            Ok(_) => Some(Word::Refused),
+            Err(BusError::Refused(why)) if why == DAMAGED => Some(Word::Damaged),
+            Err(BusError::Refused(_)) => Some(Word::Refused),
+            Err(_) => None,
+        };
+        tally.note(&election, self.node, word);
+        let answer = answered.map_err(|error| rpc_error(&error))?.answer;
+        if !answer.vote_granted {
+            return Ok(answer);
+        }
+        let is_there = |node| self.bus.is_connected(NodeId(node));
+        if !tally.elects(&election, begun + patience, is_there).await {
+            return Err(not_granted("not enough votes, because some voters may have lost entries"));
+        }
+        if asking.service == services::BALLOT && tally.may_lose(&election) {
+            tracing::warn!(
+                group = self.group,
+                "voters have lost the end of their logs; electing the replica with the longest log: the last \
+                 acknowledged writes may be missing"
+            );
+        }
+        Ok(answer)
+    }
+
+    async fn ask_for_vote(&self, asking: &Asking, request: &VoteRequest<TypeConfig>) -> Result<wire::Ballot, BusError> {
+        let damaged = |error: crate::codec::DecodeError| BusError::Unreachable(error.to_string());
+        match self.call(asking.service, wire::vote(request)).await {
+            Err(BusError::Unserved(_)) => {
+                // An older node votes only if it has everything that it has confirmed.
+                let answer = self.call(asking.older, wire::vote(request)).await?;
+                let answer = wire::read_vote_answer(&answer).map_err(damaged)?;
+                Ok(wire::Ballot { standing: Standing::Whole, accepts_loss: false, answer })
+            }
+            answered => wire::read_ballot(&answered?).map_err(damaged),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::LeaderId;
+
+    #[test]
+    fn the_back_off_doubles_with_each_election_that_brings_no_leader() {
+        let after = |node_id, committed| {
+            let vote = |term| Vote { leader_id: LeaderId { term, node_id }, committed };
+            [7, 8, 9, 10, 11, 12, u64::MAX].map(|term| backoff_timeouts(NodeId(1), vote(term), 7))
+        };
+        assert_eq!(after(1, false), [0, 0, 1, 2, 4, 8, 8], "as the candidate");
+        assert_eq!(after(2, false), [0, 1, 2, 4, 8, 8, 8], "as a voter");
+        assert_eq!(after(2, true), [0; 7], "a leader has been heard");
+    }
+}
