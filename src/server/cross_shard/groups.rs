@@ -1,9 +1,12 @@
 //! Lets a node have one transaction in flight for each slot. What waits behind it forms the next one.
 //!
-//! Nothing overtakes an earlier waiter with which it has a slot in common.
+//! Nothing overtakes an earlier waiter with which it has a slot in common. Requests also wait while no [place](super::places) is free.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
+use super::places::{Claim, Places, WIDTH_MAX};
+use crate::clock;
 use crate::types::{Slot, SlotSet};
 
 /// A group takes no further member beyond these.
@@ -34,19 +37,56 @@ pub(super) struct Group<T> {
     pub(super) items: Vec<T>,
     /// One may come again.
     pub(super) slots: Vec<Slot>,
+    pub(super) width: usize,
+    pub(super) claim: Claim,
+}
+
+/// A group that waiters are still joining.
+struct Forming<T> {
+    items: Vec<T>,
+    slots: Vec<Slot>,
     size: Size,
+    /// The number of items that have brought a new slot.
+    width: usize,
+    seen: SlotSet,
+}
+
+impl<T> Forming<T> {
+    fn new() -> Self {
+        Self { items: Vec::new(), slots: Vec::new(), size: Size::default(), width: 0, seen: SlotSet::new() }
+    }
+
+    fn widens(&self, waiter: &Waiter<T>) -> bool {
+        !waiter.slots.iter().all(|&slot| self.seen.contains(slot))
+    }
+
+    fn has_room_for(&self, waiter: &Waiter<T>) -> bool {
+        self.size.has_room_for(waiter.size) && (self.width < WIDTH_MAX || !self.widens(waiter))
+    }
+
+    fn add(&mut self, waiter: Waiter<T>) {
+        self.width += usize::from(self.widens(&waiter));
+        self.seen.extend(waiter.slots.iter().copied());
+        self.size = self.size.plus(waiter.size);
+        self.slots.extend(waiter.slots);
+        self.items.push(waiter.item);
+    }
 }
 
 struct Waiter<T> {
     item: T,
     slots: Vec<Slot>,
     size: Size,
+    since: Instant,
 }
 
 /// The groups in flight, and who waits for them.
 pub(super) struct Groups<T> {
     in_flight: usize,
     busy: SlotSet,
+    places: Places,
+    /// Some waiters may need nothing but a place.
+    lacks_places: bool,
     /// In order of arrival.
     waiters: Vec<Waiter<T>>,
     /// The number of waiters for each slot that has any.
@@ -55,7 +95,8 @@ pub(super) struct Groups<T> {
 
 impl<T> Groups<T> {
     pub(super) fn new() -> Self {
-        Self { in_flight: 0, busy: SlotSet::new(), waiters: Vec::new(), wanted: BTreeMap::new() }
+        let (places, waiters) = (Places::default(), Vec::new());
+        Self { in_flight: 0, busy: SlotSet::new(), places, lacks_places: false, waiters, wanted: BTreeMap::new() }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -64,25 +105,44 @@ impl<T> Groups<T> {
 
     /// Answers a group of this item alone if it need not wait.
     pub(super) fn enter(&mut self, item: T, slots: Vec<Slot>, size: Size) -> Option<Group<T>> {
-        if slots.iter().any(|slot| self.busy.contains(*slot) || self.wanted.contains_key(slot)) {
-            self.wait(Waiter { item, slots, size });
+        let is_blocked = slots.iter().any(|slot| self.busy.contains(*slot) || self.wanted.contains_key(slot));
+        self.lacks_places |= !is_blocked && self.places.are_all_taken();
+        if is_blocked || self.lacks_places {
+            self.wait(Waiter { item, slots, size, since: clock::instant() });
             return None;
         }
-        Some(self.begin(Group { items: vec![item], slots, size }))
+        Some(self.begin(vec![item], slots, 1))
     }
 
     /// Ends a group, and answers those that can begin now.
-    pub(super) fn finish(&mut self, slots: &[Slot]) -> Vec<Group<T>> {
+    pub(super) fn finish(&mut self, claim: Claim, slots: &[Slot]) -> Vec<Group<T>> {
         self.in_flight -= 1;
+        self.places.give_back(claim);
         for &slot in slots {
             self.busy.remove(slot);
         }
-        if self.is_any_wanted(slots) { self.begin_free() } else { Vec::new() }
+        if self.is_awaited(slots) { self.begin_free() } else { Vec::new() }
     }
 
-    /// Notes that a group in flight has become two, each of which will be finished.
-    pub(super) fn note_split(&mut self) {
+    /// Notes that a part of a group in flight has become a group of its own, which will be finished too.
+    pub(super) fn note_split(&mut self) -> Claim {
         self.in_flight += 1;
+        self.places.take(1, clock::instant())
+    }
+
+    /// See [`Places::reclaim`]. Call [`split_waiters`](Self::split_waiters) next, which hands the places out.
+    pub(super) fn reclaim_places(&mut self) {
+        self.places.reclaim(clock::instant());
+    }
+
+    /// For how long the oldest request has waited, if places are short.
+    pub(super) fn admission_wait(&self) -> Option<Duration> {
+        self.waiters.first().filter(|_| self.lacks_places).map(|waiter| waiter.since.elapsed())
+    }
+
+    /// Whether requests wait for the end of a group with these slots.
+    pub(super) fn is_awaited(&self, slots: &[Slot]) -> bool {
+        self.lacks_places || self.is_any_wanted(slots)
     }
 
     /// Replaces each waiter with its parts, and answers the groups that can begin now.
@@ -93,7 +153,10 @@ impl<T> Groups<T> {
                 continue;
             }
             self.stop_wanting(&waiter.slots);
-            split(waiter.item).into_iter().for_each(|(slots, size, item)| self.wait(Waiter { item, slots, size }));
+            let since = waiter.since;
+            split(waiter.item)
+                .into_iter()
+                .for_each(|(slots, size, item)| self.wait(Waiter { item, slots, size, since }));
         }
         self.begin_free()
     }
@@ -106,27 +169,34 @@ impl<T> Groups<T> {
     }
 
     fn begin_free(&mut self) -> Vec<Group<T>> {
-        let (mut begun, mut open, mut reserved) = (Vec::new(), None::<Group<T>>, SlotSet::new());
-        for waiter in std::mem::take(&mut self.waiters) {
+        let (mut begun, mut open, mut reserved) = (Vec::new(), None::<Forming<T>>, SlotSet::new());
+        self.lacks_places = self.places.are_all_taken() && !self.waiters.is_empty();
+        if self.lacks_places {
+            return begun;
+        }
+        let mut waiters = std::mem::take(&mut self.waiters).into_iter();
+        for waiter in waiters.by_ref() {
             let is_free = |busy: &SlotSet| !waiter.slots.iter().any(|&it| busy.contains(it) || reserved.contains(it));
             if is_free(&self.busy)
-                && let Some(full) = open.take_if(|group| !group.size.has_room_for(waiter.size))
+                && let Some(full) = open.take_if(|group| !group.has_room_for(&waiter))
             {
-                begun.push(self.begin(full));
+                begun.push(self.begin(full.items, full.slots, full.width));
+                if self.places.are_all_taken() {
+                    self.lacks_places = true;
+                    self.waiters.push(waiter);
+                    break;
+                }
             }
             if is_free(&self.busy) {
                 self.stop_wanting(&waiter.slots);
-                let empty = || Group { items: Vec::new(), slots: Vec::new(), size: Size::default() };
-                let group = open.get_or_insert_with(empty);
-                group.size = group.size.plus(waiter.size);
-                group.slots.extend(waiter.slots);
-                group.items.push(waiter.item);
+                open.get_or_insert_with(Forming::new).add(waiter);
             } else {
                 reserved.extend(waiter.slots.iter().copied());
                 self.waiters.push(waiter);
             }
         }
-        begun.extend(open.map(|group| self.begin(group)));
+        self.waiters.extend(waiters);
+        begun.extend(open.map(|group| self.begin(group.items, group.slots, group.width)));
         begun
     }
 
@@ -150,13 +220,13 @@ impl<T> Groups<T> {
         taken
     }
 
-    fn begin(&mut self, group: Group<T>) -> Group<T> {
+    fn begin(&mut self, items: Vec<T>, slots: Vec<Slot>, width: usize) -> Group<T> {
         self.in_flight += 1;
-        self.busy.extend(group.slots.iter().copied());
-        group
+        self.busy.extend(slots.iter().copied());
+        Group { items, slots, width, claim: self.places.take(width, clock::instant()) }
     }
 
-    pub(super) fn is_any_wanted(&self, slots: &[Slot]) -> bool {
+    fn is_any_wanted(&self, slots: &[Slot]) -> bool {
         slots.iter().any(|slot| self.wanted.contains_key(slot))
     }
 
@@ -183,6 +253,10 @@ mod tests {
         groups.enter(item, slots.iter().copied().map(Slot).collect(), ONE)
     }
 
+    fn finish(groups: &mut Groups<usize>, group: &Group<usize>) -> Vec<Group<usize>> {
+        groups.finish(group.claim, &group.slots)
+    }
+
     fn items(groups: &[Group<usize>]) -> Vec<Vec<usize>> {
         groups.iter().map(|group| group.items.clone()).collect()
     }
@@ -194,12 +268,12 @@ mod tests {
         for (item, slots) in [(2, &[1, 5][..]), (3, &[1]), (4, &[1, 2, 3]), (5, &[3]), (6, &[1])] {
             assert!(enter(&mut groups, item, slots).is_none(), "{item}");
         }
-        let third = groups.finish(&first.slots);
+        let third = finish(&mut groups, &first);
         assert_eq!(items(&third), [[2, 3]]);
-        assert!(groups.finish(&third[0].slots).is_empty());
-        let last = groups.finish(&second.slots);
+        assert!(finish(&mut groups, &third[0]).is_empty());
+        let last = finish(&mut groups, &second);
         assert_eq!(items(&last), [[4, 5, 6]]);
-        assert!(groups.finish(&last[0].slots).is_empty() && groups.is_idle());
+        assert!(finish(&mut groups, &last[0]).is_empty() && groups.is_idle());
     }
 
     #[test]
@@ -208,9 +282,9 @@ mod tests {
         let first = enter(&mut groups, 0, &[1, 2]).unwrap();
         assert!((1..=REQUESTS_MAX + 1).all(|item| enter(&mut groups, item, &[1]).is_none()));
         assert!(groups.enter(9999, vec![Slot(2)], Size { requests: 1, bytes: 2 * BYTES_MAX }).is_none());
-        let next = groups.finish(&first.slots);
+        let next = finish(&mut groups, &first);
         assert_eq!(items(&next), [(1..=REQUESTS_MAX).collect(), vec![9999]]);
-        assert_eq!(items(&groups.finish(&next[0].slots)), [[REQUESTS_MAX + 1]]);
+        assert_eq!(items(&finish(&mut groups, &next[0])), [[REQUESTS_MAX + 1]]);
     }
 
     #[test]
@@ -221,7 +295,23 @@ mod tests {
             assert!(enter(&mut groups, item, slots).is_none());
         }
         assert_eq!(groups.take_within(&first.slots, ONE), [1, 4]);
-        assert_eq!(items(&groups.finish(&first.slots)), [[2, 3]]);
+        assert_eq!(items(&finish(&mut groups, &first)), [[2, 3]]);
+    }
+
+    #[test]
+    fn a_burst_waits_for_places_and_then_runs_in_wide_groups() {
+        let mut groups = Groups::new();
+        let first = Vec::from_iter((0..1000).filter_map(|item| enter(&mut groups, item, &[item as u16])));
+        assert!(first.len() < 100 && groups.admission_wait().is_some());
+        let mut next = Vec::from_iter(first.iter().flat_map(|group| finish(&mut groups, group)));
+        let mut ran = items(&first).concat();
+        while let [group] = &next[..] {
+            assert_eq!(group.items.len(), WIDTH_MAX.min(1000 - ran.len()));
+            ran.extend(&group.items);
+            next = finish(&mut groups, group);
+        }
+        assert_eq!(ran, Vec::from_iter(0..1000));
+        assert!(groups.is_idle() && groups.admission_wait().is_none());
     }
 
     #[test]
@@ -237,8 +327,8 @@ mod tests {
             } else {
                 let ended: Group<usize> = running.swap_remove(rng.next_u64() as usize % running.len());
                 assert!(running.iter().all(|other| other.slots.iter().all(|slot| !ended.slots.contains(slot))));
+                running.extend(finish(&mut groups, &ended));
                 ran.extend(ended.items);
-                running.extend(groups.finish(&ended.slots));
             }
         }
         ran.sort_unstable();

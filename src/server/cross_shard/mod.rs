@@ -11,6 +11,7 @@
 //! | `job.rs` | takes a job and collects its replies |
 //! | `member.rs`, `division.rs` | a request, what it needs, and its parts on each shard |
 //! | `groups.rs`, `running.rs` | one transaction in flight for each slot, and the task that runs a group |
+//! | `places.rs` | how many groups may be in flight |
 //! | `gathering.rs` | pipelines share a transaction |
 //! | `stalls.rs` | plain pipelines wait for a silent shard without locks |
 //! | `validated.rs`, `ways.rs` | the ways, and their retries |
@@ -42,6 +43,7 @@ mod kept_replies;
 mod member;
 mod mirrors;
 mod overtaking;
+mod places;
 mod predictions;
 mod renewing;
 mod routes;
@@ -131,6 +133,11 @@ impl Default for Driver {
 impl Driver {
     fn next_id(&self, node: NodeId) -> TransactionId {
         TransactionId::new(node, self.random, self.attempts.fetch_add(1, Relaxed))
+    }
+
+    /// For how long the oldest request has waited, if more have come than may be in flight.
+    pub(in crate::server) fn admission_wait(&self) -> Option<Duration> {
+        self.groups.lock().admission_wait()
     }
 
     /// Begins no more transactions, and waits briefly for those in flight.

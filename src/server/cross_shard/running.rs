@@ -12,6 +12,7 @@ use super::colocation::colocate;
 use super::failure::{Apart, ENDING, Failure, is_shared_limit};
 use super::groups::{Group, Size};
 use super::member::{Member, by_client, counts_by_client, deadline_of, size_of_all, slots_of, stalls_of, unrelated};
+use super::places::{Claim, patience};
 use super::routes::Routes;
 use super::ways::drive;
 use crate::clock;
@@ -23,12 +24,10 @@ use crate::runtime::{self, join_all, spawn_on};
 use crate::server::Server;
 use crate::server::dispatch::blocking::polling::probe_owner;
 use crate::shard::{self, CLIENT_LEFT, Probe};
-use crate::types::Slot;
+use crate::types::{Slot, SlotSet};
 
 /// A member with less time left fails together with the one whose time is up.
 const TIME_LEFT_MIN: Duration = Duration::from_millis(100);
-/// How long a client waits for a lock that only others in its group need.
-const SHARED_WAIT_MAX: Duration = Duration::from_millis(250);
 const PAUSE_RETRY: Duration = Duration::from_millis(100);
 
 /// Has the members of one job executed, in order.
@@ -55,7 +54,7 @@ fn enter(server: &Arc<Server>, members: Vec<Member>, slots: Vec<Slot>) {
     let size = size_of_all(&members);
     let group = server.driver.groups.lock().enter(members, slots, size);
     match group {
-        Some(group) => start(server, group),
+        Some(group) => start(server, group, &[]),
         // The group that it waits for may have any shards.
         None => server.router().shards().for_each(|shard| shard.locks.hasten_commits()),
     }
@@ -130,53 +129,62 @@ async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, pr
 struct GroupGuard {
     server: Arc<Server>,
     slots: Vec<Slot>,
+    claim: Claim,
+    /// Its last transaction has waited for a lock or a leader in vain.
+    is_stuck: bool,
 }
 
 impl GroupGuard {
     /// Passes some of its slots, which are sorted, to a group of their own.
     fn split_off(&mut self, slots: Vec<Slot>) -> Self {
         self.slots.retain(|slot| slots.binary_search(slot).is_err());
-        self.server.driver.groups.lock().note_split();
-        Self { server: Arc::clone(&self.server), slots }
+        let claim = self.server.driver.groups.lock().note_split();
+        Self { server: Arc::clone(&self.server), slots, claim, is_stuck: false }
     }
 }
 
 impl Drop for GroupGuard {
     fn drop(&mut self) {
-        let next = self.server.driver.groups.lock().finish(&self.slots);
+        let next = self.server.driver.groups.lock().finish(self.claim, &self.slots);
         for group in next {
-            start(&self.server, group);
+            start(&self.server, group, if self.is_stuck { &self.slots } else { &[] });
         }
     }
 }
 
-fn start(server: &Arc<Server>, group: Group<Vec<Member>>) {
+/// The time in the queue counts only for members that have waited for `stuck` slots. The others have waited for progress.
+fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[Slot]) {
     // The runtime is gone only when the process ends.
     let Ok(runtime) = Handle::try_current() else { return };
-    let (server, Group { items, slots, .. }) = (Arc::clone(server), group);
+    let (server, Group { items, slots, width, claim }) = (Arc::clone(server), group);
     let mut members: VecDeque<Member> = items.into_iter().flatten().collect();
     // Plain pipelines get a transaction of their own, whose locks cannot get stuck.
     members.make_contiguous().sort_by_key(|member| !member.is_plain);
-    if server.driver.renewals.are_recent() {
-        renew_deadlines(&mut members);
+    let (deadline, stuck) =
+        (clock::instant() + LOCK_WAIT_MAX, (!stuck.is_empty()).then(|| SlotSet::from_iter(stuck.iter().copied())));
+    for member in &mut members {
+        if stuck.as_ref().is_none_or(|stuck| !member.slots.iter().any(|&slot| stuck.contains(slot))) {
+            member.deadline = deadline;
+        }
     }
     spawn_on(&runtime, async move {
-        let (mut guard, is_shared) =
-            (GroupGuard { server, slots }, counts_by_client(members.make_contiguous()).len() > 1);
-        let held_up = run(&guard, members, is_shared).await;
+        let mut guard = GroupGuard { server, slots, claim, is_stuck: false };
+        let is_shared = counts_by_client(members.make_contiguous()).len() > 1;
+        let held_up = run(&mut guard, members, is_shared.then(|| patience(width))).await;
         for members in unrelated(held_up.into()) {
-            let own = guard.split_off(slots_of(&members));
-            runtime::spawn(async move { drop(run(&own, members.into(), false).await) });
+            let mut own = guard.split_off(slots_of(&members));
+            runtime::spawn(async move { drop(run(&mut own, members.into(), None).await) });
         }
     });
 }
 
-/// Lets the clients of a gathering that still waits go on, if their own slots are free.
-pub(super) fn separate_waiters(server: &Arc<Server>) {
+/// Lets waiters go on that are held up by the places of stuck groups, or by the slots of other clients in their gathering.
+pub(super) fn relieve_waiters(server: &Arc<Server>) {
+    server.driver.groups.lock().reclaim_places();
     let describe = |own: Vec<Member>| (slots_of(&own), size_of_all(&own), own);
     let groups =
         server.driver.groups.lock().split_waiters(|members| by_client(members).into_iter().map(describe).collect());
-    groups.into_iter().for_each(|group| start(server, group));
+    groups.into_iter().for_each(|group| start(server, group, &[]));
 }
 
 /// The first members that make one transaction, `count_max` at most.
@@ -214,12 +222,9 @@ async fn outwait_pause(server: &Server) {
     }
 }
 
-/// A group that `is_shared` by several clients does not wait long for a lock, and returns the members that are left then.
-async fn run(
-    GroupGuard { server, slots }: &GroupGuard,
-    mut pending: VecDeque<Member>,
-    is_shared: bool,
-) -> VecDeque<Member> {
+/// A group of several clients waits for a lock only for its `patience`, and returns the members that are left then.
+async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, patience: Option<Duration>) -> VecDeque<Member> {
+    let (GroupGuard { server, slots, is_stuck, .. }, is_shared) = (guard, patience.is_some());
     // Bounds on the next batches, the last one first, after a failure that may be due to their company.
     let mut counts_max: Vec<usize> = Vec::new();
     let mut is_first = true;
@@ -232,8 +237,9 @@ async fn run(
         }
         let mut batch = take_batch(&mut pending, counts_max.pop().unwrap_or(usize::MAX));
         let may_grow = std::mem::take(&mut is_first) && pending.is_empty();
-        let driven = drive(server, &mut batch, may_grow, if is_shared { SHARED_WAIT_MAX } else { Duration::MAX }).await;
+        let driven = drive(server, &mut batch, may_grow, patience.unwrap_or(Duration::MAX)).await;
         let has_advanced = driven.as_ref().err().is_none_or(|it| !it.is_transient() && *it != Failure::Unknown);
+        *is_stuck = !has_advanced;
         match driven {
             Ok((answers, attempt)) => {
                 // The next gathering would mostly wait for these slots anyway. Meanwhile these clients can join it.
@@ -242,7 +248,7 @@ async fn run(
                 for (member, answered) in batch.drain(..answers.len()).zip(answers) {
                     member.answer(server, answered);
                 }
-                let is_wanted = !gatherings.is_empty() || server.driver.groups.lock().is_any_wanted(slots);
+                let is_wanted = !gatherings.is_empty() || server.driver.groups.lock().is_awaited(slots);
                 attempt.finish(is_wanted || !batch.is_empty() || !pending.is_empty()).await;
             }
             Err(Failure::Stopped(position, text)) if position > 0 && is_shared_limit(&text) => {

@@ -63,7 +63,7 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
     // A driver counts as gone at the second look in a row, so that it has time to connect again.
     let mut lost = BTreeSet::new();
     while !server.driver.is_ending.load(Relaxed) {
-        super::running::separate_waiters(&server);
+        super::running::relieve_waiters(&server);
         let working = server.driver.renewals.take_due();
         if !working.is_empty() {
             runtime::spawn(Routes::new(&server).renew(working));

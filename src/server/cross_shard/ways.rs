@@ -28,6 +28,8 @@ const RUNS_MAX: u32 = 4;
 const OPTIMISTIC_ATTEMPTS_MAX: u32 = 2;
 /// After so many failed attempts the time of runs counts towards the deadline.
 const EXCUSED_ATTEMPTS_MAX: u32 = 16;
+/// The least time that is left after the first lost answer. It covers a new connection and an election.
+const RETRY_TIME_MIN: Duration = Duration::from_secs(3);
 
 /// The least that a batch needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +103,7 @@ pub(super) async fn drive(
         strayed_runs: 0,
         hints: RetryHints::default(),
     };
-    let (mut rounds, begun) = (Rounds::default(), clock::instant());
+    let (mut rounds, begun, mut was_lost) = (Rounds::default(), clock::instant(), false);
     loop {
         let routes = rounds.next(server, &transaction.slots, deadline).await;
         let failure = match routes {
@@ -114,6 +116,10 @@ pub(super) async fn drive(
                 };
                 counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
                 deadline = attempt.deadline;
+                // A stall can take most of the time, and its end must leave enough for another attempt.
+                if matches!(failure, Failure::NoLeader(_) | Failure::Void) && !std::mem::replace(&mut was_lost, true) {
+                    deadline = deadline.max(clock::instant() + RETRY_TIME_MIN);
+                }
                 let lag_max = attempt.lag_max.filter(|_| !matches!(failure, Failure::NoLeader(_)));
                 let unconfirmed = attempt.abort_parts(lag_max.unwrap_or_default()).await;
                 let failure = transaction.stall(&attempt.routes, failure, unconfirmed, deadline);

@@ -56,6 +56,7 @@ pub use step::{Answer, Basis, Operation, Step, TransactionId, Work};
 use super::Shard;
 use super::events::key_events::KeySubscriber;
 use crate::clock;
+use crate::level::Level;
 use crate::limits::{DRIVER_SILENCE_MAX, LOCK_WAIT_MAX};
 use crate::ordered::IntoTree;
 use crate::stats::planted::Bug;
@@ -82,6 +83,8 @@ struct Known {
     advanced_at: BTreeMap<TransactionId, Instant>,
     /// When a driver last renewed locks here.
     renewed_at: Option<Instant>,
+    /// When a transaction last committed here.
+    committed_at: Option<Instant>,
     /// Grows with each commit and each restored snapshot.
     commits: u64,
     /// The transactions that this replica has prepared, without plain pipelines.
@@ -130,10 +133,17 @@ impl Locking {
         advanced_at.entry(id).and_modify(|at| *at = *renewed_at.insert(clock::instant()));
     }
 
-    /// Whether a long transaction is making progress and none is stuck. Those who wait for a lock go on waiting then.
+    /// Whether transactions are making progress and none is stuck. Those who wait for a lock go on waiting then.
     pub(super) fn is_occupied(&self) -> bool {
-        let is_renewed = self.known.read().renewed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
-        is_renewed && self.open_transactions(LOCK_WAIT_MAX).iter().all(|it| it.slots.is_empty())
+        let Known { renewed_at, committed_at, .. } = *self.known.read();
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
+        let stuck_after = match (is_recent(renewed_at), is_recent(committed_at)) {
+            (true, _) => LOCK_WAIT_MAX,
+            // Commits on other slots say nothing about an overdue lock.
+            (false, true) if Level::LONG_TRANSACTIONS.is_in_force() => DRIVER_SILENCE_MAX,
+            (false, _) => return false,
+        };
+        self.open_transactions(stuck_after).iter().all(|it| it.slots.is_empty())
     }
 
     /// Ends the delay of the `Commit` steps that wait for another entry.
@@ -254,7 +264,9 @@ impl Shard {
         let before = known.locks.get(id).map(|transaction| transaction.phase);
         let Applied { answer, taken, freed, work } = known.locks.apply(step, now, store.owned());
         let (phase, time) = known.locks.get(id).map(|transaction| (transaction.phase, transaction.time)).unzip();
-        known.commits += u64::from(work.is_some());
+        if work.is_some() {
+            (known.commits, known.committed_at) = (known.commits + 1, Some(clock::instant()));
+        }
         match phase.filter(|_| phase != before) {
             Some(Phase::Prepared) => known.votes += 1,
             Some(Phase::Revocable) => known.votes = known.votes.saturating_sub(1),
@@ -281,7 +293,7 @@ impl Shard {
         let taken: Vec<Slot> = locks.locked_slots().collect();
         self.show_locks(store, &taken, &freed, locks.oldest());
         let advanced_at = locks.transactions().map(|transaction| (transaction.id, now)).into_map();
-        *known = Known { locks, advanced_at, renewed_at: None, commits: known.commits + 1, votes: known.votes + 1 };
+        *known = Known { locks, advanced_at, commits: known.commits + 1, votes: known.votes + 1, ..Known::default() };
     }
 
     /// Tells the store and the line which slots have changed.

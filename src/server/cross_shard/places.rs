@@ -1,0 +1,87 @@
+//! Bounds the groups that a node has in flight.
+//!
+//! Without a bound, a burst takes thousands of locks at once. Their holders then wait for the CPU until the leaders take them for
+//! abandoned, and all start over. Requests beyond the bound wait without locks, and form large groups, which cost far less.
+//!
+//! The *width* of a group is the number of transactions into which it could fall apart.
+
+use std::time::{Duration, Instant};
+
+use crate::ordered::VecMap;
+
+const PLACES: usize = 64;
+/// A group takes no unrelated request beyond this width, at which it needs all places.
+pub(super) const WIDTH_MAX: usize = 256;
+const PATIENCE_MIN: Duration = Duration::from_millis(250);
+const PATIENCE_PER_WIDTH: Duration = Duration::from_millis(10);
+
+/// How long a group may wait for a lock or a leader before others go on without it. A wide group mostly waits for other wide
+/// groups, which take longer, and costs more to dissolve.
+pub(super) fn patience(width: usize) -> Duration {
+    PATIENCE_MIN.max(PATIENCE_PER_WIDTH * width.min(WIDTH_MAX) as u32)
+}
+
+/// Names the places of one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Claim(u64);
+
+#[derive(Default)]
+pub(super) struct Places {
+    /// The number of places of each group, and the end of its patience.
+    held: VecMap<Claim, (usize, Instant)>,
+    taken: usize,
+    claims: u64,
+    /// A group has ended since the last call of [`reclaim`](Self::reclaim).
+    has_progress: bool,
+}
+
+impl Places {
+    pub(super) fn are_all_taken(&self) -> bool {
+        self.taken >= PLACES
+    }
+
+    /// Takes a group's places, even if fewer are free.
+    pub(super) fn take(&mut self, width: usize, now: Instant) -> Claim {
+        let count = 1 + width.min(WIDTH_MAX) * PLACES / WIDTH_MAX;
+        (self.taken, self.claims) = (self.taken + count, self.claims + 1);
+        self.held.insert(Claim(self.claims), (count, now + patience(width)));
+        Claim(self.claims)
+    }
+
+    pub(super) fn give_back(&mut self, claim: Claim) {
+        if let Some((count, _)) = self.held.remove(&claim) {
+            (self.taken, self.has_progress) = (self.taken - count, true);
+        }
+    }
+
+    /// If no group has ended since the last call, frees the places of those whose patience is over. They may be waiting for a lost
+    /// shard or a long script, which must not hold up other requests.
+    pub(super) fn reclaim(&mut self, now: Instant) {
+        if !std::mem::take(&mut self.has_progress) {
+            self.held.retain(|_, (_, until)| now < *until);
+            self.taken = self.held.values().map(|(count, _)| count).sum();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_are_reclaimed_only_from_late_groups_and_only_while_none_ends() {
+        let (mut places, begun) = (Places::default(), crate::clock::instant());
+        let claims = Vec::from_iter((0..=PLACES).map(|_| places.take(1, begun)));
+        places.reclaim(begun + PATIENCE_MIN / 2);
+        assert!(places.are_all_taken());
+        places.give_back(claims[0]);
+        places.reclaim(begun + PATIENCE_MIN);
+        assert!(places.are_all_taken());
+        let wide = places.take(WIDTH_MAX, begun);
+        places.reclaim(begun + PATIENCE_MIN);
+        claims.into_iter().for_each(|claim| places.give_back(claim));
+        assert!(places.are_all_taken(), "the wide group has more patience");
+        places.give_back(wide);
+        assert_eq!(places.taken, 0);
+    }
+}
