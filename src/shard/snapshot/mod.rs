@@ -16,6 +16,9 @@ use crate::types::LogIndex;
 
 pub(super) use body::{begin, begin_whole, restore, rests_on_files};
 
+/// The voters' snapshots are spread over this last part of the limits.
+const STAGGER: f64 = 1.0 / 3.0;
+
 /// How much the log has grown since the last snapshot, and the limits that trigger the next.
 pub struct SnapshotSchedule {
     /// Bytes of payload applied since the last snapshot.
@@ -96,19 +99,30 @@ impl Shard {
     }
 }
 
+/// The part of the limits at which this replica takes its snapshot. It differs between the voters, because snapshots on a majority
+/// at once would hold up the log's syncs.
+fn share_of_limits(shard: &Shard) -> f64 {
+    let (own, voters) = (shard.group().node(), shard.status().voters);
+    1.0 - STAGGER * voters.range(..own).count() as f64 / (voters.len() + usize::from(!voters.contains(&own))) as f64
+}
+
 pub(super) fn start_snapshot_if_due(shard: &Arc<Shard>) {
     let bytes = shard.snapshots.applied_bytes.load(Ordering::Relaxed);
     let entries = shard.applied_index().0.saturating_sub(shard.snapshots.last_index.load(Ordering::Relaxed));
     // A snapshot writes everything: it must not come round more often than the data is rewritten.
     let bytes_limit = shard.snapshots.bytes_limit.load(Ordering::Relaxed).max(shard.stats.snapshot_bytes());
+    let entries_limit = shard.snapshots.entries_limit.load(Ordering::Relaxed);
     let bytes_limit = if shard.is_cache() && shard.log.bytes_since_purge(shard.id) > 0 {
         bytes_limit.min(shard.snapshots.memory_log_max_bytes.load(Ordering::Relaxed))
     } else {
         bytes_limit
     };
+    let has_reached = |share: f64| {
+        let reaches = |value: u64, limit: u64| value as f64 >= limit as f64 * share;
+        reaches(bytes, bytes_limit) || (reaches(entries, entries_limit) && reaches(bytes, bytes_limit / 4))
+    };
     let due = shard.snapshots.is_requested.load(Ordering::Relaxed)
-        || bytes >= bytes_limit
-        || (entries >= shard.snapshots.entries_limit.load(Ordering::Relaxed) && bytes >= bytes_limit / 4);
+        || (has_reached(1.0 - STAGGER) && has_reached(share_of_limits(shard)));
     if !due || shard.snapshots.is_running() || !shard.stats.snapshot_may_retry(clock::now()) {
         return;
     }
