@@ -21,8 +21,10 @@ use crate::shard::slots::{Answer, MigrationId, Step};
 use crate::storage::digest::Digest;
 use crate::types::{NodeId, ShardId, SlotSet};
 
-/// How long an answer may take.
+/// How long an answer may take. Clients wait meanwhile if the slots are frozen for the hand-over.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a part of the copy, for which no client waits. By then the target has declined a migration that sends nothing.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A second more is allowed for so many bytes of a request.
 const SLOWEST_BYTES_PER_SECOND: u64 = 4 << 20;
 /// The most nodes through which a message is relayed, one after the other.
@@ -118,7 +120,8 @@ async fn call(
     head: Vec<u8>,
     data: Bytes,
 ) -> Result<Reply, MigrationError> {
-    let timeout = TIMEOUT + Duration::from_secs(data.len() as u64 / SLOWEST_BYTES_PER_SECOND);
+    let timeout = if class == Class::Bulk { COPY_TIMEOUT } else { TIMEOUT };
+    let timeout = timeout + Duration::from_secs(data.len() as u64 / SLOWEST_BYTES_PER_SECOND);
     let mut body = Body::from(head);
     body.push(data);
     match node.bus.call(&to.into(), class, services::MIGRATION, shard.0, body, timeout).await {

@@ -19,8 +19,8 @@ use crate::shard::Shard;
 use crate::storage::KeyspaceRules;
 use crate::types::NodeId;
 
-/// How long a node is waited for.
-const TIMEOUT: Duration = Duration::from_millis(300);
+/// How long a node is waited for. Confirming the metadata can take two round trips.
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Has the replicas of this node carry out the cluster's list. The leader of the metadata looks whether there is another.
 pub(in crate::cluster) async fn follow(server: &dyn Subscriber, node: &Arc<ClusterNode>, state: &Arc<ClusterState>) {

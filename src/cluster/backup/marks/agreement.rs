@@ -6,9 +6,9 @@ use std::time::Duration;
 use crate::backup::EntryId;
 use crate::types::ShardId;
 
-/// The range of the time after which a held leader resumes by itself.
+/// The range of the time after which a held leader resumes by itself. A hold lasts a round trip, which may take 250 ms.
 const LIMIT_MIN: Duration = Duration::from_millis(20);
-const LIMIT_MAX: Duration = Duration::from_millis(200);
+const LIMIT_MAX: Duration = Duration::from_millis(320);
 
 /// By shard, the last entry that its leader has given to its state machine.
 pub(super) type Positions = BTreeMap<ShardId, EntryId>;
@@ -96,8 +96,8 @@ mod tests {
             backoff.note_failure();
             (backoff.limit().as_millis(), backoff.interval(second, true).as_secs())
         };
-        assert_eq!([(); 5].map(|()| fail()), [(40, 1), (80, 2), (160, 4), (200, 5), (200, 5)]);
-        backoff.note_success(Duration::from_millis(60));
+        assert_eq!([(); 5].map(|()| fail()), [(40, 1), (80, 2), (160, 4), (320, 8), (320, 8)]);
+        backoff.note_success(Duration::from_millis(100));
         assert_eq!((backoff.limit(), backoff.interval(second, false)), (LIMIT_MAX, second));
         (0..4).for_each(|_| backoff.note_success(Duration::from_millis(1)));
         assert_eq!(backoff, Backoff::default());

@@ -20,7 +20,7 @@ use crate::shard::Shard;
 use crate::types::{LogIndex, NodeId, ShardId};
 
 /// How long a round waits for answers while no shard is held for it.
-const ROUND_TIMEOUT: Duration = Duration::from_millis(250);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a hold, writes run for this multiple of its length, however many clients ask for marks.
 const RUN_PER_HOLD: u32 = 4;
 
