@@ -164,6 +164,7 @@ pub struct Server {
     pub(super) pause: Pause,
     pub(super) shutdown: Shutdown,
     pub(super) driver: Driver,
+    pub(super) overload: Arc<super::monitoring::overload::Overload>,
     /// Clients that wait for keys in several slots.
     pub(super) wait_queues: super::dispatch::blocking::queues::WaitQueues,
 }
@@ -218,6 +219,7 @@ impl Server {
             pause: Pause::default(),
             shutdown: Shutdown::default(),
             driver: Driver::default(),
+            overload: Arc::default(),
             compactor: Default::default(),
             audit: Arc::default(),
             wait_queues: Default::default(),

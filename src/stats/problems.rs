@@ -5,6 +5,7 @@ use std::fmt::Display;
 use serde_json::{Value, json};
 
 use crate::codec::{Decode, Encode};
+use crate::level::Level;
 use crate::ordered::ColdSort;
 
 /// With this text, `index-building` is only a warning: no search that has worked waits for the build. The text carries the
@@ -85,12 +86,24 @@ codes! {
     BackupFailing: "backup-failing", Warning;
     RetentionFailing: "retention-failing", Warning;
     TaskFailing: "task-failing", Warning;
+    DiskStalled: "disk-stalled", Critical;
+    SlowLink: "slow-link", Warning;
+    Overloaded: "overloaded", Warning;
 }
 
 impl Code {
     /// A problem of this kind. The text has the cause, a semicolon, and the next step.
     pub fn with(self, text: impl Display) -> Problem {
         Problem { code: self, text: text.to_string() }
+    }
+
+    /// The feature level from which other nodes can decode it.
+    pub(crate) fn level(self) -> Level {
+        if matches!(self, Self::DiskStalled | Self::SlowLink | Self::Overloaded) {
+            Level::SLOWNESS
+        } else {
+            Level::PROBLEMS
+        }
     }
 
     /// Whether a restart of the node that has such a problem would do harm.

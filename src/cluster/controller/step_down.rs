@@ -33,7 +33,7 @@ pub(in crate::cluster) async fn step_down_forever(node: Weak<ClusterNode>) {
         let mut due = |group: &Group| {
             let better = better_voters(&node, &state, group).filter(|_| !attempted.contains_key(&group.id()))?;
             attempted.insert(group.id(), clock::instant());
-            tracing::warn!(group = group.id().0, "stepping down as leader: {}", reason(better.0));
+            tracing::warn!(group = group.id().0, "stepping down as leader: {}", reason(&node, better.0));
             Some(better.1)
         };
         if let Some(metadata) = node.metadata().cloned()
@@ -58,8 +58,11 @@ fn better_voters(node: &ClusterNode, state: &ClusterState, group: &Group) -> Opt
     let reachability = node.reachability.lock();
     let impairment = |voter, evidence| reachability.impairment(voter, id, &members, evidence);
     let own = impairment(node.number, Evidence::Confirmed);
+    // Slow disks stall at different moments. Leadership would go round if only the present moment counted.
+    let is_as_slow = |voter| node.log.is_disk_stalled() && impairment(voter, Evidence::Recent).refuses_writes;
     voters.retain(|voter| {
         reachability.is_running(*voter)
+            && !is_as_slow(*voter)
             && impairment(*voter, Evidence::Suspected) < own
             && is_caught_up(&status, *voter)
             // It would give the leadership away again, in order to leave the group.
@@ -74,8 +77,9 @@ fn better_voters(node: &ClusterNode, state: &ClusterState, group: &Group) -> Opt
     (!voters.is_empty()).then_some((own, voters))
 }
 
-fn reason(impairment: Impairment) -> &'static str {
+fn reason(node: &ClusterNode, impairment: Impairment) -> &'static str {
     match impairment {
+        Impairment { refuses_writes: true, .. } if node.log.is_disk_stalled() => "its disk is stalled",
         Impairment { refuses_writes: true, .. } => "its disk is full",
         Impairment { unserved_nodes: 1.., .. } => "some running nodes cannot connect to it",
         _ => "it cannot connect to some running replicas",

@@ -32,6 +32,9 @@ use crate::types::{LogIndex, NodeId, ReadPolicy, ShardId};
 
 /// A batch of reads that has been in flight for longer is retried only once.
 const SHORT_READ: Duration = Duration::from_secs(1);
+/// A replica without a majority gives a batch back sooner than this. A longer attempt has waited in a queue or for a lock, which is
+/// no part of the search for a leader.
+const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(2500);
 
 /// Executes a batch on whatever replica may, and waits for its replies. Commands whose slots have migrated follow them.
 ///
@@ -164,10 +167,14 @@ pub async fn execute_at(
             }
         }
         delivery.batch.attempt = lane.as_mut().map(|lane| search.attempt(lane, &replica));
+        let sent = clock::instant();
         executed = match &replica {
             Replica::Here(shard) => delivery.execute_here(shard).await,
             Replica::At(leader) => delivery.forward(*leader).await,
         };
+        if matches!(executed, Executed::NotLeader(_)) && sent.elapsed() > LEADERLESS_ANSWER_MAX {
+            search.until += sent.elapsed();
+        }
         match executed {
             Executed::NotLeader(leader) => search.missed(&replica, leader),
             Executed::Lost(_) if !delivery.is_cancelled => search.missed(&replica, None),

@@ -60,9 +60,11 @@ pub(super) fn serve(node: &Arc<ClusterNode>) {
             let wants_work = wire::wants_work(&incoming.payload);
             let publisher = must_flush_messages(&shard, &batch).then(|| Arc::clone(&node));
             let executing = async move {
-                let executed = match shard.execute(&mut batch, &mailbox, options).await {
-                    Executed::Done(replies) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
-                    executed => executed,
+                let executed = shard.reads.unless_stuck(shard.execute(&mut batch, &mailbox, options)).await;
+                let executed = match executed {
+                    Some(Executed::Done(replies)) if replies.bytes.is_cut() => Executed::Refused(REPLIES_OVER_LIMIT),
+                    Some(executed) => executed,
+                    None => self::cut_off(&batch),
                 };
                 drop(admitted);
                 if let Some(node) = publisher {

@@ -17,6 +17,7 @@ use crate::cluster::node::{ClusterNode, services};
 use crate::cluster::reachability::{Condition, Gossip, Timing};
 use crate::codec::{Decode, Encode};
 use crate::level::Level;
+use crate::limits::DISK_STALLED_AFTER;
 use crate::ordered::{IntoTree, VecMap};
 use crate::raft::Screen;
 use crate::runtime::{self, spawn_on};
@@ -90,20 +91,26 @@ async fn probe_forever(node: Weak<ClusterNode>) {
 }
 
 fn condition(node: &ClusterNode) -> Condition {
-    let mut refusing = node.shards.all().iter().filter(|it| it.space.is_full()).map(|it| it.id()).into_set();
+    let (is_stalled, is_slow) = (node.log.is_disk_stalled(), node.log.disk_delay() >= DISK_STALLED_AFTER / 2);
+    let shards = node.shards.all();
+    let mut refusing = shards.iter().filter(|it| is_stalled || it.space.is_full()).map(|it| it.id()).into_set();
     // Once its log has stalled, a leader cannot even record the term of its successor.
-    refusing.extend(node.log.is_disk_full().then_some(METADATA_GROUP));
+    refusing.extend((is_stalled || node.log.is_disk_full()).then_some(METADATA_GROUP));
     let is_low = |disk: Disk| disk.free_bytes < LOW_DISK_BYTES.min(disk.total_bytes / LOW_DISK_DIVISOR);
-    Condition { refusing, is_low_on_disk: Disk::of(node).is_some_and(is_low), ..Condition::default() }
+    Condition { refusing, is_low_on_disk: is_slow || Disk::of(node).is_some_and(is_low), ..Condition::default() }
 }
 
 async fn probe(node: Arc<ClusterNode>, peer: NodeId) {
     let Ok(payload) = Probe::encode_for(&node, peer) else { return };
+    let sent_at = clock::instant();
     let answer = node.bus.call(&peer.into(), Class::Raft, services::PROBE, 0, payload, TIMEOUT).await;
     // A node that is starting accepts connections before it has its services.
     let has_succeeded = matches!(answer, Ok(_) | Err(BusError::Unserved(_) | BusError::Refused(_)));
+    // Heartbeats alone would keep a leader in place that can replicate nothing.
+    let has_succeeded = has_succeeded && !node.bus.is_losing_requests(peer, Class::Append);
     node.reachability.lock().note_probe(peer, has_succeeded, clock::instant());
     if let Some(answer) = answer.ok().and_then(|bytes| codec::decode::<Probe>(&bytes).ok()) {
+        node.reachability.lock().note_round_trip(peer, sent_at.elapsed());
         answer.note(&node, peer);
     }
 }

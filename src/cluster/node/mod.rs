@@ -295,8 +295,27 @@ impl ClusterNode {
             found.push(Code::NotReady.with("it is starting and replies LOADING to clients; wait for it"));
         }
         found.extend(self.migration.describe_overdue(node_timeout).map(|text| Code::MigrationFailing.with(text)));
+        found.extend(self.slow_link_problem());
         found.extend(self.server.get().and_then(Weak::upgrade).into_iter().flat_map(|server| server.problems()));
         found
+    }
+
+    fn slow_link_problem(&self) -> Option<Problem> {
+        let (state, slow) = (self.state()?, self.reachability.lock().slow_links());
+        let &(farthest, round_trip) = slow.iter().max_by_key(|(_, round_trip)| *round_trip)?;
+        let others =
+            if slow.len() > 1 { format!(", and {} more of its links are slow", slow.len() - 1) } else { String::new() };
+        Some(Code::SlowLink.with(format_args!(
+            "the link to node {} has a round trip of {} ms{others}; leases lapse beyond the supported 250 ms, so check the \
+             network or move the nodes closer together",
+            state.label(farthest),
+            round_trip.as_millis()
+        )))
+    }
+
+    /// Whether another node's process answers probes, however busy its workers are.
+    pub(in crate::cluster) fn is_running(&self, node: NodeId) -> bool {
+        self.reachability.lock().is_heard(node, crate::clock::instant()) && self.bus.is_connected(node)
     }
 
     pub(crate) fn is_ending(&self) -> bool {

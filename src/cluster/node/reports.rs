@@ -55,7 +55,7 @@ pub(in crate::cluster) struct Report {
     pub(in crate::cluster) is_disk_full: bool,
     /// How far the cluster's time is ahead of the node's wall clock.
     pub(in crate::cluster) clock_ahead_ms: i64,
-    /// Below level 7, the texts of its critical problems.
+    /// The texts of its critical problems whose codes are newer than the level in force.
     pub(in crate::cluster) troubles: Vec<String>,
     /// Since level 5. It must stay the last field.
     pub(in crate::cluster) health: Health,
@@ -115,11 +115,15 @@ impl Report {
         self.troubles.iter().map(|text| Code::Unclassified.with(text)).chain(self.health.problems.iter().cloned())
     }
 
+    /// Whether its log confirms no entry, because the disk is full or hangs.
+    pub(in crate::cluster) fn cannot_log(&self) -> bool {
+        self.is_disk_full || self.health.problems.iter().any(|problem| problem.code == Code::DiskStalled)
+    }
+
     /// This report with only the fields of a feature level.
     fn at_level(mut self, level: Level) -> Self {
-        if level < Level::PROBLEMS {
-            self.troubles.extend(self.health.problems.drain(..).filter(Problem::is_critical).map(|it| it.text));
-        }
+        let too_new = self.health.problems.extract_if(.., |problem| level < problem.code.level());
+        self.troubles.extend(too_new.filter(Problem::is_critical).map(|it| it.text));
         self.health.requests.take_if(|_| level < Level::GROWTH);
         if level < Level::PLANTED_BUGS {
             self.health.planted_bugs.clear();
@@ -167,6 +171,21 @@ impl Reports {
 
     /// Asks all nodes.
     pub(in crate::cluster) async fn gather(node: &ClusterNode, state: &ClusterState) -> Self {
+        Self::gather_within(node, state, TIMEOUT).await
+    }
+
+    /// The same, but a node that answers probes gets up to `patience` for its report.
+    pub(in crate::cluster) async fn gather_within(
+        node: &ClusterNode,
+        state: &ClusterState,
+        patience: Duration,
+    ) -> Self {
+        let is_late = async |other: NodeId| {
+            tokio::time::sleep(TIMEOUT).await;
+            if node.is_running(other) {
+                tokio::time::sleep(patience.saturating_sub(TIMEOUT)).await;
+            }
+        };
         let report_of = async |other: NodeId| {
             if other == node.number {
                 return Some(Report::of(node).at_level(Level::in_force()));
@@ -179,9 +198,17 @@ impl Reports {
             };
             Some(Report { replicas, ..Report::default() })
         };
-        let asking = state.nodes.keys().map(|&other| tokio::time::timeout(TIMEOUT, report_of(other)));
-        let answers = state.nodes.keys().zip(join_all(asking).await);
-        Self::new(answers.filter_map(|(other, answer)| Some((*other, answer.ok()??))).collect())
+        let asking = state.nodes.keys().map(|&other| {
+            let (report, is_late) = (report_of(other), is_late(other));
+            async move {
+                tokio::select! {
+                    biased;
+                    report = report => Some((other, report?)),
+                    () = is_late => None,
+                }
+            }
+        });
+        Self::new(join_all(asking).await.into_iter().flatten().collect())
     }
 
     pub(in crate::cluster) fn has(&self, node: NodeId) -> bool {
@@ -235,7 +262,7 @@ impl Reports {
         let is_close = |replica: &ReplicaStatus| replica.is_sound() && replica.applied + LAG_MAX_ENTRIES >= applied;
         self.replica(group, node).is_some_and(is_close)
             && self.led(group).is_none_or(|led| !led.unheard.contains(&node) && !led.copies.contains_key(&node))
-            && !self.nodes[&node].is_disk_full
+            && !self.nodes[&node].cannot_log()
             && self.replica_health(group, node).is_none_or(|replica| replica.refusal.is_none())
     }
 }

@@ -30,6 +30,11 @@ const PROCESS_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Two processes of one node run together when their calls overlap by this much.
 const OVERLAP_MIN: Duration = Duration::from_secs(1);
 
+/// With longer round trips a lease ends before the answer to the next heartbeat renews it.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(270);
+/// A link is slow after so many slow probes in a row.
+const SLOW_PROBES_MIN: u32 = 4;
+
 /// The time limits that follow from `node-timeout` and the number of nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
@@ -66,9 +71,9 @@ impl Default for Timing {
 pub(super) struct Condition {
     /// The nodes that it cannot connect to.
     pub(super) unreachable: BTreeSet<NodeId>,
-    /// The groups whose replica there refuses writes.
+    /// The groups whose replica there takes no writes, because the disk is full or stalled.
     pub(super) refusing: BTreeSet<ShardId>,
-    /// Its disk is so full that a replica may refuse the next writes.
+    /// Its disk is so full, or so slow, that a replica may soon take no writes.
     pub(super) is_low_on_disk: bool,
 }
 
@@ -130,6 +135,8 @@ struct Peer {
     /// The last successful probe, or else the first failed one.
     reached_at: Option<Instant>,
     has_failed: bool,
+    /// The number of slow probes in a row, and the round trip of the last.
+    slow: (u32, Duration),
     direct: Option<(Instant, Condition)>,
     relayed: Option<(Instant, Condition)>,
 }
@@ -166,6 +173,23 @@ impl Reachability {
         if has_succeeded || peer.reached_at.is_none() {
             peer.reached_at = Some(now);
         }
+    }
+
+    /// Notes how long the answer to a probe has taken.
+    pub(super) fn note_round_trip(&mut self, peer: NodeId, round_trip: Duration) {
+        let slow = &mut self.peers.entry(peer).or_default().slow;
+        *slow = (if round_trip > ROUND_TRIP_MAX { slow.0.saturating_add(1) } else { 0 }, round_trip);
+    }
+
+    /// The peers that answer, but too slowly for leases, with their round trips.
+    pub(super) fn slow_links(&self) -> Vec<(NodeId, Duration)> {
+        let slow = self.peers.iter().filter(|(_, peer)| peer.slow.0 >= SLOW_PROBES_MIN && !peer.has_failed);
+        slow.map(|(node, peer)| (*node, peer.slow.1)).collect()
+    }
+
+    /// Whether a peer itself has just sent a probe or an answer.
+    pub(super) fn is_heard(&self, peer: NodeId, now: Instant) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| self.fresh(&peer.direct, now).is_some())
     }
 
     /// Notes what a peer has said in a probe or an answer.

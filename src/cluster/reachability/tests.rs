@@ -119,3 +119,18 @@ fn overlapping_processes_are_duplicates_and_a_restart_is_not() {
     assert_eq!(probe(1, 4000)[&ALL[1]], ["127.0.0.1:1", "127.0.0.1:2"]);
     assert_eq!(table.findings(|_| false).unknown_peers.len(), 2);
 }
+
+#[test]
+fn a_link_is_slow_only_while_all_recent_probes_are() {
+    let (mut own, slow) = (Reachability::default(), Duration::from_millis(400));
+    let mut probe = |round_trip| {
+        own.note_round_trip(ALL[1], round_trip);
+        own.slow_links()
+    };
+    assert!(
+        [slow, slow, slow, Duration::from_millis(250), slow, slow, slow].into_iter().all(|it| probe(it).is_empty())
+    );
+    assert_eq!(probe(slow), [(ALL[1], slow)]);
+    own.note_probe(ALL[1], false, crate::clock::instant());
+    assert!(own.slow_links().is_empty(), "a node that is down has another problem");
+}

@@ -22,6 +22,7 @@ use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::server::replies::busy_error;
 use crate::settings::Setting;
+use crate::stats::scripts::LongScript;
 use crate::types::number::parse_i64;
 use observed::Observed;
 use staged::Staged;
@@ -342,8 +343,20 @@ impl Server {
                 }
             }
         })?;
+        Some(if self.is_past_threshold(&script) { Busy::Refused(busy_error(script.is_function)) } else { Busy::Waits })
+    }
+
+    fn is_past_threshold(&self, script: &LongScript) -> bool {
         let threshold = Duration::from_millis(self.settings.unsigned(Setting::BusyReplyThreshold));
-        let is_late = !threshold.is_zero() && script.begun.elapsed() >= threshold;
-        Some(if is_late { Busy::Refused(busy_error(script.is_function)) } else { Busy::Waits })
+        !threshold.is_zero() && script.begun.elapsed() >= threshold
+    }
+
+    /// Whether [`busy`](Self::busy) refuses any request now.
+    pub(in crate::server) fn answers_busy(&self) -> bool {
+        let leads = |id| self.replicas().iter().any(|shard| shard.id() == id && shard.is_leader());
+        self.counters.scripts.long().iter().any(|script| {
+            self.is_past_threshold(script)
+                && (self.cluster.is_none() || script.shard.is_some_and(|id| !script.is_logged || leads(id)))
+        })
     }
 }

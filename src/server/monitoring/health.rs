@@ -170,6 +170,11 @@ fn write_log(page: &mut Exposition, server: &Server) {
     page.single("log_bytes", "Size of the write-ahead log, in bytes.", log.bytes);
     page.single("log_fsyncs_total", "Number of fsyncs of the write-ahead log.", log.fsyncs);
     page.single(
+        "log_stall_seconds",
+        "Time by which the running write or fsync of the log is overdue, in seconds.",
+        server.log.disk_delay().as_secs_f64(),
+    );
+    page.single(
         "log_last_fsync_seconds",
         "Duration of the last log fsync, in seconds.",
         log.last_fsync_us as f64 / 1e6,

@@ -5,5 +5,6 @@ mod failures;
 pub(super) mod health;
 pub mod logging;
 pub mod memory;
+pub(super) mod overload;
 mod problems;
 mod status;

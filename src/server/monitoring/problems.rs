@@ -67,13 +67,15 @@ impl Server {
             self.tls.problem(),
             self.memory_problem(),
             self.disk_problem(),
+            self.stall_problem(),
+            self.overload.problem(),
         ];
         found.into_iter().flatten().chain(failures::problems()).collect()
     }
 
     /// Puts a SET through the checks that a client's would meet, so that no cause of a refusal can be missing from the list.
     fn refusal_problem(&self) -> Option<Problem> {
-        if self.counters.scripts.any_long() {
+        if self.answers_busy() {
             let text = "a script has run for longer than busy-reply-threshold, and requests get BUSY; wait, or send SCRIPT KILL";
             return Some(Code::WritesRefused.with(text));
         }
@@ -110,6 +112,15 @@ impl Server {
             let (free, max) = (human::bytes(budget.free_bytes()), human::bytes(max_bytes));
             Code::MemoryLow.with(format_args!(
                 "only {free} of maxmemory ({max}) are free, and nothing is evicted; delete keys, raise maxmemory or add a node"
+            ))
+        })
+    }
+
+    fn stall_problem(&self) -> Option<Problem> {
+        self.log.is_disk_stalled().then(|| {
+            let seconds = self.log.disk_delay().as_secs();
+            Code::DiskStalled.with(format_args!(
+                "the disk has not completed a write or sync of the log for {seconds} s; check the volume and the kernel's log"
             ))
         })
     }

@@ -215,7 +215,12 @@ fn execute(
         execution.count_changes();
         result?;
         let commit = |this: &mut Execution<'_, '_>| shard.space.engine_result(this.store.commit(index.0));
-        if execution.store.commit_uses_files() { execution.aside(commit) } else { commit(&mut execution) }
+        if !execution.store.commit_uses_files() {
+            return commit(&mut execution);
+        }
+        // The replies are complete, and must not wait for a disk that may hang.
+        execution.wakers.drain(..).for_each(Waker::wake);
+        execution.aside(commit)
     }));
     let result = executed.unwrap_or_else(|_| Err(shard.recovery.note_panic(index, execution.part, None, &[])));
     let executed_calls = std::mem::take(&mut execution.executed_calls);

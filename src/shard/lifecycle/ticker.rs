@@ -47,6 +47,9 @@ pub(super) async fn tick_forever(shard: Arc<Shard>) {
         }
         answer_those_who_wait(&shard, &mut stalled_since);
         give_up_leading(&shard, &mut cut_off_since);
+        if is_stuck_follower(&shard) {
+            shard.reads.note_stuck();
+        }
         shard.maintain_integrity();
         shard.settle_rows_if_due();
         sweep_expired(&shard);
@@ -79,13 +82,18 @@ fn answer_those_who_wait(shard: &Shard, stalled_since: &mut Option<Instant>) {
     }
 }
 
+fn is_stuck_follower(shard: &Shard) -> bool {
+    shard.log.is_disk_stalled() && shard.is_replicated() && !shard.is_leader()
+}
+
 /// On a leader that has not heard from a majority for a while, answers those who wait: what raft has already may
-/// still be executed, the rest goes to whoever leads now. The time before it led does not count.
+/// still be executed, the rest goes to whoever leads now. The time before it led does not count. A former leader whose
+/// disk is stalled would never learn the outcomes, so it does not wait.
 fn give_up_leading(shard: &Shard, cut_off_since: &mut Option<Instant>) {
     // A leader that is out of service because it has diverged has its own entries in flight.
     if !shard.is_replicated() || shard.group().has_lease() || (!shard.is_leader() && shard.queue.is_idle()) {
         *cut_off_since = None;
-    } else if cut_off_since.get_or_insert_with(clock::instant).elapsed() >= QUORUM_TIMEOUT {
+    } else if cut_off_since.get_or_insert_with(clock::instant).elapsed() >= QUORUM_TIMEOUT || is_stuck_follower(shard) {
         shard.queue.refuse_waiting().into_iter().for_each(bounce);
         for proposal in shard.queue.abandon_all() {
             lose(proposal, OUTCOME_UNKNOWN);

@@ -186,10 +186,10 @@ impl Steps {
                 let _ = tokio::time::timeout_at(until.into(), awaited).await;
             }
         };
-        let response = match propose_after(shard, delay, response).await {
-            Ok(Response::NotLeader(_)) => shard.not_leading(),
-            Ok(response) => response,
-            Err(_) => Response::Unknown,
+        let response = match shard.reads.unless_stuck(propose_after(shard, delay, response)).await {
+            Some(Ok(Response::NotLeader(_))) => shard.not_leading(),
+            Some(Ok(response)) => response,
+            Some(Err(_)) | None => Response::Unknown,
         };
         if let Response::Stepped { answers, .. } = &response {
             let is_taken =

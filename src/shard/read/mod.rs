@@ -22,6 +22,7 @@ pub struct Reads {
     /// Reads have found the store locked for a long time; see `store_lock`.
     busy: AtomicBool,
     free_again: Notify,
+    stuck: Notify,
     /// The last seen numbers of keys, and of keys that expire, by database.
     seen_keys: Mutex<BTreeMap<Db, (u64, u64)>>,
     seen_engines: Mutex<Vec<EngineReport>>,
@@ -37,6 +38,20 @@ impl Reads {
         if self.busy.load(Ordering::Relaxed) {
             self.busy.store(false, Ordering::Relaxed);
             self.free_again.notify_waiters();
+        }
+    }
+
+    /// This replica's disk is stalled and another replica leads, to which the waiting requests can go.
+    pub(super) fn note_stuck(&self) {
+        self.stuck.notify_waiters();
+    }
+
+    /// Runs work that waits for the store or the state machine. `None` if this replica turns out to be stuck meanwhile.
+    pub(crate) async fn unless_stuck<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            output = work => Some(output),
+            () = self.stuck.notified() => None,
         }
     }
 }

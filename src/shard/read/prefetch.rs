@@ -149,7 +149,9 @@ impl Shard {
         look_ups.add(Records::over(&batch.log));
         look_ups.add(Records::over(&batch.local));
         while !look_ups.is_done() {
-            let reads = look_ups.probe(&*self.wait_for_read().await, &self.reads.credit);
+            let probed =
+                self.reads.unless_stuck(async { look_ups.probe(&*self.wait_for_read().await, &self.reads.credit) });
+            let Some(reads) = probed.await else { return };
             if !reads.is_empty() {
                 let (done, ended) = oneshot::channel::<()>();
                 self.reads.credit.start(reads, done);

@@ -437,7 +437,9 @@ impl Shard {
             waited[Wait::ReadBarrier] = barrier_at.take().map(|at| at.elapsed()).unwrap_or_default();
             let contended_at =
                 (self.store.is_locked_exclusive() || self.reads.busy.load(Ordering::Relaxed)).then(clock::instant);
-            let (_permit, store) = self.wait_for_batch(batch).await;
+            let Some((_permit, store)) = self.reads.unless_stuck(self.wait_for_batch(batch)).await else {
+                return Executed::NotLeader(self.leader());
+            };
             waited[Wait::Lock] = contended_at.map(|at| at.elapsed()).unwrap_or_default();
             tally.note_waits(&self.counters, waited);
             // By the time of the state that is read: the next entry may let the time go back.

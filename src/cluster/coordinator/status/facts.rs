@@ -68,6 +68,8 @@ pub(super) struct Facts {
     pub(super) found_instead: VecMap<NodeId, NodeId>,
     /// By node, why the handshake fails, unless another node runs at its address.
     pub(super) handshake_errors: VecMap<NodeId, String>,
+    /// The nodes that answer probes, but have sent no report in time.
+    pub(super) busy: BTreeSet<NodeId>,
     /// Whether a node may take the place of a silent one without an operator.
     pub(super) replaces_wiped_nodes: bool,
 }
@@ -116,6 +118,7 @@ impl Facts {
             asked: node.number,
             unowned,
             found_instead: state.nodes.keys().filter_map(found_instead).collect(),
+            busy: state.nodes.keys().copied().filter(|it| !survey.reports.has(*it) && node.is_running(*it)).into_set(),
             replaces_wiped_nodes: node.replaces_wiped_nodes(),
             survey,
             state,

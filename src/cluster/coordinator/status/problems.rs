@@ -37,6 +37,16 @@ pub(super) fn of(facts: &Facts) -> Problems {
                  certificates of the node that was changed last",
                 state.label(*node)
             ))),
+            (None, None) if facts.busy.contains(node) && !links.contains(facts.asked, *node) => {
+                let label = state.label(*node);
+                all.push(
+                    Code::NodeDown
+                        .with(format_args!("node {label} does not answer in time, but is running; do not replace it")),
+                );
+                all.push(Code::Overloaded.with(format_args!(
+                    "node {label} or its link is too busy for a report; reduce the load, or look for a long command in SLOWLOG"
+                )));
+            }
             (None, None) => all.extend(silence(facts, &links, *node).map(coded(Code::NodeDown))),
         }
     }
@@ -79,6 +89,12 @@ fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Prob
                 }
                 false if voters.iter().any(|voter| facts.handshake_errors.contains_key(voter)) => {
                     "fix the failed handshakes, because the other voters may be serving clients"
+                }
+                false
+                    if voters.iter().filter(|it| facts.reports().has(**it) || facts.busy.contains(it)).count() * 2
+                        > all =>
+                {
+                    "a majority is running, so wait, and see the other problems"
                 }
                 false => "start the nodes that are down, or see 'kvorum cluster recover --help' if they are lost",
             };
@@ -240,7 +256,7 @@ fn missing_voters(facts: &Facts) -> Vec<String> {
     lines.collect()
 }
 
-/// The replicas on answering nodes that are not healthy, unless a full disk explains it.
+/// The replicas on answering nodes that are not healthy, unless a full or stalled disk explains it.
 fn unhealthy_replicas(facts: &Facts) -> Vec<String> {
     let (state, reports) = (&facts.state, facts.reports());
     let (mut lines, mut behind) = (Vec::new(), VecMap::<NodeId, usize>::new());
@@ -262,7 +278,7 @@ fn unhealthy_replicas(facts: &Facts) -> Vec<String> {
                         "the copy of {name} to {address} is making no progress; see the log of that node"
                     ));
                 }
-                (None, true) if !is_full && !reports.nodes[&node].is_disk_full => *behind.entry(node).or_default() += 1,
+                (None, true) if !is_full && !reports.nodes[&node].cannot_log() => *behind.entry(node).or_default() += 1,
                 (None, _) => {}
             }
         }

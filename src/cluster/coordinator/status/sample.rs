@@ -17,6 +17,8 @@ use crate::types::{NodeId, SLOT_COUNT, ShardId};
 const HAND_OVER_MAX: Duration = Duration::from_millis(400);
 /// The pause before they are.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// How long a node that is busy or distant gets for its report. The HTTP port waits three seconds for a status.
+const REPORT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Slots that no shard owns, although all shards have a leader.
 #[derive(Debug, PartialEq, Eq)]
@@ -58,12 +60,12 @@ pub(super) fn leaders_of(reports: &Reports, group: ShardId) -> Vec<NodeId> {
 
 /// The last reports, and the slots that had no owner in all of them.
 pub(super) async fn gather(node: &ClusterNode, state: &ClusterState) -> (Reports, Option<Unowned>) {
-    let mut reports = Reports::gather(node, state).await;
+    let mut reports = Reports::gather_within(node, state, REPORT_WAIT_MAX).await;
     let mut unowned = Unowned::of(state, &reports);
     let end = clock::instant() + HAND_OVER_MAX;
     while clock::instant() < end && (unowned.is_some() || may_be_in_transition(state, &reports)) {
         tokio::time::sleep(LOOK_AGAIN).await;
-        reports = Reports::gather(node, state).await;
+        reports = Reports::gather_within(node, state, REPORT_WAIT_MAX).await;
         unowned = unowned.zip(Unowned::of(state, &reports)).and_then(|(earlier, later)| earlier.and(later));
     }
     (reports, unowned)

@@ -220,6 +220,7 @@ pub(super) fn raft(out: &mut Writer, server: &Server) {
     out.field("raft_log_fsyncs", log.fsyncs);
     out.field("raft_log_last_fsync_usec", log.last_fsync_us);
     out.field("raft_log_delayed_fsyncs", log.delayed_fsyncs);
+    out.field("raft_log_stall_ms", server.log.disk_delay().as_millis());
 }
 
 pub(super) fn engines(out: &mut Writer, server: &Server) {

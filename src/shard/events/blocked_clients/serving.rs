@@ -25,6 +25,10 @@ impl Shard {
 
     /// Retries the clients that found the queue full, and those that may now claim an idle entry.
     pub(in crate::shard) fn serve_again(self: &Arc<Self>) {
+        // The ticker must not wait for a store that a stalled disk keeps locked.
+        if (self.events.blocked.any() || self.events.blocked.has_claims()) && self.replica_unless_busy().is_none() {
+            return;
+        }
         if self.events.blocked.has_claims() {
             self.serve_keys(&self.events.blocked.expire_claims(), None);
         }
