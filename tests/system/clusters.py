@@ -77,13 +77,23 @@ def keys_by_leader(node):
     return keys
 
 
+def leader_first(made):
+    """The nodes of a cluster once its leaders have settled, beginning with the leader of the first shard."""
+    leader = made.wait_leaders_at_home()["shards"][0]["leader"]
+    return sorted(made.nodes, key=lambda node: identity(node) != leader)
+
+
 def wait_healthy(node):
     wait_until("the cluster is healthy and settled", lambda: (now := status(node))["healthy"] and now["settled"])
 
 
+def all_codes(node):
+    return {it["code"] for it in status(node)["problem_list"]}
+
+
 def codes(node):
-    """The codes in a node's status, except the one that depends on the machine that runs the tests."""
-    return {it["code"] for it in status(node)["problem_list"]} - {"disk-low"}
+    """The codes in a node's status, except the warnings that depend on the machine that runs the tests."""
+    return all_codes(node) - {"disk-low", "overloaded", "slow-link"}
 
 
 def wait_for_problem(node, code, *words):

@@ -1,0 +1,131 @@
+"""Distant nodes and saturated links make a cluster slower, but cause no error and no election."""
+
+import os
+import shutil
+import time
+
+import pytest
+from clusters import all_codes, identity, keys_by_leader, leader_first, leaders, terms, wait_for_problem, wait_healthy
+from harness import Client, wait_until
+from traffic import Traffic
+
+pytestmark = pytest.mark.quiet
+
+# The balancer would move leaders too.
+SETTINGS = {"cluster-balance": "off"}
+# Long enough for an idle group to quiesce, and its lease to end.
+IDLE_S = 3
+LARGE_VALUE = os.urandom(100_000)
+
+
+def set_own_keys(client, count):
+    return "SET", f"key:{client}:{count % 16}", count
+
+
+def set_large_value(client, _):
+    return "SET", f"key:{client}", LARGE_VALUE
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_nodes_250_ms_apart_serve_and_fail_over(cluster, shards):
+    made = cluster(shards=shards, settings=SETTINGS, conditions={})
+    leader, *survivors = leader_first(made)
+    name, keys, before = identity(leader), keys_by_leader(leader).values(), terms(leader)
+    made.impose(round_trip_ms=250)
+    for node in made.nodes:
+        time.sleep(IDLE_S)
+        assert node.call("MSET", *(word for key in keys for word in (key, node.port))) == "OK"
+        assert node.call("MGET", *keys) == [b"%d" % node.port] * len(keys)
+    with Traffic(made.nodes * 2, set_own_keys, pause_s=0) as traffic:
+        traffic.wait_served(8)
+    assert not traffic.errors and terms(leader) == before
+
+    leader.kill()
+    wait_until("survivors lead all groups", lambda: not {name, None} & set(leaders(survivors[0]).values()), 40)
+    with Traffic(survivors, set_own_keys) as traffic:
+        traffic.wait_served(3, despite_errors=True)
+
+
+def test_a_leader_and_a_distant_follower_are_a_majority(cluster):
+    made = cluster(settings=SETTINGS, conditions={})
+    leader, near, far = leader_first(made)
+    far.impose(round_trip_ms=150)
+    leader.call("SET", "key", 1)
+    near.kill()
+    time.sleep(IDLE_S + 1)
+    with Traffic([leader, far], set_own_keys) as traffic:
+        traffic.wait_served(10)
+    assert not traffic.errors
+
+
+def test_the_status_names_a_link_that_is_too_slow(cluster):
+    made = cluster(settings=SETTINGS, conditions={})
+    leader, _, far = leader_first(made)
+    far.impose(round_trip_ms=600)
+    wait_for_problem(leader, "slow-link", far.address)
+    assert leader.call("SET", "key", 1) == "OK"
+    far.impose(round_trip_ms=0)
+    wait_until("the problem is gone", lambda: "slow-link" not in all_codes(leader))
+
+
+def test_large_values_on_a_slow_link_cause_no_election(cluster):
+    made = cluster(settings=SETTINGS, conditions={})
+    leader, *_ = leader_first(made)
+    before, value = terms(leader), os.urandom(15_000_000)
+    made.impose(mbit_per_s=100)
+    with Traffic(made.nodes, lambda client, _: ("GET", client)) as readers:
+        for _ in range(2):
+            assert leader.call("SET", "large", value, timeout_s=60) == "OK"
+        readers.wait_served()
+    assert not readers.errors and terms(leader) == before
+
+
+def test_many_writers_saturate_the_links_of_four_shards(cluster):
+    made = cluster(shards=4, settings=SETTINGS, conditions={})
+    made.wait_leaders_at_home()
+    before = terms(made.nodes[0])
+    made.impose(mbit_per_s=100)
+    with Traffic(made.nodes * 90, set_large_value, pause_s=0) as writers:
+        writers.wait_served(2)
+    assert not writers.errors and terms(made.nodes[0]) == before
+
+
+def test_a_replica_is_rebuilt_over_a_saturated_link(cluster):
+    made = cluster(settings=SETTINGS | {"enable-debug-command": "yes"}, conditions={})
+    *serving, rebuilt = leader_first(made)
+    rebuilt.stop()
+    with Traffic(serving * 75, set_large_value, pause_s=1) as writers:
+        writers.wait_served(1)
+    for node in serving:
+        node.call("DEBUG", "RELOAD")
+    for directory in rebuilt.directory.glob("shard-[1-9]*"):
+        shutil.rmtree(directory)
+    before = terms(serving[0])
+    made.impose(mbit_per_s=100)
+    with Traffic(serving * 75, set_large_value, pause_s=0) as writers:
+        rebuilt.start()
+        writers.wait_served(3)
+    assert not writers.errors and terms(serving[0]) == before
+    made.wait_healthy()
+    made.check_replicas()
+
+
+def test_transactions_across_shards_outlast_a_stall_of_the_whole_bus(cluster):
+    made = cluster(nodes=4, shards=4, settings=SETTINGS, conditions={})
+    network = made.network
+    made.wait_leaders_at_home()
+    keys = keys_by_leader(made.nodes[0]).values()
+    clients = {node.client(): ["MSET", *(it for key in keys for it in (f"{{{key}}}:{node.port}", 1))] for node in made.nodes}
+    for client, command in clients.items():
+        client.call(*command)
+    links, begun = [link for node in made.nodes for link in network.links(node)], time.monotonic()
+    network.stall(links)
+    for client, command in clients.items():
+        client.send(Client.encode(command))
+    time.sleep(max(0, begun + 3.8 - time.monotonic()))
+    # Connections that were dialled meanwhile are late too: TCP repeats a lost SYN after a second.
+    network.stall(links)
+    network.resume(late_s=1)
+    replies = [client.read() for client in clients]
+    assert replies == ["OK"] * 4
+    wait_healthy(made.nodes[0])
