@@ -209,10 +209,11 @@ cluster-tests: setup build ## a cluster as users and operators meet it (ENGINE=h
 .PHONY: faults
 faults: setup build ## long fault rounds with the linearizability checker (FAULT_ROUNDS=200)
 	tests/faults/run --rounds $(FAULT_ROUNDS) $(ARGS)
+	tests/faults/run --rounds $(FAULT_ROUNDS) --conditions $(ARGS)
 	tests/faults/run --rounds $$((($(FAULT_ROUNDS) + 4) / 5)) --promises $(ARGS)
 	tests/faults/run --rounds $$((($(FAULT_ROUNDS) + 2) / 3)) $(WIDE) $(ARGS)
 	scripts/build-release $(lastword $(RELEASES)) $(LAST_RELEASE_BIN)
-	tests/faults/run --rounds $$((($(FAULT_ROUNDS) + 9) / 10)) --upgrade-from $(LAST_RELEASE_BIN) $(ARGS)
+	tests/faults/run --rounds $$((($(FAULT_ROUNDS) + 9) / 10)) --conditions --upgrade-from $(LAST_RELEASE_BIN) $(ARGS)
 	tests/scripts/replicas --long --rounds 3
 
 .PHONY: faults-members
@@ -267,6 +268,10 @@ bench-scaling: setup build ## cost per job and capacity on three, four and six n
 .PHONY: bench-cluster
 bench-cluster: setup build ## what a cluster costs, beside standalone and etcd
 	benches/cluster/run.py $(ARGS)
+
+.PHONY: bench-conditions
+bench-conditions: setup $(if $(KVORUM_BIN),,build) ## hung and slow disks, distant nodes, full links and overload, beside etcd (ARGS=--quick)
+	benches/slow_machines/run.py $(ARGS)
 
 .PHONY: bench-features
 bench-features: setup build ## scripts, transactions, PUBLISH and tracking beside redis-server
