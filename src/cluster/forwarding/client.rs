@@ -32,9 +32,9 @@ use crate::types::{LogIndex, NodeId, ReadPolicy, ShardId};
 
 /// A batch of reads that has been in flight for longer is retried only once.
 const SHORT_READ: Duration = Duration::from_secs(1);
-/// A replica without a majority gives a batch back sooner than this. A longer attempt has waited in a queue or for a lock, which is
-/// no part of the search for a leader.
-const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(2500);
+/// A replica without a majority gives a batch back sooner than this, after two quorum rounds at most. A longer attempt has waited
+/// in a queue or for a lock, so the search for a leader starts again.
+const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(4500);
 
 /// Executes a batch on whatever replica may, and waits for its replies. Commands whose slots have migrated follow them.
 ///
@@ -122,6 +122,7 @@ pub async fn execute_at(
     let mut delivery =
         Delivery { node, target, batch, mailbox, options, has_texts: false, was_lost: false, is_cancelled: false };
     let mut executed = mailbox.take_lost().map_or(Executed::NotLeader(None), Executed::Lost);
+    let mut was_queued = false;
     // Only once: a follower may refuse for a long time, because it lags or is waiting to be rebuilt.
     if let Some(shard) =
         target.local().filter(|_| delivery.batch.is_read_only() && target.may_read_here(options.policy))
@@ -172,8 +173,11 @@ pub async fn execute_at(
             Replica::Here(shard) => delivery.execute_here(shard).await,
             Replica::At(leader) => delivery.forward(*leader).await,
         };
-        if matches!(executed, Executed::NotLeader(_)) && sent.elapsed() > LEADERLESS_ANSWER_MAX {
-            search.until += sent.elapsed();
+        if matches!(executed, Executed::NotLeader(_))
+            && sent.elapsed() > LEADERLESS_ANSWER_MAX
+            && !std::mem::replace(&mut was_queued, true)
+        {
+            search.until = clock::instant() + FORWARD_TIMEOUT;
         }
         match executed {
             Executed::NotLeader(leader) => search.missed(&replica, leader),
