@@ -222,7 +222,7 @@ async fn outwait_pause(server: &Server) {
     }
 }
 
-/// A group of several clients waits for a lock only for its `patience`, and returns the members that are left then.
+/// A group of several clients waits for a lock or a leader only for its `patience`, and returns the members that are left then.
 async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, patience: Option<Duration>) -> VecDeque<Member> {
     let (GroupGuard { server, slots, is_stuck, .. }, is_shared) = (guard, patience.is_some());
     // Bounds on the next batches, the last one first, after a failure that may be due to their company.
@@ -285,7 +285,7 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, patience: Op
                 outwait_pause(server).await;
             }
             Err(Failure::Refused(_)) if batch.len() > 1 => counts_max = vec![1; batch.len()],
-            Err(Failure::Conflict) if is_shared => {
+            Err(Failure::Conflict | Failure::NoLeader(_)) if is_shared => {
                 put_back(&mut pending, batch);
                 break;
             }

@@ -83,8 +83,8 @@ struct Transaction<'a> {
 }
 
 /// Executes a batch as one transaction. Answers for its first members, one at least; the others are not executed. A transient
-/// failure is returned only after the earliest deadline, or a conflict after `wait_max`. With `may_grow`, members may be
-/// appended. The caller [finishes](Attempt::finish) the attempt.
+/// failure is returned only after the earliest deadline, or a conflict or a missing leader after `wait_max`. With
+/// `may_grow`, members may be appended. The caller [finishes](Attempt::finish) the attempt.
 pub(super) async fn drive(
     server: &Arc<Server>,
     batch: &mut Vec<Member>,
@@ -134,7 +134,7 @@ pub(super) async fn drive(
         }
         if !failure.is_transient()
             || clock::instant() >= deadline
-            || (failure == Failure::Conflict && begun.elapsed() >= wait_max)
+            || (matches!(failure, Failure::Conflict | Failure::NoLeader(_)) && begun.elapsed() >= wait_max)
         {
             return Err(failure);
         }

@@ -137,13 +137,8 @@ impl Locking {
     pub(super) fn is_occupied(&self) -> bool {
         let Known { renewed_at, committed_at, .. } = *self.known.read();
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
-        let stuck_after = match (is_recent(renewed_at), is_recent(committed_at)) {
-            (true, _) => LOCK_WAIT_MAX,
-            // Commits on other slots say nothing about an overdue lock.
-            (false, true) if Level::LONG_TRANSACTIONS.is_in_force() => DRIVER_SILENCE_MAX,
-            (false, _) => return false,
-        };
-        self.open_transactions(stuck_after).iter().all(|it| it.slots.is_empty())
+        let has_progress = is_recent(renewed_at) || (is_recent(committed_at) && Level::LONG_TRANSACTIONS.is_in_force());
+        has_progress && self.open_transactions(LOCK_WAIT_MAX).iter().all(|it| it.slots.is_empty())
     }
 
     /// Ends the delay of the `Commit` steps that wait for another entry.
