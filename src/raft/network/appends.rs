@@ -27,6 +27,8 @@ use crate::raft::wire;
 /// How long a follower that answers nothing may hold up a purge. openraft purges no entry that is in flight, so the leader's
 /// disk would fill up.
 const PURGE_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The time that a request gets in addition for each byte: that of a link of 80 Mbit/s.
+const BYTE_NS: u64 = 100;
 /// The least that a request takes of the window. So the window cannot use up the requests that a connection may have in flight.
 const REQUEST_MIN_BYTES: usize = 2 * APPENDS_IN_FLIGHT_MAX_BYTES / BUS_REQUESTS_IN_FLIGHT_MAX;
 
@@ -131,11 +133,13 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
     }
 
     /// Ready when the follower has been silent for too long about entries after `before`, and the log is to be purged of them.
-    fn poll_holds_up_purge(&mut self, before: Option<LogId>, context: &mut Context<'_>) -> Poll<()> {
+    /// They may still be travelling until `arrival_ns`.
+    fn poll_holds_up_purge(&mut self, before: Option<LogId>, arrival_ns: u64, context: &mut Context<'_>) -> Poll<()> {
         loop {
             ready!(self.purge_check.as_mut().poll(context));
             let is_in_the_way = self.peer.gate.purge_before.load(Relaxed) > before.map_or(0, |id| id.index + 1);
-            if !std::mem::take(&mut self.has_answered) && is_in_the_way && !self.peer.heartbeats {
+            let is_silent = !std::mem::take(&mut self.has_answered) && boottime_ns() > arrival_ns;
+            if is_silent && is_in_the_way && !self.peer.heartbeats {
                 return Poll::Ready(());
             }
             self.purge_check.as_mut().reset(Instant::now() + PURGE_DELAY_MAX);
@@ -162,11 +166,11 @@ impl<S: Stream<Item = wire::Append> + Unpin> Stream for Appends<'_, S> {
                 (None, Some(_)) => Poll::Pending,
             };
         };
-        let before = first.before;
+        let (before, arrival_ns) = (first.before, first.sent_ns + first.bytes as u64 * BYTE_NS);
         let answered = match Pin::new(&mut first.call).poll(context) {
             Poll::Ready(answered) => answered,
             Poll::Pending => {
-                ready!(this.poll_holds_up_purge(before, context));
+                ready!(this.poll_holds_up_purge(before, arrival_ns, context));
                 Err(BusError::Timeout)
             }
         };
