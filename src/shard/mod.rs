@@ -186,7 +186,7 @@ pub struct Shard {
     /// Its watches, blocked clients and other subscribers to changes.
     pub events: events::Events,
     group: OnceLock<Group>,
-    log: Arc<SharedLog>,
+    pub(crate) log: Arc<SharedLog>,
     applied: applied::Applied,
     /// The time of its entries and reads.
     pub time: time::Time,

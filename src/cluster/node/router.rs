@@ -142,9 +142,10 @@ impl Target {
 
     /// Whether the replica in this process may answer a read although it does not lead.
     pub fn may_read_here(&self, policy: ReadPolicy) -> bool {
+        let can_catch_up = || self.local.as_ref().is_none_or(|shard| !shard.log.is_disk_stalled());
         policy.any_replica()
             && !self.heard.is_in_transit()
-            && (policy == ReadPolicy::Stale || self.heard.lanes.are_fenced())
+            && (policy == ReadPolicy::Stale || (self.heard.lanes.are_fenced() && can_catch_up()))
     }
 
     /// Who leads, as far as is known here.
