@@ -308,7 +308,7 @@ with_ignored_settings! {
         /// Disk space reserved so that keys can still be deleted when the disk is full. It is capped at a sixteenth of
         /// the file system. 0 reserves none.
         DiskReserveBytes: "disk-reserve-bytes", Kind::Bytes { min: 0, max: i64::MAX }, "64mb", START;
-        /// Take a snapshot and truncate the log after this many bytes of log.
+        /// Take a snapshot and truncate the log after at most this many bytes of log. Some replicas do so after two thirds of it.
         SnapshotLogBytes: "snapshot-log-bytes", Kind::Bytes { min: MIB, max: i64::MAX }, "64mb", RUNTIME;
         /// Take a snapshot after this many log entries, provided that the log has reached a quarter of its byte
         /// threshold. With 0, only the byte threshold applies.
