@@ -47,8 +47,15 @@ def write(node, keys, batch=20):
     return written
 
 
-def wait_refused(node):
-    wait_until("writes are refused", lambda: "MISCONF" in answer(node, "SET", "probe", 1), 30)
+def fill_until_refused(node, *disks):
+    """Fills the disks again and again, because a node that runs short deletes the spare files of its log."""
+
+    def is_refused():
+        for disk in disks:
+            fill_from_outside(disk)
+        return "MISCONF" in answer(node, "SET", "probe", 1)
+
+    wait_until("writes are refused", is_refused, 30)
 
 
 def wait_writable(node):
@@ -67,8 +74,7 @@ def test_deletions_work_on_a_disk_that_another_program_has_filled(small_disk, se
     values = write(node, range(120))
     node.call("HSET", "hash", "a", 1, "b", 2)
     node.call("SET", "short-lived", 1, "PX", 1500)
-    fill_from_outside(disk)
-    wait_refused(node)
+    fill_until_refused(node, disk)
 
     assert node.call("DEL", "key:0") == 1
     assert node.call("UNLINK", "key:1") == 1
@@ -150,9 +156,7 @@ def test_cancel_and_deletions_work_when_all_disks_are_full(small_disk, cluster, 
     assert len(write(node, range(120))) == 120
     job = node.call("CLUSTER", "RESHARD", 3)[0]
     wait_until("the new shard exists", lambda: len(made.status()["shards"]) == 3)
-    for disk in disks:
-        fill_from_outside(disk)
-    wait_refused(node)
+    fill_until_refused(node, *disks)
 
     made.cli("cancel", job.decode() if isinstance(job, bytes) else job, "--node", node.address)
     assert node.call("DEL", "key:0", "key:1", "key:2") == 3
@@ -257,7 +261,7 @@ def test_only_small_deletions_use_the_reserve(server, small_disk):
     disk = small_disk(96)
     node = start_on(disk, server({"shards": 4, "cross-shard-max-ms": 30000}, start=False)).start()
     node.call("MSET", "a", os.urandom(8 << 20), "b", 1, "c", 1, "d", 1)
-    wait_until("the disk is full", lambda: fill_from_outside(disk) or "MISCONF" in answer(node, "SET", "probe", 1))
+    fill_until_refused(node, disk)
     for request in [
         ("EVAL", "return redis.call('SET', ARGV[1], 1)", 0, "new"),
         ("EVAL", "redis.call('DEL', ARGV[1]) return redis.call('SET', ARGV[2], 1)", 0, "c", "new"),
@@ -278,8 +282,7 @@ def test_a_move_between_engines_does_not_use_the_reserve(server, small_disk, tmp
     disk = small_disk(128)
     node = start_on(disk, server({"config": config}, start=False)).start()
     node.call("SETRANGE", "large", 15 << 20, "x")
-    fill_from_outside(disk)
-    wait_refused(node)
+    fill_until_refused(node, disk)
     with pytest.raises(ReplyError, match="MISCONF"):
         node.call("RENAME", "large", "d:large")
     assert node.call("DEL", "large") == 1
