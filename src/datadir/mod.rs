@@ -45,15 +45,12 @@ pub use identity::{adopt_identity, renewed_identity};
 pub use instance::{Instance, data_directories};
 
 use std::fmt::Write as _;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
-
-use crate::disk::{self, own_files};
+use crate::disk::{self, LockedFile, own_files};
 use crate::level::{Level, UnknownLevel};
 use crate::types::NodeId;
 
@@ -218,7 +215,7 @@ pub struct DataDir {
     path: PathBuf,
     node_id: String,
     /// Its lock is the process's claim on the directory.
-    lock: File,
+    lock: LockedFile,
     /// The [start mark](Self::start_mark) of the process that had the directory before.
     pub(crate) previous_start_mark: Option<String>,
 }
@@ -493,27 +490,15 @@ fn start_mark(lock: io::Result<fs::Metadata>) -> Option<String> {
 }
 
 /// Locks the directory and writes the process id into the lock file.
-fn claim(directory: &Path) -> Result<File, DataDirError> {
+fn claim(directory: &Path) -> Result<LockedFile, DataDirError> {
     let path = directory.join(LOCK);
-    let mut file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(&path)
-        .map_err(failed("open", &path))?;
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => {}
-        Err(Errno::WOULDBLOCK) => {
-            let mut holder = String::new();
-            let known = file.read_to_string(&mut holder).is_ok() && !holder.trim().is_empty();
-            let holder = if known { holder.trim().to_owned() } else { "(unknown)".to_owned() };
-            return Err(DataDirError::InUse { path: directory.to_owned(), holder });
-        }
-        Err(error) => return Err(failed("lock", &path)(error.into())),
-    }
+    let Some(file) = LockedFile::open(&path).map_err(failed("open", &path))? else {
+        let holder = fs::read_to_string(&path).unwrap_or_default();
+        let holder = Some(holder.trim()).filter(|it| !it.is_empty()).unwrap_or("(unknown)").to_owned();
+        return Err(DataDirError::InUse { path: directory.to_owned(), holder });
+    };
     // It is for people only: a full disk must not keep the process from waiting for room.
-    match file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())) {
+    match file.set_len(0).and_then(|()| writeln!(&*file, "{}", std::process::id())) {
         Err(error) if error.kind() != io::ErrorKind::StorageFull => return Err(failed("write", &path)(error)),
         _ => {}
     }

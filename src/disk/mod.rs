@@ -1,5 +1,6 @@
 //! What every layer needs of a file system: its free space, durable directories, and the node's reserve.
 
+mod locked_file;
 pub mod own_files;
 mod readers;
 mod reserve;
@@ -10,6 +11,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+pub(crate) use locked_file::LockedFile;
 pub use readers::read_in_background;
 pub use reserve::{Purpose, Reserve};
 pub use usage::thread_has_read;

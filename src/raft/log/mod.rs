@@ -76,7 +76,7 @@ pub use rounds::Rounds;
 pub use scan::{check_body, check_segment};
 pub use storage::GroupLog;
 
-use crate::disk::Reserve;
+use crate::disk::{LockedFile, Reserve};
 use crate::limits::{
     LOG_CACHE_MAX_BYTES, LOG_SEGMENT_DEFAULT_BYTES, LOG_SEGMENT_MAX_BYTES, LOG_SEGMENT_MIN_BYTES, LOG_TASK_SYNC_MAX_US,
 };
@@ -362,7 +362,7 @@ struct Shared {
     /// A moving average of what a sync takes, in microseconds.
     usual_fsync_us: AtomicU64,
     /// Keeps other processes out while it is open.
-    lock: Mutex<Option<std::fs::File>>,
+    lock: Mutex<Option<LockedFile>>,
 }
 
 impl Shared {

@@ -1,7 +1,7 @@
 //! Opening a log: its files, and who may write to them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -25,7 +25,7 @@ use super::writer::{self, Caller, Closed, FSYNC_SLOW_US, Tops, Writer};
 use super::{
     Counters, FsyncPolicy, LOG_SEGMENT_MAX_BYTES, LOG_SEGMENT_MIN_BYTES, LogError, LogOptions, Segment, Shared,
 };
-use crate::disk::{self, Reserve};
+use crate::disk::{self, LockedFile, Reserve};
 use crate::limits::LOG_TAIL_KEPT_BYTES;
 use crate::types::{ShardId, is_damage};
 
@@ -430,20 +430,10 @@ pub(super) fn without_log(dir: &Path, options: &LogOptions, groups: &[ShardId]) 
     Ok(groups.iter().filter(is_blank).copied().collect())
 }
 
-fn lock(dir: &Path) -> Result<File, LogError> {
+fn lock(dir: &Path) -> Result<LockedFile, LogError> {
     let path = dir.join(LOCK_FILE);
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(&path)
-        .map_err(|error| LogError::io(&path, error))?;
-    match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(file),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(LogError::Locked { dir: dir.to_owned() }),
-        Err(error) => Err(LogError::io(&path, error.into())),
-    }
+    let locked = LockedFile::open(&path).map_err(|error| LogError::io(&path, error))?;
+    locked.ok_or_else(|| LogError::Locked { dir: dir.to_owned() })
 }
 
 /// Identity of this run of the operating system; zeros if it tells none.
