@@ -164,7 +164,9 @@ impl<'a> Participants<'a> {
                 (Replica::Here(shard), _) => shard.participate(call.clone()).await,
                 (Replica::At(peer), Some(node)) => {
                     let Ok(payload) = codec::encode(call) else { return Response::TooLarge };
-                    send(node, target, *peer, payload).await
+                    // A renewal is a sign of life, so it must not queue behind clients' data.
+                    let class = if matches!(call, Call::Renew { .. }) { Class::Raft } else { Class::Forward };
+                    send(node, target, *peer, class, payload).await
                 }
                 (Replica::At(_), None) => Response::NotLeader(None),
             }
@@ -174,11 +176,11 @@ impl<'a> Participants<'a> {
 }
 
 /// Sends a call to a node; gives up soon after another is elected, or it is down.
-async fn send(node: &ClusterNode, target: &Target, to: NodeId, payload: Vec<u8>) -> Response {
+async fn send(node: &ClusterNode, target: &Target, to: NodeId, class: Class, payload: Vec<u8>) -> Response {
     let (bus, peer) = (&node.bus, to.into());
     let asked = async {
-        std::future::poll_fn(|context| bus.poll_room(&peer, Class::Forward, context)).await;
-        bus.start_call(&peer, Class::Forward, services::TRANSACT, target.id().0, payload.into(), Urgency::Now)?.await
+        std::future::poll_fn(|context| bus.poll_room(&peer, class, context)).await;
+        bus.start_call(&peer, class, services::TRANSACT, target.id().0, payload.into(), Urgency::Now)?.await
     };
     let other_leads = async {
         let Some(shard) = target.local() else { return std::future::pending::<()>().await };

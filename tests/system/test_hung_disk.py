@@ -55,9 +55,11 @@ def test_a_leader_with_a_hung_disk_hands_over(cluster, engine, shards):
     key = keys_by_leader(other)[name]
 
     def request(client, count):
-        return ("INCR", f"{{{key}}}:{client}") if client < 3 else ("GET", key)
+        if client < 6:
+            return ("INCR", f"{{{key}}}:{client}") if client < 3 else ("GET", key)
+        return "MSET", *(it for prefix in "abcdefgh" for it in (f"{prefix}:{client}", count))
 
-    with Traffic(made.nodes * 2, request) as traffic:
+    with Traffic(made.nodes * 3, request) as traffic:
         traffic.wait_served()
         hung.impose(is_disk_hung=True)
         # Each of these makes the leader's state machine wait for the disk.

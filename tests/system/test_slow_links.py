@@ -5,6 +5,7 @@ import shutil
 import time
 
 import pytest
+from backups import Archive
 from clusters import all_codes, identity, keys_by_leader, leader_first, leaders, terms, wait_for_problem, wait_healthy
 from harness import Client, wait_until
 from traffic import Traffic
@@ -81,13 +82,38 @@ def test_large_values_on_a_slow_link_cause_no_election(cluster):
 
 
 def test_many_writers_saturate_the_links_of_four_shards(cluster):
+    """Each step of a transaction queues behind the writers' data for longer than a silent driver may keep its locks."""
     made = cluster(shards=4, settings=SETTINGS, conditions={})
     made.wait_leaders_at_home()
-    before = terms(made.nodes[0])
+    before, tags = terms(made.nodes[0]), keys_by_leader(made.nodes[0]).values()
+
+    def across_shards(client, _):
+        keys = [f"{{{tag}}}:{client}" for tag in tags] if client < 3 else [f"{name}:{client}" for name in "abcd"]
+        return "EVAL", "for _, key in ipairs(KEYS) do redis.call('incr', key) end", len(keys), *keys
+
     made.impose(mbit_per_s=100)
     with Traffic(made.nodes * 90, set_large_value, pause_s=0) as writers:
-        writers.wait_served(2)
-    assert not writers.errors and terms(made.nodes[0]) == before
+        writers.wait_served(1)
+        with Traffic(made.nodes * 3, across_shards, pause_s=0) as transactions:
+            transactions.wait_served(1, within_s=120)
+            made.impose(mbit_per_s=0)
+    assert not writers.errors and not transactions.errors and terms(made.nodes[0]) == before
+    for client, replies in enumerate(transactions.replies):
+        assert set(made.nodes[0].call("MGET", *across_shards(client, 0)[3:])) == {b"%d" % len(replies)}
+
+
+def test_nodes_250_ms_apart_make_restorable_marks(cluster, server, tmp_path):
+    archive = Archive(tmp_path)
+    made = cluster(shards=4, settings=SETTINGS | archive.settings, conditions={})
+    node, target = made.nodes[0], server()
+    keys = list(keys_by_leader(node).values())
+    made.impose(round_trip_ms=250)
+    with Traffic(made.nodes, lambda client, count: ("MSET", *(it for key in keys for it in (key, f"{client}:{count}")))) as traffic:
+        traffic.wait_served(1)
+        wait_until("a mark is restorable", lambda: archive.mark(node, "distant"), 90)
+    assert not traffic.errors
+    archive.restore(target, "--mark", "distant")
+    assert len(values := set(target.call("MGET", *keys))) == 1 and None not in values
 
 
 def test_a_replica_is_rebuilt_over_a_saturated_link(cluster):

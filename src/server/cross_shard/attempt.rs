@@ -19,7 +19,7 @@ use crate::clock;
 use crate::limits::{FORWARD_TIMEOUT, LOCK_WAIT_MAX};
 use crate::ordered::VecMap;
 use crate::runtime;
-use crate::shard::locks::{Answer, Basis, Call, Step, Steps, TransactionId};
+use crate::shard::locks::{Answer, Basis, Call, Response, Step, Steps, TransactionId};
 use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 
 /// How long the next attempt waits for the locks of this one to be dropped.
@@ -44,6 +44,8 @@ pub(super) struct Attempt {
     pub(super) wait_max: Duration,
     /// Only for plain pipelines: how long it keeps its locks for a shard that does not answer.
     pub(super) lag_max: Option<Duration>,
+    renewing: Renewing,
+    is_in_trial: bool,
     begun: Instant,
     /// The shards that may have prepared it as a pipeline.
     marked: Vec<(ShardId, Basis)>,
@@ -59,6 +61,8 @@ impl Attempt {
         let node = routes.participants().node.map_or(NodeId(0), |node| node.number);
         let id = routes.server.driver.next_id(node);
         Self {
+            renewing: routes.server.driver.renewals.begin(id),
+            is_in_trial: false,
             routes,
             id,
             deadline,
@@ -86,9 +90,17 @@ impl Attempt {
         self.held.iter().map(|(&shard, held)| (shard, held.index)).collect()
     }
 
-    /// Keeps it from being settled, until the result is dropped.
-    pub(super) fn renew_locks(&self) -> Renewing {
-        self.routes.server.driver.renewals.begin(self.id)
+    /// Renews it on all shards, because a trial also reaches those on which it has no locks yet.
+    pub(super) fn begin_trial(&mut self) {
+        self.is_in_trial = true;
+        self.renewing.set_scope(None);
+    }
+
+    /// Extends the deadline by the time that answered calls have spent on links and in logs. It limits only the wait in line.
+    fn excuse(&mut self, begun: Instant, wait_ms: u64, responses: &[(ShardId, Response)]) {
+        if !responses.iter().any(|(_, it)| matches!(it, Response::Unknown | Response::NotLeader(_))) {
+            self.deadline += begun.elapsed().saturating_sub(Duration::from_millis(wait_ms));
+        }
     }
 
     /// Extends the deadline: the wait for a transaction that is making progress has no limit.
@@ -109,7 +121,7 @@ impl Attempt {
         let _ = tokio::time::timeout(ABORT_WAIT_MAX, aborting).await;
     }
 
-    /// How long a step may wait in a shard's line. Locks that are held meanwhile must not become overdue.
+    /// How long a step may wait in a shard's line. The wait is short if it keeps other requests from slots that are locked already.
     fn wait_ms(&self, holding_max: Duration) -> u64 {
         let left = self.deadline.saturating_duration_since(clock::instant()).min(self.wait_max);
         let wait = if self.held.is_empty() { left } else { left.min(holding_max) };

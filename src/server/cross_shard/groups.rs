@@ -130,9 +130,13 @@ impl<T> Groups<T> {
         self.places.take(1, clock::instant())
     }
 
+    pub(super) fn are_all_places_taken(&self) -> bool {
+        self.places.are_all_taken()
+    }
+
     /// See [`Places::reclaim`]. Call [`split_waiters`](Self::split_waiters) next, which hands the places out.
-    pub(super) fn reclaim_places(&mut self) {
-        self.places.reclaim(clock::instant());
+    pub(super) fn reclaim_places(&mut self, is_overloaded: bool) {
+        self.places.reclaim(clock::instant(), is_overloaded);
     }
 
     /// For how long the oldest request has waited, if places are short.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::attempt::Attempt;
-use super::routes::brief;
+use super::routes::step_patience;
 use crate::command::{Access, keys_of};
 use crate::ordered::VecMap;
 use crate::shard::locks::{Call, Command, Operation, Response};
@@ -69,7 +69,7 @@ impl Overtaking {
             keys.entry(attempt.routes.shard_of(slot_of(&key.1))).or_default().push(key.clone());
         }
         let calls = keys.into_iter().map(|(shard, keys)| (shard, Call::Awaited(keys))).collect();
-        let responses = attempt.routes.call_all(calls, brief(attempt.deadline), None).await;
+        let responses = attempt.routes.call_all(calls, step_patience(), None).await;
         let awaited =
             responses.into_iter().flat_map(|(_, it)| if let Response::Awaited(keys) = it { keys } else { Vec::new() });
         awaited.filter_map(|key| self.first_users.get(&key).copied()).min()

@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 use crate::ordered::VecMap;
 
 const PLACES: usize = 64;
-/// A group takes no unrelated request beyond this width, at which it needs all places.
+/// A group takes no unrelated request beyond this width.
 pub(super) const WIDTH_MAX: usize = 256;
 const PATIENCE_MIN: Duration = Duration::from_millis(250);
 const PATIENCE_PER_WIDTH: Duration = Duration::from_millis(10);
+/// The patience of all groups while the node is overloaded. It has a limit, because they may be waiting for a long script.
+pub(super) const OVERLOAD_PATIENCE: Duration = Duration::from_secs(10);
 
 /// How long a group may wait for a lock or a leader before others go on without it. A wide group mostly waits for other wide
 /// groups, which take longer, and costs more to dissolve.
@@ -27,7 +29,7 @@ pub(super) struct Claim(u64);
 
 #[derive(Default)]
 pub(super) struct Places {
-    /// The number of places of each group, and the end of its patience.
+    /// The width of each group, and the time of its start.
     held: VecMap<Claim, (usize, Instant)>,
     taken: usize,
     claims: u64,
@@ -40,11 +42,10 @@ impl Places {
         self.taken >= PLACES
     }
 
-    /// Takes a group's places, even if fewer are free.
+    /// Takes a place for each transaction into which a group could fall apart, even if fewer are free.
     pub(super) fn take(&mut self, width: usize, now: Instant) -> Claim {
-        let count = 1 + width.min(WIDTH_MAX) * PLACES / WIDTH_MAX;
-        (self.taken, self.claims) = (self.taken + count, self.claims + 1);
-        self.held.insert(Claim(self.claims), (count, now + patience(width)));
+        (self.taken, self.claims) = (self.taken + width, self.claims + 1);
+        self.held.insert(Claim(self.claims), (width, now));
         Claim(self.claims)
     }
 
@@ -56,9 +57,11 @@ impl Places {
 
     /// If no group has ended since the last call, frees the places of those whose patience is over. They may be waiting for a lost
     /// shard or a long script, which must not hold up other requests.
-    pub(super) fn reclaim(&mut self, now: Instant) {
+    pub(super) fn reclaim(&mut self, now: Instant, is_overloaded: bool) {
         if !std::mem::take(&mut self.has_progress) {
-            self.held.retain(|_, (_, until)| now < *until);
+            self.held.retain(|_, &mut (width, begun)| {
+                now < begun + if is_overloaded { OVERLOAD_PATIENCE } else { patience(width) }
+            });
             self.taken = self.held.values().map(|(count, _)| count).sum();
         }
     }
@@ -72,13 +75,14 @@ mod tests {
     fn places_are_reclaimed_only_from_late_groups_and_only_while_none_ends() {
         let (mut places, begun) = (Places::default(), crate::clock::instant());
         let claims = Vec::from_iter((0..=PLACES).map(|_| places.take(1, begun)));
-        places.reclaim(begun + PATIENCE_MIN / 2);
+        places.reclaim(begun + PATIENCE_MIN / 2, false);
+        places.reclaim(begun + OVERLOAD_PATIENCE / 2, true);
         assert!(places.are_all_taken());
         places.give_back(claims[0]);
-        places.reclaim(begun + PATIENCE_MIN);
+        places.reclaim(begun + PATIENCE_MIN, false);
         assert!(places.are_all_taken());
         let wide = places.take(WIDTH_MAX, begun);
-        places.reclaim(begun + PATIENCE_MIN);
+        places.reclaim(begun + PATIENCE_MIN, false);
         claims.into_iter().for_each(|claim| places.give_back(claim));
         assert!(places.are_all_taken(), "the wide group has more patience");
         places.give_back(wide);

@@ -1,6 +1,6 @@
-//! A driver renews the locks of the transactions that it is working on, so that only silent ones become overdue.
+//! A driver renews its slow transactions, so that only those of a silent driver become overdue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,36 +9,58 @@ use parking_lot::Mutex;
 use crate::clock;
 use crate::level::Level;
 use crate::shard::locks::TransactionId;
+use crate::types::ShardId;
 
-/// Younger work is far from overdue.
-const AGE_MIN: Duration = Duration::from_millis(100);
+/// The shards on which a transaction is renewed; `None` for all.
+pub(super) type Scope = Option<BTreeSet<ShardId>>;
 
-/// When each transaction began its work.
-type Begun = Arc<Mutex<BTreeMap<TransactionId, Instant>>>;
+/// The scope of each transaction, and the time of its start or last renewal.
+type Running = Arc<Mutex<BTreeMap<TransactionId, (Scope, Instant)>>>;
 
 /// The transactions that this process is working on.
 #[derive(Default)]
-pub(super) struct Renewals(Begun);
+pub(super) struct Renewals(Running);
 
 /// While it lives, a transaction's locks and trials are renewed.
-pub(super) struct Renewing(Begun, TransactionId);
+pub(super) struct Renewing(Running, TransactionId);
+
+impl Renewing {
+    /// Also resumes renewals that were stopped.
+    pub(super) fn set_scope(&self, scope: Scope) {
+        self.0.lock().entry(self.1).or_insert((None, clock::instant())).0 = scope;
+    }
+
+    pub(super) fn stop(&self) {
+        self.0.lock().remove(&self.1);
+    }
+}
 
 impl Drop for Renewing {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        self.stop();
     }
 }
 
 impl Renewals {
     pub(super) fn begin(&self, id: TransactionId) -> Renewing {
-        self.0.lock().insert(id, clock::instant());
+        self.0.lock().insert(id, (Some(BTreeSet::new()), clock::instant()));
         Renewing(Arc::clone(&self.0), id)
     }
 
-    /// The transactions whose locks must be renewed now.
-    pub(super) fn take_due(&self) -> Vec<TransactionId> {
-        let begun = self.0.lock();
-        let due = begun.iter().filter(|(_, at)| at.elapsed() >= AGE_MIN && Level::LONG_TRANSACTIONS.is_in_force());
-        Vec::from_iter(due.map(|(&id, _)| id))
+    /// Stops renewing the transactions that need a blocked shard, so that their other shards can drop their locks.
+    pub(super) fn stop_on(&self, shard: ShardId) {
+        self.0.lock().retain(|_, (scope, _)| !scope.as_ref().is_some_and(|it| it.contains(&shard)));
+    }
+
+    /// The transactions that have gone without a renewal for `period`. The caller must renew them.
+    pub(super) fn take_due(&self, period: Duration) -> Vec<(TransactionId, Scope)> {
+        let (now, mut due) = (clock::instant(), Vec::new());
+        for (&id, (scope, since)) in self.0.lock().iter_mut() {
+            if now.saturating_duration_since(*since) >= period && Level::LONG_TRANSACTIONS.is_in_force() {
+                *since = now;
+                due.push((id, scope.clone()));
+            }
+        }
+        due
     }
 }

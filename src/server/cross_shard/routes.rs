@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::failure::Failure;
+use super::renewing::Scope;
 use crate::clock;
 use crate::cluster::forwarding::reroute::Hints;
 use crate::cluster::node::router::Router;
@@ -26,26 +27,31 @@ const SHORT_SEARCH: Duration = Duration::from_millis(50);
 const LONG_SEARCH: Duration = Duration::from_millis(500);
 /// How much later than a request's deadline an answer may come.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
-/// How long a leader that has its majority may take to answer. It covers the default time limit of a script.
+/// How long a leader that has its majority may take to answer. It covers a full link, and the default time limit of a script.
 const BUSY_MAX: Duration = Duration::from_secs(70);
 /// The highest values of `cross-shard-max-ms` and `cross-shard-max-bytes`.
 const ONLY_SHARD_LIMITS: (Duration, u64) =
     (Duration::from_millis(CROSS_SHARD_MAX_MS_DEFAULT), TRANSACTION_MAX_BYTES as u64);
 
-/// For calls of a request with this deadline whose failure only ends the attempt.
+/// For reads without locks, and for probes. The request can go on in another way if they fail.
 pub(super) fn brief(deadline: Instant) -> Patience {
     let now = clock::instant();
     Patience { search_until: now + SHORT_SEARCH, answer_by: deadline.max(now) + ANSWER_GRACE }
 }
 
-/// For calls that wait for an election.
+/// For calls that wait for an election, but whose answer does not matter.
 pub(super) fn until(deadline: Instant) -> Patience {
     Patience { search_until: deadline, answer_by: deadline }
 }
 
-/// For calls that hold nobody up, and so can also wait for a leader that is busy.
-pub(super) fn outwaiting_scripts(search_until: Instant) -> Patience {
-    Patience { search_until, answer_by: clock::instant() + BUSY_MAX }
+/// Waits for a leader that is slow or busy. The call still ends when that leader is replaced or its connection is lost.
+pub(super) fn patient(search_until: Instant) -> Patience {
+    Patience { search_until, answer_by: search_until.max(clock::instant()) + BUSY_MAX }
+}
+
+/// The same for the steps of an attempt, which may hold locks and so does not wait for an election.
+pub(super) fn step_patience() -> Patience {
+    patient(clock::instant() + SHORT_SEARCH)
 }
 
 /// The owners of all slots, as one attempt assumes them.
@@ -155,17 +161,19 @@ impl Routes {
         join_all(calling).await
     }
 
-    /// Renews transactions on all shards, because a trial also reaches those on which it has no locks yet.
-    pub(super) async fn renew(self, ids: Vec<TransactionId>) {
+    pub(super) async fn renew(self, due: Vec<(TransactionId, Scope)>) {
         let mut calls = Vec::new();
         for target in self.router.targets() {
-            for &id in &ids {
-                // The trial may run on this node's follower.
+            for &(id, _) in due.iter().filter(|(_, scope)| scope.as_ref().is_none_or(|it| it.contains(&target.id()))) {
+                // A trial may run on this node's follower.
                 target.local().inspect(|replica| replica.locks.renew(id));
                 calls.push((target.id(), Call::Renew { id }));
             }
         }
-        self.call_all(calls, until(clock::instant() + DRIVER_SILENCE_MAX / 4), None).await;
+        let responses = self.call_all(calls, until(clock::instant() + DRIVER_SILENCE_MAX / 2), None).await;
+        for (shard, _) in responses.into_iter().filter(|(_, response)| *response == Response::Behind) {
+            self.server.driver.renewals.stop_on(shard);
+        }
     }
 
     /// The shards of some slots of which no leader is known.

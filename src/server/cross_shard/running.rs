@@ -12,7 +12,7 @@ use super::colocation::colocate;
 use super::failure::{Apart, ENDING, Failure, is_shared_limit};
 use super::groups::{Group, Size};
 use super::member::{Member, by_client, counts_by_client, deadline_of, size_of_all, slots_of, stalls_of, unrelated};
-use super::places::{Claim, patience};
+use super::places::Claim;
 use super::routes::Routes;
 use super::ways::drive;
 use crate::clock;
@@ -170,7 +170,7 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[Slot]) {
     spawn_on(&runtime, async move {
         let mut guard = GroupGuard { server, slots, claim, is_stuck: false };
         let is_shared = counts_by_client(members.make_contiguous()).len() > 1;
-        let held_up = run(&mut guard, members, is_shared.then(|| patience(width))).await;
+        let held_up = run(&mut guard, members, is_shared.then_some(width)).await;
         for members in unrelated(held_up.into()) {
             let mut own = guard.split_off(slots_of(&members));
             runtime::spawn(async move { drop(run(&mut own, members.into(), None).await) });
@@ -178,9 +178,20 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[Slot]) {
     });
 }
 
+/// Whether all places are taken although transactions commit and none is stuck. The groups in flight are then only slow, and more
+/// of them would slow them further.
+pub(super) fn is_overloaded(server: &Server) -> bool {
+    if !server.driver.groups.lock().are_all_places_taken() {
+        return false;
+    }
+    let replicas = server.replicas();
+    replicas.iter().any(|it| it.locks.has_recent_commit()) && !replicas.iter().any(|it| it.locks.has_stuck_lock())
+}
+
 /// Lets waiters go on that are held up by the places of stuck groups, or by the slots of other clients in their gathering.
 pub(super) fn relieve_waiters(server: &Arc<Server>) {
-    server.driver.groups.lock().reclaim_places();
+    let is_overloaded = is_overloaded(server);
+    server.driver.groups.lock().reclaim_places(is_overloaded);
     let describe = |own: Vec<Member>| (slots_of(&own), size_of_all(&own), own);
     let groups =
         server.driver.groups.lock().split_waiters(|members| by_client(members).into_iter().map(describe).collect());
@@ -222,9 +233,9 @@ async fn outwait_pause(server: &Server) {
     }
 }
 
-/// A group of several clients waits for a lock or a leader only for its `patience`, and returns the members that are left then.
-async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, patience: Option<Duration>) -> VecDeque<Member> {
-    let (GroupGuard { server, slots, is_stuck, .. }, is_shared) = (guard, patience.is_some());
+/// A group of several clients has a `width`. If it falls apart, the members that are left are returned.
+async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Option<usize>) -> VecDeque<Member> {
+    let (GroupGuard { server, slots, is_stuck, .. }, is_shared) = (guard, width.is_some());
     // Bounds on the next batches, the last one first, after a failure that may be due to their company.
     let mut counts_max: Vec<usize> = Vec::new();
     let mut is_first = true;
@@ -237,7 +248,7 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, patience: Op
         }
         let mut batch = take_batch(&mut pending, counts_max.pop().unwrap_or(usize::MAX));
         let may_grow = std::mem::take(&mut is_first) && pending.is_empty();
-        let driven = drive(server, &mut batch, may_grow, patience.unwrap_or(Duration::MAX)).await;
+        let driven = drive(server, &mut batch, may_grow, width).await;
         let has_advanced = driven.as_ref().err().is_none_or(|it| !it.is_transient() && *it != Failure::Unknown);
         *is_stuck = !has_advanced;
         match driven {

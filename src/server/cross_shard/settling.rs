@@ -27,6 +27,8 @@ use crate::types::ShardId;
 const LOOK: Duration = Duration::from_millis(200);
 /// A driver gets this long for a step, however small `cross-shard-max-ms` is.
 const OVERDUE_MIN: Duration = Duration::from_millis(500);
+/// So many renewals must be lost or late before a running transaction is overdue.
+const RENEWALS_UNTIL_OVERDUE: u32 = 4;
 /// How long a leader asks for a pipeline's votes before it gives up their order. No failover or short stall takes so long.
 const ALONE_AFTER: Duration = Duration::from_secs(8);
 /// How long another shard's leader is searched for before the votes of the rest are looked at.
@@ -64,12 +66,12 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
     let mut lost = BTreeSet::new();
     while !server.driver.is_ending.load(Relaxed) {
         super::running::relieve_waiters(&server);
-        let working = server.driver.renewals.take_due();
+        let (overdue_after, were_lost) = (server.counters.cross_shard.overdue_after(), std::mem::take(&mut lost));
+        let working = server.driver.renewals.take_due(overdue_after / RENEWALS_UNTIL_OVERDUE);
         if !working.is_empty() {
             runtime::spawn(Routes::new(&server).renew(working));
         }
         running.retain(|_, task| !task.is_finished());
-        let (overdue_after, were_lost) = (server.counters.cross_shard.overdue_after(), std::mem::take(&mut lost));
         for shard in server.replicas() {
             let mut overdue = shard.locks.open_transactions(OVERDUE_MIN);
             overdue.retain(|it| match it.phase {

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 
 use super::failure::UNDECIDED;
-use super::routes::{Routes, outwaiting_scripts};
+use super::routes::{Routes, patient};
 use crate::cluster::node::errors::NO_LEADER;
 use crate::limits::FORGET_COMMIT_AFTER;
 use crate::shard::locks::{Answer, Basis, Call, Response, Steps, TransactionId, confirmed_abort, is_aborted};
@@ -60,7 +60,7 @@ fn ask(
     search_until: Instant,
     judge: impl FnOnce(Response) -> Result<(), &'static str> + Send + 'static,
 ) -> Stall {
-    let patience = outwaiting_scripts(search_until);
+    let patience = patient(search_until);
     let asking = runtime::spawn(async move { judge(routes.call_all(vec![call], patience, None).await.remove(0).1) });
     asking.map(|judged| judged.unwrap_or(Err(UNDECIDED))).boxed().shared()
 }

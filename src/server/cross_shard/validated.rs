@@ -8,7 +8,7 @@ use super::access::{Access, Stop};
 use super::division::{Assembly, Division, ShardReplies};
 use super::failure::{Failure, is_shared_limit};
 use super::member::{Answered, Member, deadline_of, slots_of};
-use super::routes::{Rounds, Routes, outwaiting_scripts};
+use super::routes::{Rounds, Routes, patient};
 use super::running::{put_back, renew_deadlines, take_batch};
 use super::trial;
 use crate::clock;
@@ -31,7 +31,7 @@ impl Server {
         let calls = Vec::from_iter(shards.iter().map(|&shard| (shard, Call::CountVotes)));
         let counts = Routes::new(self)
             .with_policy(policy)
-            .call_all(calls, outwaiting_scripts(clock::instant() + FORWARD_TIMEOUT), None)
+            .call_all(calls, patient(clock::instant() + FORWARD_TIMEOUT), None)
             .await;
         counts.iter().all(|(_, it)| matches!(it, Response::Votes { .. } | Response::Moved(_))).then_some(counts)
     }

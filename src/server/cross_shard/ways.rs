@@ -11,7 +11,9 @@ use super::failure::{Failure, REPLY_LOST, too_large};
 use super::member::{
     Answered, Member, client_of, deadline_of, error_reply, has_client_left, size_of_all, slots_of, stalls_of,
 };
+use super::places::{OVERLOAD_PATIENCE, patience};
 use super::routes::{Rounds, Routes};
+use super::running::is_overloaded;
 use super::stalls::{self, STALLS_MAX, Stall};
 use super::trial::{self, Ran};
 use crate::clock;
@@ -83,13 +85,13 @@ struct Transaction<'a> {
 }
 
 /// Executes a batch as one transaction. Answers for its first members, one at least; the others are not executed. A transient
-/// failure is returned only after the earliest deadline, or a conflict or a missing leader after `wait_max`. With
-/// `may_grow`, members may be appended. The caller [finishes](Attempt::finish) the attempt.
+/// failure is returned only after the earliest deadline, or if a group of several clients with this `width` should fall apart.
+/// With `may_grow`, members may be appended. The caller [finishes](Attempt::finish) the attempt.
 pub(super) async fn drive(
     server: &Arc<Server>,
     batch: &mut Vec<Member>,
     may_grow: bool,
-    wait_max: Duration,
+    width: Option<usize>,
 ) -> Result<(Vec<Answered>, Attempt), Failure> {
     let (slots, mut deadline, counters) = (slots_of(batch), deadline_of(batch), &server.counters.cross_shard);
     let mut transaction = Transaction {
@@ -104,8 +106,11 @@ pub(super) async fn drive(
         hints: RetryHints::default(),
     };
     let (mut rounds, begun, mut was_lost) = (Rounds::default(), clock::instant(), false);
+    let wait_max = width.map_or(Duration::MAX, patience);
     loop {
         let routes = rounds.next(server, &transaction.slots, deadline).await;
+        // A single lost answer is no reason to fall apart: the next round looks for that leader.
+        let mut is_held_up = routes.is_err();
         let failure = match routes {
             Ok(routes) => {
                 let mut attempt = Attempt::new(routes, deadline);
@@ -116,6 +121,9 @@ pub(super) async fn drive(
                 };
                 counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
                 deadline = attempt.deadline;
+                // Under overload, the parts of a group would cost far more than the group, and slow down all others in turn.
+                let stays_whole = || begun.elapsed() < OVERLOAD_PATIENCE && is_overloaded(server);
+                is_held_up = failure == Failure::Conflict && !stays_whole();
                 // A stall can take most of the time, and its end must leave enough for another attempt.
                 if matches!(failure, Failure::NoLeader(_) | Failure::Void) && !std::mem::replace(&mut was_lost, true) {
                     deadline = deadline.max(clock::instant() + RETRY_TIME_MIN);
@@ -132,10 +140,9 @@ pub(super) async fn drive(
             counters.conflicts.fetch_add(1, Relaxed);
             transaction.has_conflicted = true;
         }
-        if !failure.is_transient()
-            || clock::instant() >= deadline
-            || (matches!(failure, Failure::Conflict | Failure::NoLeader(_)) && begun.elapsed() >= wait_max)
-        {
+        if !failure.is_transient() || clock::instant() >= deadline || (is_held_up && begun.elapsed() >= wait_max) {
+            // The parts of a group keep the time that it was granted.
+            transaction.batch.iter_mut().for_each(|member| member.deadline = member.deadline.max(deadline));
             return Err(failure);
         }
         transaction.failed_attempts += 1;
@@ -288,7 +295,7 @@ impl Transaction<'_> {
     async fn run_within_locks(&mut self, attempt: &mut Attempt) -> Result<Ran, Failure> {
         let (server, batch) = (self.server, self.batch.as_slice());
         let has_script = batch.iter().any(Member::has_script);
-        let _renewing = attempt.renew_locks();
+        attempt.begin_trial();
         loop {
             let watched = attempt.check_watches(batch, attempt.time().unwrap_or_else(clock::now)).await?;
             let (locked, begun) = (attempt.locked_slots(), clock::instant());

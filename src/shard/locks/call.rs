@@ -61,7 +61,7 @@ pub enum Call {
         id: TransactionId,
     },
     /// To the leader, since level 6: the driver is still at work, so its locks and its trial are not overdue. Responds with
-    /// [`Response::Queued`].
+    /// [`Response::Queued`], or with [`Response::Behind`] while a long script or a stalled disk blocks the leader.
     Renew {
         /// The transaction.
         id: TransactionId,
@@ -275,7 +275,7 @@ pub enum Response {
     TooLarge,
     /// The trial or the watch that the call continues is gone. The run has to begin again.
     Lost,
-    /// This replica has not applied the entry that a trial needs. The trial is as it was.
+    /// This replica has not applied the entry that a trial needs, and the trial is as it was. Also a response to `Renew`.
     Behind,
     /// The steps may or may not be applied, now or later.
     Unknown,

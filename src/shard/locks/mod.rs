@@ -135,10 +135,16 @@ impl Locking {
 
     /// Whether transactions are making progress and none is stuck. Those who wait for a lock go on waiting then.
     pub(super) fn is_occupied(&self) -> bool {
-        let Known { renewed_at, committed_at, .. } = *self.known.read();
-        let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
-        let has_progress = is_recent(renewed_at) || (is_recent(committed_at) && Level::LONG_TRANSACTIONS.is_in_force());
-        has_progress && self.open_transactions(LOCK_WAIT_MAX).iter().all(|it| it.slots.is_empty())
+        let is_renewed = self.known.read().renewed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX);
+        (is_renewed || (self.has_recent_commit() && Level::LONG_TRANSACTIONS.is_in_force())) && !self.has_stuck_lock()
+    }
+
+    pub(crate) fn has_recent_commit(&self) -> bool {
+        self.known.read().committed_at.is_some_and(|at| at.elapsed() < DRIVER_SILENCE_MAX)
+    }
+
+    pub(crate) fn has_stuck_lock(&self) -> bool {
+        self.open_transactions(LOCK_WAIT_MAX).iter().any(|it| !it.slots.is_empty())
     }
 
     /// Ends the delay of the `Commit` steps that wait for another entry.
@@ -223,7 +229,7 @@ impl Shard {
             Call::Forget { id } if self.forget_soon(id, false) => Response::Queued,
             Call::Renew { id } if self.is_leader() => {
                 self.locks.renew(id);
-                Response::Queued
+                if self.is_held_up() { Response::Behind } else { Response::Queued }
             }
             Call::Awaited(mut keys) if self.is_leader() => {
                 keys.retain(|(db, key)| self.events.blocked().has(*db, key));
@@ -313,6 +319,13 @@ impl Shard {
         for event in events {
             event.publish(&self.pubsub, self.shared().events);
         }
+    }
+
+    /// Whether a long script or a stalled disk keeps this replica from applying steps.
+    fn is_held_up(&self) -> bool {
+        let scripts = self.counters.scripts.long();
+        self.log.is_disk_stalled()
+            || scripts.iter().any(|it| it.shard == Some(self.id()) && it.begun.elapsed() >= DRIVER_SILENCE_MAX / 2)
     }
 
     fn not_leading(&self) -> Response {

@@ -58,10 +58,10 @@ impl Shard {
         if !self.read_barrier().await {
             return self.not_leading();
         }
-        let store = self.wait_for_read().await;
-        if self.lifecycle.is_out_of_service() {
+        let store = self.reads.unless_stuck(self.wait_for_read()).await;
+        let Some(store) = store.filter(|_| !self.lifecycle.is_out_of_service()) else {
             return Response::NotLeader(None);
-        }
+        };
         let held = watches.iter().map(|&watch| {
             // A watch that ends in between does not hold.
             let keys = self.events.watches().keys(watch);

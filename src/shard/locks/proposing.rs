@@ -147,8 +147,10 @@ impl Steps {
             return Response::refused(BELOW_LEVEL);
         }
         let until = clock::instant() + Duration::from_millis(wait_ms).min(WAIT_MAX);
-        if !make_way_for_flush(shard, &mut steps).await {
-            return Response::Moved(Vec::new());
+        match shard.reads.unless_stuck(make_way_for_flush(shard, &mut steps)).await {
+            Some(true) => {}
+            Some(false) => return Response::Moved(Vec::new()),
+            None => return shard.not_leading(),
         }
         let admission = StepAdmission { shard, steps: &steps, is_admitted };
         let encoded = match admission.admit().await {

@@ -8,12 +8,12 @@ use crate::clock;
 use crate::cluster::participants::Patience;
 use crate::fail_point::FailPoint;
 use crate::limits::FORWARD_RETRY;
-use crate::ordered::VecMap;
+use crate::ordered::{IntoTree, VecMap};
 use crate::server::cross_shard::division::ShardReplies;
 use crate::server::cross_shard::early_replies;
 use crate::server::cross_shard::failure::{ENTRY_TOO_LARGE, Failure};
 use crate::server::cross_shard::kept_replies::KeptReplies;
-use crate::server::cross_shard::routes::{brief, until};
+use crate::server::cross_shard::routes::{patient, step_patience, until};
 use crate::server::cross_shard::settling::{ask_votes, first_answer};
 use crate::server::cross_shard::stalls::vote_of;
 use crate::shard::locks::{
@@ -22,7 +22,7 @@ use crate::shard::locks::{
 use crate::types::{ShardId, Slot, UnixMs};
 use crate::{runtime, shard};
 
-/// The time that the votes get, and then the commits, however late the request is. It covers an election or a short stall.
+/// How long a leader is searched for to settle a lost vote, and then to commit, however late the request is. It covers an election.
 const FINISH_MIN: Duration = Duration::from_secs(5);
 /// How long a `Prepare` waits in line for its slots.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
@@ -82,7 +82,6 @@ impl Attempt {
         }
         let extra_time = proposal.extra_time();
         self.deadline += extra_time;
-        let _renewing = (!extra_time.is_zero()).then(|| self.renew_locks());
         for (&shard, held) in &self.held {
             proposal.slots.insert(shard, held.slots.clone());
         }
@@ -171,7 +170,7 @@ impl Attempt {
     async fn send_commits(&self, calls: Vec<(ShardId, Steps)>) -> ShardReplies {
         let calls = calls.into_iter().map(|(shard, call)| (shard, Call::Steps(call))).collect();
         // A shard that does not answer keeps its slots locked until it has committed, so the client may hear of the commit.
-        let patience = until(self.finish_by());
+        let patience = patient(self.finish_by());
         let responses = self.routes.call_all(calls, patience, Some(FailPoint::DriverFirstCommitted)).await;
         if may_forget(responses.iter().map(|(_, response)| first_answer(response))) {
             self.forget(responses.iter().map(|(shard, _)| *shard));
@@ -220,13 +219,15 @@ impl Attempt {
             }
             calls.push((shard, if proposal.yields { Call::YieldingSteps(call) } else { Call::Steps(call) }));
         }
-        let patience = brief(self.deadline);
-        let patience = Patience { answer_by: patience.answer_by.max(self.finish_by()), ..patience };
+        self.renewing.set_scope(Some(shards.iter().map(|&(shard, _)| shard).into_set()));
+        let begun = clock::instant();
+        let patience = Patience { answer_by: patient(self.deadline).answer_by, ..step_patience() };
         let fail_point = Some(FailPoint::DriverFirstPrepared);
         let responses = match lag_max {
             Some(lag_max) => self.routes.call_all_within(lag_max, calls, patience, fail_point).await,
             None => self.routes.call_all(calls, patience, fail_point).await,
         };
+        self.excuse(begun, wait_ms, &responses);
         let mut votes = Votes::default();
         for (shard, response) in responses {
             let vote = match response {
@@ -289,6 +290,8 @@ impl Attempt {
                 }
                 Decision::AskAgain => {}
             }
+            // A shard may be lost. Requests for these slots must not mistake the wait for progress.
+            self.renewing.stop();
             if std::mem::replace(&mut has_asked, true) {
                 tokio::time::sleep(FORWARD_RETRY).await;
             } else if !self.marked.is_empty() {
@@ -298,7 +301,7 @@ impl Attempt {
             let mut silent = shards.to_vec();
             silent.retain(|(shard, _)| votes.answers[shard].is_none());
             let answers = if self.marked.is_empty() {
-                ask_votes(&self.routes, self.id, &silent, until(deadline), |it| vote_of(it, self.begun)).await
+                ask_votes(&self.routes, self.id, &silent, patient(deadline), |it| vote_of(it, self.begun)).await
             } else {
                 self.withdraw(&silent, deadline).await
             };
@@ -336,7 +339,7 @@ impl Attempt {
             let events = proposal.events.remove(&shard).unwrap_or_default();
             calls.push((shard, Call::Steps(Steps { steps, events, ..Steps::default() })));
         }
-        let responses = self.routes.call_all(calls, brief(self.deadline), None).await;
+        let responses = self.routes.call_all(calls, step_patience(), None).await;
         let mut failure = None;
         for (shard, response) in responses {
             if first_answer(&response) == Some(Answer::Done) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Attempt, Proposal, Renewing};
+use super::{Attempt, Proposal};
 use crate::clock;
 use crate::limits::LOCK_WAIT_MAX;
 use crate::runtime::join_all;
@@ -12,12 +12,12 @@ use crate::shard::Shard;
 use crate::types::{ShardId, Slot, SlotSet};
 
 /// The locks on all slots of some shards, or none if they need none.
-pub(in crate::server) struct Hold(Option<(Attempt, Renewing)>);
+pub(in crate::server) struct Hold(Option<Attempt>);
 
 impl Hold {
     /// Returns whether the locks were held until now.
     pub(in crate::server) async fn release(self) -> bool {
-        let Some((mut attempt, _renewing)) = self.0 else { return true };
+        let Some(mut attempt) = self.0 else { return true };
         let was_held = attempt.commit(Proposal::default()).await.is_ok();
         attempt.abort().await;
         was_held
@@ -51,8 +51,7 @@ impl Server {
             let (wanted, mut attempt) = (routes.divide(slots.iter().copied()), Attempt::new(routes, deadline));
             let locked = attempt.lock(&wanted).await;
             if locked.is_ok() && attempt.is_applied_by(replicas).await {
-                let renewing = attempt.renew_locks();
-                return Some(Hold(Some((attempt, renewing))));
+                return Some(Hold(Some(attempt)));
             }
             deadline = attempt.deadline;
             attempt.abort().await;

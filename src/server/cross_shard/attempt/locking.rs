@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::Attempt;
 use crate::clock;
-use crate::ordered::VecMap;
+use crate::ordered::{IntoTree, VecMap};
 use crate::server::cross_shard::failure::Failure;
 use crate::server::cross_shard::member::Member;
-use crate::server::cross_shard::routes::brief;
+use crate::server::cross_shard::routes::step_patience;
 use crate::shard::WatchId;
 use crate::shard::locks::{Answer, Call, Response, Step, Steps, WatchedKeys};
 use crate::types::{ShardId, Slot, UnixMs};
@@ -82,7 +82,11 @@ impl Attempt {
             let steps = vec![Step::Lock { id, slots: wanted[&shard].clone() }];
             calls.push((shard, Call::Steps(Steps { steps, wait_ms, ..Steps::default() })));
         }
-        let mut patience = brief(self.deadline);
+        if !self.is_in_trial {
+            self.renewing.set_scope(Some(self.held.keys().chain(&round.lock).copied().into_set()));
+        }
+        let begun = clock::instant();
+        let mut patience = step_patience();
         let responses = match self.lag_max {
             Some(lag_max) if wait_ms == 0 && calls.len() > 1 => {
                 self.routes.call_all_within(lag_max, calls, patience, None).await
@@ -93,6 +97,7 @@ impl Attempt {
             }
             None => self.routes.call_all(calls, patience, None).await,
         };
+        self.excuse(begun, wait_ms, &responses);
         let (mut busy, mut failure) = (None, None);
         for (shard, response) in responses {
             if response == Response::Occupied {
@@ -145,7 +150,7 @@ impl Attempt {
         for (&shard, (_, watches)) in &asked {
             calls.push((shard, Call::Holds { watches: watches.clone(), time }));
         }
-        let responses = self.routes.call_all(calls, brief(self.deadline), None).await;
+        let responses = self.routes.call_all(calls, step_patience(), None).await;
         let mut keys = vec![Some(WatchedKeys::new()); members.len()];
         for (shard, response) in responses {
             let positions = &asked[&shard].0;
