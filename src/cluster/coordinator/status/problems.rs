@@ -74,8 +74,14 @@ pub fn restoring(source: &str) -> Problem {
 /// A group without a leader, or with several.
 fn leadership(facts: &Facts, links: &BrokenLinks, group: ShardId) -> Option<Problem> {
     let (voters, name) = (&facts.voters[&group], name(group));
+    let is_followed = |leader: &NodeId| {
+        let follows = |voter: &&NodeId| facts.reports().replica(group, **voter).is_some_and(|it| it.leader == leader.0);
+        (1 + voters.iter().filter(follows).count()) * 2 > voters.len()
+    };
     match leaders_of(facts.reports(), group).as_slice() {
         [_] => None,
+        // A leader that is too busy for a report has a line of its own.
+        [] if facts.busy.intersection(voters).any(is_followed) => None,
         [] if voters.iter().any(|voter| links.contains(facts.asked, *voter)) => {
             Some(Code::NoLeader.with(format_args!("{name} has no leader that this node can reach; repair the network")))
         }
