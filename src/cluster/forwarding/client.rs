@@ -32,9 +32,9 @@ use crate::types::{LogIndex, NodeId, ReadPolicy, ShardId};
 
 /// A batch of reads that has been in flight for longer is retried only once.
 const SHORT_READ: Duration = Duration::from_secs(1);
-/// A replica without a majority gives a batch back sooner than this, after two quorum rounds at most. A longer attempt has waited
-/// in a queue or for a lock, so the search for a leader starts again.
-const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(4500);
+/// An attempt that has taken longer than a quorum round has probably waited in a queue or for a lock. So the search for a leader
+/// starts again, but only once: a leader without a majority can also hold a read that long.
+const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(2500);
 
 /// Executes a batch on whatever replica may, and waits for its replies. Commands whose slots have migrated follow them.
 ///
