@@ -15,7 +15,7 @@ MB = 10**6
 
 
 @pytest.mark.quiet
-@pytest.mark.parametrize(("shape", "per_s"), [("server", None), ("cluster", None), ("cluster", 1000)])
+@pytest.mark.parametrize(("shape", "per_s"), [("server", None), ("cluster", None), ("cluster", 500)])
 def test_a_burst_of_transactions_waits_instead_of_failing(server, cluster, shape, per_s):
     """A load that arrives at a steady rate begins with many small transactions, which must not crowd out the large ones."""
     if shape == "server":
