@@ -7,7 +7,7 @@ import urllib.request
 
 import pytest
 from backups import kvorum
-from clusters import codes, start_behind_proxies, status, wait_for_problem, wait_healthy
+from clusters import codes, leader_first, start_behind_proxies, status, wait_for_problem, wait_healthy
 from harness import HOST, ROOT, Client, ReplyError, free_port, info, wait_until
 
 
@@ -214,3 +214,15 @@ def test_a_live_import_forbids_the_reboot_that_would_stop_it(cluster, server):
     wait_for_problem(asked, "import-stopped", "restarted")
     asked.call("REPLICAOF", "NO", "ONE", "FORCE")
     wait_healthy(asked)
+
+
+@pytest.mark.quiet
+def test_a_node_that_is_shutting_down_is_not_ready(cluster):
+    asked, leaving, _ = leader_first(cluster())
+    asked.call("SET", "key", bytes(1 << 20))
+    with leaving.client() as client:
+        # Replies that nobody reads keep the node draining its connections for five seconds.
+        client.send(client.encode(["GET", "key"]) * 100)
+        client.read()
+        leaving.process.terminate()
+        wait_for_problem(asked, "not-ready", leaving.address, "shutting down")

@@ -20,7 +20,7 @@ pub(in crate::server) struct Drain {
 impl Drain {
     /// Whether no more connections are accepted, and no more requests read.
     #[inline]
-    pub(super) fn has_begun(&self) -> bool {
+    pub(in crate::server) fn has_begun(&self) -> bool {
         self.has_begun.load(SeqCst)
     }
 

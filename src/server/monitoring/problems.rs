@@ -56,6 +56,7 @@ impl Server {
     pub(in crate::server) fn process_problems(&self) -> Vec<Problem> {
         let found = [
             why_broken(self).map(|why| Code::NotReady.with(why)),
+            self.drain.has_begun().then(|| Code::NotReady.with("the server is shutting down")),
             self.counters.budget.has_full_keyspace().then(|| {
                 Code::OutOfMemory.with(
                     "a keyspace is over its own maxmemory and refuses writes; delete keys there, or raise its limit",
