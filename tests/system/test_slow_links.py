@@ -136,6 +136,25 @@ def test_a_replica_is_rebuilt_over_a_saturated_link(cluster):
     made.check_replicas()
 
 
+def test_leadership_returns_only_to_a_node_that_keeps_up(cluster):
+    made = cluster(settings=SETTINGS, conditions={})
+    home, *others = leader_first(made)
+    name = identity(home)
+    home.stop()
+    home.impose(sync_ms=500)
+    with Traffic(others, set_large_value) as writers:
+        writers.wait_served(10, despite_errors=True)
+        writers.errors.clear()
+        home.start()
+        before = terms(others[0])
+        # Twice the time after which a leader hands back. The node lacks only a few entries, but takes long to confirm them.
+        time.sleep(10)
+        assert not writers.errors and terms(others[0]) == before
+    home.impose(sync_ms=0)
+    made.wait_leaders_at_home()
+    assert name in leaders(home).values()
+
+
 def test_transactions_across_shards_outlast_a_stall_of_the_whole_bus(cluster):
     made = cluster(nodes=4, shards=4, settings=SETTINGS, conditions={})
     network = made.network

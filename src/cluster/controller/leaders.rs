@@ -69,7 +69,11 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
     if let Some(metadata) = node.metadata().cloned()
         && let Some(candidates) = candidates_of(metadata.group())
     {
-        runtime::spawn(async move { hand_over(metadata.group(), candidates).await });
+        runtime::spawn(async move {
+            if !may_lead || keeps_up(metadata.group(), candidates[0]).await {
+                hand_over(metadata.group(), candidates).await;
+            }
+        });
     }
     let shards = node.shards.all();
     // Another leader would begin a copy of slots again.
@@ -81,13 +85,11 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
         runtime::spawn(async move {
             // Searches would have to wait for a replica that still builds its indexes.
             let question = Question::HasIndexes { shard: shard.id().0, count };
-            if !may_lead
-                || count == 0
-                || matches!(node.ask(candidates[0], &question).await, Ok(Reply::HasIndexes(true)))
+            if may_lead && count > 0 && !matches!(node.ask(candidates[0], &question).await, Ok(Reply::HasIndexes(true)))
             {
-                hand_over(shard.group(), candidates).await;
-            } else {
                 tracing::debug!(shard = shard.id().0, "the preferred leader has not built its search indexes yet");
+            } else if !may_lead || keeps_up(shard.group(), candidates[0]).await {
+                hand_over(shard.group(), candidates).await;
             }
         });
     }
@@ -97,6 +99,24 @@ pub(in crate::cluster) fn spread(node: &Arc<ClusterNode>, state: &ClusterState, 
 pub(super) fn is_caught_up(status: &GroupStatus, member: NodeId) -> bool {
     let matched = status.matched.get(&member).copied().flatten();
     matched.is_some_and(|matched| matched + CLOSE_ENTRIES >= status.last_log_index.unwrap_or(0))
+}
+
+/// Whether a member confirms the end of the log quickly, several times in a row. A successor waits only for the shortest election
+/// timeout for the entries that it lacks. On a full link a few entries take longer, and the group would be left without a leader.
+async fn keeps_up(group: &Group, member: NodeId) -> bool {
+    const SAMPLES: usize = 3;
+    const LAG_MAX: Duration = Duration::from_millis(300);
+    const POLL: Duration = Duration::from_millis(10);
+    for _ in 0..SAMPLES {
+        let (end, until) = (group.status().last_log_index, clock::instant() + LAG_MAX);
+        while group.status().matched.get(&member).copied().flatten() < end {
+            if clock::instant() >= until {
+                return false;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+    true
 }
 
 /// Hands a group to the first of some nodes that is willing.
