@@ -208,6 +208,13 @@ impl Locking {
     }
 }
 
+/// Whether a long script or a stalled disk keeps a replica from applying steps.
+fn is_held_up(shard: &Shard) -> bool {
+    let scripts = shard.counters.scripts.long();
+    shard.log.is_disk_stalled()
+        || scripts.iter().any(|it| it.shard == Some(shard.id()) && it.begun.elapsed() >= DRIVER_SILENCE_MAX / 2)
+}
+
 impl Shard {
     /// Does what a transaction's driver asks, or the leader of another shard that settles one.
     ///
@@ -229,7 +236,7 @@ impl Shard {
             Call::Forget { id } if self.forget_soon(id, false) => Response::Queued,
             Call::Renew { id } if self.is_leader() => {
                 self.locks.renew(id);
-                if self.is_held_up() { Response::Behind } else { Response::Queued }
+                if is_held_up(self) { Response::Behind } else { Response::Queued }
             }
             Call::Awaited(mut keys) if self.is_leader() => {
                 keys.retain(|(db, key)| self.events.blocked().has(*db, key));
@@ -319,13 +326,6 @@ impl Shard {
         for event in events {
             event.publish(&self.pubsub, self.shared().events);
         }
-    }
-
-    /// Whether a long script or a stalled disk keeps this replica from applying steps.
-    fn is_held_up(&self) -> bool {
-        let scripts = self.counters.scripts.long();
-        self.log.is_disk_stalled()
-            || scripts.iter().any(|it| it.shard == Some(self.id()) && it.begun.elapsed() >= DRIVER_SILENCE_MAX / 2)
     }
 
     fn not_leading(&self) -> Response {
