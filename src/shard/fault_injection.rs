@@ -108,8 +108,8 @@ impl Shard {
             replies.reply(protocol).ok();
             ends.push(replies.len());
         }
-        mailbox.put_ends(ends);
-        if let Some(waker) = mailbox.deliver(replies, CommandOutcome::Done) {
+        mailbox.put_ends(mailbox.turn(), ends);
+        if let Some(waker) = mailbox.deliver(mailbox.turn(), replies, CommandOutcome::Done) {
             waker.wake();
         }
         Some(Ok(()))

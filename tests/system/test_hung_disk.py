@@ -13,7 +13,7 @@ from traffic import Traffic
 # The balancer would move leaders too.
 SETTINGS = {"cluster-balance": "off"}
 VALUE = os.urandom(250_000)
-# A replica syncs its log before it runs a script of more than 100 ms.
+# A replica syncs a note on the end of a script of more than 100 ms, in the middle of its entry.
 LONG_SCRIPT = "for i = 1, 3e7 do end return redis.call('incr', KEYS[1])"
 MB = 10**6
 
@@ -78,6 +78,25 @@ def test_a_leader_with_a_hung_disk_hands_over(cluster, engine, shards):
     wait_healthy(other)
     for client, node in enumerate(made.nodes):
         assert int(node.call("GET", f"{{{key}}}:{client}")) == len(traffic.replies[client])
+
+
+@pytest.mark.quiet
+@pytest.mark.parametrize("shards", [1, 4])
+def test_the_own_clients_of_a_leader_that_hangs_within_their_entry_get_their_replies(cluster, shards):
+    made = cluster(shards=shards, settings=SETTINGS, conditions={})
+    hung, other, _ = leader_first(made)
+    tag = f"{{{keys_by_leader(other)[identity(hung)]}}}"
+    with hung.client(60) as writer, hung.client(60) as blocked:
+        blocked.send(blocked.encode(["BLPOP", f"{tag}:list", 0]))
+        wait_until("the client is blocked", lambda: info(writer, "clients")["blocked_clients"] == "1")
+        hung.impose(is_disk_hung=True)
+        commands = [("EVAL", LONG_SCRIPT, 1, f"{tag}:count"), ("RPUSH", f"{tag}:list", "a", "b"), ("INCR", f"{tag}:count")]
+        assert writer.pipeline(commands) == [1, 2, 2]
+        assert blocked.read() == [f"{tag}:list".encode(), b"a"]
+        hung.impose(is_disk_hung=False)
+        # The old entry's replies are made only now, and must not be taken for those of a later request.
+        wait_healthy(other)
+        assert writer.pipeline([("INCR", f"{tag}:count"), ("LRANGE", f"{tag}:list", 0, -1)]) == [3, [b"b"]]
 
 
 @pytest.mark.quiet

@@ -29,7 +29,7 @@ use crate::limits::{BATCHES_KEPT_MAX, OUTPUT_CHUNK_BYTES, REPLY_ORDER_KEPT_MAX};
 use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::Server;
 use crate::server::dispatch::blocking::pipelines::Pushes;
-use crate::shard::{ExecuteOptions, Mailbox, wait_done};
+use crate::shard::{ExecuteOptions, Mailbox};
 use crate::stats::Counters;
 use crate::types::{Db, ReadPolicy};
 use part::{ShardBatch, State, submit};
@@ -323,7 +323,7 @@ impl PendingBatches {
             how.mailbox.limit_replies(self.replies_max_bytes);
             part.state =
                 submit((&mut part.batch, &mut part.lane), how, (part.place, part.policy), how.mailbox, false).await;
-            let handed_back = if matches!(part.state, State::Submitted) && wait_done(how.mailbox, out).await.is_some() {
+            let handed_back = if part.wait_here(how, how.mailbox, out).await {
                 if part.batch.may_be_handed_back() { how.mailbox.take_handed_back() } else { 0 }
             } else {
                 part.finish(how, how.mailbox).await;
@@ -388,13 +388,10 @@ impl PendingBatches {
         let finishing = parts.iter_mut().zip(range).map(|(part, index)| async move {
             let mailbox = if index == 0 { Some(how.mailbox) } else { part.mailbox.as_ref() };
             let mailbox = Arc::clone(mailbox.expect("it was made when the batch was submitted"));
-            if let State::Submitted = part.state {
-                let mut replies = ReplyBuffer::default();
-                if wait_done(&mailbox, &mut replies).await.is_some() {
-                    part.ends = mailbox.take_ends();
-                    part.replies = replies;
-                    return;
-                }
+            let mut replies = ReplyBuffer::default();
+            if part.wait_here(how, &mailbox, &mut replies).await {
+                (part.replies, part.ends) = (replies, mailbox.take_ends());
+                return;
             }
             if how.cluster.is_some() && part.reads_here(how) {
                 // Another part may have woken a bus connection, which the runtime then runs next, and only on this thread.

@@ -90,7 +90,7 @@ impl<'p> Execution<'_, 'p> {
                     failure = self.hand_back(skipped, &mut local, &mut args, &mut local_args).err();
                     failure = failure.or_else(|| self.serve_behind(batch).err());
                     replies.take_back(start, was_cut);
-                    batch.mailbox.hand_back(batch.replies - answered);
+                    batch.hand_back(batch.replies - answered);
                     outcome = CommandOutcome::Done;
                     break;
                 }
@@ -117,7 +117,7 @@ impl<'p> Execution<'_, 'p> {
                 let kept =
                     if let [.., Op::Write { .. }] = all_own { answered } else { Op::up_to_last_write(all_own).1 };
                 self.record_forwarded(batch, &replies, &ends[..kept.min(ends.len())]);
-                batch.mailbox.put_ends(ends);
+                batch.put_ends(ends);
             } else {
                 // Of the forwarded batches, only that of a blocked client wants no ends.
                 self.record_forwarded(batch, &replies, &[replies.len()]);
@@ -145,7 +145,7 @@ impl<'p> Execution<'_, 'p> {
                 replies = Replies::error(stopped_by(error), 1, batch.protocol);
             }
             self.record_forwarded(&batch, &replies.bytes, &replies.ends);
-            batch.mailbox.put_ends(replies.ends);
+            batch.put_ends(replies.ends);
             self.wakers.extend(batch.deliver(replies.bytes, replies.outcome));
         }
         result

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::requester::Requester;
@@ -36,11 +36,17 @@ pub struct Mailbox {
     handed_back: AtomicUsize,
     /// One more than the index that [`Mailbox::take_lost`] returns, or 0.
     lost: AtomicU64,
+    /// The current [`Turn`]. Changed only with `state` locked.
+    turn: AtomicU64,
     /// Tells whether the connection has ended on which another node sent the batch.
     sender_has_left: Option<Arc<watch::Sender<bool>>>,
     /// Set for a client of this node.
     requester: OnceLock<Arc<Requester>>,
 }
+
+/// Counts the batches that a mailbox's owner has given up. An answer for an earlier turn is dropped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Turn(u64);
 
 #[derive(Default)]
 struct MailboxState {
@@ -94,9 +100,25 @@ impl Mailbox {
         self.requester().is_some_and(|requester| requester.drops_write())
     }
 
-    /// Notes that the batch may be in the log behind an entry; to be called before it is bounced.
-    pub(super) fn note_lost(&self, after: LogIndex) {
-        self.lost.store(after.0 + 1, Ordering::Relaxed);
+    #[inline]
+    pub(crate) fn turn(&self) -> Turn {
+        Turn(self.turn.load(Ordering::Relaxed))
+    }
+
+    #[inline]
+    fn state_in(&self, turn: Turn) -> Option<MutexGuard<'_, MailboxState>> {
+        Some(self.state.lock()).filter(|_| self.turn() == turn)
+    }
+
+    /// Ends the wait for the submitted batch, which [is lost](Self::is_lost) unless it has its answer already.
+    pub(in crate::shard) fn give_up(&self) {
+        let mut state = self.state.lock();
+        if !std::mem::replace(&mut state.done, true) {
+            self.turn.fetch_add(1, Ordering::Relaxed);
+            self.lost.store(1, Ordering::Relaxed);
+            self.hand_back(0);
+            (state.outcome, state.ends) = (None, Vec::new());
+        }
     }
 
     /// Whether this replica cannot tell what became of the batch that was bounced last.
@@ -198,9 +220,11 @@ impl Mailbox {
         std::mem::take(&mut self.state.lock().ends)
     }
 
-    /// Says that the batch was not executed and never will be; returns whom to wake.
-    pub(crate) fn bounce(&self) -> Option<Waker> {
-        let mut state = self.state.lock();
+    /// Ends the batch without replies, and returns whom to wake. It was not executed and never will be, unless it may be in the
+    /// log behind the entry `lost_after`.
+    pub(super) fn bounce(&self, turn: Turn, lost_after: Option<LogIndex>) -> Option<Waker> {
+        let mut state = self.state_in(turn)?;
+        lost_after.inspect(|after| self.lost.store(after.0 + 1, Ordering::Relaxed));
         state.outcome = None;
         state.done = true;
         state.waker.take()
@@ -223,6 +247,10 @@ impl Mailbox {
         self.handed_back.store(requests, Ordering::Relaxed);
     }
 
+    pub(super) fn hand_back_in(&self, turn: Turn, requests: usize) {
+        self.state_in(turn).inspect(|_| self.hand_back(requests));
+    }
+
     /// How many requests at the end of the last batch were not executed, because a script has left its slots. It is 1 after
     /// [`serve_read`](crate::shard::Shard::serve_read) of such a script.
     #[inline]
@@ -233,20 +261,24 @@ impl Mailbox {
     }
 
     /// Puts down where the replies end; to be called before they are delivered.
-    pub(crate) fn put_ends(&self, ends: Vec<usize>) {
-        self.state.lock().ends = ends;
+    pub(crate) fn put_ends(&self, turn: Turn, ends: Vec<usize>) {
+        if let Some(mut state) = self.state_in(turn) {
+            state.ends = ends;
+        }
     }
 
     /// Lends an empty reply buffer to whoever executes the batch.
     pub(crate) fn take_buffer(&self) -> ReplyBuffer {
-        let mut replies = std::mem::take(&mut self.state.lock().replies);
+        let mut state = self.state.lock();
+        // A batch of an earlier turn must not take the unread replies of a later one.
+        let mut replies = if state.done { ReplyBuffer::default() } else { std::mem::take(&mut state.replies) };
         replies.limit(self.replies_max_bytes.load(Ordering::Relaxed));
         replies
     }
 
     /// Delivers the replies of the batch; returns whom to wake, so that it can be done without locks.
-    pub(crate) fn deliver(&self, replies: ReplyBuffer, outcome: CommandOutcome) -> Option<Waker> {
-        let mut state = self.state.lock();
+    pub(crate) fn deliver(&self, turn: Turn, replies: ReplyBuffer, outcome: CommandOutcome) -> Option<Waker> {
+        let mut state = self.state_in(turn)?;
         state.replies = replies;
         state.outcome = Some(outcome);
         state.done = true;
@@ -258,5 +290,40 @@ fn register(slot: &mut Option<Waker>, cx: &Context<'_>) {
     match slot {
         Some(waker) if waker.will_wake(cx.waker()) => {}
         _ => *slot = Some(cx.waker().clone()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp::Protocol;
+
+    fn answer(mailbox: &Mailbox, turn: Turn, number: i64) {
+        let mut replies = mailbox.take_buffer();
+        replies.reply(Protocol::Resp2).integer(number);
+        mailbox.put_ends(turn, vec![replies.len()]);
+        mailbox.deliver(turn, replies, CommandOutcome::Done);
+    }
+
+    fn take_replies(mailbox: &Mailbox) -> Poll<Option<Vec<u8>>> {
+        let mut out = ReplyBuffer::default();
+        mailbox.poll_done(&mut Context::from_waker(Waker::noop()), &mut out).map(|it| it.map(|_| out.into_vec()))
+    }
+
+    #[test]
+    fn a_late_answer_to_a_batch_that_was_given_up_does_not_reach_the_next() {
+        let mailbox = Mailbox::new();
+        let late = mailbox.turn();
+        mailbox.give_up();
+        assert_eq!((take_replies(&mailbox), mailbox.take_lost()), (Poll::Ready(None), Some(LogIndex(0))));
+        mailbox.bounce(late, Some(LogIndex(7)));
+        assert_eq!(take_replies(&mailbox), Poll::Pending);
+
+        answer(&mailbox, mailbox.turn(), 1);
+        mailbox.hand_back_in(late, 3);
+        answer(&mailbox, late, 222);
+        mailbox.give_up();
+        assert_eq!(take_replies(&mailbox), Poll::Ready(Some(b":1\r\n".to_vec())));
+        assert_eq!((mailbox.take_ends(), mailbox.take_handed_back(), mailbox.is_lost()), (vec![4], 0, false));
     }
 }

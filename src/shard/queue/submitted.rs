@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use super::command_batch::CommandBatch;
-use super::mailbox::Mailbox;
+use super::mailbox::{Mailbox, Turn};
 use super::replies::failed;
 use crate::command::CommandOutcome;
 use crate::resp::{Protocol, ReplyBuffer};
@@ -20,6 +20,7 @@ const FORGOTTEN: &str = "ERR outcome unknown: the server failed while the comman
 /// reason, it is [lost](Self::lose).
 pub(crate) struct Submitted {
     pub(crate) mailbox: Arc<Mailbox>,
+    turn: Turn,
     pub(crate) protocol: Protocol,
     pub(crate) touch: bool,
     /// Whether the submitter must know where each reply ends.
@@ -47,6 +48,7 @@ impl Submitted {
         mailbox.hand_back(0);
         Self {
             mailbox: Arc::clone(mailbox),
+            turn: mailbox.turn(),
             protocol,
             touch,
             wants_ends: batch.wants_ends,
@@ -65,7 +67,17 @@ impl Submitted {
     /// Delivers the replies; returns whom to wake, so that it can be done without locks.
     pub(crate) fn deliver(&self, replies: ReplyBuffer, outcome: CommandOutcome) -> Option<Waker> {
         self.is_answered.set(true);
-        self.mailbox.deliver(replies, outcome)
+        self.mailbox.deliver(self.turn, replies, outcome)
+    }
+
+    /// Says where each reply ends; to be called before they are delivered.
+    pub(crate) fn put_ends(&self, ends: Vec<usize>) {
+        self.mailbox.put_ends(self.turn, ends);
+    }
+
+    /// Says how many of its last requests were not executed; to be called before the other replies are delivered.
+    pub(crate) fn hand_back(&self, requests: usize) {
+        self.mailbox.hand_back_in(self.turn, requests);
     }
 
     pub(crate) fn is_answered(&self) -> bool {
@@ -84,15 +96,15 @@ impl Submitted {
 
     /// The same; returns whom to wake, so that it can be done without locks.
     pub(crate) fn give_back(&self) -> Option<Waker> {
-        if self.is_answered.replace(true) { None } else { self.mailbox.bounce() }
+        if self.is_answered.replace(true) { None } else { self.mailbox.bounce(self.turn, None) }
     }
 
     /// Says that the batch may or may not be executed. Its node finds out if it has an ID; otherwise it gets an error.
     pub(crate) fn lose(&self, text: &str) {
         match self.attempt.filter(|_| !self.is_answered.get()) {
             Some(attempt) => {
-                self.mailbox.note_lost(attempt.sent_at.index);
-                self.bounce();
+                self.is_answered.set(true);
+                self.mailbox.bounce(self.turn, Some(attempt.sent_at.index)).into_iter().for_each(Waker::wake);
             }
             None => self.refuse(text),
         }
@@ -110,7 +122,7 @@ impl Submitted {
             ends.push(replies.len());
         }
         if self.wants_ends {
-            self.mailbox.put_ends(ends);
+            self.put_ends(ends);
         }
         if let Some(waker) = self.deliver(replies, failed(text)) {
             waker.wake();

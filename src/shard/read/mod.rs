@@ -14,6 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::replica::EngineReport;
+use super::{Mailbox, wait_done};
+use crate::command::CommandOutcome;
+use crate::resp::ReplyBuffer;
 use crate::types::Db;
 
 /// What readers share while the store is busy.
@@ -51,7 +54,21 @@ impl Reads {
         tokio::select! {
             biased;
             output = work => Some(output),
-            () = self.stuck.notified() => None,
+            () = self.stuck() => None,
+        }
+    }
+
+    pub(super) async fn stuck(&self) {
+        self.stuck.notified().await;
+    }
+
+    /// [`wait_done`] on a replica whose state machine may hang in the middle of the batch's entry. The batch is lost then.
+    pub(crate) async fn wait_done(&self, mailbox: &Mailbox, out: &mut ReplyBuffer) -> Option<CommandOutcome> {
+        loop {
+            match self.unless_stuck(wait_done(mailbox, out)).await {
+                Some(outcome) => return outcome,
+                None => mailbox.give_up(),
+            }
         }
     }
 }

@@ -25,9 +25,7 @@ use crate::shard::log_entry::Records;
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::queue::command_batch::{Op, Step};
 use crate::shard::write::cross_engine;
-use crate::shard::{
-    CLIENT_LEFT, CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, serves_keys, wait_done,
-};
+use crate::shard::{CLIENT_LEFT, CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, serves_keys};
 use crate::stats::counters::{ReplicaUsage, Tally};
 use crate::stats::waits::{Wait, Waited};
 use crate::storage::store::Store;
@@ -403,7 +401,7 @@ impl Shard {
         // What the proposer decides has no place in the log yet.
         let _ticket = ticket.filter(|_| steps.is_some() || batch.condition.is_some());
         let mut bytes = ReplyBuffer::default();
-        match wait_done(mailbox, &mut bytes).await {
+        match self.reads.wait_done(mailbox, &mut bytes).await {
             Some(outcome) => Executed::Done(Replies { bytes, ends: mailbox.take_ends(), outcome }),
             None => mailbox.take_lost().map_or_else(|| self.not_executed(batch), Executed::Lost),
         }

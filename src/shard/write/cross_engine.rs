@@ -202,7 +202,7 @@ impl DryRun<'_> {
                 }
                 Err((_, Stop::Left | Stop::Asks(_))) => {
                     self.shard.counters.cross_shard.undone_scripts.fetch_add(1, Ordering::Relaxed);
-                    waiting[0].submitted.mailbox.hand_back(1);
+                    waiting[0].submitted.hand_back(1);
                     return Plan { replies: vec![Replies::default()], ..Plan::default() };
                 }
                 Err((_, Stop::Fails(text))) => {
@@ -556,7 +556,7 @@ fn is_undoable(spec: &CommandSpec, args: &[&[u8]]) -> bool {
 
 /// Gives a client its reply.
 fn answer(batch: &Submitted, replies: Replies) {
-    batch.mailbox.put_ends(replies.ends);
+    batch.put_ends(replies.ends);
     if let Some(waker) = batch.deliver(replies.bytes, replies.outcome) {
         waker.wake();
     }

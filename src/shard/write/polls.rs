@@ -40,8 +40,8 @@ pub(super) fn answer(shard: &Shard, batch: &CommandBatch, mailbox: &Mailbox, pro
         ends.push(replies.len());
     }
     tally.flush(&shard.counters);
-    mailbox.put_ends(ends);
-    mailbox.deliver(replies, outcome).into_iter().for_each(std::task::Waker::wake);
+    mailbox.put_ends(mailbox.turn(), ends);
+    mailbox.deliver(mailbox.turn(), replies, outcome).into_iter().for_each(std::task::Waker::wake);
     Some(())
 }
 

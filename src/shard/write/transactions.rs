@@ -126,7 +126,7 @@ impl Proposer {
             let mut replies = batch.mailbox.take_buffer();
             replies.reply(batch.protocol).null_array();
             if batch.wants_ends {
-                batch.mailbox.put_ends(vec![replies.len()]);
+                batch.put_ends(vec![replies.len()]);
             }
             if let Some(waker) = batch.deliver(replies, CommandOutcome::Nothing) {
                 waker.wake();

@@ -13,7 +13,7 @@ use crate::server::dispatch::driven::is_whole;
 use crate::server::dispatch::plan::Place;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::outcomes::Position;
-use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission};
+use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission, wait_done};
 use crate::types::ReadPolicy;
 
 /// Where a part's commands are.
@@ -85,6 +85,17 @@ impl ShardBatch {
     pub(super) fn reads_here(&self, how: &How<'_>) -> bool {
         let replica = if self.policy == ReadPolicy::Lease { Target::serving } else { Target::local };
         self.batch.is_read_only() && matches!(self.place, Place::Shard(at) if replica(how.router.target(at)).is_some())
+    }
+
+    /// Waits for the replies of the replica here, and returns whether it has executed the batch.
+    #[inline]
+    pub(super) async fn wait_here(&self, how: &How<'_>, mailbox: &Mailbox, out: &mut ReplyBuffer) -> bool {
+        let (State::Submitted, Place::Shard(position)) = (self.state, self.place) else { return false };
+        let outcome = match how.cluster.and(how.router.target(position).local()) {
+            Some(shard) => shard.reads.wait_done(mailbox, out).await,
+            None => wait_done(mailbox, out).await,
+        };
+        outcome.is_some()
     }
 
     /// Brings about the replies to commands that the replica here did not take. The driver's part gets none here: it is

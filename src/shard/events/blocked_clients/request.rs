@@ -392,6 +392,7 @@ impl<'a> BlockingRequest<'a> {
                     end = Some(Unserved::NotLeader(shard.leader()));
                     continue;
                 }
+                () = shard.reads.stuck(), if end.is_some() => return Some(Blocked::Lost(LogIndex(0))),
                 () = its_turn => {
                     if place.serve_in_turn() {
                         ticket = None;
