@@ -265,6 +265,8 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             }
             Err(_) => return,
         };
+        // One read can bring thousands of frames.
+        tokio::task::coop::consume_budget().await;
         // Answers that nobody reads are not piled up.
         std::future::poll_fn(|context| inbound.outbox.poll_room(context)).await;
         let is_request = match header.kind {
@@ -311,14 +313,19 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
                 () = tokio::time::sleep(SIGN_OF_LIFE), if full_since.elapsed() < FULL_MAX => inbound.pong(),
             }
         };
+        let queue = shared.forward_queue.get().filter(|_| inbound.class == Class::Forward);
         let inbound = Arc::clone(&inbound);
-        tokio::spawn(async move {
+        let answering = async move {
             let answer = handling.await;
             if is_request {
                 inbound.answer(&header, answer, urgency);
             }
             drop(place);
-        });
+        };
+        match queue {
+            Some(queue) => queue.spawn_detached(Box::pin(answering)),
+            None => drop(tokio::spawn(answering)),
+        }
     }
 }
 

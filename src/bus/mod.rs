@@ -84,6 +84,7 @@ pub use tls::{Tls, TlsError};
 
 use crate::limits::SNAPSHOT_DEFAULT_BYTES_PER_SECOND;
 use crate::ordered::{ColdSort, VecMap};
+use crate::runtime::RunQueue;
 use crate::types::NodeId;
 use error::PANICKED;
 use greeting::{Binding, Own};
@@ -237,6 +238,8 @@ struct Shared {
     runtime: Handle,
     /// Where the connections of [`Class::Forward`] that this node dials are served instead.
     forward_runtime: OnceLock<Handle>,
+    /// Runs the requests that arrive on connections of [`Class::Forward`].
+    forward_queue: OnceLock<Arc<RunQueue>>,
     identity: RwLock<Identity>,
     /// Counts the changes of identity. All connections end at a change.
     changes: watch::Sender<u64>,
@@ -340,6 +343,7 @@ impl Bus {
         let shared = Arc::new(Shared {
             runtime: Handle::current(),
             forward_runtime: OnceLock::new(),
+            forward_queue: OnceLock::new(),
             identity: RwLock::new(Identity { cluster, node }),
             changes: watch::Sender::new(0),
             closed: Default::default(),
@@ -380,6 +384,16 @@ impl Bus {
     /// nor its answer wakes another thread. The first call counts.
     pub fn forward_on(&self, runtime: Handle) {
         self.shared.forward_runtime.get_or_init(|| runtime);
+    }
+
+    /// Gives the requests of [`Class::Forward`] a queue of their own, which takes turns with the runtime's other tasks. Otherwise a
+    /// heartbeat waits behind all of them, and an entry can make thousands ready at once.
+    pub(crate) fn queue_forwarded_requests(&self) -> std::io::Result<()> {
+        RunQueue::start(self.runtime()).map(|queue| drop(self.shared.forward_queue.set(queue)))
+    }
+
+    pub(crate) fn forward_queue(&self) -> Option<&Arc<RunQueue>> {
+        self.shared.forward_queue.get()
     }
 
     /// This node.

@@ -2,7 +2,7 @@
 //!
 //! tokio wakes an idle thread whenever two tasks are ready, which costs more than a request. So these tasks have a queue of their
 //! own, and tokio sees one *runner* for all that are ready. A runner with much to do gives half of it to another, which tokio
-//! moves to an idle thread.
+//! moves to an idle thread. The bus has a second queue for forwarded requests, so that raft's tasks wait only for one turn of its runner.
 //!
 //! # Invariants
 //! - A runner polls its tasks in the order of their wake-ups. For connections that is the order in which their input arrived.
@@ -42,7 +42,7 @@ thread_local! {
     static CURRENT: RefCell<Option<Runner>> = const { RefCell::new(None) };
 }
 
-/// The queue of one runtime.
+/// A queue on one runtime.
 pub struct RunQueue {
     runtime: Handle,
     has_several_threads: bool,
@@ -60,7 +60,7 @@ impl RunQueue {
         Self::start(runtime).map(|queue| drop(INSTALLED.set(queue)))
     }
 
-    fn start(runtime: &Handle) -> io::Result<Arc<Self>> {
+    pub(crate) fn start(runtime: &Handle) -> io::Result<Arc<Self>> {
         let _entered = runtime.enter();
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         #[expect(unsafe_code, reason = "tokio has no safe way to register a descriptor")]
@@ -87,27 +87,39 @@ impl RunQueue {
         Handle::try_current().is_ok_and(|current| current.id() == self.runtime.id())
     }
 
-    fn spawn(self: &Arc<Self>, work: Work) -> Work {
-        let task = Arc::new(Task { work: Some(work).into(), last_poll_us: 0.into() });
-        let (this, is_timed, owner) = (Arc::clone(self), self.has_several_threads, Owner(Arc::clone(&task)));
-        let builder = async_task::Builder::new().metadata(Arc::clone(&task)).propagate_panic(true);
-        let polling = std::future::poll_fn(move |context| task.poll(context, is_timed));
-        let (ready, ended) = builder.spawn(|_| polling, move |ready| this.schedule(ready));
-        ready.schedule();
+    pub(crate) fn spawn(self: &Arc<Self>, work: Work) -> Work {
+        let ended = self.start_task(work);
+        let owner = Owner(Arc::clone(ended.metadata()));
         Box::pin(async move {
             let _owner = owner;
             ended.await;
         })
     }
 
+    /// Runs work to its end, with nobody waiting for it.
+    pub(crate) fn spawn_detached(self: &Arc<Self>, work: Work) {
+        self.start_task(work).detach();
+    }
+
+    fn start_task(self: &Arc<Self>, work: Work) -> async_task::Task<(), Arc<Task>> {
+        let task = Arc::new(Task { work: Some(work).into(), last_poll_us: 0.into() });
+        let (this, is_timed) = (Arc::clone(self), self.has_several_threads);
+        let builder = async_task::Builder::new().metadata(Arc::clone(&task)).propagate_panic(true);
+        let polling = std::future::poll_fn(move |context| task.poll(context, is_timed));
+        let (ready, ended) = builder.spawn(|_| polling, move |ready| this.schedule(ready));
+        ready.schedule();
+        ended
+    }
+
     fn schedule(self: &Arc<Self>, task: Ready) {
         let mut left = Some(task);
         let here = CURRENT.try_with(|current| {
-            let is_late = current.borrow_mut().as_mut().is_some_and(|runner| {
+            let mut current = current.borrow_mut();
+            let is_late = current.as_mut().filter(|runner| Arc::ptr_eq(&runner.queue, self)).is_some_and(|runner| {
                 runner.tasks.extend(left.take_if(|_| !runner.is_late));
                 runner.is_late
             });
-            (is_late, std::ptr::from_ref(current).addr())
+            (is_late, std::ptr::from_ref(&*current).addr())
         });
         // A thread that is ending has no runner.
         let (Some(task), (must_poll_sockets, thread)) = (left, here.unwrap_or_default()) else { return };

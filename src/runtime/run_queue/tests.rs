@@ -111,3 +111,14 @@ fn cancelled_work_is_gone_at_once() {
         assert_eq!(weak.strong_count(), 0);
     });
 }
+
+#[test]
+fn a_task_that_another_queue_wakes_stays_on_its_own_runtime() {
+    let other = start_threads("other", 1).unwrap();
+    let other_queue = RunQueue::start(other.handle()).unwrap();
+    on_queue(1, async move |_| {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        other_queue.spawn_detached(Box::pin(async { drop(sender.send(std::thread::current())) }));
+        assert_eq!(receiver.await.unwrap().name(), Some("other"));
+    });
+}

@@ -320,7 +320,8 @@ async fn keep_house(server: Arc<Server>) {
         // The tickers of idle shards do this less often.
         clock::pull();
         server.sample_memory();
-        server.overload.sample(server.driver.admission_wait());
+        let forwarded = server.cluster.as_ref().and_then(|node| node.bus.forward_queue());
+        server.overload.sample(forwarded, server.driver.admission_wait());
         server.compact_if_due();
         server.limit_memory_logs();
         server.evict_clients();
