@@ -32,9 +32,6 @@ use crate::types::{LogIndex, NodeId, ReadPolicy, ShardId};
 
 /// A batch of reads that has been in flight for longer is retried only once.
 const SHORT_READ: Duration = Duration::from_secs(1);
-/// An attempt that has taken longer than a quorum round has probably waited in a queue or for a lock. So the search for a leader
-/// starts again, but only once: a leader without a majority can also hold a read that long.
-const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(2500);
 
 /// Executes a batch on whatever replica may, and waits for its replies. Commands whose slots have migrated follow them.
 ///
@@ -117,12 +114,11 @@ pub async fn execute_at(
     options: ExecuteOptions,
 ) -> Result<Replies, Moved> {
     batch.tracker = mailbox.tracker();
-    let mut search = LeaderSearch::new(Some(node), target, clock::instant() + FORWARD_TIMEOUT);
+    let mut search = LeaderSearch::for_client(Some(node), target);
     let mut lane = if batch.is_read_only() { None } else { target.lane() };
     let mut delivery =
         Delivery { node, target, batch, mailbox, options, has_texts: false, was_lost: false, is_cancelled: false };
     let mut executed = mailbox.take_lost().map_or(Executed::NotLeader(None), Executed::Lost);
-    let mut was_queued = false;
     // Only once: a follower may refuse for a long time, because it lags or is waiting to be rebuilt.
     if let Some(shard) =
         target.local().filter(|_| delivery.batch.is_read_only() && target.may_read_here(options.policy))
@@ -168,17 +164,10 @@ pub async fn execute_at(
             }
         }
         delivery.batch.attempt = lane.as_mut().map(|lane| search.attempt(lane, &replica));
-        let sent = clock::instant();
         executed = match &replica {
             Replica::Here(shard) => delivery.execute_here(shard).await,
             Replica::At(leader) => delivery.forward(*leader).await,
         };
-        if matches!(executed, Executed::NotLeader(_))
-            && sent.elapsed() > LEADERLESS_ANSWER_MAX
-            && !std::mem::replace(&mut was_queued, true)
-        {
-            search.until = clock::instant() + FORWARD_TIMEOUT;
-        }
         match executed {
             Executed::NotLeader(leader) => search.missed(&replica, leader),
             Executed::Lost(_) if !delivery.is_cancelled => search.missed(&replica, None),

@@ -8,7 +8,7 @@ use super::ClusterNode;
 use super::lanes::Lane;
 use super::router::Target;
 use crate::clock;
-use crate::limits::{FORWARD_RETRY, REQUEST_DELAYED_AFTER};
+use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT, REQUEST_DELAYED_AFTER};
 use crate::shard::Shard;
 use crate::shard::outcomes::{Attempt, Position};
 use crate::types::NodeId;
@@ -18,6 +18,8 @@ const FIRST_RETRY: Duration = Duration::from_millis(1);
 /// Beyond [`FORWARD_RETRY`], a pause is this part of the time that the search has taken.
 const PAUSE_DIVISOR: u32 = 32;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// An attempt that has taken longer than a quorum round has probably waited in a queue, for a lock or for an index.
+const LEADERLESS_ANSWER_MAX: Duration = Duration::from_millis(2500);
 
 /// A replica of a shard.
 #[derive(Clone)]
@@ -49,12 +51,22 @@ pub struct LeaderSearch<'a> {
     missed: (Option<NodeId>, Option<NodeId>),
     /// The time spent in pauses; `None` before the first attempt.
     paused: Option<Duration>,
+    /// When the last attempt began, as long as a slow one may still restart the search.
+    asked_at: Option<Instant>,
 }
 
 impl<'a> LeaderSearch<'a> {
     /// Begins a search. It finds nobody while a failed write of this node could still overtake the request.
     pub fn new(node: Option<&'a ClusterNode>, target: &'a Target, until: Instant) -> Self {
-        Self { node, target: Cow::Borrowed(target), until, waits_for_fences: true, missed: (None, None), paused: None }
+        let target = Cow::Borrowed(target);
+        Self { node, target, until, waits_for_fences: true, missed: (None, None), paused: None, asked_at: None }
+    }
+
+    /// A search of [`FORWARD_TIMEOUT`] for a request that may work or wait for long at a replica. If such an attempt fails, the
+    /// time starts again, but only once: a leader without a majority can also hold a read that long.
+    pub(crate) fn for_client(node: Option<&'a ClusterNode>, target: &'a Target) -> Self {
+        let now = clock::instant();
+        Self { asked_at: Some(now), ..Self::new(node, target, now + FORWARD_TIMEOUT) }
     }
 
     /// A search for the request that sets a fence, or one that no client has sent.
@@ -89,7 +101,10 @@ impl<'a> LeaderSearch<'a> {
             match self.paused {
                 None => self.paused = Some(Duration::ZERO),
                 Some(paused) if paused >= FORWARD_RETRY && has_moved() => return Err(NoLeader::Moved),
-                Some(paused) => Box::pin(self.pause(paused)).await?,
+                Some(paused) => {
+                    Box::pin(self.pause(paused)).await?;
+                    self.asked_at = self.asked_at.map(|_| clock::instant());
+                }
             }
             if let Some(replica) = self.likely_leader() {
                 return Ok(replica);
@@ -135,6 +150,9 @@ impl<'a> LeaderSearch<'a> {
 
     /// Notes that a replica has not answered as the leader, and whom it has named.
     pub fn missed(&mut self, replica: &Replica, leader: Option<NodeId>) {
+        if self.asked_at.take_if(|at| at.elapsed() > LEADERLESS_ANSWER_MAX).is_some() {
+            self.until = clock::instant() + FORWARD_TIMEOUT;
+        }
         self.missed = (None, leader);
         if let Replica::At(node) = *replica {
             self.target.heard().note_in_vain(node);
@@ -157,5 +175,26 @@ impl<'a> LeaderSearch<'a> {
             }
         }
         lane.attempt(known, true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::ShardId;
+
+    #[test]
+    fn only_the_first_slow_attempt_restarts_the_search() {
+        let target = Target::replicated(ShardId(1), None, Vec::new(), Arc::default());
+        let mut search = LeaderSearch::for_client(None, &target);
+        let mut has_time_after = |attempt: Duration| {
+            let now = clock::instant();
+            (search.until, search.asked_at) = (now, search.asked_at.and(now.checked_sub(attempt)));
+            search.missed(&Replica::At(NodeId(2)), None);
+            search.until >= now + FORWARD_TIMEOUT
+        };
+        assert!(!has_time_after(Duration::ZERO));
+        assert!(has_time_after(FORWARD_TIMEOUT));
+        assert!(!has_time_after(FORWARD_TIMEOUT));
     }
 }

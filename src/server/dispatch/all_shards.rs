@@ -9,7 +9,7 @@ use crate::cluster::node::ask;
 use crate::cluster::node::leader::{LeaderSearch, NoLeader, Replica};
 use crate::cluster::node::router::{Router, Target};
 use crate::command::Shared;
-use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
+use crate::limits::FORWARD_RETRY;
 use crate::raft::SnapshotError;
 use crate::runtime;
 use crate::server::Server;
@@ -104,7 +104,7 @@ impl Server {
                 }
             }
         };
-        match LeaderSearch::new(Some(node), target, clock::instant() + FORWARD_TIMEOUT).call_leader(ask).await {
+        match LeaderSearch::for_client(Some(node), target).call_leader(ask).await {
             Err(NoLeader::Moved) => Ok(ask::Reply::Moved(SentTo(None))),
             answered => answered.map_err(|_| CannotRead),
         }

@@ -107,13 +107,14 @@ impl FanOut<'_> {
 
     /// Asks this node's replica if it may answer, and otherwise whoever leads.
     async fn ask(&self, target: Target, question: &Arc<Question>) -> Answer {
-        let (until, policy) = (clock::instant() + FORWARD_TIMEOUT, self.policy.stricter(ReadPolicy::Follower));
         let (target, node) = (&target, self.server.cluster.as_deref());
+        let (mut search, policy) = (LeaderSearch::for_client(node, target), self.policy.stricter(ReadPolicy::Follower));
         if let Some(shard) = target.local().filter(|_| node.is_none() || target.may_read_here(policy)) {
             let answer = answer_here(self.server, shard, question, policy).await;
             if node.is_none() || !matches!(answer, Answer::NotLeader(_)) {
                 return answer;
             }
+            search.missed(&Replica::Here(Arc::clone(shard)), None);
         }
         let ask = |replica| async move {
             let answer = match replica {
@@ -122,7 +123,7 @@ impl FanOut<'_> {
             };
             if let Answer::NotLeader(leader) = answer { Err(leader) } else { Ok(answer) }
         };
-        LeaderSearch::new(node, target, until).call_leader(ask).await.unwrap_or_else(|why| match why {
+        search.call_leader(ask).await.unwrap_or_else(|why| match why {
             NoLeader::Moved => Answer::Moved(Vec::new()),
             NoLeader::TimedOut => Answer::NotLeader(None),
         })
