@@ -2,7 +2,7 @@
 //!
 //! tokio wakes an idle thread whenever two tasks are ready, which costs more than a request. So these tasks have a queue of their
 //! own, and tokio sees one *runner* for all that are ready. A runner with much to do gives half of it to another, which tokio
-//! moves to an idle thread. The bus has a second queue for forwarded requests, so that raft's tasks wait only for one turn of its runner.
+//! moves to an idle thread. The bus has a second queue for forwarded requests, so that raft's tasks do not wait for all of them.
 //!
 //! # Invariants
 //! - A runner polls its tasks in the order of their wake-ups. For connections that is the order in which their input arrived.

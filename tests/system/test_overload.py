@@ -48,6 +48,21 @@ def test_a_burst_of_transactions_waits_instead_of_failing(server, cluster, shape
     wait_until("the warning is gone", lambda: "overloaded" not in all_codes(asked))
 
 
+@pytest.mark.quiet
+def test_a_backlog_of_writes_to_one_shard_is_reported_and_fails_no_client(cluster):
+    """Most of this backlog is in the leader's queue of forwarded requests, on the thread that sends its heartbeats."""
+    leader, *followers = leader_first(cluster(settings={"cluster-balance": "off"}, conditions={}))
+    crowd = Crowd(2 * CLIENTS, lambda it: RespCaller(followers[it % 2], ("EVAL", TRANSFER, 2, f"from:{it}", f"to:{it}")))
+    leader.impose(cores=CORES)
+    with crowd:
+        crowd.wait_served(1, within_s=120)
+        wait_for_problem(followers[0], "overloaded", leader.address)
+        leader.impose(cores=0)
+    assert not crowd.errors
+    counts = leader.call("MGET", *(f"to:{client}" for client in range(2 * CLIENTS)))
+    assert list(map(int, counts)) == list(map(len, crowd.replies))
+
+
 @pytest.mark.heavy
 def test_scripts_below_the_busy_threshold_leave_the_status_healthy(cluster):
     node, *_ = leader_first(cluster(settings={"busy-reply-threshold": 60_000}))
