@@ -96,6 +96,7 @@ pub use read::Reads;
 pub use read::replica::{EngineReport, ExecuteOptions, Executed};
 pub use read::serve::Read;
 pub use read::together::Together;
+pub(crate) use read::wait_done_or_give_up;
 pub use recovery::Recovery;
 pub use recovery::departure::Departure;
 pub use recovery::remedy::{Remedy, ShardError};

@@ -86,17 +86,18 @@ def test_the_own_clients_of_a_leader_that_hangs_within_their_entry_get_their_rep
     made = cluster(shards=shards, settings=SETTINGS, conditions={})
     hung, other, _ = leader_first(made)
     tag = f"{{{keys_by_leader(other)[identity(hung)]}}}"
-    with hung.client(60) as writer, hung.client(60) as blocked:
-        blocked.send(blocked.encode(["BLPOP", f"{tag}:list", 0]))
-        wait_until("the client is blocked", lambda: info(writer, "clients")["blocked_clients"] == "1")
+    with hung.client(60) as writer, hung.client(60) as first, hung.client(60) as second:
+        for blocked in (first, second):
+            blocked.send(blocked.encode(["BLPOP", f"{tag}:list", 0]))
+        wait_until("the clients are blocked", lambda: info(writer, "clients")["blocked_clients"] == "2")
         hung.impose(is_disk_hung=True)
-        commands = [("EVAL", LONG_SCRIPT, 1, f"{tag}:count"), ("RPUSH", f"{tag}:list", "a", "b"), ("INCR", f"{tag}:count")]
-        assert writer.pipeline(commands) == [1, 2, 2]
-        assert blocked.read() == [f"{tag}:list".encode(), b"a"]
+        commands = [("EVAL", LONG_SCRIPT, 1, f"{tag}:count"), ("RPUSH", f"{tag}:list", "a", "b", "c"), ("INCR", f"{tag}:count")]
+        assert writer.pipeline(commands) == [1, 3, 2]
+        assert {first.read()[1], second.read()[1]} == {b"a", b"b"}
         hung.impose(is_disk_hung=False)
         # The old entry's replies are made only now, and must not be taken for those of a later request.
         wait_healthy(other)
-        assert writer.pipeline([("INCR", f"{tag}:count"), ("LRANGE", f"{tag}:list", 0, -1)]) == [3, [b"b"]]
+        assert writer.pipeline([("INCR", f"{tag}:count"), ("LRANGE", f"{tag}:list", 0, -1)]) == [3, [b"c"]]
 
 
 @pytest.mark.quiet

@@ -254,7 +254,8 @@ pub async fn answer_for(shard: &Arc<Shard>, question: &Question) -> Result<Reply
             if !shard.read_barrier().await {
                 return not_leader(shard.leader());
             }
-            let (keys, expires) = shard.replica().key_counts(Db(*db));
+            let Some(store) = shard.wait_for_read().await else { return not_leader(shard.leader()) };
+            let (keys, expires) = store.key_counts(Db(*db));
             Ok(Reply::Keys(keys, expires))
         }
         Question::Digest { of_leader, .. } => {

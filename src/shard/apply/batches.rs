@@ -125,7 +125,7 @@ impl<'p> Execution<'_, 'p> {
             self.count_changes();
             batch.mailbox.note_work(self.begun - begun);
             self.shard.events.invalidations().report(batch.mailbox.tracker());
-            self.wakers.extend(batch.deliver(replies, outcome));
+            self.deliver(batch, replies, outcome);
         }
         let result = match failure {
             Some(error) => Err(error),
@@ -146,9 +146,18 @@ impl<'p> Execution<'_, 'p> {
             }
             self.record_forwarded(&batch, &replies.bytes, &replies.ends);
             batch.put_ends(replies.ends);
-            self.wakers.extend(batch.deliver(replies.bytes, replies.outcome));
+            self.deliver(&batch, replies.bytes, replies.outcome);
         }
         result
+    }
+
+    #[inline]
+    pub(super) fn deliver(&mut self, batch: &Submitted, replies: ReplyBuffer, outcome: CommandOutcome) {
+        self.wakers.extend(batch.deliver(replies, outcome));
+        if batch.is_given_up() {
+            // Its node is asking for the outcome. Should this replica lead again, it must not answer that nothing was executed.
+            self.shard.outcomes.note_gap(self.index);
+        }
     }
 
     /// Undoes the request that is being executed, and skips the operations that are left of its batch.

@@ -264,6 +264,6 @@ impl<'p> Execution<'_, 'p> {
             counters.traffic.note(spec, args, nanos, replies.len(), || client.mailbox.origin());
         }
         self.record_forwarded(client, &replies, &[replies.len()]);
-        self.wakers.extend(client.deliver(replies, outcome));
+        self.deliver(client, replies, outcome);
     }
 }

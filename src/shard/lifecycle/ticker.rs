@@ -7,6 +7,7 @@ use super::rest::rest_if_idle;
 use crate::clock;
 use crate::limits::{GARBAGE_STEP_ROWS, GARBAGE_STEPS_PER_TICK};
 use crate::shard::expiry::sweep_expired;
+use crate::shard::read::store_lock::is_stuck_follower;
 use crate::shard::snapshot::start_snapshot_if_due;
 use crate::shard::space::retry_engines;
 use crate::shard::time::TICK;
@@ -80,10 +81,6 @@ fn answer_those_who_wait(shard: &Shard, stalled_since: &mut Option<Instant>) {
     } else if stalled_since.get_or_insert_with(clock::instant).elapsed() >= STALL_TIMEOUT {
         give_up_waiting(shard);
     }
-}
-
-fn is_stuck_follower(shard: &Shard) -> bool {
-    shard.log.is_disk_stalled() && shard.is_replicated() && !shard.is_leader()
 }
 
 /// On a leader that has not heard from a majority for a while, answers those who wait: what raft has already may

@@ -48,7 +48,7 @@ pub(super) async fn count_votes(shard: &Shard) -> Response {
         return shard.not_leading();
     }
     // Within its entry, a pipeline counts until it is marked.
-    let _store = shard.wait_for_read().await;
+    let Some(_store) = shard.wait_for_read().await else { return shard.not_leading() };
     Response::Votes { term, count: shard.locks.known.read().votes }
 }
 
@@ -58,8 +58,7 @@ impl Shard {
         if !self.read_barrier().await {
             return self.not_leading();
         }
-        let store = self.reads.unless_stuck(self.wait_for_read()).await;
-        let Some(store) = store.filter(|_| !self.lifecycle.is_out_of_service()) else {
+        let Some(store) = self.wait_for_read().await.filter(|_| !self.lifecycle.is_out_of_service()) else {
             return Response::NotLeader(None);
         };
         let held = watches.iter().map(|&watch| {
@@ -91,10 +90,9 @@ impl Shard {
                 return self.not_leading();
             }
             {
-                let store = self.wait_for_read().await;
-                if self.lifecycle.is_out_of_service() {
+                let Some(store) = self.wait_for_read().await.filter(|_| !self.lifecycle.is_out_of_service()) else {
                     return Response::NotLeader(None);
-                }
+                };
                 if slots.iter().all(|&slot| store.serves(slot)) {
                     let time = self.time.of_read(asked_at);
                     let setting = Setting { shard: self, store: &store, shared, time, client, max_bytes };
@@ -122,10 +120,9 @@ impl Shard {
         if !self.read_barrier().await {
             return self.not_leading();
         }
-        let store = self.wait_for_read().await;
-        if self.lifecycle.is_out_of_service() {
+        let Some(store) = self.wait_for_read().await.filter(|_| !self.lifecycle.is_out_of_service()) else {
             return Response::NotLeader(None);
-        }
+        };
         // A slot that was given away has marked the watch.
         let is_unlocked = !store.has_locks()
             || self.counters.planted.has(Bug::ValidateIgnoresLocks)

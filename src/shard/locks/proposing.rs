@@ -84,18 +84,18 @@ fn fail_point(step: &Step) -> Option<FailPoint> {
 }
 
 /// An engine on disk would hold all keys in memory to remove them one by one, as a flush does beside migrating slots. Returns
-/// false if a large flush has to wait for the end of a hand-over.
-async fn make_way_for_flush(shard: &Shard, steps: &mut [Step]) -> bool {
-    let Some(Step::Prepare { work, slots, .. }) = steps.first_mut() else { return true };
+/// false if a large flush has to wait for the end of a hand-over, and `None` if the replica is stuck.
+async fn make_way_for_flush(shard: &Shard, steps: &mut [Step]) -> Option<bool> {
+    let Some(Step::Prepare { work, slots, .. }) = steps.first_mut() else { return Some(true) };
     if !shard.keyspaces.has_row_engines() || !work.replaces_databases() {
-        return true;
+        return Some(true);
     }
-    let store = shard.wait_for_read().await;
+    let store = shard.wait_for_read().await?;
     if slots.iter().map(|&slot| store.slot_usage(slot).keys).sum::<u64>() <= FLUSH_BY_KEY_MAX_KEYS {
-        return true;
+        return Some(true);
     }
     work.operations.insert(0, Operation::EndArrivals);
-    !store.has_given()
+    Some(!store.has_given())
 }
 
 /// What the commit among some steps may bring blocked clients.
@@ -147,7 +147,7 @@ impl Steps {
             return Response::refused(BELOW_LEVEL);
         }
         let until = clock::instant() + Duration::from_millis(wait_ms).min(WAIT_MAX);
-        match shard.reads.unless_stuck(make_way_for_flush(shard, &mut steps)).await {
+        match make_way_for_flush(shard, &mut steps).await {
             Some(true) => {}
             Some(false) => return Response::Moved(Vec::new()),
             None => return shard.not_leading(),

@@ -98,9 +98,9 @@ impl Try {
         }
         let mut outcomes = Vec::with_capacity(self.actions.len());
         loop {
-            let turn = {
-                let store = shard.wait_for_read().await;
-                self.run_turn(shard, &store, &mut outcomes)
+            let turn = match shard.wait_for_read().await {
+                Some(store) => self.run_turn(shard, &store, &mut outcomes),
+                None => Err(Response::NotLeader(None)),
             };
             if let Err(failure) = turn {
                 shard.locks.trials.end_run(self);

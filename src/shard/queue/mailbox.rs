@@ -110,12 +110,13 @@ impl Mailbox {
         Some(self.state.lock()).filter(|_| self.turn() == turn)
     }
 
-    /// Ends the wait for the submitted batch, which [is lost](Self::is_lost) unless it has its answer already.
-    pub(in crate::shard) fn give_up(&self) {
+    /// Ends the wait for the submitted batch, which [is lost](Self::is_lost) unless it has its answer already. A batch
+    /// is answered before its entry counts as `applied`.
+    pub(in crate::shard) fn give_up(&self, applied: LogIndex) {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.done, true) {
             self.turn.fetch_add(1, Ordering::Relaxed);
-            self.lost.store(1, Ordering::Relaxed);
+            self.lost.store(applied.0 + 1, Ordering::Relaxed);
             self.hand_back(0);
             (state.outcome, state.ends) = (None, Vec::new());
         }
@@ -314,15 +315,15 @@ mod tests {
     fn a_late_answer_to_a_batch_that_was_given_up_does_not_reach_the_next() {
         let mailbox = Mailbox::new();
         let late = mailbox.turn();
-        mailbox.give_up();
-        assert_eq!((take_replies(&mailbox), mailbox.take_lost()), (Poll::Ready(None), Some(LogIndex(0))));
+        mailbox.give_up(LogIndex(5));
+        assert_eq!((take_replies(&mailbox), mailbox.take_lost()), (Poll::Ready(None), Some(LogIndex(5))));
         mailbox.bounce(late, Some(LogIndex(7)));
         assert_eq!(take_replies(&mailbox), Poll::Pending);
 
         answer(&mailbox, mailbox.turn(), 1);
         mailbox.hand_back_in(late, 3);
         answer(&mailbox, late, 222);
-        mailbox.give_up();
+        mailbox.give_up(LogIndex(8));
         assert_eq!(take_replies(&mailbox), Poll::Ready(Some(b":1\r\n".to_vec())));
         assert_eq!((mailbox.take_ends(), mailbox.take_handed_back(), mailbox.is_lost()), (vec![4], 0, false));
     }

@@ -80,6 +80,11 @@ impl Submitted {
         self.mailbox.hand_back_in(self.turn, requests);
     }
 
+    /// Whether its client has stopped waiting, and so gets no answer.
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.mailbox.turn() != self.turn
+    }
+
     pub(crate) fn is_answered(&self) -> bool {
         self.is_answered.get()
     }

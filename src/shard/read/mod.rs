@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::replica::EngineReport;
-use super::{Mailbox, wait_done};
+use super::{Mailbox, Shard, wait_done};
 use crate::command::CommandOutcome;
 use crate::resp::ReplyBuffer;
 use crate::types::Db;
@@ -61,14 +61,18 @@ impl Reads {
     pub(super) async fn stuck(&self) {
         self.stuck.notified().await;
     }
+}
 
-    /// [`wait_done`] on a replica whose state machine may hang in the middle of the batch's entry. The batch is lost then.
-    pub(crate) async fn wait_done(&self, mailbox: &Mailbox, out: &mut ReplyBuffer) -> Option<CommandOutcome> {
-        loop {
-            match self.unless_stuck(wait_done(mailbox, out)).await {
-                Some(outcome) => return outcome,
-                None => mailbox.give_up(),
-            }
+/// [`wait_done`] on a replica whose state machine may hang in the middle of the batch's entry. The batch is lost then.
+pub(crate) async fn wait_done_or_give_up(
+    shard: &Shard,
+    mailbox: &Mailbox,
+    out: &mut ReplyBuffer,
+) -> Option<CommandOutcome> {
+    loop {
+        match shard.reads.unless_stuck(wait_done(mailbox, out)).await {
+            Some(outcome) => return outcome,
+            None => mailbox.give_up(shard.applied_index()),
         }
     }
 }

@@ -149,9 +149,8 @@ impl Shard {
         look_ups.add(Records::over(&batch.log));
         look_ups.add(Records::over(&batch.local));
         while !look_ups.is_done() {
-            let probed =
-                self.reads.unless_stuck(async { look_ups.probe(&*self.wait_for_read().await, &self.reads.credit) });
-            let Some(reads) = probed.await else { return };
+            let probed = self.wait_for_read().await.map(|store| look_ups.probe(&store, &self.reads.credit));
+            let Some(reads) = probed else { return };
             if !reads.is_empty() {
                 let (done, ended) = oneshot::channel::<()>();
                 self.reads.credit.start(reads, done);

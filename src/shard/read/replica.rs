@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use super::look_ahead::Prefetcher;
 use super::store_lock::READ_TIMEOUT;
+use super::wait_done_or_give_up;
 use crate::clock;
 use crate::command::error::OUT_OF_MEMORY;
 use crate::command::{CommandOutcome, CommandSpec};
@@ -401,7 +402,7 @@ impl Shard {
         // What the proposer decides has no place in the log yet.
         let _ticket = ticket.filter(|_| steps.is_some() || batch.condition.is_some());
         let mut bytes = ReplyBuffer::default();
-        match self.reads.wait_done(mailbox, &mut bytes).await {
+        match wait_done_or_give_up(self, mailbox, &mut bytes).await {
             Some(outcome) => Executed::Done(Replies { bytes, ends: mailbox.take_ends(), outcome }),
             None => mailbox.take_lost().map_or_else(|| self.not_executed(batch), Executed::Lost),
         }
@@ -435,7 +436,7 @@ impl Shard {
             waited[Wait::ReadBarrier] = barrier_at.take().map(|at| at.elapsed()).unwrap_or_default();
             let contended_at =
                 (self.store.is_locked_exclusive() || self.reads.busy.load(Ordering::Relaxed)).then(clock::instant);
-            let Some((_permit, store)) = self.reads.unless_stuck(self.wait_for_batch(batch)).await else {
+            let Some((_permit, store)) = self.wait_for_batch(batch).await else {
                 return Executed::NotLeader(self.leader());
             };
             waited[Wait::Lock] = contended_at.map(|at| at.elapsed()).unwrap_or_default();

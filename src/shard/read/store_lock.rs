@@ -24,6 +24,20 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(5);
 /// How often a read that waits looks for itself.
 const BUSY_LOOK: Duration = Duration::from_millis(50);
 
+/// Whether a replica's disk is stalled and it does not lead, so that waiting requests had better go elsewhere.
+pub(in crate::shard) fn is_stuck_follower(shard: &Shard) -> bool {
+    shard.log.is_disk_stalled() && shard.is_replicated() && !shard.is_leader()
+}
+
+/// [`Shard::wait_for_read`] for callers that cannot await.
+pub(in crate::shard) fn read_unless_stuck(shard: &Shard) -> Option<RwLockReadGuard<'_, Store>> {
+    let mut store = shard.store.try_read_for(READ_TIMEOUT);
+    while store.is_none() && !is_stuck_follower(shard) {
+        store = block_in_place(|| shard.store.try_read_for(BUSY_LOOK));
+    }
+    store
+}
+
 impl Shard {
     /// The store for the machine, however long that takes.
     pub(in crate::shard) fn lock_for_machine(&self) -> RwLockWriteGuard<'_, Store> {
@@ -64,19 +78,19 @@ impl Shard {
         store
     }
 
-    /// The store for a read that can wait.
-    pub(in crate::shard) async fn wait_for_read(&self) -> RwLockReadGuard<'_, Store> {
+    /// The store for a read that can wait. `None` if this replica's disk is stalled and another leads, which the request should ask.
+    pub(crate) async fn wait_for_read(&self) -> Option<RwLockReadGuard<'_, Store>> {
         loop {
             let free = self.reads.free_again.notified();
             if let Some(store) = self.lock_for_read() {
-                return store;
+                return Some(store);
             }
             // Somebody may have found it busy just when it was free again.
-            if tokio::time::timeout(BUSY_LOOK, free).await.is_err()
+            if self.reads.unless_stuck(tokio::time::timeout(BUSY_LOOK, free)).await?.is_err()
                 && let Some(store) = self.try_lock_for_read()
             {
                 self.reads.note_free();
-                return store;
+                return Some(store);
             }
         }
     }

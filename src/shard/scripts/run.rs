@@ -171,18 +171,18 @@ impl Shard {
     pub(in crate::shard) async fn wait_for_batch(
         &self,
         batch: &CommandBatch,
-    ) -> (Option<SemaphorePermit<'static>>, RwLockReadGuard<'_, Store>) {
+    ) -> Option<(Option<SemaphorePermit<'static>>, RwLockReadGuard<'_, Store>)> {
         if batch.sources.is_empty() {
-            return (None, self.wait_for_read().await);
+            return Some((None, self.wait_for_read().await?));
         }
         loop {
             let permit = READING_SCRIPTS.acquire().await.ok();
             if let Some(store) = self.lock_for_read() {
-                return (permit, store);
+                return Some((permit, store));
             }
             // One busy shard must not hold the permits of all.
             drop(permit);
-            drop(self.wait_for_read().await);
+            drop(self.wait_for_read().await?);
         }
     }
 }

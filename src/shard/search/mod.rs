@@ -73,7 +73,7 @@ pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) {
         return;
     }
     let dropped = {
-        let store = shard.wait_for_read().await;
+        let Some(store) = shard.wait_for_read().await else { return };
         store.observe(Arc::clone(watcher) as _);
         watcher.define(catalog, &store, shard.search.opened)
     };

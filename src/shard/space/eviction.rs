@@ -132,7 +132,7 @@ impl Shard {
             let is_inside = scope == keyspace || scope == budget.keyspaces().len();
             is_inside && policies[keyspace].order() == Some(order) && policies[keyspace].evicts(class.is_volatile)
         };
-        let store = self.wait_for_read().await;
+        let store = self.wait_for_read().await?;
         self.space.report(&store);
         let (now, rng) = (self.time.of_read(clock::now()), Rng::new(self.counters.next_read_seed()));
         let mut samples = store.hash_engine().sample(is_wanted, (order, stride), now, rng);

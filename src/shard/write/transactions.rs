@@ -52,7 +52,8 @@ impl Shard {
     /// Watches keys, or adds them to a watch.
     pub async fn watch(&self, db: Db, keys: &[&[u8]], to: Option<WatchId>, lasts: Option<Duration>) -> Watched {
         // The commit would count as a change, although the client may have seen it on another shard already.
-        let is_locked = self.locks.has_locks() && has_locked_key(&self.replica(), keys);
+        let is_locked =
+            self.locks.has_locks() && self.wait_for_read().await.is_some_and(|it| has_locked_key(&it, keys));
         let _ticket = if is_locked {
             let slots = keys.iter().map(|key| slot_of(key)).collect();
             self.wait_in_line(slots, Mode::Shared, clock::instant() + WATCH_WAIT_MAX).await
@@ -63,8 +64,9 @@ impl Shard {
         if !self.read_barrier().await {
             return Watched::NotLeader(self.leader());
         }
+        let Some(store) = self.wait_for_read().await else { return Watched::NotLeader(self.leader()) };
         // What another leader has changed meanwhile is in another term.
-        self.watch_keys(&self.replica(), term, db, keys, to, lasts)
+        self.watch_keys(&store, term, db, keys, to, lasts)
     }
 
     fn watch_keys(

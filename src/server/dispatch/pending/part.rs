@@ -13,7 +13,9 @@ use crate::server::dispatch::driven::is_whole;
 use crate::server::dispatch::plan::Place;
 use crate::server::replies::CANNOT_SERVE_TEXT;
 use crate::shard::outcomes::Position;
-use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission, wait_done};
+use crate::shard::{
+    CLIENT_LEFT, CommandBatch, ExecuteOptions, Executed, Mailbox, Refusal, Submission, wait_done, wait_done_or_give_up,
+};
 use crate::types::ReadPolicy;
 
 /// Where a part's commands are.
@@ -92,7 +94,7 @@ impl ShardBatch {
     pub(super) async fn wait_here(&self, how: &How<'_>, mailbox: &Mailbox, out: &mut ReplyBuffer) -> bool {
         let (State::Submitted, Place::Shard(position)) = (self.state, self.place) else { return false };
         let outcome = match how.cluster.and(how.router.target(position).local()) {
-            Some(shard) => shard.reads.wait_done(mailbox, out).await,
+            Some(shard) => wait_done_or_give_up(shard, mailbox, out).await,
             None => wait_done(mailbox, out).await,
         };
         outcome.is_some()

@@ -216,10 +216,9 @@ impl Probe {
                 return Probed::NotLeader(shard.leader().filter(|_| !shard.is_leader()));
             }
             let (is_owned, finding) = {
-                let store = shard.wait_for_read().await;
-                if shard.lifecycle.is_out_of_service() {
+                let Some(store) = shard.wait_for_read().await.filter(|_| !shard.lifecycle.is_out_of_service()) else {
                     return Probed::NotLeader(None);
-                }
+                };
                 let finding = store.serves(slot).then(|| self.examine(shard, &store, &step, (&key, kind)));
                 (store.owns(slot), finding)
             };

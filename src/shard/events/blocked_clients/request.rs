@@ -219,9 +219,10 @@ impl<'a> BlockingRequest<'a> {
             return Some(Blocked::Unserved(Unserved::Cancelled));
         }
         let makes_consumer = self.order.is_none() && consumer_group(&step.borrowed()).is_some();
-        let (place, stage) = match self.block(step, waiting, keys) {
-            Ok(entered) => entered,
-            Err(blocked) => return Some(blocked),
+        let (place, stage) = match shard.wait_for_read().await.map(|store| self.block(&store, step, waiting, keys)) {
+            Some(Ok(entered)) => entered,
+            Some(Err(blocked)) => return Some(blocked),
+            None => return Some(self.not_leader()),
         };
         // An idle client's keys were empty when it registered. Other clients' keys have not been checked yet.
         if stage == Stage::New {
@@ -254,8 +255,15 @@ impl<'a> BlockingRequest<'a> {
         Unserved::Moved { sent_to: SentTo(sent_to), has_waited }
     }
 
-    /// Enters a client among those who wait for its keys, if the shard owns them.
-    fn block(&mut self, step: Step, waiting: Waiting, keys: Vec<(Db, Vec<u8>)>) -> Result<(Place<'a>, Stage), Blocked> {
+    /// Enters a client among those who wait for its keys, if the shard owns them. The store's lock keeps entries from being
+    /// applied between the look at the keys and the entering.
+    fn block(
+        &mut self,
+        store: &Store,
+        step: Step,
+        waiting: Waiting,
+        keys: Vec<(Db, Vec<u8>)>,
+    ) -> Result<(Place<'a>, Stage), Blocked> {
         let Self { shard, options, .. } = *self;
         let mailbox = Mailbox::new();
         mailbox.set_tracker(self.batch.tracker);
@@ -264,21 +272,19 @@ impl<'a> BlockingRequest<'a> {
         let (wake, given) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         let group = consumer_group(&step.borrowed());
         let mut is_prepared = true;
-        // No entry is applied between the look at the keys and the entering.
-        let store = shard.replica();
         if !store.owns_all() {
             if keys.first().is_some_and(|(_, key)| !store.owns(slot_of(key))) {
                 return Err(Blocked::Unserved(self.moved_away(&keys, false)));
             }
             // Keys of several slots were let in while one shard had all. It may not wait for all of them, as BLMOVE.
-            if !self.batch.needs().are_owned(&store) {
+            if !self.batch.needs().are_owned(store) {
                 return Err(Blocked::Refused(CROSS_SLOT));
             }
         }
         let (mut stage, mut first, mut later, mut reads) = (Stage::New, None, None, None);
         if waiting.kind == Kind::Stream {
             let shared = shard.shared();
-            let context = shard.read_context(&store, &shared, step.db, clock::now());
+            let context = shard.read_context(store, &shared, step.db, clock::now());
             let wait = stream_wait(&context, &step.borrowed()).ok().flatten();
             is_prepared = wait.is_some();
             reads = Some(Step { args: wait.map_or(step.args.clone(), |wait| wait.args), ..step });
@@ -392,7 +398,10 @@ impl<'a> BlockingRequest<'a> {
                     end = Some(Unserved::NotLeader(shard.leader()));
                     continue;
                 }
-                () = shard.reads.stuck(), if end.is_some() => return Some(Blocked::Lost(LogIndex(0))),
+                () = shard.reads.stuck(), if end.is_some() => {
+                    place.mailbox.give_up(shard.applied_index());
+                    continue;
+                }
                 () = its_turn => {
                     if place.serve_in_turn() {
                         ticket = None;

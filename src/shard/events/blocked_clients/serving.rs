@@ -12,6 +12,7 @@ use crate::ordered::IntoTree;
 use crate::shard::Shard;
 use crate::shard::events::key_events::KeySubscriber;
 use crate::shard::queue::command_batch::{CommandBatch, Push};
+use crate::shard::read::store_lock::read_unless_stuck;
 use crate::storage::Kind;
 use crate::types::Db;
 
@@ -51,7 +52,8 @@ impl Shard {
             return true;
         }
         let shared = self.shared();
-        let store = self.replica();
+        // The clients of a stuck replica are about to leave for the new leader.
+        let Some(store) = read_unless_stuck(self) else { return true };
         let now = self.time.of_read(clock::now());
         let mut state = self.events.blocked.state.lock();
         let State { clients, keys: waiting, busy, readers, claims, .. } = &mut *state;

@@ -116,7 +116,7 @@ impl Contested {
         if self.0.is_empty() {
             return Vec::new();
         }
-        let (shared, store) = (shard.shared(), shard.wait_for_read().await);
+        let (shared, Some(store)) = (shard.shared(), shard.wait_for_read().await) else { return Vec::new() };
         let mut probes = Vec::new();
         for (db, key) in self.0 {
             let mut context = shard.read_context(&store, &shared, db, clock::now());
