@@ -67,7 +67,7 @@ impl Shard {
             let _ = sender.send(());
         });
         self.queue.submit_sweep(done);
-        let _ = receiver.await;
+        self.reads.unless_stuck(receiver).await;
     }
 }
 
