@@ -101,6 +101,27 @@ def test_the_own_clients_of_a_leader_that_hangs_within_their_entry_get_their_rep
 
 
 @pytest.mark.quiet
+def test_reads_of_all_keys_do_not_wait_for_a_commit_behind_a_hung_disk(cluster):
+    made = cluster(shards=4, settings=SETTINGS, conditions={})
+    hung, other, _ = leader_first(made)
+    name = identity(hung)
+    key = keys_by_leader(other)[name]
+
+    def request(client, count):
+        if client < 3:
+            return [("DBSIZE",), ("KEYS", "a:*"), ("SCAN", 0, "COUNT", 1000)][client]
+        return "MSET", *(it for prefix in "abcdefgh" for it in (f"{prefix}:{client}", count))
+
+    with Traffic([hung] * 3 + [other] * 4, request, pause_s=0.005) as traffic:
+        traffic.wait_served()
+        hung.impose(is_disk_hung=True)
+        assert other.call("EVAL", LONG_SCRIPT, 1, f"{{{key}}}:script") == 1
+        wait_until("others lead all groups", lambda: not {name, None} & set(leaders(other).values()), 30)
+        traffic.wait_served()
+    assert not traffic.errors
+
+
+@pytest.mark.quiet
 def test_the_status_allows_no_reboot_beside_a_hung_leader(cluster):
     """With only small writes, the followers commit by themselves, and no client notices the disk."""
     made = cluster(settings=SETTINGS, conditions={})

@@ -106,11 +106,12 @@ impl Server {
 pub(in crate::server) async fn follow_forever(server: Arc<Server>) {
     loop {
         let (changes, catalog) = (server.metadata().map(|metadata| metadata.watch()), server.catalog());
+        let mut are_defined = true;
         for replica in server.replicas() {
-            shard::search::define(&replica, &catalog).await;
+            are_defined &= shard::search::define(&replica, &catalog).await;
         }
         let has_cursors = server.search.cursors.lock().expire();
-        match changes.filter(|_| catalog.is_empty() && !has_cursors) {
+        match changes.filter(|_| catalog.is_empty() && are_defined && !has_cursors) {
             Some(mut changes) => drop(changes.changed().await),
             None => tokio::time::sleep(FOLLOW_INTERVAL).await,
         }

@@ -95,7 +95,8 @@ pub(super) async fn answer_here(
         answer => return answer,
     }
     match server.current_catalog().await {
-        Ok(catalog) => define(shard, &catalog).await,
+        Ok(catalog) if define(shard, &catalog).await => {}
+        Ok(_) => return Answer::NotLeader(shard.leader()),
         Err(error) => return Answer::Failed(error),
     }
     question.answer(shard, policy).await

@@ -338,8 +338,12 @@ impl Shard {
             return match self.barrier(policy).await {
                 Ok(told) => {
                     let may_miss = self.locks.has_locks() && policy != ReadPolicy::Stale && batch.is_about_all_keys();
-                    if may_miss && !Box::pin(self.outwait_prepared(|_| true)).await {
-                        return Executed::Refused(SLOTS_LOCKED);
+                    if may_miss {
+                        match Box::pin(self.reads.unless_stuck(self.outwait_prepared(|_| true))).await {
+                            Some(true) => {}
+                            Some(false) => return Executed::Refused(SLOTS_LOCKED),
+                            None => return Executed::NotLeader(self.leader()),
+                        }
                     }
                     self.read_batch(batch, (term, asked_at, told), barrier_at, mailbox, options).await
                 }

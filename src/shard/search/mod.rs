@@ -66,14 +66,14 @@ pub(crate) struct Indexes {
     maintaining: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Gives a replica the indexes of a catalog, unless it has those of a later one.
-pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) {
+/// Gives a replica the indexes of a catalog, unless it has those of a later one. Returns false if its store is stuck.
+pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) -> bool {
     let watcher = &shard.search.watcher;
     if watcher.epoch() >= catalog.epoch || shard.lifecycle.is_stopped() {
-        return;
+        return true;
     }
     let dropped = {
-        let Some(store) = shard.wait_for_read().await else { return };
+        let Some(store) = shard.wait_for_read().await else { return false };
         store.observe(Arc::clone(watcher) as _);
         watcher.define(catalog, &store, shard.search.opened)
     };
@@ -87,6 +87,7 @@ pub(crate) async fn define(shard: &Arc<Shard>, catalog: &Catalog) {
         });
     }
     start_if_due(shard);
+    true
 }
 
 impl Indexes {

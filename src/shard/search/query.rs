@@ -104,10 +104,13 @@ impl Question {
             if definition.version() < self.index.1 {
                 return Answer::Undefined;
             }
-            if shard.locks.has_locks()
-                && !shard.outwait_prepared(|work| work.writes_to(|key| definition.covers(key))).await
-            {
-                return Answer::Failed(SearchError::Unavailable(SLOTS_LOCKED.to_owned()));
+            if shard.locks.has_locks() {
+                let commits = shard.outwait_prepared(|work| work.writes_to(|key| definition.covers(key)));
+                match shard.reads.unless_stuck(commits).await {
+                    Some(true) => {}
+                    Some(false) => return Answer::Failed(SearchError::Unavailable(SLOTS_LOCKED.to_owned())),
+                    None => return Answer::NotLeader(shard.leader()),
+                }
             }
             let attempt = match watcher.awaits_walk(&indexed) {
                 true if is_out_of_memory(shard, &indexed) => Err(SearchError::OutOfMemory),
