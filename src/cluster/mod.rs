@@ -48,6 +48,7 @@ pub mod shared;
 pub mod start;
 
 pub use capacity::release_log;
+pub(crate) use capacity::{Choice, SnapshotCost, SnapshotRound};
 pub use migration::AssignError;
 pub use node::ClusterNode;
 pub use node::allocator::{AllocatorUsage, allocator};

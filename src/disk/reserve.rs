@@ -12,6 +12,11 @@
 //! | compaction of empty shards, and what lets the log drop segments | 0 |
 //!
 //! So no number of deletions can keep a flush from being logged, or its space from coming back.
+//!
+//! Compactions of an LSM tree need far more room than the log, so the reserve can grow with the tree's files (`growth`). It lends that
+//! room for as long as compactions ask for it.
+
+mod growth;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
@@ -25,7 +30,9 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 use tokio::sync::Notify;
 
-/// The reserve takes at most this fraction of the file system.
+use growth::Growth;
+
+/// Before any growth, the reserve takes at most this fraction of the file system.
 const DISK_FRACTION: u64 = 16;
 /// The unit of its size: a multiple of all block sizes in use.
 const UNIT_BYTES: u64 = 64 << 10;
@@ -63,6 +70,8 @@ pub struct Reserve {
     file: Mutex<Option<File>>,
     /// The size that the file should have; 0 without a reserve.
     size_bytes: AtomicU64,
+    /// The same without its growth.
+    base_bytes: AtomicU64,
     held_bytes: AtomicU64,
     /// The most that it has held, up to its size. A process that starts on a full disk divides what it could get.
     peak_bytes: AtomicU64,
@@ -74,6 +83,9 @@ pub struct Reserve {
     refused_bytes: AtomicU64,
     /// Free pages inside of engine files.
     reusable_bytes: AtomicU64,
+    growth: Mutex<Option<Growth>>,
+    /// See [`Reserve::set_compaction_bytes`].
+    compaction_bytes: AtomicU64,
     is_low: AtomicBool,
     became_low: Notify,
 }
@@ -86,12 +98,15 @@ impl Reserve {
             max_bytes: AtomicU64::new(max_bytes),
             file: Mutex::new(None),
             size_bytes: AtomicU64::new(0),
+            base_bytes: AtomicU64::new(0),
             held_bytes: AtomicU64::new(0),
             peak_bytes: AtomicU64::new(0),
             free_bytes: AtomicU64::new(u64::MAX),
             headroom_bytes: AtomicI64::new(i64::MAX),
             refused_bytes: AtomicU64::new(0),
             reusable_bytes: AtomicU64::new(0),
+            growth: Mutex::new(None),
+            compaction_bytes: AtomicU64::new(0),
             is_low: AtomicBool::new(false),
             became_low: Notify::new(),
         };
@@ -130,9 +145,9 @@ impl Reserve {
         self.headroom_bytes.load(Relaxed) >= AMPLE_BYTES && !self.is_low()
     }
 
-    /// Whether the free space is down to twice the reserve, so that files kept for speed should go.
+    /// Whether the free space is down to twice the reserve without its growth, so that files kept for speed should go.
     pub fn is_tight(&self) -> bool {
-        self.is_low() || self.free_bytes() < 2 * self.size_bytes()
+        self.is_low() || self.free_bytes() < 2 * self.base_bytes.load(Relaxed)
     }
 
     /// Whether another file may grow by so many bytes, and still leave ordinary writes the size of the reserve. Blocking.
@@ -192,31 +207,61 @@ impl Reserve {
         self.reusable_bytes.store(bytes, Relaxed);
     }
 
+    /// Lets the reserve grow with the files of LSM trees, beginning with its size in the last run. Blocking.
+    pub(crate) fn allow_growth(&self) {
+        // Without preallocation, the reserve is made of written zeros.
+        if fs::metadata(&self.path).is_ok_and(|file| file.len() == 0) {
+            *self.growth.lock() = Some(Growth::open(self.path.with_extension("")));
+            self.refresh();
+        }
+    }
+
+    pub(crate) fn set_lsm_bytes(&self, bytes: u64) {
+        self.growth.lock().iter_mut().for_each(|growth| growth.set_lsm_bytes(bytes));
+    }
+
+    /// Notes the free space that compactions need now. If less is free, the reserve makes up for it.
+    /// `None` says that they fail: they get all that they may have, and the node is low on disk.
+    pub(crate) fn set_compaction_bytes(&self, bytes: Option<u64>) {
+        self.compaction_bytes.store(bytes.unwrap_or(u64::MAX), Relaxed);
+    }
+
     /// Measures the free space, takes back what was released, and decides whether the node is low on disk. Blocking.
     pub fn refresh(&self) {
         let mut file = self.file.lock();
         let max_bytes = self.max_bytes.load(Relaxed);
         let Some(space) = self.space().filter(|_| max_bytes > 0) else { return };
-        let full_size = max_bytes.min(space.total_bytes / DISK_FRACTION);
+        let base = max_bytes.min(space.total_bytes / DISK_FRACTION);
         let available = space.free_bytes.saturating_add(self.held_bytes());
-        if available >= 2 * full_size {
+        if available >= 2 * base {
             self.set_reusable(0);
         }
-        let size = round_down(full_size - self.reusable_bytes.load(Relaxed).min(full_size) / 2);
+        let grown = self.growth.lock().as_mut().map_or(0, |it| it.update(base, available, space.total_bytes));
+        let base = round_down(base - self.reusable_bytes.load(Relaxed).min(base) / 2);
+        let size = base + grown;
         // Left free for small files, so that they need not know of the reserve.
-        let margin = size / 16;
-        let wanted = round_down(available.saturating_sub(margin)).max(self.held_bytes()).min(size);
+        let margin = base / 16;
+        let kept = self.kept_bytes(Purpose::Compaction);
+        let compaction_bytes = self.compaction_bytes.load(Relaxed);
+        let left_by_compactions = match compaction_bytes {
+            0 => size,
+            u64::MAX => kept,
+            bytes => available.saturating_sub(bytes.min(size.saturating_sub(kept))).max(kept),
+        };
+        let wanted = round_down(available.saturating_sub(margin)).max(self.held_bytes());
+        let wanted = round_down(wanted.min(size).min(left_by_compactions));
         if wanted != self.held_bytes() {
             self.resize(&mut file, wanted);
         }
         let held = self.held_bytes();
-        let free = available.saturating_sub(held);
         self.size_bytes.store(size, Relaxed);
+        self.base_bytes.store(base, Relaxed);
         self.peak_bytes.store(self.peak_bytes.load(Relaxed).max(held).min(size), Relaxed);
-        self.free_bytes.store(free, Relaxed);
-        self.headroom_bytes.store(i64::try_from(free.saturating_sub(margin)).unwrap_or(i64::MAX), Relaxed);
+        self.free_bytes.store(available.saturating_sub(held), Relaxed);
+        // Ordinary writes do not get what is lent.
+        self.headroom_bytes.store(i64::try_from(available.saturating_sub(size + margin)).unwrap_or(i64::MAX), Relaxed);
         let needed = if self.is_low() { 4 * margin + self.refused_bytes.load(Relaxed) } else { margin };
-        self.set_low(held < size || free < needed);
+        self.set_low(held < wanted || available < size + needed || compaction_bytes == u64::MAX);
     }
 
     /// Deletes the file. Blocking.
@@ -264,7 +309,7 @@ impl Reserve {
         let held = match allocate(file, bytes, self.held_bytes()) {
             Ok(()) => bytes,
             // A quota, or another program was quicker. File systems differ in whether they keep a part.
-            Err(_) => round_down(file.metadata().map_or(0, |file| file.blocks() * 512).min(bytes)),
+            Err(_) => round_down(allocated_bytes(file).min(bytes)),
         };
         self.held_bytes.store(held, Relaxed);
     }
@@ -274,11 +319,19 @@ fn round_down(bytes: u64) -> u64 {
     bytes - bytes % UNIT_BYTES
 }
 
+fn allocated_bytes(file: &File) -> u64 {
+    file.metadata().map_or(0, |file| file.blocks() * 512)
+}
+
 /// Changes the space of a file from `held` bytes to `bytes`.
 fn allocate(mut file: &File, bytes: u64, held: u64) -> io::Result<()> {
     let length = file.metadata()?.len();
     if bytes < held {
-        // Blocks behind the end of a file can only be freed all together.
+        let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        if length == 0 && fallocate(file, hole, bytes, held - bytes).is_ok() && allocated_bytes(file) <= bytes {
+            return Ok(());
+        }
+        // On ext4, blocks behind the end of a file can only be freed all together. Others may take them before the rest is allocated again.
         file.set_len(length.min(bytes))?;
     }
     if bytes <= length {
@@ -314,6 +367,21 @@ mod tests {
 
         reserve.refresh();
         assert!(allocated() >= SIZE_BYTES && !reserve.is_low());
+    }
+
+    #[test]
+    fn failing_compactions_keep_their_share_until_they_succeed() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Reserve::open(&dir.path().join("reserve"), SIZE_BYTES);
+        let state_with = |bytes| {
+            reserve.set_compaction_bytes(bytes);
+            reserve.refresh();
+            (reserve.held_bytes(), reserve.is_low(), reserve.covers_deletions())
+        };
+        assert_eq!(state_with(Some(1 << 60)), (SIZE_BYTES, false, true), "more is free than the reserve could lend");
+        assert_eq!(state_with(None), (SIZE_BYTES / 8 * 3, true, true));
+        assert_eq!(state_with(None), (SIZE_BYTES / 8 * 3, true, true));
+        assert_eq!(state_with(Some(0)), (SIZE_BYTES, false, true));
     }
 
     #[test]

@@ -306,7 +306,8 @@ with_ignored_settings! {
         /// Size at which the write-ahead log starts a new segment file.
         LogSegmentBytes: "log-segment-bytes", Kind::Bytes { min: MIB / 16, max: 1 << 30 }, "64mb", START;
         /// Disk space reserved so that keys can still be deleted when the disk is full. It is capped at a sixteenth of
-        /// the file system. 0 reserves none.
+        /// the file system. 0 reserves none. If it is not set, the reserve grows with the `lsm` files, up to a twentieth of the
+        /// file system or 8 GiB.
         DiskReserveBytes: "disk-reserve-bytes", Kind::Bytes { min: 0, max: i64::MAX }, "64mb", START;
         /// Take a snapshot and truncate the log after at most this many bytes of log. Some replicas do so after two thirds of it.
         SnapshotLogBytes: "snapshot-log-bytes", Kind::Bytes { min: MIB, max: i64::MAX }, "64mb", RUNTIME;

@@ -111,6 +111,7 @@ pub use space::Space;
 pub use space::admission::{Admission, Write};
 pub use space::compaction::compact_memory;
 pub use space::eviction::{Candidate, Inquiry, Offer};
+pub(crate) use space::full_disk::{disk_demand, reclaim_deleted};
 pub use time::Time;
 pub use write::cross_engine::spans_engines;
 pub use write::proposer::DISK_FULL;

@@ -8,6 +8,7 @@
 //! | `admission` | answers the sources of migrations, which ask for room |
 //! | `compaction` | frees the disk that the log and outdated snapshots occupy |
 //! | `snapshot_order` | orders the snapshots of a compaction |
+//! | `snapshot_round` | takes them, also for a full disk and on a standalone server |
 //! | `forecast` | adds the reported figures to the planner's view, with what is in flight |
 
 pub(super) mod admission;
@@ -16,7 +17,10 @@ pub(super) mod forecast;
 mod ledger;
 mod resources;
 mod snapshot_order;
+mod snapshot_round;
 pub(super) mod state;
 
-pub use self::compaction::release_log;
 pub(super) use self::ledger::{Admission, Request};
+pub(crate) use self::snapshot_order::Cost as SnapshotCost;
+pub use self::snapshot_round::release_log;
+pub(crate) use self::snapshot_round::{Choice, SnapshotRound};

@@ -6,15 +6,19 @@ use crate::ordered::ColdSort;
 
 /// What the snapshot of one replica does to the disk.
 #[derive(Clone, Copy)]
-pub(super) struct Cost {
+pub(crate) struct Cost {
     pub(super) new_bytes: u64,
     /// The snapshot that it replaces.
-    pub(super) old_bytes: u64,
+    old_bytes: u64,
     /// The shared log before the replica's first entry. No more can be deleted until the snapshot is taken.
     pub(super) log_before_bytes: u64,
 }
 
 impl Cost {
+    pub(crate) fn new(new_bytes: u64, old_bytes: u64) -> Self {
+        Self { new_bytes, old_bytes, log_before_bytes: 0 }
+    }
+
     pub(super) fn shrinkage(self) -> u64 {
         self.old_bytes.saturating_sub(self.new_bytes)
     }
@@ -37,6 +41,24 @@ pub(super) fn sort<T>(snapshots: &mut [(T, Cost)], mut room_bytes: u64) {
         best = best.max((room_bytes, taken + 1));
     }
     snapshots[best.1..].cold_sort_by_key(|(_, cost)| (Reverse(cost.shrinkage()), cost.growth()));
+}
+
+/// Removes the snapshots that do not fit, and those that would take room for good because the log cannot go without the former.
+pub(super) fn keep_gainful<T>(sorted: &mut Vec<(T, Cost)>, mut room_bytes: u64) {
+    let deletable = |rest: &[(T, Cost)]| rest.iter().map(|(_, cost)| cost.log_before_bytes).min().unwrap_or(u64::MAX);
+    let (mut best, mut taken, mut held_from) = ((room_bytes, 0), 0, u64::MAX);
+    while let Some(&(_, cost)) = sorted.get(taken) {
+        let Some(left_bytes) = room_bytes.checked_sub(cost.new_bytes) else {
+            held_from = held_from.min(cost.log_before_bytes);
+            sorted.remove(taken);
+            continue;
+        };
+        let [before, after] = [taken, taken + 1].map(|from| deletable(&sorted[from..]).min(held_from));
+        room_bytes = left_bytes.saturating_add(cost.old_bytes).saturating_add(after - before);
+        taken += 1;
+        best = best.max((room_bytes, taken));
+    }
+    sorted.truncate(best.1);
 }
 
 #[cfg(test)]
@@ -62,6 +84,22 @@ mod tests {
         assert_eq!(order(&[[50, 10, 0], [50, 45, 5]], 60), [1, 0]);
         assert_eq!(order(&[[50, 10, 0], [50, 45, 5]], 85), [1, 0], "the other order fits only if nobody writes");
         assert_eq!(order(&[[20, 10, 60], [20, 0, 0], [20, 0, 1]], 45), [1, 2, 0], "two gain room together");
+    }
+
+    #[test]
+    fn a_full_disk_gets_only_the_snapshots_that_gain_room() {
+        let kept = |costs: &[[u64; 3]], room_bytes| {
+            let mut all = snapshots(costs);
+            sort(&mut all, room_bytes);
+            keep_gainful(&mut all, room_bytes);
+            Vec::from_iter(all.into_iter().map(|(number, _)| number))
+        };
+        let costs = [[50, 10, 0], [5, 60, 0], [20, 0, 0]];
+        assert_eq!(kept(&costs, 15), [1, 2, 0]);
+        assert_eq!(kept(&costs, 14), [1], "the third would take room and free no log");
+        assert!(kept(&costs, 4).is_empty());
+        assert_eq!(kept(&[[30, 90, 0], [5, 10, 0]], 10), [1], "one that does not fit stops no other");
+        assert_eq!(kept(&[[50, 45, 60], [20, 0, 0]], 25), [1, 0], "the oldest log makes room");
     }
 
     #[test]

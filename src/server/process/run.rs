@@ -298,7 +298,11 @@ fn open_log(
     if settings.bool(Setting::ClusterEnabled) {
         options.task_sync_max_us = 0;
     }
-    repair::open_log(dir, options)
+    let log = repair::open_log(dir, options)?;
+    if !settings.is_configured(Setting::DiskReserveBytes) {
+        log.reserve().allow_growth();
+    }
+    Ok(log)
 }
 
 fn serve_http(settings: &Settings, health: &Arc<Health>) -> anyhow::Result<Option<HttpPort>> {

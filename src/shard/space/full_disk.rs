@@ -8,11 +8,38 @@ use crate::command::{CommandSpec, Flags};
 use crate::shard::queue::command_batch::Op;
 use crate::shard::{CommandBatch, Shard};
 use crate::storage::StorageResult;
-use crate::storage::rows::RowEngine;
+use crate::storage::rows::{Demand, Fill, RowEngine};
 use crate::storage::store::{Footprint, Store};
 
 /// Most live rows that are copied to shrink an engine's files while the shard still takes writes.
 const BACKGROUND_COPY_MAX_BYTES: u64 = 4 << 20;
+/// Free space of this many times the reserve is plenty.
+const PLENTY_FACTOR: u64 = 4;
+
+/// What the compactions of a replica need of the disk. It does not wait for the store.
+pub(crate) fn disk_demand(shard: &Shard) -> Demand {
+    let mut demand = shard.space.demand.lock();
+    *demand = shard.store.try_read().map_or(*demand, |store| store.demand());
+    *demand
+}
+
+/// Has compactions free the space of deleted values, from when the disk is full until it has plenty of room. To be called every few
+/// seconds. Blocking.
+pub(crate) fn reclaim_deleted(shard: &Shard) {
+    let reserve = shard.log.reserve();
+    let fill = match reserve.free_bytes() / PLENTY_FACTOR {
+        _ if shard.space.is_full() => Fill::Full,
+        bytes if bytes < reserve.size_bytes() => Fill::Tight,
+        _ => Fill::Roomy,
+    };
+    let job = shard.store.try_read().and_then(|store| store.reclaim_job(fill));
+    // The job takes effect even if RocksDB has no room for its options file.
+    if let Some(Err(error)) = job.map(|job| job())
+        && !error.is_storage_full()
+    {
+        tracing::warn!(shard = shard.id.0, %error, "cannot reclaim the space of deleted values now");
+    }
+}
 
 impl Shard {
     /// What the replica's data means for the disk. Blocking.

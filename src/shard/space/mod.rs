@@ -3,14 +3,17 @@
 pub(super) mod admission;
 pub(super) mod compaction;
 pub(super) mod eviction;
-mod full_disk;
+pub(super) mod full_disk;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
+
 use super::{Shard, ShardOptions};
 use crate::raft::SharedLog;
 use crate::storage::StorageError;
+use crate::storage::rows::Demand;
 use crate::storage::store::Store;
 use crate::types::ShardId;
 use eviction::Reported;
@@ -24,6 +27,8 @@ pub struct Space {
     engine_full: AtomicBool,
     /// See [`Space::set_majority_is_full`].
     majority_is_full: AtomicBool,
+    /// As of the last time that the store was not locked.
+    demand: Mutex<Demand>,
 }
 
 impl Space {
@@ -34,6 +39,7 @@ impl Space {
             reported: Reported::new(&options.counters, store),
             engine_full: AtomicBool::new(false),
             majority_is_full: AtomicBool::new(false),
+            demand: Mutex::new(store.demand()),
         }
     }
 

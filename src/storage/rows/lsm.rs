@@ -14,7 +14,9 @@
 
 #[allow(unsafe_code, reason = "glibc's allocator has no safe interface")]
 mod c_heap;
+mod compactions;
 mod gaps;
+mod geometry;
 #[allow(unsafe_code, reason = "memory that the allocator does not count; see the module")]
 mod mapping;
 mod row_cache;
@@ -36,6 +38,8 @@ use rocksdb::{
 
 pub(super) use view::walk_rows;
 
+use compactions::{Compactions, LAST_LEVEL};
+use geometry::Geometry;
 use row_cache::RowCache;
 use view::{LsmView, Shortcuts};
 
@@ -47,16 +51,10 @@ use super::frozen::PinnedRows;
 use super::idle::IDLE_MIN_BYTES;
 use super::options::{LogSync, RowOptions};
 use super::pinned;
-use super::store::{FrozenRows, OrderedStore, Rows, StoreView};
+use super::store::{Demand, Fill, FrozenRows, OrderedStore, Rows, StoreView};
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 
-/// Size at which a memtable is written out.
-const WRITE_BUFFER_BYTES: u64 = 28 << 20;
-/// Size at which RocksDB itself would do it: no write begins with a memtable of this size. After a full disk RocksDB goes on
-/// only when there is as much room.
-const WRITE_BUFFER_NEVER_BYTES: usize = 32 << 20;
-const WRITE_BUFFER_COUNT: i32 = 3;
 /// Ranges removed in a memtable at which it is written out: the first read after each that is added sorts all of them.
 const MEMTABLE_RANGES_MAX: u64 = 1024;
 /// Share of tombstones among its rows at which a file is compacted immediately.
@@ -67,10 +65,6 @@ const BACKGROUND_JOBS_MAX: usize = 16;
 const LEVEL_0_TRIGGER: &str = "4";
 /// How long a lower trigger stays at most. A compaction that has begun goes on afterwards.
 const LOW_TRIGGER_MAX: Duration = Duration::from_secs(5);
-/// Files in level 0 at which writes wait for a compaction.
-const LEVEL_0_FILES_MAX: i32 = 36;
-/// Backlog of compactions at which writes wait.
-const COMPACTION_BACKLOG_MAX_BYTES: usize = 256 << 30;
 /// The row cache takes half of the cache's budget, up to this.
 const ROW_CACHE_MAX_BYTES: usize = 16 << 30;
 /// Least size of a shard of the block cache. A block that is larger than its shard is never cached.
@@ -129,7 +123,7 @@ fn background_jobs() -> i32 {
     (cores + 1).min(BACKGROUND_JOBS_MAX) as i32
 }
 
-fn database_options(shared: &Shared, files_max: i32) -> StorageResult<Options> {
+fn database_options(shared: &Shared, files_max: i32, geometry: Geometry) -> StorageResult<Options> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&shared.cache);
     table.set_block_size(BLOCK_BYTES);
@@ -149,19 +143,14 @@ fn database_options(shared: &Shared, files_max: i32) -> StorageResult<Options> {
     let mut options = options.get_options_from_string(LARGE_ROWS_APART)?;
     options.create_if_missing(true);
     options.set_write_buffer_manager(&shared.buffers);
-    options.set_write_buffer_size(WRITE_BUFFER_NEVER_BYTES);
-    options.set_max_write_buffer_number(WRITE_BUFFER_COUNT);
+    geometry.apply(&mut options);
+    compactions::disable_write_stalls(&mut options);
     options.set_memtable_whole_key_filtering(true);
     // The filter is allocated whole, but the memtables of many engines share one budget and stay small.
     let share_bytes = shared.buffers_max_bytes / shared.open.load(Ordering::Relaxed).max(1);
-    let filled = (share_bytes as f64 / WRITE_BUFFER_BYTES as f64).min(1.0);
+    let filled = (share_bytes as f64 / geometry.memtable_bytes() as f64).min(1.0);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_SHARE * filled);
     options.set_max_background_jobs(background_jobs());
-    // A manual flush waits, under the store's lock, wherever RocksDB would merely slow writes down. So there is no such stage.
-    options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_MAX);
-    options.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_MAX);
-    options.set_soft_pending_compaction_bytes_limit(COMPACTION_BACKLOG_MAX_BYTES);
-    options.set_hard_pending_compaction_bytes_limit(COMPACTION_BACKLOG_MAX_BYTES);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.add_compact_on_deletion_collector_factory(0, 0, TOMBSTONES_MAX_SHARE);
@@ -181,6 +170,8 @@ pub(super) struct LsmStore {
     db: Arc<DB>,
     shared: &'static Shared,
     log: LogSync,
+    geometry: Geometry,
+    compactions: Compactions,
     /// Memtables that are written to no longer, since the database was opened.
     closed: Arc<AtomicU64>,
     /// Ranges removed since the memtable was begun.
@@ -196,12 +187,15 @@ impl LsmStore {
     pub(super) fn open(path: &Path, options: &RowOptions) -> StorageResult<Self> {
         crate::disk::create_dir_all(path)?;
         let shared = shared(options);
-        let db = Arc::new(DB::open(&database_options(shared, options.lsm_files_max)?, path)?);
+        let geometry = Geometry::for_disk(crate::disk::space(path).map_or(u64::MAX, |space| space.total_bytes));
+        let db = Arc::new(DB::open(&database_options(shared, options.lsm_files_max, geometry)?, path)?);
         shared.open.fetch_add(1, Ordering::Relaxed);
         Ok(Self {
             db,
             shared,
             log: options.log.clone(),
+            geometry,
+            compactions: Compactions::new(geometry),
             closed: Arc::default(),
             ranges: AtomicU64::new(0),
             dead: DeadRanges::default(),
@@ -219,7 +213,7 @@ impl LsmStore {
         let bytes = self.property(properties::CUR_SIZE_ACTIVE_MEM_TABLE);
         let is_full = || self.shared.buffers.get_usage() as u64 >= self.shared.buffers_max_bytes / 8 * 7;
         let fair_share = self.shared.buffers_max_bytes / self.shared.open.load(Ordering::Relaxed).max(1) / 2;
-        if bytes < WRITE_BUFFER_BYTES && (bytes < fair_share || !is_full()) {
+        if bytes < self.geometry.memtable_bytes() && (bytes < fair_share || !is_full()) {
             return Ok(());
         }
         self.begin_to_write_out()
@@ -238,6 +232,7 @@ impl LsmStore {
             self.closed.fetch_add(1, Ordering::AcqRel);
             self.ranges.store(0, Ordering::Relaxed);
             self.dead_rows.reset();
+            self.compactions.note_flush();
         }
         Ok(())
     }
@@ -368,6 +363,18 @@ impl OrderedStore for LsmStore {
         if is_idle { Box::new(move || job().and_then(|()| compact_level_0(&db))) } else { job }
     }
 
+    fn is_behind(&self) -> bool {
+        self.compactions.are_behind(&self.db)
+    }
+
+    fn demand(&self) -> Demand {
+        self.compactions.demand(&self.db)
+    }
+
+    fn reclaim_job(&self, fill: Fill) -> Option<SyncJob> {
+        self.compactions.reclaim_job(Arc::clone(&self.db), fill)
+    }
+
     fn prefetch(&self, rows: &mut dyn Iterator<Item = Vec<u8>>) {
         self.shared.rows.prefetch(self.shortcuts.owner(), rows);
     }
@@ -394,10 +401,10 @@ impl OrderedStore for LsmStore {
             + self.property(properties::ESTIMATE_TABLE_READERS_MEM)
             + (self.shared.cache.get_usage() + self.shared.rows.used_bytes()) as u64 / sharers;
         let disk_bytes = self.property(properties::TOTAL_SST_FILES_SIZE);
-        // The deepest of RocksDB's seven levels has the most rows. A level without files returns -1.
+        // The deepest level has the most rows. A level without files returns -1.
         let ratio_at =
             |level| self.db.property_value(properties::compression_ratio_at_level(level)).ok()??.parse().ok();
-        let ratio = (0..7).rev().filter_map(ratio_at).find(|ratio: &f64| *ratio > 0.0).unwrap_or(1.0);
+        let ratio = (0..=LAST_LEVEL).rev().filter_map(ratio_at).find(|ratio: &f64| *ratio > 0.0).unwrap_or(1.0);
         let compression_saved_bytes = (disk_bytes as f64 * (ratio - 1.0)) as u64;
         EngineUsage { memory_bytes: memory, disk_bytes, compression_saved_bytes }
     }

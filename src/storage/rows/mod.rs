@@ -98,6 +98,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 pub use format::Position;
 pub(super) use format::{POSITION_COUNT, position_of};
@@ -109,6 +110,7 @@ pub use options::{LogSync, RowOptions};
 pub use prefetch::{RowRead, ValuePart};
 pub use set_view::RowSet;
 pub use store::FrozenRows;
+pub(crate) use store::{Demand, Fill};
 pub use verify::{FileCheck, Verified};
 pub use zset_view::RowZset;
 
@@ -158,6 +160,8 @@ impl FlushLimits {
 const LSM_FLUSH: FlushLimits = FlushLimits { rows: 256, bytes: 1 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
 /// An LMDB commit rewrites the path to every page it touches, so it should touch many rows.
 const BTREE_FLUSH: FlushLimits = FlushLimits { rows: 4096, bytes: 4 << 20, backlog_bytes: UNWRITTEN_ROWS_MAX_BYTES };
+/// How often a writer that waits for the background work of the files looks at it.
+pub(crate) const BEHIND_POLL: Duration = Duration::from_millis(2);
 /// Garbage rows that each commit also removes.
 const SWEEP_ROWS_PER_COMMIT: usize = 128;
 
@@ -368,6 +372,7 @@ impl RowEngine {
     /// When it is damaged, or the files cannot be written.
     pub fn copy(&mut self, chunk: &[u8]) -> StorageResult<()> {
         self.lender = Lender::default();
+        self.wait_while_behind();
         self.files.write(&frozen::rows_of(chunk)?, &[])
     }
 
@@ -421,7 +426,23 @@ impl RowEngine {
     /// Must be called after each change of the rows by an operation.
     fn wrote(&mut self) -> StorageResult<()> {
         self.entry_open = true;
-        if self.loading { self.flush_if_large() } else { Ok(()) }
+        if !self.loading {
+            return Ok(());
+        }
+        self.wait_while_behind();
+        self.flush_if_large()
+    }
+
+    /// Whether the next entry should wait for the background work of the files. Only for the writer.
+    pub(in crate::storage) fn is_behind(&self) -> bool {
+        self.files.is_behind()
+    }
+
+    /// Only for loads, during which nobody reads.
+    fn wait_while_behind(&self) {
+        while self.is_behind() {
+            std::thread::sleep(BEHIND_POLL);
+        }
     }
 
     fn flush_if_large(&mut self) -> StorageResult<()> {

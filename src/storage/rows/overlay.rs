@@ -254,6 +254,28 @@ impl<'a> Merged<'a> {
         self.walk_either_way(range, false, visit)
     }
 
+    /// The same without the rows of some ranges, which are sorted by their starts.
+    pub(super) fn walk_except<'r>(
+        &self,
+        range: &RowRange,
+        skipped: impl IntoIterator<Item = &'r RowRange>,
+        visit: &mut VisitRow<'_>,
+    ) -> StorageResult<()> {
+        let (mut start, mut goes_on) = (range.start.clone(), true);
+        for gap in skipped {
+            let part = RowRange { start, end: gap.start.as_slice().min(&range.end).to_vec() };
+            self.walk(&part, &mut |row, value| {
+                goes_on = visit(row, value)?;
+                Ok(goes_on)
+            })?;
+            if !goes_on {
+                return Ok(());
+            }
+            start = part.start.max(gap.end.clone());
+        }
+        self.walk(&RowRange { start, end: range.end.clone() }, visit)
+    }
+
     /// Visits the rows of a range in order, or in the opposite one.
     pub(super) fn walk_either_way(
         &self,

@@ -1,7 +1,8 @@
 //! Gives the disk space of dead rows back to the file system.
 //!
-//! LMDB never shrinks its file, and RocksDB needs free space to compact, or to go on at all after a full disk. So on a full disk,
-//! and when little of a file is in use (`shrink`), the live rows are copied into a new directory, which takes the place of the old one:
+//! LMDB never shrinks its file. RocksDB does so by compactions (`lsm/compactions.rs`), but those of a tree that was shaped for a larger disk
+//! may not fit. So on a full disk, and when little of a file is in use (`shrink`), the live rows are copied into a new directory, which takes
+//! the place of the old one:
 //!
 //! 1. `ENGINE.new` is written and synced. The old files stay in use if that fails.
 //! 2. The engine is closed, and `ENGINE` is renamed to `ENGINE.old`. From here on the copy counts.
@@ -15,7 +16,7 @@ use std::{fs, io};
 
 use super::format::{KeyOrder, RowRange};
 use super::idle::IDLE_MIN_BYTES;
-use super::store::{FrozenRows, Rows, VisitRow};
+use super::store::{Demand, Fill, FrozenRows, Rows, VisitRow};
 use super::{RowEngine, RowOptions};
 use crate::disk;
 use crate::ordered::ColdSort;
@@ -23,6 +24,7 @@ use crate::storage::{Engine, StorageResult, SyncJob};
 
 /// Largest copy. The shard serves nobody while it is made.
 const COPY_MAX_BYTES: u64 = 256 << 20;
+const LSM_COPY_MAX_BYTES: u64 = 32 << 20;
 /// Bytes of a copy that are written at a time.
 const COPY_BATCH_BYTES: usize = 4 << 20;
 /// What the files add to each row, about.
@@ -128,6 +130,14 @@ impl RowEngine {
         self.files.estimation_job(self.is_idle()).map(|job| self.users.during(job))
     }
 
+    pub(in crate::storage) fn demand(&self) -> Demand {
+        self.files.demand()
+    }
+
+    pub(in crate::storage) fn reclaim_job(&self, fill: Fill) -> Option<SyncJob> {
+        self.files.reclaim_job(fill).map(|job| self.users.during(job))
+    }
+
     /// A job that makes the removal of ranges durable, and then drops their rows from the files.
     pub(in crate::storage) fn prepare_compaction(&mut self) -> StorageResult<SyncJob> {
         self.write_out()?;
@@ -147,7 +157,8 @@ impl RowEngine {
         }
         let stored_bytes = self.files.stored_bytes();
         let Some(most_bytes) = stored_bytes.checked_sub(GAIN_MIN_BYTES) else { return Ok(false) };
-        if !self.has_no_keys() && !self.live_rows_fit(room_bytes.min(COPY_MAX_BYTES).min(most_bytes / 4 * 3))? {
+        let copy_max_bytes = if self.order == KeyOrder::Slot { LSM_COPY_MAX_BYTES } else { COPY_MAX_BYTES };
+        if !self.has_no_keys() && !self.live_rows_fit(room_bytes.min(copy_max_bytes).min(most_bytes / 4 * 3))? {
             return Ok(false);
         }
         self.finish_batch()?;
@@ -185,20 +196,7 @@ impl RowEngine {
         let mut dead: Vec<&RowRange> = self.overlay.removed().iter().collect();
         dead.cold_sort_by(|one, other| one.start.cmp(&other.start));
         // Rows begin with a letter.
-        let last = RowRange { start: vec![0xff], end: vec![0xff] };
-        let (mut start, mut goes_on) = (vec![0], true);
-        for range in dead.into_iter().chain([&last]) {
-            let live = RowRange { start, end: range.start.clone() };
-            self.reads().walk(&live, &mut |row, value| {
-                goes_on = visit(row, value)?;
-                Ok(goes_on)
-            })?;
-            if !goes_on {
-                break;
-            }
-            start = live.start.max(range.end.clone());
-        }
-        Ok(())
+        self.reads().walk_except(&RowRange { start: vec![0], end: vec![0xff] }, dead, visit)
     }
 
     fn copy_to(&mut self, path: &Path, options: &RowOptions) -> StorageResult<()> {

@@ -14,6 +14,28 @@ pub(super) type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 /// Called with a row and its value; returns whether to continue.
 pub(super) type VisitRow<'v> = dyn FnMut(&[u8], &[u8]) -> StorageResult<bool> + 'v;
 
+/// What the background work of a store needs of the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Demand {
+    /// The size of the files that it rewrites.
+    pub(crate) file_bytes: u64,
+    /// The free space that it needs now.
+    pub(crate) free_bytes: u64,
+    /// It is far behind and fails, so further writes would only add to the space that it needs.
+    pub(crate) is_failing: bool,
+    /// It is rewriting files to free a full disk.
+    pub(crate) is_reclaiming: bool,
+}
+
+/// How full the disk is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fill {
+    Full,
+    /// It takes writes, but would soon be full again.
+    Tight,
+    Roomy,
+}
+
 /// An ordered key-value store with atomic batches.
 pub(super) trait OrderedStore: Send + Sync {
     /// A view to read from. No batch is begun while one is alive. One in flight changes only rows that the overlay covers.
@@ -77,6 +99,18 @@ pub(super) trait OrderedStore: Send + Sync {
     /// A sync job that also drops the rows of removed ranges from the files and, in an idle store, overwritten values.
     fn compaction_job(&self, _is_idle: bool) -> SyncJob {
         self.sync_job()
+    }
+    /// Whether the next write should wait for background work. Only for the writer.
+    fn is_behind(&self) -> bool {
+        false
+    }
+    fn demand(&self) -> Demand {
+        Demand::default()
+    }
+    /// A job that frees the space of deleted rows on a full disk, or ends that work. It runs beside reads and writes, and is to be
+    /// repeated every few seconds.
+    fn reclaim_job(&self, _fill: Fill) -> Option<SyncJob> {
+        None
     }
     /// The first damage that any read has found.
     fn damage(&self) -> Option<&str> {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::Store;
-use crate::storage::rows::{RowEngine, RowOptions};
+use crate::storage::rows::{Demand, Fill, RowEngine, RowOptions};
 use crate::storage::{Engine, EngineKind, SlotUsage, StorageResult, SyncJob};
 use crate::types::SlotSet;
 
@@ -85,6 +85,27 @@ impl Store {
     pub fn estimation_job(&self) -> Option<SyncJob> {
         self.lsm.iter().chain(&self.btree).for_each(RowEngine::start_period);
         self.lsm.as_ref()?.estimation_job()
+    }
+
+    /// Whether the next entry should wait, without the lock, for the LSM engine's flushes and compactions. Only for the writer.
+    #[inline]
+    pub(crate) fn is_behind(&self) -> bool {
+        self.lsm.as_ref().is_some_and(RowEngine::is_behind)
+    }
+
+    pub(crate) fn demand(&self) -> Demand {
+        self.lsm.as_ref().map(RowEngine::demand).unwrap_or_default()
+    }
+
+    /// A job that frees the space of the LSM engine's deleted rows on a full disk, or ends that work. Must be called periodically.
+    pub(crate) fn reclaim_job(&self, fill: Fill) -> Option<SyncJob> {
+        self.lsm.as_ref()?.reclaim_job(fill)
+    }
+
+    /// Says whether long trims of streams may leave rows to the sweep. Older releases cannot read the note of them.
+    #[inline]
+    pub(crate) fn sweep_long_trims(&mut self, may: bool) {
+        self.lsm.iter_mut().chain(&mut self.btree).for_each(|engine| engine.sweeps_long_trims = may);
     }
 
     /// Whether [`Self::prepare_compaction`] has work to do.

@@ -225,23 +225,32 @@ fn removals_are_worth_a_flush_by_the_bytes_that_they_free() {
 }
 
 #[test]
-fn a_flush_does_not_wait_for_a_slow_compaction() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut options = database_options(shared(&RowOptions::default()), -1).unwrap();
+fn a_slow_compaction_holds_up_the_writer_but_no_flush() {
+    let (dir, geometry) = (tempfile::tempdir().unwrap(), Geometry::for_disk(u64::MAX));
+    let mut options = database_options(shared(&RowOptions::default()), -1, geometry).unwrap();
     let is_done = Arc::new(AtomicBool::new(false));
-    let (may_go_on, deadline) = (Arc::clone(&is_done), Instant::now() + Duration::from_secs(60));
+    let (may_go_on, deadline) = (Arc::clone(&is_done), Instant::now() + Duration::from_secs(120));
     options.set_compaction_filter("slow", move |_: u32, _: &[u8], _: &[u8]| {
         while !may_go_on.load(Ordering::Relaxed) && Instant::now() < deadline {
             std::thread::sleep(WRITTEN_OUT_LOOK);
         }
         CompactionDecision::Keep
     });
-    let db = DB::open(&options, dir.path()).unwrap();
-    for _ in 0..24 {
+    let (db, compactions) = (DB::open(&options, dir.path()).unwrap(), Compactions::new(geometry));
+    let are_behind_after_flush = |_| {
         db.put(b"row", b"value").unwrap();
         db.flush().unwrap();
-    }
+        compactions.note_flush();
+        compactions.are_behind(&db)
+    };
+    let waits = (0..50).map(are_behind_after_flush).filter(|&is_behind| is_behind).count();
     let files = db.live_files().unwrap().len();
     is_done.store(true, Ordering::Relaxed);
-    assert_eq!(files, 24);
+    assert_eq!(files, 50);
+    // RocksDB moves a few files out of level 0 without reading them.
+    assert!((5..=15).contains(&waits), "{waits} waits");
+    while compactions.are_behind(&db) {
+        assert!(Instant::now() < deadline, "the compaction has not caught up");
+        std::thread::sleep(WRITTEN_OUT_LOOK);
+    }
 }

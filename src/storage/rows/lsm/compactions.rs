@@ -1,0 +1,133 @@
+//! Whether RocksDB's flushes and compactions keep up with the writes, and the free space that they need.
+//!
+//! RocksDB's own write stalls are out of reach. They would wait with the store locked, and on a nearly full disk they never end.
+//! Instead, the state machine waits before it takes the lock, and only while the background work does not fail. If it does fail, the
+//! node refuses writes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use parking_lot::Mutex;
+use rocksdb::{DB, Options, properties};
+
+use super::geometry::Geometry;
+use super::{LEVEL_0_TRIGGER, property};
+use crate::storage::rows::store::{Demand, Fill};
+use crate::storage::{StorageResult, SyncJob};
+
+/// Memtables that wait for their flush, at which writes wait.
+const CLOSED_MEMTABLES_MAX: u64 = 2;
+/// Only a caller that never asks [`Compactions::are_behind`] gets this far.
+const STALL_MEMTABLES: i32 = 16;
+/// The backlog of compactions at which writes wait.
+const BACKLOG_MAX_BYTES: u64 = 256 << 30;
+/// The last of RocksDB's seven levels.
+pub(super) const LAST_LEVEL: usize = 6;
+/// RocksDB's default for the age at which a file is moved down a level: 30 days.
+const USUAL_TTL_S: u64 = 30 * 24 * 3600;
+/// About how often the job that reclaims space runs.
+const RECLAIM_PERIOD_S: u64 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pace {
+    KeepsUp,
+    Behind,
+    /// Behind, and a flush or compaction has failed since.
+    Failing,
+}
+
+pub(super) struct Compactions {
+    geometry: Geometry,
+    /// Spares most entries a look at RocksDB.
+    may_be_behind: AtomicBool,
+    /// RocksDB's count of background errors when the work last kept up.
+    old_errors: AtomicU64,
+    /// While space is reclaimed, the age from which files are moved down.
+    ttl_s: Arc<Mutex<Option<u64>>>,
+}
+
+pub(super) fn disable_write_stalls(options: &mut Options) {
+    options.set_max_write_buffer_number(STALL_MEMTABLES);
+    options.set_level_zero_slowdown_writes_trigger(1 << 20);
+    options.set_level_zero_stop_writes_trigger(1 << 20);
+    options.set_soft_pending_compaction_bytes_limit(0);
+    options.set_hard_pending_compaction_bytes_limit(0);
+}
+
+impl Compactions {
+    pub(super) fn new(geometry: Geometry) -> Self {
+        Self { geometry, may_be_behind: true.into(), old_errors: 0.into(), ttl_s: Arc::default() }
+    }
+
+    pub(super) fn note_flush(&self) {
+        self.may_be_behind.store(true, Relaxed);
+    }
+
+    fn pace(&self, db: &DB) -> Pace {
+        let errors = property(db, properties::BACKGROUND_ERRORS);
+        let closed = property(db, properties::NUM_IMMUTABLE_MEM_TABLE);
+        let is_behind = closed >= CLOSED_MEMTABLES_MAX
+            || closed + property(db, &properties::num_files_at_level(0)) >= self.geometry.level_0_files_max()
+            || property(db, properties::ESTIMATE_PENDING_COMPACTION_BYTES) >= BACKLOG_MAX_BYTES;
+        if !is_behind {
+            self.old_errors.store(errors, Relaxed);
+            return Pace::KeepsUp;
+        }
+        if errors > self.old_errors.load(Relaxed) { Pace::Failing } else { Pace::Behind }
+    }
+
+    /// Whether the next write should wait. Only for the writer.
+    pub(super) fn are_behind(&self, db: &DB) -> bool {
+        if !self.may_be_behind.load(Relaxed) {
+            return false;
+        }
+        let pace = self.pace(db);
+        self.may_be_behind.store(pace != Pace::KeepsUp, Relaxed);
+        pace == Pace::Behind
+    }
+
+    pub(super) fn demand(&self, db: &DB) -> Demand {
+        let is_reclaiming = self.ttl_s.lock().is_some();
+        let has_work = is_reclaiming || is_compacting(db) || property(db, properties::NUM_IMMUTABLE_MEM_TABLE) > 0;
+        Demand {
+            file_bytes: property(db, properties::TOTAL_SST_FILES_SIZE),
+            free_bytes: if has_work { self.geometry.compaction_bytes() } else { 0 },
+            is_failing: self.pace(db) == Pace::Failing,
+            is_reclaiming,
+        }
+    }
+
+    /// A job that has RocksDB move the deletions of a full disk down to the last level. Only there do they meet most of the rows that they
+    /// delete. It changes options, because a manual compaction could flush rows before the log is synced.
+    pub(super) fn reclaim_job(&self, db: Arc<DB>, fill: Fill) -> Option<SyncJob> {
+        let (state, old) = (Arc::clone(&self.ttl_s), *self.ttl_s.lock());
+        let job = move || {
+            let new = match fill {
+                Fill::Full => has_deletions(&db)?.then_some(1),
+                // The limit grows with the time, which leaves out the files of later writes.
+                Fill::Tight => old.filter(|_| is_compacting(&db)).map(|ttl_s| ttl_s + RECLAIM_PERIOD_S),
+                Fill::Roomy => None,
+            };
+            *state.lock() = new;
+            if old.or(new).is_some() {
+                // Setting the same again makes RocksDB look at the ages of the files again.
+                let trigger = if new == Some(1) { "1" } else { LEVEL_0_TRIGGER };
+                let ttl_s = new.unwrap_or(USUAL_TTL_S).to_string();
+                db.set_options(&[("ttl", &ttl_s), ("level0_file_num_compaction_trigger", trigger)])?;
+            }
+            Ok(())
+        };
+        (fill == Fill::Full || old.is_some()).then(|| Box::new(job) as SyncJob)
+    }
+}
+
+fn is_compacting(db: &DB) -> bool {
+    property(db, properties::NUM_RUNNING_COMPACTIONS) + property(db, properties::COMPACTION_PENDING) > 0
+}
+
+/// Whether a file above the last level may have deletions. RocksDB counts the entries of only a few files when it opens.
+fn has_deletions(db: &DB) -> StorageResult<bool> {
+    let files = db.live_files()?;
+    Ok(files.iter().any(|it| it.level < LAST_LEVEL as i32 && (it.num_deletions > 0 || it.num_entries == 0)))
+}
