@@ -79,8 +79,8 @@ impl Group {
     /// far as they lie near the end of the node's log. What one group keeps holds up the deletion of segments for all, so
     /// the caller must poll a group that is rarely written to.
     ///
-    /// A replica that is sent a copy of the state has the log held for it until it has caught up, and the archive of backups
-    /// until it has the entries, while there is room.
+    /// A replica that is sent a copy of the state has the log held for it until it has caught up, a voter that is away until it
+    /// is back, and the archive of backups until it has the entries, while there is room.
     ///
     /// # Errors
     /// [`SnapshotError::Stopped`].
@@ -97,6 +97,7 @@ impl Group {
             (recent.max((contained + 1).saturating_sub(self.log_tail_entries)).min(contained + 1), recent)
         };
         let kept = self.first_held(recent).await?.map_or(usual, |held| held.min(usual));
+        let kept = self.keep_for_absent(kept).await?;
         match self.keep_for_archive(kept).await?.checked_sub(1) {
             Some(upto) if self.log.purged().is_none_or(|purged| purged.index < upto) => {
                 self.purge(LogIndex(upto)).await

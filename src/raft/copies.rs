@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
 
@@ -29,6 +29,16 @@ pub(super) struct Copies {
     by_node: Mutex<VecMap<u64, Copy>>,
     /// The log is held for them, as of the last look.
     are_held: AtomicBool,
+}
+
+/// The limits within which an absent voter is spared a copy (`absence`).
+#[derive(Default)]
+pub(super) struct Absence {
+    /// The most that it may have missed of this group's entries.
+    pub(super) own_max_bytes: AtomicU64,
+    /// The most that the node's log, which all groups share, may grow by for that.
+    pub(super) shared_max_bytes: AtomicU64,
+    pub(super) is_held: AtomicBool,
 }
 
 struct Copy {

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::StateMachine;
 use super::blocking::blocking;
+use super::copies::Absence;
 use super::direct::{Direct, Pending};
 use super::errors::stopped;
 use super::lease::{Gate, Leadership};
@@ -96,6 +97,7 @@ pub struct Group {
     /// Entries that stay in the log behind a snapshot, unless this is the only replica.
     pub(super) log_tail_entries: u64,
     pub(super) is_held_for_archive: AtomicBool,
+    pub(super) absence: Absence,
     leadership: watch::Receiver<Leadership>,
     /// Closed when the state machine is dropped.
     machine_gone: tokio::sync::Mutex<tokio::sync::mpsc::Receiver<()>>,
@@ -184,6 +186,7 @@ impl Group {
             timing,
             log_tail_entries,
             is_held_for_archive: AtomicBool::new(false),
+            absence: Absence::default(),
             leadership,
             machine_gone: machine_gone.into(),
         };

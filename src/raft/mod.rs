@@ -43,6 +43,7 @@
 //!   a snapshot that cannot be written is reported to who asked for it.
 //! - The log is purged only up to a snapshot that is on disk.
 
+mod absence;
 mod acknowledged;
 mod archiving;
 mod async_runtime;

@@ -117,6 +117,10 @@ impl Peer {
             Box::pin(std::future::ready(begun))
         });
         let Some((meta, job)) = begun.await.map_err(io::Error::other)?? else { return Ok(None) };
+        // openraft keeps asking for a voter that is down, and each attempt would write the whole shard.
+        if self.bus.is_out_of_reach(NodeId(self.node)) {
+            return Err(io::Error::new(io::ErrorKind::NotConnected, "no copy is made while the node is unreachable"));
+        }
         let write = move || {
             member.votes.log().sync_before_snapshot()?;
             super::snapshot::write_outgoing(&member.dir, &meta, job)

@@ -127,8 +127,14 @@ impl GroupView {
     /// The first entry that is near the end of the log, where it may stay for replicas that are a little behind: see
     /// [`SharedLog::set_tail_bytes`]. A full disk has no room for more than the current segment. Blocking.
     pub fn first_in_tail(&self) -> u64 {
+        self.first_within(0)
+    }
+
+    /// The same for a tail that is longer by so many bytes. Blocking.
+    pub(in crate::raft) fn first_within(&self, more_bytes: u64) -> u64 {
         let shared = &self.log.shared;
-        let bytes = if shared.reserve.is_low() { 0 } else { shared.tail_bytes.load(Relaxed) };
+        let bytes =
+            if shared.reserve.is_low() { 0 } else { shared.tail_bytes.load(Relaxed).saturating_add(more_bytes) };
         let segment = shared.with_writer(|writer| writer.segment_of_tail(bytes));
         self.group.inner.lock().first_since(segment)
     }

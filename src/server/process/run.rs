@@ -40,12 +40,12 @@ use crate::server::network::listeners::Listeners;
 use crate::server::network::loading::Entrance;
 use crate::server::network::ports::{listen_on, listen_to_peers};
 use crate::server::network::tls::Tls;
-use crate::server::persistence::repair;
 use crate::server::persistence::save::startup::InitialLoad;
+use crate::server::persistence::{log_retention, repair};
 use crate::server::state::{Data, Server};
 use crate::settings::descriptors;
 use crate::settings::{Setting, Settings};
-use crate::shard::{Shard, fsync_policy};
+use crate::shard::fsync_policy;
 use crate::stats::Counters;
 use crate::stats::budget::Budget;
 use crate::types::{NodeId, ShardId};
@@ -134,7 +134,7 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         server.start_backups(configured, alone.clone());
     }
     runtime::spawn(crate::server::persistence::disk_space::watch(Arc::clone(&server), alone.clone()));
-    runtime::spawn(follow_snapshots(Arc::clone(&server), alone.clone()));
+    runtime::spawn(log_retention::follow_snapshots(Arc::clone(&server), alone.clone()));
     runtime::spawn(crate::server::cross_shard::settle_forever(Arc::clone(&server)));
     runtime::spawn(crate::server::search::follow_forever(Arc::clone(&server)));
     let admit_clients = || drop(server_ready.send_replace(Some(Arc::clone(&server))));
@@ -335,66 +335,6 @@ async fn keep_house(server: Arc<Server>) {
         server.obey_save_points();
         server.forget_keyspaces();
     }
-}
-
-/// Lets groups that write little drop their part of the log when others have dropped theirs: what one group
-/// keeps holds up the deletion of segments for all.
-async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
-    let newest = |server: &Server| server.sum(|shard| shard.group().snapshot_index().unwrap_or(0));
-    let mut seen = newest(&server);
-    let mut interval = tokio::time::interval(Duration::from_secs(1));
-    loop {
-        interval.tick().await;
-        server.log.set_tail_bytes(own_log_bytes(&server));
-        let now = newest(&server);
-        let is_held =
-            server.replicas().iter().any(|shard| shard.group().sends_copies() || shard.group().is_held_for_archive());
-        if now == seen && !is_held {
-            continue;
-        }
-        let metadata = alone.as_ref().or_else(|| server.cluster.as_ref()?.metadata());
-        if now != seen
-            && let Some(metadata) = metadata
-            && let Err(error) = metadata.snapshot().await
-        {
-            tracing::warn!(%error, "metadata snapshot failed");
-        }
-        seen = now;
-        for shard in server.replicas() {
-            // A shard that has stopped says so elsewhere.
-            drop(shard.group().trim_log().await);
-        }
-        // While the log is held for one shard, it does not get shorter by snapshots of others.
-        if !server.replicas().iter().any(|shard| shard.group().holds_log())
-            && let Some(shard) = straggler(&server)
-            && let Err(error) = shard.snapshot().await
-        {
-            tracing::warn!(shard = shard.id().0, %error, "snapshot failed; the log is kept");
-        }
-    }
-}
-
-/// What the shards may keep of the log for themselves between two snapshots.
-fn own_log_bytes(server: &Server) -> u64 {
-    let own = server.settings.unsigned(Setting::SnapshotLogBytes);
-    server.sum(|shard| own.max(shard.stats.snapshot_bytes()))
-}
-
-/// The shard that has gone longest without a snapshot, when the log has grown to more than what the shards may
-/// keep of it for themselves, and in a cluster for replicas that are a little behind.
-fn straggler(server: &Server) -> Option<Arc<Shard>> {
-    let replicas = server.replicas();
-    let tails = if server.cluster.is_some() { 2 } else { 1 };
-    // No snapshot frees what waits for the archive.
-    let unarchived_bytes = server.sum(|shard| shard.group().unarchived_bytes());
-    let bound = tails * own_log_bytes(server) + 2 * server.log.stats().current_bytes + unarchived_bytes;
-    if replicas.len() == 1 || server.log.stats().bytes <= bound {
-        return None;
-    }
-    replicas
-        .into_iter()
-        .filter(|shard| !shard.snapshots.is_running() && shard.status().snapshot_index < shard.status().applied)
-        .min_by_key(|shard| shard.stats.snapshot_last())
 }
 
 /// Waits until the process cannot do its work any more, and says why. Its supervisor should start it again.
