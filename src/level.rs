@@ -71,6 +71,7 @@
 //! - Searches name their level, keep the digits of numbers, and ask for the size and the count of a cursor's rows.
 //! - The encoding settings are in the metadata and in backups. The service `ENCODINGS`, which is called just before the level rises.
 //! - Reports have problems for stalled disks, slow links and overload.
+//! - The garbage row for the trimmed entries of a stream.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -178,6 +179,8 @@ impl Level {
     pub(crate) const SHARED_ENCODINGS: Self = Self(8);
     /// Reports have the problems `disk-stalled`, `slow-link` and `overloaded`.
     pub(crate) const SLOWNESS: Self = Self(8);
+    /// A long trim leaves the rows of a stream's entries to the sweep.
+    pub(crate) const SWEPT_TRIMS: Self = Self(8);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(8);

@@ -6,7 +6,9 @@ use std::ops::Bound;
 use super::counted_btree::scaled_bytes;
 use super::databases::Database;
 use super::field_times::FieldTimes;
-use super::format::{Garbage, KeyOrder, Meta, Shape, canonical_int, elements_from, is_digested, key_row, split_expiry};
+use super::format::{
+    Garbage, KeyOrder, Meta, RowRange, Shape, canonical_int, elements_from, is_digested, key_row, split_expiry,
+};
 use super::hash_view::RowHash;
 use super::known::{Known, expires_at};
 use super::{RowEngine, SWEEP_ROWS_PER_COMMIT};
@@ -66,12 +68,17 @@ impl RowEngine {
     }
 
     /// About how many bytes the rows of a collection's elements take, by the first `samples`; 0 is all.
-    fn sampled_element_bytes(&self, version: u64, len: u64, samples: usize) -> StorageResult<usize> {
+    fn sampled_element_bytes(
+        &self,
+        (version, len): (u64, u64),
+        trimmed: &[RowRange],
+        samples: usize,
+    ) -> StorageResult<usize> {
         if let Some(head) = self.heads.unwritten(version) {
             return Ok(super::extensions::head_row(version).len() + head.encoded().len() + ROW_OVERHEAD_BYTES);
         }
         let (mut bytes, mut rows) = (0, 0);
-        self.reads().walk(&elements_from(version, 0), &mut |row, value| {
+        self.reads().walk_except(&elements_from(version, 0), trimmed, &mut |row, value| {
             bytes += row.len() + value.len() + ROW_OVERHEAD_BYTES;
             rows += 1;
             Ok(rows != samples)
@@ -115,17 +122,17 @@ impl Engine for RowEngine {
     fn memory_usage(&self, at: Address<'_>, samples: usize, now: UnixMs) -> StorageResult<Option<usize>> {
         let found = self.read_live(&self.reads(), at, now, |meta| {
             let collection = if meta.shape.is_collection() { Some(meta.collection()?) } else { None };
-            Ok((meta.shape, meta.body.len(), meta.expires_at.is_some(), collection))
+            Ok((meta.shape, meta.body.len(), meta.expires_at.is_some(), collection, self.trimmed_rows(meta)?))
         })?;
-        let Some((shape, body_bytes, expires, collection)) = found else { return Ok(None) };
+        let Some((shape, body_bytes, expires, collection, trimmed)) = found else { return Ok(None) };
         // The key is in its own row, in the slot index of the B+ tree, and in the expiry index.
         let copies = 1 + usize::from(self.order == KeyOrder::Bytes) + usize::from(expires);
         let key_bytes = (at.key.len() + KEY_OVERHEAD_BYTES) * copies + usize::from(is_digested(at.key)) * 32;
         let elements = match collection {
             Some(_) if shape == Shape::List => self.sampled_list_bytes(at, samples, now)?,
-            Some((version, len)) => {
+            Some(collection) => {
                 let order = if shape == Shape::Zset { self.sampled_order_bytes(at, samples, now)? } else { 0 };
-                order + self.sampled_element_bytes(version, len, samples)?
+                order + self.sampled_element_bytes(collection, &trimmed, samples)?
             }
             None => 0,
         };

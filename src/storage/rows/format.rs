@@ -22,6 +22,7 @@
 //! 'G' 0 version u64                                              elements u64: a dead collection
 //! 'G' 1 physical u32                                             row to go on at: a dead database
 //! 'G' 2 version u64  group u64                                   empty: a dead group of a stream
+//! 'G' 3 version u64  id                                          row to go on at: a stream's entries and nodes up to the id
 //! ```
 //!
 //! The value of a key's row:
@@ -60,7 +61,7 @@ use crate::storage::extension::registered;
 use crate::storage::sets::SetEncoding;
 use crate::storage::{Kind, StorageError, StorageResult};
 use crate::types::extension::ExtensionId;
-use crate::types::{Db, SLOT_COUNT, Slot, UnixMs};
+use crate::types::{Db, SLOT_COUNT, Slot, StreamId, UnixMs};
 
 /// Version of the row format, in the state row.
 pub(super) const FORMAT_VERSION: u8 = 2;
@@ -82,6 +83,7 @@ const NODE_ROW_BYTES: usize = 17;
 pub(super) const COLLECTION_BYTES: usize = 16;
 const GARBAGE_DATABASE: u8 = 1;
 const GARBAGE_GROUP: u8 = 2;
+const GARBAGE_TRIMMED: u8 = 3;
 const GARBAGE_VERSION: u8 = 0;
 
 // One more byte than the longest row: range ends are rows with a zero appended.
@@ -685,6 +687,8 @@ pub(super) enum Garbage {
     Database(Physical),
     /// The rows of a group of a stream, by the stream's version.
     Group(u64, u64),
+    /// The entries and nodes of a stream, by its version, up to an id. Feature level 8 brought it.
+    Trimmed(u64, StreamId),
 }
 
 impl Garbage {
@@ -704,6 +708,11 @@ impl Garbage {
                 row.extend_from_slice(&version.to_be_bytes());
                 row.extend_from_slice(&group.to_be_bytes());
             }
+            Self::Trimmed(version, last) => {
+                row.push(GARBAGE_TRIMMED);
+                row.extend_from_slice(&version.to_be_bytes());
+                row.extend_from_slice(&last.to_bytes());
+            }
         }
         row
     }
@@ -714,6 +723,10 @@ impl Garbage {
             (Some(&GARBAGE_VERSION), 10) => Ok(Self::Collection(be_u64(&row[2..], WHAT)?)),
             (Some(&GARBAGE_DATABASE), 6) => Ok(Self::Database(Physical(be_u32(&row[2..], WHAT)?))),
             (Some(&GARBAGE_GROUP), 18) => Ok(Self::Group(be_u64(&row[2..], WHAT)?, be_u64(&row[10..], WHAT)?)),
+            (Some(&GARBAGE_TRIMMED), 26) => {
+                let last = StreamId::new(be_u64(&row[10..], WHAT)?, be_u64(&row[18..], WHAT)?);
+                Ok(Self::Trimmed(be_u64(&row[2..], WHAT)?, last))
+            }
             _ => Err(corrupt(WHAT, row)),
         }
     }

@@ -82,6 +82,7 @@ impl Chunk {
 struct Unfinished {
     key: Vec<u8>,
     known: Known,
+    trimmed: Vec<RowRange>,
     table: u8,
     /// The row to go on at; empty at the beginning of a table.
     next: Vec<u8>,
@@ -95,7 +96,7 @@ impl Unfinished {
             if let Some(prefix) = table_prefix(&self.known, self.table) {
                 let rows = RowRange { end: after_prefix(&prefix), start: next.max(prefix.clone()) };
                 let mut live_group = None;
-                reads.walk(&rows, &mut |row, value| {
+                reads.walk_except(&rows, &self.trimmed, &mut |row, value| {
                     if chunk.weight() >= full {
                         self.next = row.to_vec();
                         return Ok(false);
@@ -194,8 +195,8 @@ impl Walk {
                     chunk.push_key(NEW_KEY, self.db, key);
                     push_sized(&mut chunk.bytes, &Meta { name: None, ..*meta }.encode());
                     if meta.shape.is_collection() {
-                        let known = Known::of(meta)?;
-                        let mut rest = Unfinished { key: key.to_vec(), known, table: 0, next: Vec::new() };
+                        let (known, trimmed) = (Known::of(meta)?, engine.trimmed_rows(meta)?);
+                        let mut rest = Unfinished { key: key.to_vec(), known, trimmed, table: 0, next: Vec::new() };
                         is_full = !rest.write(&reads, chunk, SLOT_CHUNK_BYTES)?;
                         self.unfinished = is_full.then_some(rest);
                     }

@@ -203,6 +203,7 @@ pub struct RowEngine {
     loading: bool,
     /// The rows of what is to be swept.
     garbage: Front,
+    pub(super) sweeps_long_trims: bool,
     removed: RemovedElements,
     first_times: FirstTimes,
     /// About how many bytes the files hold, if that was measured since they were written.
@@ -293,6 +294,7 @@ impl RowEngine {
             entry_open: false,
             loading: false,
             garbage: Front::default(),
+            sweeps_long_trims: false,
             removed: RemovedElements::default(),
             first_times: FirstTimes::default(),
             file_bytes: OnceLock::new(),

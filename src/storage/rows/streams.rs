@@ -1,7 +1,7 @@
 //! Streams as rows.
 
 use super::RowEngine;
-use super::format::{Meta, Shape, collection_body};
+use super::format::{Meta, RowRange, Shape, collection_body};
 use super::known::Known;
 use super::stream::{RowStream, RowStreamEdit, State};
 use crate::storage::streams::{EditStream, StreamEngine, StreamObject, StreamView};
@@ -21,6 +21,15 @@ fn state_of(meta: &Meta<'_>) -> StorageResult<(u64, State)> {
 }
 
 impl RowEngine {
+    /// The ranges among the rows of a collection that may wait for the sweep, in order.
+    pub(super) fn trimmed_rows(&self, meta: &Meta<'_>) -> StorageResult<Vec<RowRange>> {
+        if meta.shape != Shape::Stream {
+            return Ok(Vec::new());
+        }
+        let (version, state) = state_of(meta)?;
+        RowStream::new(self.reads(), version, state).trimmed_rows().map(Vec::from)
+    }
+
     fn replace_stream(
         &mut self,
         at: Address<'_>,

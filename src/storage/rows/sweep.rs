@@ -7,8 +7,9 @@ use super::format::{
     expiry_row, garbage_rows, key_part, key_prefix, node_prefix, slot_row,
 };
 use super::known::Known;
-use super::stream::group_prefix;
+use super::stream::{group_prefix, rows_up_to};
 use crate::storage::StorageResult;
+use crate::types::StreamId;
 use crate::types::slot::slot_of;
 
 /// Dead collections with more elements than this are removed as a range where that is cheap. Every
@@ -32,6 +33,7 @@ impl RowEngine {
                 Garbage::Collection(version) => self.sweep_collection(version, decode_garbage_len(&value)?, left)?,
                 Garbage::Database(physical) => self.sweep_database(physical, value, left)?,
                 Garbage::Group(version, group) => self.sweep_group(version, group, left)?,
+                Garbage::Trimmed(version, last) => self.sweep_trimmed(version, last, value, left)?,
             };
         }
         if done > 0 && !self.entry_open {
@@ -50,7 +52,7 @@ impl RowEngine {
     }
 
     /// Up to `limit` rows of a range, each with what `keep` takes from its value.
-    fn collect_rows<T>(
+    pub(super) fn collect_rows<T>(
         &self,
         range: &RowRange,
         limit: usize,
@@ -79,7 +81,7 @@ impl RowEngine {
     }
 
     /// Removes up to `limit` rows of a range, or all of them at once where that is cheap and there are `many`.
-    fn sweep_rows(&mut self, range: RowRange, many: bool, limit: usize) -> StorageResult<usize> {
+    pub(super) fn sweep_rows(&mut self, range: RowRange, many: bool, limit: usize) -> StorageResult<usize> {
         let at_once = many && self.files.removes_ranges_cheaply();
         let rows = self.collect_rows(&range, if at_once { 1 } else { limit }, |_, _| Ok(()))?;
         let removed = rows.len();
@@ -102,6 +104,21 @@ impl RowEngine {
             self.forget_garbage(&Garbage::Group(version, group));
         }
         Ok(removed.max(1))
+    }
+
+    /// Removes no range at once, because XSETID can bring its ids back into use.
+    fn sweep_trimmed(&mut self, version: u64, last: StreamId, resume: Vec<u8>, limit: usize) -> StorageResult<usize> {
+        let garbage = Garbage::Trimmed(version, last);
+        for mut range in rows_up_to(version, last) {
+            range.start = range.start.max(resume.clone());
+            let rows = self.collect_rows(&range, limit, |_, _| Ok(()))?;
+            let (removed, Some((end, ()))) = (rows.len(), rows.last()) else { continue };
+            self.note_garbage(garbage, after_row(end));
+            rows.into_iter().for_each(|(row, ())| self.overlay.remove(row));
+            return Ok(removed);
+        }
+        self.forget_garbage(&garbage);
+        Ok(1)
     }
 
     /// Walks the keys of a dead database for the collections among them, and removes the keys as it goes

@@ -21,6 +21,8 @@ pub(in crate::storage::rows) struct RowStreamEdit<'e> {
     pub(super) version: u64,
     pub(super) state: State,
     pub(super) changed: Changed,
+    /// The entries that the running trim leaves to the sweep.
+    pub(super) abandoned: Option<IdRange>,
 }
 
 /// The hash of the fields among fields and values in turn.
@@ -32,7 +34,7 @@ fn hash_fields(fields: &[&[u8]]) -> u64 {
 
 impl<'e> RowStreamEdit<'e> {
     pub(in crate::storage::rows) fn new(engine: &'e mut RowEngine, version: u64, state: State) -> Self {
-        Self { engine, version, state, changed: Changed::default() }
+        Self { engine, version, state, changed: Changed::default(), abandoned: None }
     }
 
     /// Writes what was kept back, and gives out what the row of the key says.
@@ -133,6 +135,9 @@ impl TrimSteps for RowStreamEdit<'_> {
     }
 
     fn drop_first_node(&mut self, node: &NodeMark) -> StorageResult<()> {
+        if self.leaves_trims_to_sweep() {
+            return self.abandon_first_node(node);
+        }
         let mut left = node.live;
         self.remove_front(|_| {
             let goes = left > 0;
@@ -239,10 +244,15 @@ impl StreamEdit for RowStreamEdit<'_> {
 
     fn trim(&mut self, trim: &Trim) -> StorageResult<u64> {
         let settings = self.engine.encoding.clone();
-        trim::run(self, trim, &settings)
+        let removed = trim::run(self, trim, &settings)?;
+        self.note_abandoned();
+        Ok(removed)
     }
 
     fn set_counters(&mut self, last: StreamId, added: u64, max_deleted: StreamId) -> StorageResult<()> {
+        if self.state.head.len == 0 && last < self.state.head.last {
+            self.sweep_now()?;
+        }
         let head = &mut self.state.head;
         *head = StreamHead { last, added, max_deleted, ..*head };
         Ok(())
