@@ -22,7 +22,8 @@ impl RowEngine {
         let borrowed = Borrowed::default();
         let files = Box::new(PinnedStore(borrowed.clone()));
         let empty = Self::open(files, Path::new(""), self.order, NO_FLUSH).expect("there are no files to read yet");
-        Self { borrowed, next_version: FIRST_VERSION, encoding: self.encoding.clone(), ..empty }
+        let (encoding, sweeps_long_trims) = (self.encoding.clone(), self.sweeps_long_trims);
+        Self { borrowed, next_version: FIRST_VERSION, encoding, sweeps_long_trims, ..empty }
     }
 
     /// Copies a key of another engine, due or not. It reads no element from the files. Returns the bytes of the elements that are
