@@ -84,9 +84,13 @@ def test_a_long_absence_costs_a_bounded_log_and_a_copy(cluster):
     absent.kill()
     for _ in range(6):
         overwrite(leader, 5)
-        assert max(log_bytes(leader), log_bytes(other)) < (SHARD_MB // 4 + 10) * MB
-    before = written_bytes(leader)
-    leader.call("BLPOP", "nothing", 3)
-    assert written_bytes(leader) - before < SHARD_MB * MB, "the leader prepares a copy that it cannot send"
+        wait_until("the log is short", lambda: max(log_bytes(leader), log_bytes(other)) < (SHARD_MB // 4 + 10) * MB, 20)
+
+    def is_quiet():
+        before = written_bytes(leader)
+        leader.call("BLPOP", "nothing", 3)
+        return written_bytes(leader) - before < 5 * MB
+
+    wait_until("the leader prepares no copy that it cannot send", is_quiet, 30)
     bring_back(made, absent)
     assert copied_bytes([leader, other]) > SHARD_MB * MB

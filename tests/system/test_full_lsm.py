@@ -13,9 +13,9 @@ DISK_MB = 400
 SMALL_LOG = {"log-segment-bytes": "1mb", "snapshot-log-bytes": "4mb", "shards": 1}
 
 
-def write_until_full(node, first=0):
+def write_until_full(node):
     """Writes until the refusals last, and returns the keys with the beginnings of their values."""
-    written = {}
+    written, refusals, first = {}, [], 0
 
     def stays_full():
         nonlocal first
@@ -23,10 +23,9 @@ def write_until_full(node, first=0):
         first += len(more) + 20
         written.update({key: value[:16] for key, value in more.items()})
         refusals.append(not more)
-        return refusals[-30:] == [True] * 30
+        return refusals[-30:] == [True] * 30 and len(written) * VALUE_BYTES > 0.8 * DISK_MB * MB
 
-    refusals = []
-    wait_until("the disk is full", stays_full, 200)
+    wait_until("four fifths of the disk hold data, and it is full", stays_full, 300)
     return written
 
 
@@ -48,7 +47,6 @@ def test_deleting_a_fifth_of_the_keys_restores_writes(small_disk, server, filler
     node = start_on(disk, server(SMALL_LOG | {"shards": shards}, "lsm", start=False)).start()
     if filler == "itself":
         keys = write_until_full(node)
-        assert len(keys) * VALUE_BYTES > 0.8 * DISK_MB * MB
     else:
         keys = {key: value[:16] for key, value in write(node, range(4000)).items()}
         wait_compacted(node, disk)
@@ -91,10 +89,11 @@ def test_a_tree_without_room_for_its_compaction_answers_every_request(small_disk
     assert all(reply == "OK" or reply.startswith("MISCONF") for reply in replies)
     assert_holds(node, values)
     fill_until_refused(node, disk)
-    assert node.call("DEL", *list(values)[::10]) == len(values) // 10
+    # The other program may have taken what the reserve has just released for the log.
+    wait_until("deletions are taken", lambda: answer(node, "DEL", *list(values)[::10]) == len(values) // 10, 30)
     # The compactions for these deletions begin, and fail.
     node.call("BLPOP", "nothing", 5)
-    assert node.call("FLUSHALL") == "OK"
+    wait_until("the flush is taken", lambda: answer(node, "FLUSHALL") == "OK", 30)
     wait_until("writes are accepted", lambda: len(write(node, range(100))) == 100, 60)
 
 

@@ -58,12 +58,12 @@ def test_a_long_trim_takes_bounded_memory_and_its_space_comes_back(server, engin
     node = server({"lsm-block-cache-bytes": "8mb", "lsm-write-buffer-bytes": "8mb", "shards": 1}, engine)
     fill(node, "s", 500_000)
     wait_until("the rows are in files", lambda: node.disk_bytes(f"shard-1/{engine}") > 3 << 20)
-    stored_bytes, memory = node.disk_bytes(f"shard-1/{engine}"), [node.resident_bytes("RssAnon")]
+    memory = [node.resident_bytes("RssAnon")]
     with node.client(120) as client:
         client.send(client.encode(["XTRIM", "s", "MAXLEN", 10]))
         while not select.select([client.socket], [], [], 0.005)[0]:
             memory.append(node.resident_bytes("RssAnon"))
         assert client.read() == 499_990
     assert max(memory) - memory[0] < 40 << 20
-    wait_until("the space is back", lambda: node.disk_bytes(f"shard-1/{engine}") < stored_bytes // 2, 120)
+    wait_until("the space is back", lambda: node.disk_bytes(f"shard-1/{engine}") < 2 << 20, 120)
     assert [entry[0] for entry in node.call("XRANGE", "s", "-", "+")] == [b"%d-1" % it for it in range(499_991, 500_001)]
