@@ -1,8 +1,10 @@
 """What a migration of slots has to outlast, and to carry along."""
 
 import os
+import time
 
 import pytest
+from clusters import leader_first
 from harness import ReplyError, info, wait_until
 
 
@@ -63,3 +65,18 @@ def test_a_migration_keeps_lfu_counters(cluster):
         client.call("CLUSTER", "RESHARD", 2)
         wait_until("the shards have changed", lambda: is_resharded(made, 2))
         assert [client.call("OBJECT", "FREQ", key) for key in keys] == before
+
+
+def test_slots_migrate_while_clocks_slew_at_a_distance(cluster):
+    """After a step of all wall clocks, each node's clock slews at the same rate, so none catches up with another."""
+    made = cluster(shards=3, settings={"cluster-balance": "off", "enable-debug-command": "yes"})
+    target, *_ = leader_first(made)
+    target.call("MSET", *(it for number in range(100) for it in (f"key:{number}", number)))
+    for node in made.nodes:
+        node.call("DEBUG", "CLOCK", "OFFSET", 3_600_000)
+    # The clocks use up the one second by which they may leap.
+    time.sleep(3)
+    target.call("DEBUG", "CLOCK", "HELD", 500)
+    target.call("CLUSTER", "RESHARD", 1)
+    wait_until("the shards have changed", lambda: is_resharded(made, 1), 60)
+    assert target.call("DBSIZE") == 100

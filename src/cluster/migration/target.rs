@@ -23,7 +23,8 @@ use crate::types::{ShardId, UnixMs};
 /// How long a shard's leader is looked for.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How far the source's time may be ahead when a hand-over begins. Clients wait until the target's time has caught up.
-const TIME_AHEAD_MAX_MS: i64 = 100;
+/// Clocks that slew after a step of the wall clocks keep any smaller distance, for ten times the length of the step.
+const TIME_AHEAD_MAX_MS: i64 = clock::SKEW_MAX_MS;
 
 /// Answers the other nodes.
 pub(super) fn serve(node: &Arc<ClusterNode>) {
