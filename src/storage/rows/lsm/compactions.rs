@@ -92,7 +92,7 @@ impl Compactions {
         let has_work = is_reclaiming || is_compacting(db) || property(db, properties::NUM_IMMUTABLE_MEM_TABLE) > 0;
         Demand {
             file_bytes: property(db, properties::TOTAL_SST_FILES_SIZE),
-            free_bytes: if has_work { self.geometry.compaction_bytes() } else { 0 },
+            free_bytes: if has_work && self.geometry.fits_reserve() { self.geometry.compaction_bytes() } else { 0 },
             is_failing: self.pace(db) == Pace::Failing,
             is_reclaiming,
         }
@@ -118,7 +118,7 @@ impl Compactions {
             }
             Ok(())
         };
-        (fill == Fill::Full || old.is_some()).then(|| Box::new(job) as SyncJob)
+        ((fill == Fill::Full && self.geometry.fits_reserve()) || old.is_some()).then(|| Box::new(job) as SyncJob)
     }
 }
 

@@ -2,21 +2,30 @@
 //!
 //! A compaction writes its output before it deletes its input, so on a full disk it has to fit into the part of the node's
 //! [reserve](crate::disk::Reserve) that is lent to it. That is about a thirty-second of the disk, and all sizes follow from it. From a
-//! disk of 32 GiB on, the tree has RocksDB's usual shape.
+//! disk of 32 GiB on, the tree has RocksDB's usual shape. It also has on a tiny disk, whose reserve holds no compaction of any shape.
 
 use rocksdb::Options;
 
 const MIB: u64 = 1 << 20;
 const DISK_FRACTION: u64 = 32;
+const DISK_MIN_BYTES: u64 = 256 * MIB;
 
 #[derive(Clone, Copy)]
 pub(super) struct Geometry {
     room_bytes: u64,
+    fits_reserve: bool,
 }
 
 impl Geometry {
     pub(super) fn for_disk(total_bytes: u64) -> Self {
-        Self { room_bytes: (total_bytes / DISK_FRACTION).max(16 * MIB) }
+        let fits_reserve = total_bytes >= DISK_MIN_BYTES;
+        let shaped_for_bytes = if fits_reserve { total_bytes } else { u64::MAX };
+        Self { room_bytes: (shaped_for_bytes / DISK_FRACTION).max(16 * MIB), fits_reserve }
+    }
+
+    /// Whether room that the reserve lends is of use to compactions. Otherwise flushes would only take it for good.
+    pub(super) fn fits_reserve(self) -> bool {
+        self.fits_reserve
     }
 
     /// The free space that one compaction may need.
