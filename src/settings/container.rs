@@ -14,15 +14,16 @@ const CACHE_PERCENTS: [(Setting, u64); 2] = [(Setting::LsmBlockCacheBytes, 10), 
 const CACHE_MIN_BYTES: u64 = 1 << 20;
 
 impl Loader {
-    /// Applies `container-memory-percent`. Settings that were written keep their values.
+    /// Fits the caches to a memory limit, and applies `container-memory-percent`. Settings that were written keep their values.
     pub(super) fn fit_memory(&mut self, limit_bytes: Option<u64>) {
         let percent = self.settings.unsigned(Setting::ContainerMemoryPercent);
-        let Some(limit_bytes) = limit_bytes.filter(|_| percent > 0) else { return };
+        let is_off = percent == 0 && self.places.contains_key(&Setting::ContainerMemoryPercent);
+        let Some(limit_bytes) = limit_bytes.filter(|_| !is_off) else { return };
         let share = |percent: u64| limit_bytes / 100 * percent;
         let caches = CACHE_PERCENTS.map(|(setting, percent)| {
             (setting, share(percent).max(CACHE_MIN_BYTES).min(self.settings.unsigned(setting)))
         });
-        for (setting, bytes) in caches.into_iter().chain([(Setting::Maxmemory, share(percent))]) {
+        for (setting, bytes) in caches.into_iter().chain((percent > 0).then(|| (Setting::Maxmemory, share(percent)))) {
             if !self.places.contains_key(&setting) {
                 self.set_default(setting, Value::Number(bytes.cast_signed()));
             }

@@ -21,6 +21,8 @@ const PROCESS: u64 = 64;
 const SHARD: u64 = 4;
 /// Files that an LSM engine cannot do without.
 const LSM_FILES_MIN: u64 = 32;
+/// Files that an LSM engine keeps open if descriptors are to spare: those of 4 TiB.
+const LSM_SPARE_FILES_MAX: u64 = 1 << 16;
 /// The part of the limit that the files of LSM engines may have, and the part that the bus may have.
 const PART: u64 = 4;
 /// Replicas that a node of a cluster is expected to have.
@@ -60,12 +62,15 @@ impl Descriptors {
         let handshakes = settings.port(Setting::TlsPort).map_or(0, |_| (limit / PART / 2).clamp(1, TLS_HANDSHAKES_MAX));
         let http = settings.port(Setting::HttpPort).map_or(0, |_| HTTP_CONNECTIONS_MAX as u64);
         let others = PROCESS + administrators + SHARD * shards + lsm + bus + handshakes + http;
-        Self { limit, lsm, handshakes: handshakes as usize, clients: limit.saturating_sub(others).max(1) }
+        let clients = limit.saturating_sub(others).max(1);
+        // Only a very large engine has more files, so these stay available to a later CONFIG SET of `maxclients`.
+        let spare = clients.saturating_sub(settings.unsigned(Setting::Maxclients)) / PART;
+        Self { limit, lsm: lsm + spare, handshakes: handshakes as usize, clients }
     }
 
     /// Files that each of so many LSM engines may have open.
     pub fn lsm_files(&self, engines: usize) -> u64 {
-        (self.lsm / engines.max(1) as u64).clamp(LSM_FILES_MIN, LSM_FILES_MAX)
+        (self.lsm / engines.max(1) as u64).clamp(LSM_FILES_MIN, LSM_SPARE_FILES_MAX)
     }
 
     /// Whether so many clients can be connected; if not, how many can.
@@ -127,6 +132,8 @@ mod tests {
             assert!(fewer.allow(possible).is_err() && fewer.allow(500).is_ok(), "{fewer:?}");
         }
         assert!(divided(65_536, &[("default-engine", "lsm")]).allow(10_000).is_ok());
+        assert!(divided(1 << 20, &[("default-engine", "lsm")]).lsm_files(8) > 16 * LSM_FILES_MAX);
+        assert_eq!(divided(65_536, &[("default-engine", "lsm"), ("maxclients", "65000")]).lsm_files(1), LSM_FILES_MAX);
         assert!(divided(16, &[]).allow(1).is_ok(), "somebody gets in");
     }
 }

@@ -237,6 +237,12 @@ impl Settings {
         self.configured.contains(&setting)
     }
 
+    /// A number, raised to what the machine or the data call for unless an operator has chosen it.
+    pub(crate) fn unless_chosen_at_least(&self, setting: Setting, needed: u64) -> u64 {
+        let is_chosen = self.is_configured(setting) || self.value(setting) != self.default_of(setting.spec());
+        self.unsigned(setting).max(if is_chosen { 0 } else { needed })
+    }
+
     /// The configuration that was read from standard input, for a restart in place.
     pub fn standard_input(&self) -> Option<&[u8]> {
         self.standard_input.as_deref()

@@ -261,7 +261,8 @@ with_ignored_settings! {
         DefaultEngine: "default-engine", Kind::Enum(&["hash", "lsm", "btree"]), "hash", START;
         /// Size of the cache shared by all LSM engines. Half holds small rows, and half holds blocks of the files.
         LsmBlockCacheBytes: "lsm-block-cache-bytes", Kind::Bytes { min: 0, max: i64::MAX }, "256mb", START;
-        /// Total size of the write buffers (memtables) of all LSM engines.
+        /// Total size of the write buffers (memtables) of all LSM engines. Unless it is set, they may take a thirty-second of
+        /// the memory if that is more.
         LsmWriteBufferBytes: "lsm-write-buffer-bytes", Kind::Bytes { min: MIB, max: i64::MAX }, "128mb", START;
         /// Maximum size of each shard's B+ tree file. It reserves address space only, so it may far exceed memory and
         /// disk.
@@ -316,7 +317,8 @@ with_ignored_settings! {
         SnapshotLogEntries: "snapshot-log-entries", COUNT, "1000000", RUNTIME;
         /// Pause between passes of the background scrub, in seconds. With 0, only SCRUB starts a pass.
         ScrubInterval: "scrub-interval", SMALL_COUNT, "86400", RUNTIME;
-        /// Limit on the rate at which the scrub reads on this node.
+        /// Limit on the rate at which the scrub reads on this node. The default rises with the data, up to 64mb, so that a
+        /// pass takes about a day.
         ScrubBytesPerSecond: "scrub-bytes-per-second", Kind::Bytes { min: 64 * 1024, max: i64::MAX }, "4mb", RUNTIME;
     }
     Backup {
@@ -364,7 +366,7 @@ with_ignored_settings! {
         /// Memory limit of this node. `maxmemory-policy` applies when it is reached. 0 means no limit.
         Maxmemory: "maxmemory", SIZE, "0", RUNTIME;
         /// Default of `maxmemory`, in percent of the memory limit of the container or control group, if it has one. The
-        /// default LSM caches shrink to fit too. 0 disables this. The Docker image sets 70.
+        /// Docker image sets 70. The default LSM caches shrink to fit such a limit, unless this is explicitly set to 0.
         ContainerMemoryPercent: "container-memory-percent", Kind::Int { min: 0, max: 100 }, "0", START;
         /// Which keys to evict when `maxmemory` is reached. `noeviction` refuses writes instead.
         MaxmemoryPolicy: "maxmemory-policy", Kind::Enum(&["volatile-lru", "volatile-lfu", "volatile-random",

@@ -180,14 +180,19 @@ pub fn shared(settings: &Settings) -> Shared {
     }
 }
 
+/// Memtables may take this part of the memory. With many shards and less, they are flushed small, and compactions rewrite more.
+const WRITE_BUFFER_DIVISOR: u64 = 32;
+
 /// The budgets of one shard's engines. All LSM engines of a process share one cache and one bound on write buffers.
 /// File descriptors and address space are divided.
 fn row_options(settings: &Settings, shards: usize) -> RowOptions {
     let bytes = |setting| usize::try_from(settings.unsigned(setting)).unwrap_or(usize::MAX);
     let map_bytes_max = BTREE_MAPS_MAX_BYTES / shards as u64;
+    let of_memory = crate::stats::machine::allowed_total() / WRITE_BUFFER_DIVISOR;
+    let buffer_bytes = settings.unless_chosen_at_least(Setting::LsmWriteBufferBytes, of_memory);
     RowOptions {
         lsm_block_cache_bytes: bytes(Setting::LsmBlockCacheBytes),
-        lsm_write_buffer_bytes: bytes(Setting::LsmWriteBufferBytes).max(LSM_WRITE_BUFFER_MIN_BYTES),
+        lsm_write_buffer_bytes: usize::try_from(buffer_bytes).unwrap_or(usize::MAX).max(LSM_WRITE_BUFFER_MIN_BYTES),
         lsm_files_max: i32::try_from(Descriptors::of(settings).lsm_files(shards)).unwrap_or(i32::MAX),
         btree_map_bytes: usize::try_from(settings.unsigned(Setting::BtreeMapBytes).min(map_bytes_max))
             .unwrap_or(usize::MAX),

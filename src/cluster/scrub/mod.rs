@@ -40,6 +40,12 @@ const FIRST_PASS_AFTER: Duration = Duration::from_secs(3600);
 /// The pause before replicas without a majority are compared again.
 const CONFLICT_RETRY: Duration = Duration::from_secs(10);
 
+/// The rate at which a pass takes a day at most, as far as that leaves the disk to the clients. A pass reads the data up to three times.
+fn rate_for(data_bytes: u64) -> u64 {
+    const MAX_BYTES_PER_SECOND: u64 = 64 << 20;
+    (data_bytes / (86_400 / 3)).min(MAX_BYTES_PER_SECOND)
+}
+
 /// The scrub of a node or a standalone server.
 pub struct Scrubber {
     settings: Arc<Settings>,
@@ -101,7 +107,10 @@ impl Scrubber {
 
     async fn follow_settings(&self) {
         while self.server.strong_count() > 0 {
-            self.counters.scrub.set_rate(self.settings.unsigned(Setting::ScrubBytesPerSecond));
+            let is_running = self.counters.scrub.is_running.load(Relaxed);
+            let data_bytes = if is_running { self.replicas().iter().map(|shard| shard.bytes_about()).sum() } else { 0 };
+            let rate = self.settings.unless_chosen_at_least(Setting::ScrubBytesPerSecond, rate_for(data_bytes));
+            self.counters.scrub.set_rate(rate);
             tokio::time::sleep(LOOK).await;
         }
     }
