@@ -251,7 +251,9 @@ pub const ADMINISTRATORS_UNKNOWN_MAX: usize = 8;
 pub const CLIENT_LABEL_MAX_BYTES: usize = 4096;
 /// Bytes of a request that is kept while the data are loaded.
 pub const LOADING_REQUEST_MAX_BYTES: usize = 64 * 1024;
-/// Files that one LSM engine keeps open, at most.
+/// A write that takes up to so many elements of a collection is admitted without a trial of its memory.
+pub(crate) const FEW_ELEMENTS_MAX: u64 = 1000;
+/// File descriptors that are kept from clients for one LSM engine, at most.
 pub const LSM_FILES_MAX: u64 = 1024;
 
 /// Connections that other nodes may have open to this one: five from each of a thousand.

@@ -2,7 +2,9 @@
 //!
 //! `tests/docs/command_facts.txt` lists the commands of each fact.
 
-use super::spec::{Access, Combine, CommandSpec, Databases, Flags, Group, KeySpec, MultiKey, Shards};
+use super::spec::{Access, Combine, CommandSpec, Databases, Flags, Group, Growth, KeySpec, MultiKey, Shards};
+use crate::limits::FEW_ELEMENTS_MAX;
+use crate::types::number::parse_i64;
 
 impl CommandSpec {
     /// Whether the command only adds the elements in its arguments to a list, a sorted set or a stream.
@@ -118,6 +120,42 @@ impl CommandSpec {
     #[inline]
     pub fn drops_index(&self) -> bool {
         self.group == Group::Search && self.is_write() && !self.flags.has(Flags::MANAGES_INDEXES)
+    }
+
+    /// Whether the command removes a range of a list or a sorted set.
+    #[inline]
+    pub(crate) fn trims_range(&self) -> bool {
+        self.name == "LTRIM" || self.name.starts_with("ZREMRANGE")
+    }
+
+    /// Whether the command [holds many elements](Self::holds_many_elements) with some arguments.
+    #[inline]
+    pub(crate) fn may_hold_many_elements(&self) -> bool {
+        matches!(self.growth, Growth::Copy)
+            || self.flags.has(Flags::POLLS)
+            || self.group == Group::Stream
+            || self.name == "LREM"
+    }
+
+    /// Whether a write keeps any number of stored elements, or a change for each, in memory until it ends. Trims do not: the disk
+    /// engines leave those to the sweep.
+    pub(crate) fn holds_many_elements(&self, args: &[&[u8]]) -> bool {
+        let position = |word: &str| args.iter().skip(2).position(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+        let has = |word| position(word).is_some();
+        let is_many =
+            |count: &&[u8]| parse_i64(count).is_some_and(|it| it == 0 || it.unsigned_abs() > FEW_ELEMENTS_MAX);
+        let counts_many = || position("COUNT").and_then(|at| args.get(at + 3)).map(is_many);
+        match self.name {
+            "XADD" | "XTRIM" => {
+                (has("MAXLEN") || has("MINID")) && (has("DELREF") || has("ACKED")) && (!has("~") || has("LIMIT"))
+            }
+            "GEORADIUS" | "GEORADIUSBYMEMBER" => has("STORE") || has("STOREDIST"),
+            "XGROUP" => args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"DELCONSUMER")),
+            "XREADGROUP" => counts_many().unwrap_or(true),
+            _ if self.group == Group::Stream || self.multi_key == MultiKey::PopFirst => counts_many() == Some(true),
+            _ if self.args.get(1).is_some_and(|arg| arg.name == "count") => args.get(2).is_some_and(is_many),
+            _ => matches!(self.growth, Growth::Copy),
+        }
     }
 
     /// The most elements that a push adds, given the number of arguments after its key.

@@ -15,6 +15,7 @@ pub(crate) use locked_file::LockedFile;
 pub use readers::read_in_background;
 pub use reserve::{Purpose, Reserve};
 pub use usage::thread_has_read;
+pub(crate) use usage::thread_reads;
 
 /// The size of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

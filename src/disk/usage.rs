@@ -9,6 +9,12 @@ pub fn thread_has_read() -> bool {
     thread_local! {
         static SEEN: Cell<libc::c_long> = const { Cell::new(0) };
     }
+    let reads = thread_reads();
+    SEEN.replace(reads) != reads
+}
+
+/// A count that changes whenever this thread reads from a device.
+pub(crate) fn thread_reads() -> libc::c_long {
     // SAFETY: all zeros is a valid `rusage`, and the call writes nothing else. If it fails, the zeros stay.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
@@ -16,6 +22,5 @@ pub fn thread_has_read() -> bool {
         usage
     };
     // A kernel without I/O accounting still counts the faults of mapped files.
-    let reads = usage.ru_inblock.wrapping_add(usage.ru_majflt);
-    SEEN.replace(reads) != reads
+    usage.ru_inblock.wrapping_add(usage.ru_majflt)
 }

@@ -56,6 +56,29 @@ fn flush_cache_if_asked() {
     }
 }
 
+/// Gives free pages of all arenas back to the operating system.
+///
+/// Of the names that jemalloc documents for all arenas at once, `purge` and `decay` are; a decay time can
+/// be set for one arena only, and jemalloc does not check that it is one.
+pub(crate) fn purge_allocator() {
+    // 4096 is MALLCTL_ARENAS_ALL.
+    const PURGE: &std::ffi::CStr = c"arena.4096.purge";
+    #[expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
+    // SAFETY: the name is a C string, and `arena.<i>.purge` neither reads nor writes a value, which is
+    // said by null pointers and a length of 0.
+    let status = unsafe { tikv_jemalloc_sys::mallctl(PURGE.as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
+    if status != 0 {
+        tracing::warn!(status, "the allocator failed to release its free pages");
+    }
+}
+
+/// The bytes that this thread has allocated, less those that it has freed.
+pub(crate) fn thread_allocated_bytes() -> i64 {
+    let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().map_or(0, |counter| counter.get());
+    let freed = tikv_jemalloc_ctl::thread::deallocatedp::read().map_or(0, |counter| counter.get());
+    allocated.wrapping_sub(freed).cast_signed()
+}
+
 /// Goes behind the tasks that are ready. Unlike tokio's `yield_now`, this asks the operating system for no events.
 pub async fn yield_to_ready() {
     let mut is_back = false;

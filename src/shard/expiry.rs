@@ -1,11 +1,12 @@
 //! Active expiry: the leader proposes sweeps that remove expired keys.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::{Arc, Weak};
 
 use super::Shard;
 use crate::clock;
 use crate::command::{CommandSpec, Flags, Group, ReadContext, keys_of};
+use crate::runtime::block_in_place;
 use crate::storage::store::Store;
 use crate::types::UnixMs;
 
@@ -103,18 +104,32 @@ pub(super) fn sweep_expired(shard: &Arc<Shard>) {
         return;
     }
     let now = shard.time.of_read(clock::now());
-    let due = {
-        // A writer is busy: the next tick will do.
-        let Some(store) = shard.store.try_read() else { return };
-        store.has_due(now)
-    };
-    if due && shard.space.takes_deletions() {
-        propose_sweep(shard);
+    // A writer is busy: the next tick will do.
+    let Some(store) = shard.store.try_read() else { return };
+    if !store.has_due(now) || !shard.space.takes_deletions() {
+        return;
+    }
+    let limit = shard.queue.sweep_max_keys();
+    shard.expiry.sweeping.store(true, Ordering::Relaxed);
+    let reads = shard.reads.prefetches_rows().then(|| block_in_place(|| store.missing_due_rows(now, limit)));
+    drop(store);
+    shard.reads.prefetch_for_sweep(reads.unwrap_or_default(), DueSweep(Arc::downgrade(shard)));
+}
+
+/// Proposes a sweep when it is dropped.
+struct DueSweep(Weak<Shard>);
+
+impl Drop for DueSweep {
+    fn drop(&mut self) {
+        self.0.upgrade().inspect(propose_sweep);
     }
 }
 
 fn propose_sweep(shard: &Arc<Shard>) {
-    shard.expiry.sweeping.store(true, Ordering::Relaxed);
+    // The prefetch may have outlasted the start of a pause.
+    if shard.expiry_is_paused() {
+        return shard.expiry.sweeping.store(false, Ordering::Relaxed);
+    }
     let again = Arc::clone(shard);
     let done = Box::new(move |_applied| {
         again.expiry.sweeping.store(false, Ordering::Relaxed);

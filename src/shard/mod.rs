@@ -19,7 +19,7 @@
 //! | `apply/` | | `Machine`, `Execution` | the state machine, and the guard that checks slot ownership and locks |
 //! | [`outcomes`] | `Outcomes` | | what became of writes whose replies were lost |
 //! | `applied.rs` | `Applied` | | how far the log is applied |
-//! | `read/` | `Reads` | | the store's lock, reads, read barriers, [`Shard::execute`] |
+//! | `read/` | `Reads` | | the store's lock, reads, cold reads, read barriers, [`Shard::execute`] |
 //! | `time/` | `Time` | | the time of entries and reads |
 //! | `expiry.rs` | `ActiveExpiry` | | sweeps of expired keys |
 //! | `events/` | `Events` | `BlockingRequest`, [`Probe`] | WATCH, blocked clients, invalidations, notifications, feeds to Redis replicas |
@@ -93,6 +93,7 @@ pub use queue::mailbox::Mailbox;
 pub use queue::replies::Replies;
 pub(crate) use queue::requester::{CLIENT_LEFT, Requester};
 pub use read::Reads;
+pub(crate) use read::cold::serve_unless_cold;
 pub use read::replica::{EngineReport, ExecuteOptions, Executed};
 pub use read::serve::Read;
 pub use read::together::Together;
@@ -112,6 +113,7 @@ pub use space::admission::{Admission, Write};
 pub use space::compaction::compact_memory;
 pub use space::eviction::{Candidate, Inquiry, Offer};
 pub(crate) use space::full_disk::{disk_demand, reclaim_deleted};
+pub(crate) use space::large_values::needs_trial;
 pub use time::Time;
 pub use write::cross_engine::spans_engines;
 pub use write::proposer::DISK_FULL;

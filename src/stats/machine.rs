@@ -20,6 +20,14 @@ pub fn available() -> Option<u64> {
     Some(bytes.min(container_limit().unwrap_or(u64::MAX)))
 }
 
+/// The memory that this process could still allocate, in bytes. The pages of files do not count as used: the kernel takes them back.
+pub(crate) fn free_for_process() -> u64 {
+    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages = |field| statm.split(' ').nth(field).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
+    let anonymous_bytes = pages(1).saturating_sub(pages(2)) * rustix::param::page_size() as u64;
+    allowed_total().saturating_sub(anonymous_bytes).min(available().unwrap_or(u64::MAX))
+}
+
 /// Memory that this process may use, in bytes: the machine's, or what its control groups leave it, as in a container.
 pub fn allowed_total() -> u64 {
     container_limit().unwrap_or_else(machine_total)

@@ -19,7 +19,9 @@ use twox_hash::XxHash3_64;
 
 use super::extension::push_head;
 use super::store::Store;
-use super::{Address, Engine, Object, StorageError, StorageResult};
+use super::stored::{Large, Stored};
+use super::streams::StreamObject;
+use super::{Address, Engine, Kind, Object, StorageError, StorageResult};
 use crate::types::{Db, SlotSet, UnixMs};
 
 /// 160 bits, as many as Redis's digests have.
@@ -67,7 +69,13 @@ impl Unordered {
         self.count += 1;
     }
 
-    fn add_expiring(&mut self, name: &[u8], UnixMs(at): UnixMs, value: &[u8]) {
+    fn add_scored(&mut self, member: &[u8], score: f64) {
+        // Adding zero makes the two zeros, which are equal scores, one.
+        self.add(member, &(score + 0.0).to_le_bytes());
+    }
+
+    fn add_field(&mut self, name: &[u8], value: &[u8], expires_at: Option<UnixMs>) {
+        let Some(UnixMs(at)) = expires_at else { return self.add(name, value) };
         self.pair.clear();
         self.pair.extend_from_slice(&(name.len() as u64).to_le_bytes());
         self.pair.extend_from_slice(name);
@@ -83,67 +91,87 @@ impl Unordered {
     }
 }
 
+/// The body of parts whose order matters.
+#[derive(Default)]
+struct Chain {
+    last: Digest,
+    link: Vec<u8>,
+}
+
+impl Chain {
+    fn add(&mut self, part: &[u8]) {
+        self.link.clear();
+        self.link.extend_from_slice(&self.last);
+        self.link.extend_from_slice(part);
+        self.last = mix(Domain::Field, &self.link);
+    }
+}
+
 /// The digest of a value with its expiry, without its key (`DEBUG DIGEST-VALUE`).
 pub fn digest_value(object: &Object, expires_at: Option<UnixMs>) -> Digest {
-    let mut bytes = vec![object.kind().tag(), u8::from(expires_at.is_some())];
-    bytes.extend_from_slice(&expires_at.unwrap_or_default().0.to_le_bytes());
+    let (mut bytes, mut all, mut chain) = (head(object.kind(), expires_at), Unordered::default(), Chain::default());
     match object {
         Object::String(string) => bytes.extend_from_slice(string),
-        Object::Hash(fields) => {
-            let mut all = Unordered::default();
-            fields.iter().for_each(|(field, value)| all.add(field, value));
-            all.finish(&mut bytes);
-        }
-        Object::ExpiringHash(fields) => {
-            let mut all = Unordered::default();
-            for field in fields {
-                match field.expires_at {
-                    Some(at) => all.add_expiring(&field.field, at, &field.value),
-                    None => all.add(&field.field, &field.value),
-                }
-            }
-            all.finish(&mut bytes);
-        }
-        Object::Set(members) => {
-            let mut all = Unordered::default();
-            members.iter().for_each(|member| all.add(member, b""));
-            all.finish(&mut bytes);
-        }
-        Object::Zset(members) => {
-            let mut all = Unordered::default();
-            // Adding zero makes the two zeros, which are equal scores, one.
-            members.iter().for_each(|(member, score)| all.add(member, &(score + 0.0).to_le_bytes()));
-            all.finish(&mut bytes);
-        }
+        Object::Hash(fields) => fields.iter().for_each(|(field, value)| all.add(field, value)),
+        Object::ExpiringHash(fields) => fields.iter().for_each(|it| all.add_field(&it.field, &it.value, it.expires_at)),
+        Object::Set(members) => members.iter().for_each(|member| all.add(member, b"")),
+        Object::Zset(members) => members.iter().for_each(|(member, score)| all.add_scored(member, *score)),
         Object::Extension(object) => {
             push_head(&mut bytes, &*object.head);
-            let mut all = Unordered::default();
             object.pages.iter().for_each(|(number, page)| all.add(&number.to_le_bytes(), page));
-            all.finish(&mut bytes);
         }
-        Object::Stream(stream) => {
-            let mut before = Digest::default();
-            let mut link = Vec::new();
-            stream.for_each_part(&mut |part| {
-                link.clear();
-                link.extend_from_slice(&before);
-                link.extend_from_slice(part);
-                before = mix(Domain::Field, &link);
-            });
-            bytes.extend_from_slice(&before);
-        }
+        Object::Stream(stream) => stream.for_each_part(&mut |part| chain.add(part)),
         Object::List(elements) => {
-            let mut before = Digest::default();
-            let mut link = Vec::new();
-            for element in elements {
-                link.clear();
-                link.extend_from_slice(&before);
-                link.extend_from_slice(element);
-                before = mix(Domain::Field, &link);
-            }
             bytes.extend_from_slice(&(elements.len() as u64).to_le_bytes());
-            bytes.extend_from_slice(&before);
+            elements.iter().for_each(|element| chain.add(element));
         }
+    }
+    finish(bytes, object.kind(), (all, &chain))
+}
+
+/// The same of a value that may be in its engine.
+pub(crate) fn digest_stored(value: &Stored<'_>, expires_at: Option<UnixMs>) -> StorageResult<Digest> {
+    let large = match value {
+        Stored::Whole(object) => return Ok(digest_value(object, expires_at)),
+        Stored::Large(large) => &**large,
+    };
+    let (mut bytes, mut all, mut chain) = (head(large.kind(), expires_at), Unordered::default(), Chain::default());
+    match large {
+        Large::Hash(hash) => hash.for_each_with_expiry(&mut |field, value, at| {
+            all.add_field(field, value, at);
+            true
+        }),
+        Large::Set(set) => set.for_each(&mut |member| {
+            all.add(member, b"");
+            true
+        }),
+        Large::Zset(zset) => zset.walk(0..zset.len(), false, &mut |member, score| {
+            all.add_scored(member, score);
+            true
+        }),
+        Large::Stream(stream) => StreamObject::for_each_part_of(&**stream, &mut |part| chain.add(part)),
+        Large::List(list) => {
+            bytes.extend_from_slice(&list.len().to_le_bytes());
+            list.walk(0, false, &mut |element| {
+                chain.add(element);
+                true
+            })
+        }
+    }?;
+    Ok(finish(bytes, large.kind(), (all, &chain)))
+}
+
+fn head(kind: Kind, expires_at: Option<UnixMs>) -> Vec<u8> {
+    let mut bytes = vec![kind.tag(), u8::from(expires_at.is_some())];
+    bytes.extend_from_slice(&expires_at.unwrap_or_default().0.to_le_bytes());
+    bytes
+}
+
+fn finish(mut bytes: Vec<u8>, kind: Kind, (all, chain): (Unordered, &Chain)) -> Digest {
+    match kind {
+        Kind::String => {}
+        Kind::List | Kind::Stream => bytes.extend_from_slice(&chain.last),
+        Kind::Hash | Kind::Set | Kind::Zset | Kind::Extension(_) => all.finish(&mut bytes),
     }
     mix(Domain::Value, &bytes)
 }
@@ -164,16 +192,20 @@ pub fn digest_engine(engine: &dyn Engine, db: Db, now: UnixMs) -> StorageResult<
 
 /// Adds a key to a digest, if it is live.
 fn fold_key(all: &mut Digest, engine: &dyn Engine, at: Address<'_>, now: UnixMs) -> StorageResult<()> {
-    if let Some((object, expires_at)) = engine.object(at, now)? {
-        fold_object(all, at, &object, expires_at);
-    }
-    Ok(())
+    Stored::read(engine, at, now)?.map_or(Ok(()), |(value, expires_at)| fold_value(all, at, &value, expires_at))
 }
 
 /// Adds a key with its value to a digest.
-pub(super) fn fold_object(all: &mut Digest, at: Address<'_>, object: &Object, expires_at: Option<UnixMs>) {
-    let bytes = [&at.db.0.to_le_bytes(), at.key, &digest_value(object, expires_at)].concat();
+pub(super) fn fold_value(
+    all: &mut Digest,
+    at: Address<'_>,
+    value: &Stored<'_>,
+    expires_at: Option<UnixMs>,
+) -> StorageResult<()> {
+    let digest = digest_stored(value, expires_at)?;
+    let bytes = [&at.db.0.to_le_bytes(), at.key, &digest].concat();
     fold(all, &mix(Domain::Key, &bytes));
+    Ok(())
 }
 
 /// The digest of the keys of some slots that are live at `now`, hidden or not; zero when there are none.

@@ -39,6 +39,7 @@ pub mod sets;
 pub mod settings;
 pub mod slot_digest;
 pub mod store;
+pub(crate) mod stored;
 pub mod streams;
 pub mod value;
 pub mod zsets;

@@ -1,9 +1,10 @@
 //! The digest of some slots as of one log entry, computed while later entries are applied.
 
-use super::digest::{Digest, fold_object};
+use super::digest::{Digest, fold_value};
 use super::hash::{HashEngine, HashSnapshot, SlotCursor};
 use super::rows::RowEngine;
 use super::store::{Store, WithStore};
+use super::stored::Stored;
 use super::{Address, EncodingSettings, Engine, EngineKind, KeyMeta, Kind, Object, StorageResult};
 use crate::types::{SlotSet, UnixMs};
 
@@ -11,8 +12,9 @@ use crate::types::{SlotSet, UnixMs};
 const KEY_COST_BYTES: usize = 256;
 /// The same for a field, a member or an element.
 const ELEMENT_COST_BYTES: usize = 32;
-/// Larger collections are compared by kind, length and expiry only. A value is read whole, and these may not fit in memory.
+/// Larger collections are compared by kind, length and expiry only, as in the releases with which digests must agree.
 const ELEMENTS_MAX: u64 = 1 << 16;
+const SAMPLED_ELEMENTS: usize = 16;
 
 /// Told the cost of what was read in bytes, and whether it should return immediately. An error cancels the digest.
 pub type Pace<'p> = dyn FnMut(usize, bool) -> StorageResult<()> + 'p;
@@ -103,12 +105,15 @@ fn add_key(digest: &mut Digest, engine: &dyn Engine, at: Address<'_>, now: UnixM
         if let Kind::Extension(id) = kind {
             summary.extend(engine.extension(at, id, now)?.map(|value| value.head().encoded()).unwrap_or_default());
         }
-        fold_object(digest, at, &Object::String(summary), expires_at);
+        fold_value(digest, at, &Stored::Whole(Object::String(summary)), expires_at)?;
         return Ok(bytes + elements as usize * ELEMENT_COST_BYTES);
     }
-    if let Some((object, expires_at)) = engine.object(at, now)? {
-        fold_object(digest, at, &object, expires_at);
-        object.each_string(|string| bytes += string.len() + ELEMENT_COST_BYTES);
+    if let Some((value, expires_at)) = Stored::read(engine, at, now)? {
+        fold_value(digest, at, &value, expires_at)?;
+        match value {
+            Stored::Whole(object) => object.each_string(|string| bytes += string.len() + ELEMENT_COST_BYTES),
+            Stored::Large(_) => bytes += engine.memory_usage(at, SAMPLED_ELEMENTS, now)?.unwrap_or(0),
+        }
     }
     Ok(bytes)
 }

@@ -13,6 +13,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod view;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -83,6 +83,19 @@ def test_expiry_times_of_keys_and_fields_are_kept_or_shifted_alike(archive, rest
     assert key == field > 0 == lasting
 
 
+def test_a_shift_revives_nothing_that_had_expired_at_the_mark(archive, restored, server, engine):
+    node = server(archive.settings | PATIENT | DEBUG, engine)
+    wait_for_full_backup(node)
+    node.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    with node.client() as client:
+        client.pipeline([("HSET", "some", "brief", 1, "lasting", 2), ("HSET", "all", "brief", 1), ("SET", "key", 1)])
+        client.pipeline([*(("HPEXPIRE", key, 50, "FIELDS", 1, "brief") for key in ("some", "all")), ("PEXPIRE", "key", 50)])
+    time.sleep(0.1)
+    archive.mark(node, "m")
+    copy = restored("m", "--shift-expiry")
+    assert (copy.call("KEYS", "*"), copy.call("HGETALL", "some")) == ([b"some"], [b"lasting", b"2"])
+
+
 def test_a_transaction_that_all_shards_have_prepared_is_restored(archive, restored, cluster):
     made = cluster(nodes=4, shards=2, settings=archive.settings | DEBUG | {"cross-shard-max-ms": 600_000})
     made.wait_leaders_at_home()

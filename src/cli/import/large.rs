@@ -8,10 +8,10 @@ use crate::server::restore::filter_chunks;
 use crate::storage::rdb::file::Entry;
 use crate::storage::rdb::pieces::{Command, Pieces};
 use crate::storage::{Object, rdb};
-use crate::types::text;
+use crate::types::{UnixMs, text};
 
 /// Collections above this size go in pieces.
-const WHOLE_MAX_BYTES: usize = 8 << 20;
+pub(super) const WHOLE_MAX_BYTES: usize = 8 << 20;
 /// The size and the number of commands at which a pipeline is sent.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECE_ELEMENTS: usize = 4096;
@@ -30,13 +30,13 @@ pub(super) fn is_large(entry: &Entry<'_>, argument_max_bytes: usize) -> bool {
         || (entry.value.len() * EXPANSION_MAX > argument_max_bytes && has_long_string())
 }
 
-/// Stores a key that does not exist.
-pub(super) fn store(sender: &mut Sender<'_>, entry: Entry<'_>) -> Result<(), AdminError> {
+/// Begins to store a key that does not exist, with its value or the first part of it.
+pub(super) fn store<'s>(sender: &'s mut Sender<'_>, entry: Entry<'_>) -> Result<Builder<'s>, AdminError> {
     let argument_max_bytes = sender.value_bytes_max;
     let node = sender.select(entry.db)?;
     let object = rdb::decode(entry.value).map_err(|error| node.strange(&error.to_string()))?;
     let (key, expiry) = (entry.key.clone(), entry.expires_at);
-    let mut pieces = Builder { node, key: &key, argument_max_bytes };
+    let mut pieces = Builder { node, key: key.clone(), expiry, elements: 0, argument_max_bytes };
     match Pieces::of(&key, object) {
         Ok(collection) => pieces.add(&collection)?,
         Err(Object::Extension(filter)) if filter_chunks(&filter).is_some() => {
@@ -50,29 +50,41 @@ pub(super) fn store(sender: &mut Sender<'_>, entry: Entry<'_>) -> Result<(), Adm
             pieces.call(&entry.into_restore(true), decompressed_bytes)?;
         }
     }
-    if let Some(at) = expiry {
-        pieces.call(&["PEXPIREAT".into(), key.clone(), at.0.to_string().into()], 0)?;
-    }
-    sender.tally.stored += 1;
-    Ok(())
+    Ok(pieces)
 }
 
 /// Sends the commands that build one key.
-struct Builder<'p> {
+pub(super) struct Builder<'p> {
     node: &'p mut Pipeline,
-    key: &'p [u8],
+    key: Vec<u8>,
+    expiry: Option<UnixMs>,
+    /// Those that were sent.
+    elements: usize,
     argument_max_bytes: usize,
 }
 
 impl Builder<'_> {
+    /// Adds a further part of a collection.
+    pub(super) fn add_part(&mut self, part: &[u8]) -> Result<(), AdminError> {
+        let object = rdb::decode(part).map_err(|error| self.node.strange(&error.to_string()))?;
+        self.add(&Pieces::of(&self.key, object).expect("only collections come in parts"))
+    }
+
+    pub(super) fn finish(mut self) -> Result<(), AdminError> {
+        let Some(at) = self.expiry else { return Ok(()) };
+        self.call(&["PEXPIREAT".into(), self.key.clone(), at.0.to_string().into()], 0)
+    }
+
     fn add(&mut self, Pieces { additions, expiries, count, count_command }: &Pieces) -> Result<(), AdminError> {
+        self.elements += count;
+        let count = self.elements;
         additions.iter().try_for_each(|args| self.call(args, 0))?;
         // After an eviction the next piece creates the key again, so the number of keys does not show the loss.
-        let stored = self.node.insist(&[count_command.as_bytes(), self.key], true)?.text();
+        let stored = self.node.insist(&[count_command.as_bytes(), &self.key], true)?.text();
         if stored != count.to_string() {
             return Err(self.node.refused(format!(
                 "key {} has only {stored} of its {count} elements; if the target evicts keys, raise 'maxmemory'",
-                text::key(self.key)
+                text::key(&self.key)
             )));
         }
         self.expire_fields(expiries)

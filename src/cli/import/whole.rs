@@ -55,7 +55,8 @@ pub(in crate::cli) fn load(connection: Pipeline, node: &Node, path: &Path) -> Re
     let file = File::open(path).map_err(|error| in_file(error.to_string()))?;
     let (mut tally, mut loaded) = (Tally::new(), Loaded::default());
     tally.begin(file.metadata().ok().map(|found| found.len()));
-    let mut reader = FileReader::new(BufReader::new(file)).map_err(|error| in_file(error.to_string()))?;
+    let reader = FileReader::new(BufReader::new(file)).map_err(|error| in_file(error.to_string()))?;
+    let mut reader = reader.with_plain_collections_in_parts(large::WHOLE_MAX_BYTES);
     let mut sender = Sender::over(connection, node, true, &mut tally)?;
     // The bar is drawn only on a terminal.
     let line = (!std::io::stderr().is_terminal()).then(StatusLine::begin);
@@ -67,7 +68,12 @@ pub(in crate::cli) fn load(connection: Pipeline, node: &Node, path: &Path) -> Re
                     if end.is_some_and(|end| end < now) {
                         sender.tally.expired += 1;
                     } else if large::is_large(&entry, sender.value_bytes_max) {
-                        large::store(&mut sender, entry)?;
+                        let mut value = large::store(&mut sender, entry)?;
+                        while let Some(part) = reader.next_part().map_err(|error| in_file(error.to_string()))? {
+                            value.add_part(part)?;
+                        }
+                        value.finish()?;
+                        sender.tally.stored += 1;
                     } else {
                         sender.key(entry)?;
                     }

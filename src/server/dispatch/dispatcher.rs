@@ -31,7 +31,7 @@ use crate::server::connection::clients::Client;
 use crate::server::connection::pushes::check_listener;
 use crate::server::connection::session::{ReplyMode, Session};
 use crate::server::replies::{CANNOT_SERVE_TEXT, NO_CLUSTER, Pending};
-use crate::shard::{Read, may_have_met_expired};
+use crate::shard::{Read, may_have_met_expired, serve_unless_cold};
 use crate::stats::counters::Tally;
 use crate::storage::store::Store;
 use crate::storage::{Address, LookUp};
@@ -436,7 +436,8 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Executes a read on this node's replica. The reply goes to `out`, which may be a buffer of held replies.
+    /// Executes a read on this node's replica. The reply goes to `out`, which may be a buffer of held replies. `None` without a
+    /// reply if the read needs the disk.
     #[inline]
     pub(super) fn read(
         &mut self,
@@ -445,13 +446,13 @@ impl<'s> Dispatcher<'s> {
         spec: &'static CommandSpec,
         args: &[&[u8]],
         out: &mut ReplyBuffer,
-    ) -> Outcome {
+    ) -> Option<Outcome> {
         self.lock(position);
         let (Some((_, store)), Some(shared), Some(shard)) =
             (self.store.as_ref(), self.shared.as_ref(), self.router.target(position).local())
         else {
             self.refuse(session, &CommandError::Static(CANNOT_SERVE_TEXT), out);
-            return Outcome::Done;
+            return Some(Outcome::Done);
         };
         let begun = self.last_read_ended.take().unwrap_or_else(Tick::now);
         let context = ReadContext {
@@ -469,7 +470,8 @@ impl<'s> Dispatcher<'s> {
         };
         let read = Read { spec, args, begun, is_counted: true };
         let reply = &mut out.reply(session.protocol);
-        let (_, ended, nanos) = shard.serve_read(&read, &context, reply, &mut self.tally, &session.client.mailbox);
+        let (_, ended, nanos) =
+            serve_unless_cold(shard, (&read, &context), reply, (&mut self.tally, &session.client.mailbox))?;
         self.last_read_ended = Some(ended);
         self.busy_ns += nanos;
         self.tally.lease_reads += 1;
@@ -477,12 +479,12 @@ impl<'s> Dispatcher<'s> {
             // The read met an expired key, which is removed before the next command.
             self.release();
             let shard = Arc::clone(shard);
-            return Outcome::Wait(Box::pin(async move {
+            return Some(Outcome::Wait(Box::pin(async move {
                 shard.sweep_due().await;
                 Vec::new().into()
-            }));
+            })));
         }
-        Outcome::Done
+        Some(Outcome::Done)
     }
 
     pub(super) fn refuse(&self, session: &Session, error: &CommandError, out: &mut ReplyBuffer) {

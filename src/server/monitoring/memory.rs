@@ -16,21 +16,9 @@ pub fn resident_set() -> u64 {
     pages * rustix::param::page_size() as u64
 }
 
-/// Gives free pages of all arenas back to the operating system (`MEMORY PURGE`).
-///
-/// Of the names that jemalloc documents for all arenas at once, `purge` and `decay` are; a decay time can
-/// be set for one arena only, and jemalloc does not check that it is one.
+/// Gives the allocator's free pages back to the operating system (`MEMORY PURGE`).
 pub fn purge() {
-    // 4096 is MALLCTL_ARENAS_ALL.
-    const PURGE: &std::ffi::CStr = c"arena.4096.purge";
-    use std::ptr::null_mut;
-    #[expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
-    // SAFETY: the name is a C string, and `arena.<i>.purge` neither reads nor writes a value, which is
-    // said by null pointers and a length of 0.
-    let status = unsafe { tikv_jemalloc_sys::mallctl(PURGE.as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
-    if status != 0 {
-        tracing::warn!(status, "the allocator failed to release its free pages");
-    }
+    crate::runtime::purge_allocator();
 }
 
 /// Disables this thread's cache of free blocks. Returns the test for [`Compaction::new`](compaction::Compaction::new).

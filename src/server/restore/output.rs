@@ -9,7 +9,6 @@ use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::shard::ShardImage;
 use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::{FIELD_EXPIRY_MAX_MS, SaveOptions};
-use crate::storage::{ExpiringField, Object};
 use crate::types::{Db, UnixMs};
 
 /// Progress is reported after so many keys.
@@ -39,24 +38,8 @@ pub(super) struct Expiries {
 }
 
 impl Expiries {
-    fn is_live(self, expires_at: Option<UnixMs>) -> bool {
-        expires_at.is_none_or(|at| at >= self.now)
-    }
-
     fn shifted(self, at: UnixMs) -> UnixMs {
         UnixMs(at.0.saturating_add(self.shift_ms).max(1))
-    }
-
-    /// A hash with its live fields; `None` if it has none.
-    fn hash(self, fields: &[ExpiringField]) -> Option<Object> {
-        let live = || fields.iter().filter(|field| self.is_live(field.expires_at)).cloned();
-        if live().any(|field| field.expires_at.is_some()) {
-            let shift = |at| self.shifted(at).min(UnixMs(FIELD_EXPIRY_MAX_MS));
-            let shifted = live().map(|field| ExpiringField { expires_at: field.expires_at.map(shift), ..field });
-            return Some(Object::ExpiringHash(shifted.collect()));
-        }
-        let pairs: Vec<_> = live().map(|field| (field.field, field.value)).collect();
-        (!pairs.is_empty()).then_some(Object::Hash(pairs))
     }
 }
 
@@ -92,29 +75,23 @@ impl Output {
     }
 
     /// Adds the keys of a shard. `report` is told how many have been read.
-    pub(super) fn add(&mut self, image: ShardImage, report: &dyn Fn(u64)) -> io::Result<()> {
+    pub(super) fn add(&mut self, mut image: ShardImage, report: &dyn Fn(u64)) -> io::Result<()> {
         let (encoding, expiries, mut read) = (image.encoding().clone(), self.expiries, 0u64);
         let options = SaveOptions { encoding: &encoding, compress: true };
-        image.for_each(&mut |db, key, expires_at, object| {
+        let field_expiry = |at| expiries.shifted(at).min(UnixMs(FIELD_EXPIRY_MAX_MS));
+        image.advance_to(expiries.now);
+        image.for_each_stored(&mut |db, key, expires_at, value| {
             read += 1;
             if read.is_multiple_of(KEYS_PER_REPORT) {
                 report(read);
             }
-            let hash;
-            let object = if let Object::ExpiringHash(fields) = object {
-                hash = expiries.hash(fields);
-                hash.as_ref()
-            } else {
-                Some(object)
-            };
-            let Some(object) = object.filter(|_| expiries.is_live(expires_at) && self.selection.contains(db, key))
-            else {
+            if !self.selection.contains(db, key) {
                 return Ok(());
-            };
+            }
             self.keys += 1;
             self.databases = self.databases.max(db.0 + 1);
             self.writer.select(db)?;
-            self.writer.object(key, expires_at.map(|at| expiries.shifted(at)), object, options)
+            self.writer.stored((key, expires_at.map(|at| expiries.shifted(at))), value, options, &field_expiry)
         })
     }
 
@@ -137,20 +114,6 @@ mod tests {
     use super::*;
 
     const EXPIRIES: Expiries = Expiries { now: UnixMs(100), shift_ms: 1000 };
-
-    fn fields(times: &[Option<i64>]) -> Vec<ExpiringField> {
-        let field = |at: &Option<i64>| ExpiringField { field: vec![1], value: vec![2], expires_at: at.map(UnixMs) };
-        times.iter().map(field).collect()
-    }
-
-    #[test]
-    fn a_shift_revives_no_field_that_had_expired_at_the_mark() {
-        let shifted = |times| EXPIRIES.hash(&fields(times));
-        let expected = fields(&[Some(1100), None, Some(FIELD_EXPIRY_MAX_MS)]);
-        assert_eq!(shifted(&[Some(99), Some(100), None, Some(i64::MAX)]), Some(Object::ExpiringHash(expected)));
-        assert_eq!(shifted(&[Some(99), None]), Some(Object::Hash(vec![(vec![1], vec![2])])));
-        assert_eq!(shifted(&[Some(99)]), None);
-    }
 
     #[test]
     fn the_file_appears_whole_or_not_at_all_and_replaces_none() {

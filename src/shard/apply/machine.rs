@@ -12,10 +12,9 @@ use bytes::Bytes;
 use super::{apply, skip};
 use crate::clock;
 use crate::raft::{SnapshotJob, StateMachine};
-use crate::runtime::block_in_place;
 use crate::shard::events::key_events::KeyEvent;
+use crate::shard::space::stalls::wait_for_compactions;
 use crate::shard::{Shard, log_entry, snapshot};
-use crate::storage::rows::BEHIND_POLL;
 use crate::types::LogIndex;
 
 /// The raft group's view of the shard.
@@ -40,24 +39,13 @@ impl Machine {
     }
 }
 
-/// Holds the next entry back while an engine is behind. Reads go on meanwhile. On a full disk the engine may never catch up.
-fn wait_for_compactions(shard: &Shard) {
-    let must_wait = || shard.replica().is_behind() && !shard.space.is_full() && !shard.lifecycle.is_stopped();
-    if must_wait() {
-        block_in_place(|| {
-            while must_wait() {
-                std::thread::sleep(BEHIND_POLL);
-            }
-        });
-    }
-}
-
 impl StateMachine for Machine {
     fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()> {
         if self.shard.keyspaces.has_row_engines() {
             wait_for_compactions(&self.shard);
         }
-        if self.shard.reads.prefetches_rows() {
+        // A replay skips the entries that the files hold already.
+        if self.shard.reads.prefetches_rows() && index.0 > self.shard.replica().ahead_until() {
             self.guarded("prefetching rows", |shard| {
                 shard.prefetch_entry(payload);
                 Ok(())

@@ -139,6 +139,7 @@ impl Guard<'_> {
 }
 
 /// The records of an entry, in order.
+#[derive(Clone)]
 pub struct Records<'a> {
     reader: Reader<'a>,
 }

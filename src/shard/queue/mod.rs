@@ -199,6 +199,10 @@ impl Queue {
         self.room.notified()
     }
 
+    pub(crate) fn sweep_max_keys(&self) -> usize {
+        self.sweep_max_keys.load(Ordering::Relaxed) as usize
+    }
+
     /// Makes the next sweeps shorter after a long one: keys whose rows have to be read from a disk take a thousand times longer
     /// than others.
     pub(crate) fn note_sweep(&self, removed: usize, took: Duration) {

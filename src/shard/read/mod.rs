@@ -1,7 +1,8 @@
 //! The read path: the store's lock, the execution of reads, and batches that must wait for a barrier or the disk.
 
+pub(super) mod cold;
 mod look_ahead;
-mod prefetch;
+pub(super) mod prefetch;
 pub(super) mod replica;
 pub(super) mod serve;
 pub(super) mod store_lock;
@@ -30,6 +31,7 @@ pub struct Reads {
     seen_keys: Mutex<BTreeMap<Db, (u64, u64)>>,
     seen_engines: Mutex<Vec<EngineReport>>,
     credit: prefetch::Credit,
+    cold: cold::ColdCommands,
     /// Batches with writes that wait for their rows.
     prefetching_writes: AtomicU64,
 }

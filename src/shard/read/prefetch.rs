@@ -22,6 +22,7 @@ use crate::shard::{CommandBatch, Shard};
 use crate::storage::Address;
 use crate::storage::rows::{RowRead, ValuePart};
 use crate::storage::store::Store;
+use crate::types::UnixMs;
 
 /// A command that took less has not waited for a disk.
 pub(super) const DISK_READ_MIN_NS: u64 = 15_000;
@@ -37,6 +38,8 @@ const ROUND_LOOK_UPS_MAX: usize = 128;
 const ROUNDS_MAX: usize = 8;
 /// Most look-ups that are prefetched for one batch or entry.
 const LOOK_UPS_MAX: usize = 1 << 16;
+/// The threads that read for one sweep of expired keys. The others stay free for clients.
+const SWEEP_THREADS: usize = 16;
 
 /// How many more probes a shard makes if no read goes to the disk.
 #[derive(Clone, Default)]
@@ -47,27 +50,43 @@ impl Credit {
     fn fill_if_disk_was_read(&self) -> bool {
         let has_read = self.0.load(Relaxed) < NEARLY_FULL_CREDIT && disk::thread_has_read();
         if has_read {
-            self.0.store(FULL_CREDIT, Relaxed);
+            self.fill();
         }
         has_read
+    }
+
+    pub(super) fn fill(&self) {
+        self.0.store(FULL_CREDIT, Relaxed);
     }
 
     fn spend(&self, probes: i64) {
         self.0.fetch_sub(probes, Relaxed);
     }
 
-    /// Starts the reads. `done` is dropped when all have ended.
-    fn start(&self, reads: Vec<RowRead>, done: impl Send + Sync + 'static) {
-        let done = Arc::new(done);
-        for read in reads {
+    /// Starts the reads, on so many threads at most. `done` is dropped when all have ended.
+    fn start(&self, mut reads: Vec<RowRead>, threads_max: usize, done: impl Send + Sync + 'static) {
+        let (done, share) = (Arc::new(done), reads.len().div_ceil(threads_max));
+        while !reads.is_empty() {
             let (credit, done) = (self.clone(), Arc::clone(&done));
+            let own = reads.split_off(reads.len().saturating_sub(share));
             disk::read_in_background(move || {
-                read.run();
-                if !credit.fill_if_disk_was_read() {
-                    credit.spend(NEEDLESS_READ_COST);
+                for read in own {
+                    read.run();
+                    if !credit.fill_if_disk_was_read() {
+                        credit.spend(NEEDLESS_READ_COST);
+                    }
                 }
                 drop(done);
             });
+        }
+    }
+
+    /// The same, and blocks the thread until they have ended.
+    fn wait_for(&self, reads: Vec<RowRead>, threads_max: usize) {
+        if !reads.is_empty() {
+            let (done, ended) = mpsc::channel::<()>();
+            self.start(reads, threads_max, done);
+            let _ = block_in_place(|| ended.recv());
         }
     }
 }
@@ -97,12 +116,17 @@ struct LookUps<'a> {
     /// Those that may need another read after the last round's.
     unfinished: Vec<LookUp<'a>>,
     rounds: usize,
+    /// The time and the limit of a sweep among the records.
+    sweep: Option<(UnixMs, u32)>,
 }
 
 impl<'a> LookUps<'a> {
     fn add(&mut self, mut records: Records<'a>) {
         let mut args = Vec::new();
         while let Ok(Some(record)) = records.next(&mut args) {
+            if let Record::Expire { until, limit } = record {
+                self.sweep = Some((until, limit.min(LOOK_UPS_MAX as u32)));
+            }
             if let Record::Command { db } = record
                 && let Some(spec) = args.first().and_then(|name| find(name))
                 && spec.arity.accepts(args.len())
@@ -153,7 +177,7 @@ impl Shard {
             let Some(reads) = probed else { return };
             if !reads.is_empty() {
                 let (done, ended) = oneshot::channel::<()>();
-                self.reads.credit.start(reads, done);
+                self.reads.credit.start(reads, ROUND_LOOK_UPS_MAX, done);
                 let _ = ended.await;
             }
         }
@@ -168,11 +192,11 @@ impl Shard {
         }
         while !look_ups.is_done() {
             let reads = look_ups.probe(&self.replica(), &self.reads.credit);
-            if !reads.is_empty() {
-                let (done, ended) = mpsc::channel::<()>();
-                self.reads.credit.start(reads, done);
-                let _ = block_in_place(|| ended.recv());
-            }
+            self.reads.credit.wait_for(reads, ROUND_LOOK_UPS_MAX);
+        }
+        if let Some((until, limit)) = look_ups.sweep {
+            let reads = block_in_place(|| self.replica().missing_due_rows(until, limit as usize));
+            self.reads.credit.wait_for(reads, SWEEP_THREADS);
         }
     }
 }
@@ -182,6 +206,11 @@ impl Reads {
     #[inline]
     pub fn prefetches_rows(&self) -> bool {
         self.credit.0.load(Relaxed) > 0
+    }
+
+    /// Starts the reads for a sweep of expired keys. `done` is dropped when all have ended.
+    pub(in crate::shard) fn prefetch_for_sweep(&self, reads: Vec<RowRead>, done: impl Send + Sync + 'static) {
+        self.credit.start(reads, SWEEP_THREADS, done);
     }
 
     /// To be called by a thread that has executed commands on the store, and may have waited for the disk.

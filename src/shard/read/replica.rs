@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLockReadGuard;
 use tokio::sync::watch;
 
+use super::cold::{Attempt, VIEWS};
 use super::look_ahead::Prefetcher;
 use super::store_lock::READ_TIMEOUT;
 use super::wait_done_or_give_up;
@@ -25,6 +26,8 @@ use crate::shard::locks::{Mode, SLOTS_LOCKED, Ticket};
 use crate::shard::log_entry::Records;
 use crate::shard::moving::KEYS_ARE_MOVING;
 use crate::shard::queue::command_batch::{Op, Step};
+use crate::shard::scripts::run::READING_SCRIPTS;
+use crate::shard::space::large_values;
 use crate::shard::write::cross_engine;
 use crate::shard::{CLIENT_LEFT, CommandBatch, Mailbox, Moved, Read, Refusal, Replies, Shard, owns_keys, serves_keys};
 use crate::stats::counters::{ReplicaUsage, Tally};
@@ -376,6 +379,14 @@ impl Shard {
         if let Some(refusal) = steps.as_deref().and_then(cross_engine::refusal) {
             return Executed::Done(Replies::error(&refusal, 1, options.protocol));
         }
+        let no_memory = match steps {
+            Some(_) => large_values::refusal_across_engines(self, batch),
+            None if large_values::needs_trial(self, batch) => Box::pin(large_values::refusal(self, batch)).await,
+            None => None,
+        };
+        if let Some(refusal) = no_memory {
+            return Executed::Refused(refusal);
+        }
         batch.want_ends();
         batch.only_whole = batch.scope.as_ref().is_some_and(|scope| self.is_too_large_for_keys(batch, scope));
         loop {
@@ -431,6 +442,7 @@ impl Shard {
         let (mut missed, mut inner) = (false, 0);
         let mut ops = batch.ops.iter();
         let (mut has_due, mut worked) = (None, Duration::ZERO);
+        let mut attempt = Attempt::First;
         while has_due.is_none() {
             if !ends.is_empty() {
                 tokio::task::yield_now().await;
@@ -440,7 +452,9 @@ impl Shard {
             waited[Wait::ReadBarrier] = barrier_at.take().map(|at| at.elapsed()).unwrap_or_default();
             let contended_at =
                 (self.store.is_locked_exclusive() || self.reads.busy.load(Ordering::Relaxed)).then(clock::instant);
-            let Some((_permit, store)) = self.wait_for_batch(batch).await else {
+            let of_scripts = (!batch.sources.is_empty()).then_some(&READING_SCRIPTS);
+            let permits = if attempt == Attempt::OnView { Some(&VIEWS) } else { of_scripts };
+            let Some((_permit, store)) = self.wait_for_read_with(permits).await else {
                 return Executed::NotLeader(self.leader());
             };
             waited[Wait::Lock] = contended_at.map(|at| at.elapsed()).unwrap_or_default();
@@ -459,11 +473,13 @@ impl Shard {
                 mailbox.note_lock();
                 return self.not_executed(batch);
             }
-            let mut args = Vec::new();
+            let (now, mut args) = (self.time.not_before_applied(now), Vec::new());
+            let store = attempt.source(store);
             let locked = clock::Tick::now();
             let mut begun = locked;
             // A writer waits for at most one more command or transaction.
             while (inner > 0 || begun - locked < READ_TURN_MAX)
+                && let before = (ops.clone(), records.clone())
                 && let Some(op) = ops.next()
             {
                 if let Op::Transaction { commands } = *op {
@@ -493,10 +509,18 @@ impl Shard {
                     }
                 }
                 let mut context = self.read_context(&store, &shared, db, now);
-                (context.touch, context.now, context.scope) = (options.touch, self.time.not_before_applied(now), scope);
+                (context.touch, context.now, context.scope) = (options.touch, now, scope);
                 let read = Read { spec, args: &args, begun, is_counted: options.count };
                 let reply = &mut replies.reply(options.protocol);
-                let (executed, ended, _) = self.serve_read(&read, &context, reply, &mut tally, mailbox);
+                // The reads of a transaction must all see one moment.
+                let this = if inner > 0 { Attempt::Last } else { attempt };
+                let (executed, ended, _) = match this.serve(self, (&read, &context), reply, (&mut tally, mailbox)) {
+                    Ok(served) => served,
+                    Err(next) => {
+                        ((ops, records), attempt) = (before, next);
+                        break;
+                    }
+                };
                 begun = ended;
                 if executed.has_left() {
                     // Its request is handed back with those behind it.
@@ -513,6 +537,9 @@ impl Shard {
                 inner = inner.saturating_sub(1);
                 if inner == 0 {
                     ends.push(replies.len());
+                }
+                if std::mem::replace(&mut attempt, Attempt::First) != Attempt::First {
+                    break;
                 }
             }
             worked += begun - locked;

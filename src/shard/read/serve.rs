@@ -19,6 +19,7 @@ use crate::shard::events::notifications::misses_of_read;
 use crate::shard::{Mailbox, Shard};
 use crate::stats::counters::Tally;
 use crate::stats::planted::Bug;
+use crate::storage::rows::is_interrupted;
 use crate::storage::store::Store;
 use crate::storage::{StorageError, StorageResult};
 use crate::types::rng::Rng;
@@ -73,6 +74,9 @@ impl Shard {
         });
         let ended = Tick::now();
         let nanos = ended.nanos_since(begun);
+        if is_interrupted() {
+            return (outcome, ended, nanos);
+        }
         if nanos >= DISK_READ_MIN_NS {
             self.reads.note_disk_reads(context.store);
         }
@@ -145,6 +149,9 @@ impl Shard {
                 handler(context, args, reply)
             }
         }));
+        if is_interrupted() {
+            return Ok(CommandOutcome::Done);
+        }
         tally.hits += context.hits.get();
         tally.misses += context.misses.get();
         if context.shared.events.has(EventClass::KeyMiss) {

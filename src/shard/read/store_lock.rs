@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::clock;
 use crate::runtime::block_in_place;
@@ -92,6 +93,23 @@ impl Shard {
                 self.reads.note_free();
                 return Some(store);
             }
+        }
+    }
+
+    /// The same with one of some permits, for which it waits without a lock or a thread.
+    pub(in crate::shard) async fn wait_for_read_with(
+        &self,
+        permits: Option<&'static Semaphore>,
+    ) -> Option<(Option<SemaphorePermit<'static>>, RwLockReadGuard<'_, Store>)> {
+        let Some(permits) = permits else { return Some((None, self.wait_for_read().await?)) };
+        loop {
+            let permit = permits.acquire().await.ok();
+            if let Some(store) = self.lock_for_read() {
+                return Some((permit, store));
+            }
+            // One busy shard must not hold the permits of all.
+            drop(permit);
+            drop(self.wait_for_read().await?);
         }
     }
 

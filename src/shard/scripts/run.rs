@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use parking_lot::RwLockReadGuard;
 use smallvec::SmallVec;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 
 use crate::clock::{self, processor_time};
 use crate::command::error::CommandResult;
@@ -19,8 +18,8 @@ use crate::pubsub::TrackerId;
 use crate::resp::Reply;
 use crate::runtime::{block_in_place, wait_for_relief};
 use crate::script::{self, Abort, Environment, Event, Fault, Host, Invocation};
+use crate::shard::Shard;
 use crate::shard::apply::guard;
-use crate::shard::{CommandBatch, Shard};
 use crate::stats::counters::{CommandStats, Tally};
 use crate::stats::scripts::LongScript;
 use crate::storage::EngineKind;
@@ -47,7 +46,7 @@ const OTHER_ENGINE: &str =
     "ERR Script attempted to access keys of several storage engines: pass a key of each engine in KEYS";
 
 /// Bounds the interpreters that batches of reads use. A leader's own clients are held up while a script runs long.
-static READING_SCRIPTS: Semaphore = Semaphore::const_new(READING_SCRIPTS_MAX);
+pub(in crate::shard) static READING_SCRIPTS: Semaphore = Semaphore::const_new(READING_SCRIPTS_MAX);
 
 /// Executes a read, a write, PUBLISH or SPUBLISH of a script.
 pub(in crate::shard) type Execute<'e> =
@@ -165,25 +164,6 @@ impl Shard {
             self.events.notify_all(context.shared.events, &missed);
         }
         ran.result.map_err(Fault::to_reply)
-    }
-
-    /// The store for a batch of reads. A batch with scripts also needs a permit, for which it waits without a lock or a thread.
-    pub(in crate::shard) async fn wait_for_batch(
-        &self,
-        batch: &CommandBatch,
-    ) -> Option<(Option<SemaphorePermit<'static>>, RwLockReadGuard<'_, Store>)> {
-        if batch.sources.is_empty() {
-            return Some((None, self.wait_for_read().await?));
-        }
-        loop {
-            let permit = READING_SCRIPTS.acquire().await.ok();
-            if let Some(store) = self.lock_for_read() {
-                return Some((permit, store));
-            }
-            // One busy shard must not hold the permits of all.
-            drop(permit);
-            drop(self.wait_for_read().await?);
-        }
     }
 }
 

@@ -4,14 +4,15 @@
 //! knows how to give out values. The row engines are read through a snapshot of their files.
 
 use std::io;
+use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
 use crate::shard::Shard;
 use crate::shard::events::feed::Feed;
 use crate::storage::hash::{HashEngine, HashSnapshot, SlotCursor};
 use crate::storage::rows::RowEngine;
+use crate::storage::stored::Stored;
 use crate::storage::{Address, EncodingSettings, Engine, Object, ScanCursor, StorageResult};
-use crate::types::slot::slot_of;
 use crate::types::{Db, SlotSet, UnixMs};
 
 /// Keys of a row engine that are looked up before their values are read.
@@ -19,6 +20,11 @@ const STEP_KEYS: usize = 256;
 
 /// Called with the database, the key, its expiry and its value.
 pub type VisitValue<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, &Object) -> io::Result<()> + 'v;
+
+/// The same with a value that may still be in its engine.
+type VisitStored<'v> = dyn FnMut(Db, &[u8], Option<UnixMs>, Stored<'_>) -> io::Result<()> + 'v;
+/// Called with a key and the engine that has it.
+type VisitKey<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> io::Result<()> + 'v;
 
 /// All values of a shard as of one moment, without those of hidden slots.
 pub struct ShardImage {
@@ -69,15 +75,36 @@ impl ShardImage {
         covered.insert_all(&self.slots);
     }
 
+    /// Leaves out the keys and fields that have expired by a later time.
+    pub(crate) fn advance_to(&mut self, now: UnixMs) {
+        self.now = self.now.max(now);
+    }
+
     /// Visits every value, each once. Slow; not to be called on a thread that serves.
     ///
     /// # Errors
     /// Those of `visit`, and when an engine's files cannot be read.
     pub fn for_each(self, visit: &mut VisitValue<'_>) -> io::Result<()> {
+        let now = self.now;
+        self.for_each_key(&mut |engine, at| {
+            let found = engine.object(at, now).map_err(io::Error::other)?;
+            found.map_or(Ok(()), |(object, expires_at)| visit(at.db, at.key, expires_at, &object))
+        })
+    }
+
+    /// The same without copies of large collections.
+    pub(crate) fn for_each_stored(self, visit: &mut VisitStored<'_>) -> io::Result<()> {
+        let now = self.now;
+        self.for_each_key(&mut |engine, at| {
+            let found = Stored::read(engine, at, now).map_err(io::Error::other)?;
+            found.map_or(Ok(()), |(value, expires_at)| visit(at.db, at.key, expires_at, value))
+        })
+    }
+
+    fn for_each_key(self, visit: &mut VisitKey<'_>) -> io::Result<()> {
         let Self { shard, hash, rows, encoding, databases, now, slots } = self;
-        let visit: &mut VisitValue<'_> = &mut |db, key, expires_at, object| {
-            if slots.contains(slot_of(key)) { visit(db, key, expires_at, object) } else { Ok(()) }
-        };
+        let visit: &mut VisitKey<'_> =
+            &mut |engine, at| if slots.contains(at.slot) { visit(engine, at) } else { Ok(()) };
         let mut engine = HashEngine::new(encoding.clone());
         let mut loaded = |chunk: Vec<u8>| -> io::Result<()> {
             engine.load_chunk(&chunk).map_err(io::Error::other)?;
@@ -103,9 +130,19 @@ impl ShardImage {
     }
 }
 
-/// Visits every value of an engine that nobody changes.
-fn for_each_of(engine: &dyn Engine, databases: u16, now: UnixMs, visit: &mut VisitValue<'_>) -> io::Result<()> {
+/// Visits every key of an engine that nobody changes.
+fn for_each_of(engine: &dyn Engine, databases: u16, now: UnixMs, visit: &mut VisitKey<'_>) -> io::Result<()> {
     for db in (0..databases).map(Db).filter(|&db| engine.len(db) > 0) {
+        // A B+ tree reads ahead only in the order of its keys.
+        let mut visited = Ok(());
+        let in_order = engine.range(db, Unbounded, Unbounded, false, now, &mut |key, _kind| {
+            visited = visit(engine, Address::new(db, key));
+            visited.is_ok()
+        });
+        visited?;
+        if in_order.map_err(io::Error::other)?.is_some() {
+            continue;
+        }
         let mut cursor = ScanCursor::START;
         loop {
             let mut keys = Vec::new();
@@ -114,12 +151,7 @@ fn for_each_of(engine: &dyn Engine, databases: u16, now: UnixMs, visit: &mut Vis
                 true
             };
             cursor = engine.scan(db, cursor, STEP_KEYS, now, &mut note).map_err(io::Error::other)?;
-            for key in keys {
-                let found = engine.object(Address::new(db, &key), now).map_err(io::Error::other)?;
-                if let Some((object, expires_at)) = found {
-                    visit(db, &key, expires_at, &object)?;
-                }
-            }
+            keys.iter().try_for_each(|key| visit(engine, Address::new(db, key)))?;
             if cursor == ScanCursor::START {
                 break;
             }

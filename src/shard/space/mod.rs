@@ -4,6 +4,8 @@ pub(super) mod admission;
 pub(super) mod compaction;
 pub(super) mod eviction;
 pub(super) mod full_disk;
+pub(super) mod large_values;
+pub(super) mod stalls;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +15,7 @@ use parking_lot::Mutex;
 use super::{Shard, ShardOptions};
 use crate::raft::SharedLog;
 use crate::storage::StorageError;
-use crate::storage::rows::Demand;
+use crate::storage::rows::{Demand, limit_tombstones};
 use crate::storage::store::Store;
 use crate::types::ShardId;
 use eviction::Reported;
@@ -29,10 +31,12 @@ pub struct Space {
     majority_is_full: AtomicBool,
     /// As of the last time that the store was not locked.
     demand: Mutex<Demand>,
+    stalls: stalls::Stalls,
 }
 
 impl Space {
     pub(super) fn new(options: &ShardOptions, store: &mut Store) -> Self {
+        limit_tombstones(*large_values::MEMORY_BYTES);
         Self {
             shard: options.id,
             log: Arc::clone(&options.log),
@@ -40,7 +44,12 @@ impl Space {
             engine_full: AtomicBool::new(false),
             majority_is_full: AtomicBool::new(false),
             demand: Mutex::new(store.demand()),
+            stalls: stalls::Stalls::default(),
         }
+    }
+
+    pub(crate) fn stalls(&self) -> &stalls::Stalls {
+        &self.stalls
     }
 
     /// Reports the store's memory usage to the process's budget.

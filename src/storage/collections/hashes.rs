@@ -10,6 +10,8 @@ use crate::storage::{Object, StorageResult};
 use crate::types::UnixMs;
 use crate::types::rng::Rng;
 
+type VisitExpiringField<'v> = dyn FnMut(&[u8], &[u8], Option<UnixMs>) -> bool + 'v;
+
 /// A read view of one hash.
 pub enum HashRead<'a> {
     /// In the hash engine.
@@ -94,6 +96,18 @@ impl<'a> HashRead<'a> {
             return Ok(Some(Object::ExpiringHash(expiring)));
         }
         Ok(Some(Object::Hash(expiring.into_iter().map(|field| (field.field, field.value)).collect())))
+    }
+
+    /// [`for_each`](Self::for_each) with the expiry of each field.
+    pub(in crate::storage) fn for_each_with_expiry(&self, visit: &mut VisitExpiringField<'_>) -> StorageResult<()> {
+        let mut expiry = Ok(None);
+        self.for_each(&mut |field, value| {
+            if self.has_expiries() {
+                expiry = self.field_expiry(field);
+            }
+            expiry.as_ref().is_ok_and(|expiry| visit(field, value, expiry.flatten()))
+        })?;
+        expiry.map(drop)
     }
 
     /// The value of a field.

@@ -23,12 +23,17 @@ const EXPIRY_MAX_MS_BEFORE_REDIS_8: i64 = 1 << 46;
 /// Writes the fields for Valkey, and returns the form.
 pub(super) fn save_for_valkey(fields: &[ExpiringField], out: &mut Output<'_>) -> u8 {
     out.count(fields.len());
-    for field in fields {
-        out.string(&field.field);
-        out.string(&field.value);
-        out.raw(&field.expires_at.map_or(-1, |at| at.0).to_le_bytes());
-    }
+    fields.iter().for_each(|it| save_valkey_field((&it.field, &it.value, it.expires_at), out));
     VALKEY_HASH
+}
+
+/// The name, the value and the expiry of a field.
+type Field<'f> = (&'f [u8], &'f [u8], Option<UnixMs>);
+
+pub(super) fn save_valkey_field((field, value, expires_at): Field<'_>, out: &mut Output<'_>) {
+    out.string(field);
+    out.string(value);
+    out.raw(&expires_at.map_or(-1, |at| at.0).to_le_bytes());
 }
 
 /// Writes the fields, and returns the form.
@@ -36,12 +41,14 @@ pub(super) fn save(fields: &[ExpiringField], out: &mut Output<'_>) -> u8 {
     let earliest = fields.iter().filter_map(|field| field.expires_at).min().unwrap_or_default().0;
     out.raw(&earliest.to_le_bytes());
     out.count(fields.len());
-    for field in fields {
-        out.length(field.expires_at.map_or(0, |at| (at.0 - earliest).unsigned_abs() + 1));
-        out.string(&field.field);
-        out.string(&field.value);
-    }
+    fields.iter().for_each(|it| save_field((&it.field, &it.value, it.expires_at), earliest, out));
     HASH_METADATA
+}
+
+pub(super) fn save_field((field, value, expires_at): Field<'_>, earliest: i64, out: &mut Output<'_>) {
+    out.length(expires_at.map_or(0, |at| (at.0 - earliest).unsigned_abs() + 1));
+    out.string(field);
+    out.string(value);
 }
 
 /// Reads a hash of a form. Names are not checked.

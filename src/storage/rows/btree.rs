@@ -9,7 +9,7 @@
 //! file is sound whatever happens. Without any sync a crash of the machine could leave a file of which nothing
 //! is readable, and the log before the last snapshot is gone by then.
 //!
-//! The file is read through a map without read-ahead: what is in memory is up to the kernel, and it may be a small
+//! The file is read through a map, and only walks and long values read ahead: what is in memory is up to the kernel, and it may be a small
 //! part of the file. Reads run beside a commit: all views of a commit share one read transaction, which keeps its pages.
 
 mod audit;
@@ -19,6 +19,7 @@ mod header;
 mod map;
 mod mirror;
 mod page;
+mod read_ahead;
 mod sync;
 #[cfg(test)]
 mod tests;

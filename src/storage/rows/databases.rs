@@ -42,6 +42,11 @@ impl Earliest {
         UnixMs(self.at_or_after.load(Ordering::Acquire))
     }
 
+    /// Not exact, because another reader may be changing it.
+    fn lower_bound(&self) -> Self {
+        Self::bound(self.at_or_after().0, false)
+    }
+
     fn is_exact(&self) -> bool {
         self.exact.load(Ordering::Acquire)
     }
@@ -93,6 +98,18 @@ impl Database {
             earliest_field: never(),
             field_dues: Front::default(),
             dirty: true,
+        }
+    }
+
+    fn copy(&self) -> Self {
+        Self {
+            counts: Arc::new(self.counts.lock().clone().into()),
+            hidden: self.hidden.clone(),
+            earliest: self.earliest.lower_bound(),
+            expiries: self.expiries.clone(),
+            earliest_field: self.earliest_field.lower_bound(),
+            field_dues: self.field_dues.clone(),
+            ..*self
         }
     }
 
@@ -274,6 +291,13 @@ impl Databases {
             Ok(true)
         })?;
         Ok(Self { by_number, next_physical, hidden: Hidden::default() })
+    }
+
+    /// A copy that shares nothing with these.
+    pub(super) fn copy(&self) -> Self {
+        let mut copy = Self { by_number: BTreeMap::new(), hidden: self.hidden.clone(), ..*self };
+        copy.by_number.extend(self.iter().map(|(db, database)| (db, database.copy())));
+        copy
     }
 
     /// The hidden slots.

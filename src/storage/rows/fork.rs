@@ -26,6 +26,27 @@ impl RowEngine {
         Self { borrowed, next_version: FIRST_VERSION, encoding, sweeps_long_trims, ..empty }
     }
 
+    /// An engine with all of this one's keys as they are now, which needs no lock. Unlike [`pin`](Self::pin), it writes nothing.
+    pub(in crate::storage) fn view(&self) -> StorageResult<Self> {
+        let state = (self.state(), self.databases.copy());
+        Ok(Self {
+            overlay: self.overlay.copy(),
+            heads: self.heads.copy_unwritten(),
+            sweeps_long_trims: self.sweeps_long_trims,
+            encoding: self.encoding.clone(),
+            users: self.users.clone(),
+            ..Self::with_state(self.files.pin()?, &self.directory, (self.order, NO_FLUSH), state)
+        })
+    }
+
+    pub(super) fn is_fork(&self) -> bool {
+        self.directory.as_os_str().is_empty()
+    }
+
+    pub(super) fn is_fork_or_view(&self) -> bool {
+        self.flush.rows == NO_FLUSH.rows
+    }
+
     /// Copies a key of another engine, due or not. It reads no element from the files. Returns the bytes of the elements that are
     /// not in the files yet, which it has copied.
     pub(in crate::storage) fn include(

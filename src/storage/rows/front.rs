@@ -28,6 +28,12 @@ pub(super) struct Front {
     early: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
+impl Clone for Front {
+    fn clone(&self) -> Self {
+        Self { first: self.first.lock().clone().into(), early: self.early.clone() }
+    }
+}
+
 impl Front {
     /// Notes that a row was written.
     pub(super) fn added(&mut self, row: &[u8], value: &[u8]) {

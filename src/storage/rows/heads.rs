@@ -103,6 +103,15 @@ impl Heads {
         self.kept.get_mut().extend(real.get(version).map(|head| (version, Kept::new(head, true))));
     }
 
+    /// The heads whose rows are outdated.
+    pub(super) fn copy_unwritten(&self) -> Self {
+        let mut copy = Self::default();
+        for (&version, kept) in self.kept.lock().iter().filter(|(_, kept)| kept.is_unwritten) {
+            copy.kept.get_mut().insert(version, Kept::new(kept.head.clone(), true));
+        }
+        copy
+    }
+
     /// Edits a head that is kept. Returns it if it is kept no longer, and its row has to be written.
     pub(super) fn edit(&mut self, version: u64, edit: &mut dyn FnMut(&mut dyn AnyHead) -> bool) -> Option<Head> {
         let Kept { mut head, mut is_unwritten, .. } = self.kept.get_mut().remove(&version).expect("it is kept");

@@ -5,16 +5,19 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use super::RowEngine;
-use super::counted_btree::{CountedBTree, Order};
+use super::counted_btree::{CountedBTree, NODE_MAX_BYTES, Order};
 use super::format::{Meta, Shape};
 use super::known::Known;
 use super::list_view::RowList;
+use super::rewrite::TOMBSTONE_BYTES;
 use crate::storage::lists::ListEnd;
 use crate::storage::{Address, Kind, ListEngine, ListRead, StorageError, StorageResult};
 use crate::types::UnixMs;
 
 /// Bytes of a collection's body before the head of its tree.
 const COLLECTION_BYTES: usize = 16;
+/// A longer list that loses all its elements is left to the sweep.
+const REMOVED_AT_ONCE_MAX: u64 = 4096;
 
 impl RowEngine {
     /// What is at a key, and its list, if it holds one that has not expired.
@@ -56,6 +59,30 @@ impl RowEngine {
         // As in Redis 7.0, a list is a quicklist however short it is.
         let meta = Meta { expires_at, big: true, ..Meta::new(Shape::List, at.key, &body) };
         self.replace(at, old, Some(&meta))
+    }
+
+    /// Removes ranges of a list's elements, which are in order, apart and not empty.
+    fn remove_elements(
+        &mut self,
+        at: Address<'_>,
+        (old, mut tree): (Known, CountedBTree),
+        ranges: &[Range<u64>],
+    ) -> StorageResult<()> {
+        let removed: u64 = ranges.iter().map(|range| range.end - range.start).sum();
+        if removed == tree.len() && removed > REMOVED_AT_ONCE_MAX {
+            return self.replace(at, Some(old), None);
+        }
+        // Short elements share a node.
+        let tombstone_bytes =
+            |bytes: u64| (TOMBSTONE_BYTES * bytes).div_ceil(NODE_MAX_BYTES as u64).min(TOMBSTONE_BYTES);
+        if self.is_worth_rewriting(&tree, removed, tombstone_bytes)?
+            && let Some(rest) = self.rewrite(&tree, ranges, None)?
+        {
+            tree = rest;
+        } else {
+            tree.remove(&mut self.nodes_mut(), ranges)?;
+        }
+        self.close_list(at, Some(old), &tree, old.expires_at)
     }
 
     /// Changes the list at a key, if it has one.
@@ -118,7 +145,7 @@ impl ListEngine for RowEngine {
         now: UnixMs,
         popped: &mut dyn FnMut(&[u8]),
     ) -> StorageResult<u64> {
-        let (Some(old), Some(mut tree)) = self.open_list(at, now)? else { return Ok(0) };
+        let (Some(old), Some(tree)) = self.open_list(at, now)? else { return Ok(0) };
         let len = tree.len();
         let taken = count.min(len);
         if taken == 0 {
@@ -134,8 +161,7 @@ impl ListEngine for RowEngine {
             left -= 1;
             Ok(left > 0)
         })?;
-        tree.remove(&mut self.nodes_mut(), std::slice::from_ref(&range))?;
-        self.close_list(at, Some(old), &tree, old.expires_at)?;
+        self.remove_elements(at, (old, tree), std::slice::from_ref(&range))?;
         Ok(taken)
     }
 
@@ -148,7 +174,8 @@ impl ListEngine for RowEngine {
     }
 
     fn list_remove(&mut self, at: Address<'_>, ranges: &[Range<u64>], now: UnixMs) -> StorageResult<()> {
-        self.change_list(at, now, |engine, tree| tree.remove(&mut engine.nodes_mut(), ranges))
+        let (Some(old), Some(tree)) = self.open_list(at, now)? else { return Ok(()) };
+        self.remove_elements(at, (old, tree), ranges)
     }
 }
 

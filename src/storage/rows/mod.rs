@@ -60,6 +60,7 @@ mod hash_view;
 mod heads;
 mod idle;
 mod image;
+mod interrupt;
 mod keys;
 mod known;
 mod layer;
@@ -77,6 +78,7 @@ mod pinned;
 mod prefetch;
 mod reclaim;
 mod renewal;
+mod rewrite;
 mod savepoint;
 mod set_view;
 mod sets;
@@ -105,9 +107,11 @@ pub(super) use format::{POSITION_COUNT, position_of};
 pub use hash_view::RowHash;
 pub use heads::limit_decoded_heads;
 pub(super) use image::RowImage;
+pub(crate) use interrupt::{Stop, interruptible, is_interrupted};
 pub use list_view::RowList;
 pub use options::{LogSync, RowOptions};
 pub use prefetch::{RowRead, ValuePart};
+pub(crate) use rewrite::limit_tombstones;
 pub use set_view::RowSet;
 pub use store::FrozenRows;
 pub(crate) use store::{Demand, Fill};
@@ -267,9 +271,18 @@ impl RowEngine {
     }
 
     fn open(files: Box<dyn OrderedStore>, path: &Path, order: KeyOrder, flush: FlushLimits) -> StorageResult<Self> {
-        let (state, databases) = read_state(&*files)?;
+        let state = read_state(&*files)?;
+        Ok(Self::with_state(files, path, (order, flush), state))
+    }
+
+    fn with_state(
+        files: Box<dyn OrderedStore>,
+        path: &Path,
+        (order, flush): (KeyOrder, FlushLimits),
+        (state, databases): (StateRow, Databases),
+    ) -> Self {
         let files = Arc::from(files);
-        Ok(Self {
+        Self {
             lender: Lender::default(),
             writer: None,
             shrinker: None,
@@ -300,7 +313,7 @@ impl RowEngine {
             file_bytes: OnceLock::new(),
             encoding: EncodingSettings::default(),
             users: reclaim::Users::default(),
-        })
+        }
     }
 
     /// Begins to load a snapshot into this engine, which must be empty: from now on rows may
@@ -365,7 +378,9 @@ impl RowEngine {
         // The other's collections may have the same versions.
         (self.removed, self.first_times, self.heads) = Default::default();
         // Rows begin with a letter, and none is empty.
-        self.files.write(&Rows::new(), &[RowRange { start: vec![0], end: vec![0xff; 4] }])
+        self.files.write(&Rows::new(), &[RowRange { start: vec![0], end: vec![0xff; 4] }])?;
+        // Only now is the removed range empty. A later compaction of it would rewrite the copy, and flush rows ahead of the log.
+        self.files.compaction_job(false)()
     }
 
     /// Writes the rows of a chunk.
@@ -491,14 +506,13 @@ impl RowEngine {
         self.databases.write(&mut self.overlay);
         // The overlay keeps these rows until they are in the files.
         self.databases.written();
-        let state = StateRow {
-            applied: self.committed,
-            next_version: self.next_version,
-            next_physical: self.databases.next_physical(),
-            term: self.term,
-        };
-        self.overlay.put(STATE_ROW.to_vec(), state.encode());
+        self.overlay.put(STATE_ROW.to_vec(), self.state().encode());
         self.lender.before_write(&*self.files);
+    }
+
+    fn state(&self) -> StateRow {
+        let next_physical = self.databases.next_physical();
+        StateRow { applied: self.committed, next_version: self.next_version, next_physical, term: self.term }
     }
 
     /// Writes all rows, the counters and the applied index, and waits for that.

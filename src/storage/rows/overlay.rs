@@ -11,11 +11,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::format::{Meta, RowRange};
+use super::interrupt;
 use super::known::Known;
 use super::layer::{Change, Layer};
 use super::long_rows::LongRows;
 use super::store::{OrderedStore, StoreView, VisitRow};
 use crate::storage::StorageResult;
+
+/// A walk may be interrupted after so many bytes. That is less than a read from the disk brings.
+const UNCHECKED_MAX_BYTES: usize = 1024;
 
 /// What each row that has changed was in the overlay before; `None` if the overlay did not have it.
 type Journal = BTreeMap<Vec<u8>, Option<Option<Vec<u8>>>>;
@@ -82,6 +86,11 @@ impl Overlay {
         }
         // It may describe a row that was written here.
         self.long = LongRows::default();
+    }
+
+    /// The rows, for an engine that never writes them.
+    pub(super) fn copy(&self) -> Self {
+        Self { rows: self.rows.clone(), frozen: self.frozen.clone(), ..Self::default() }
     }
 
     /// Copies what another overlay has of a range, removals included.
@@ -184,7 +193,9 @@ impl<'a> Merged<'a> {
         Self { overlay, store, view: OnceCell::new() }
     }
 
+    /// The files, for one more read.
     fn view(&self) -> StorageResult<&(dyn StoreView + 'a)> {
+        interrupt::check()?;
         let view = match self.view.get() {
             Some(view) => view,
             None => {
@@ -207,6 +218,7 @@ impl<'a> Merged<'a> {
         let mut read = Some(read);
         let mut result = None;
         self.view()?.get(row, &mut |value| {
+            interrupt::note_read(value.len());
             result = read.take().map(|read| read(value));
         })?;
         result.transpose()
@@ -289,8 +301,13 @@ impl<'a> Merged<'a> {
         let mut ours = self.overlay.range(range, reverse);
         let mut take = move || ours.next();
         let mut next = take();
-        let mut going = true;
+        let (mut going, mut unchecked_bytes) = (true, 0);
         self.view()?.walk(&range.start, &range.end, reverse, &mut |row, value| {
+            if unchecked_bytes >= UNCHECKED_MAX_BYTES {
+                interrupt::note_read(std::mem::take(&mut unchecked_bytes));
+                interrupt::check()?;
+            }
+            unchecked_bytes += row.len() + value.len();
             while let Some((our_row, our_value)) = next {
                 let order = if reverse { row.cmp(our_row) } else { our_row[..].cmp(row) };
                 if order.is_gt() {

@@ -11,6 +11,7 @@ use super::damage::DamageReport;
 use super::format::RowRange;
 use super::lsm::walk_rows;
 use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
+use crate::fail_point;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 
@@ -68,7 +69,10 @@ impl<P: Pinned> StoreView for PinnedView<'_, P> {
     }
 
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
-        self.0.walk(start, end, reverse, visit)
+        self.0.walk(start, end, reverse, &mut |row, value| {
+            fail_point::reach_read(row);
+            visit(row, value)
+        })
     }
 }
 

@@ -20,6 +20,7 @@ use super::store::{OrderedStore, StoreView};
 use super::zset_view::{Head, decode_score, item};
 use crate::storage::extension::decode_head;
 use crate::storage::{Address, StorageError, StorageResult};
+use crate::types::UnixMs;
 
 /// Elements that are read from the beginning of a hash or set.
 const FIRST_ELEMENTS: usize = 128;
@@ -181,6 +182,12 @@ impl RowEngine {
     pub(in crate::storage) fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
         let missing = self.probe(at, part)?.missing.take()?;
         Some(RowRead { files: Arc::clone(&self.readable.0), missing })
+    }
+
+    /// The reads from the disk that a sweep of expired keys needs.
+    pub(in crate::storage) fn missing_due_rows(&self, now: UnixMs, limit: usize) -> impl Iterator<Item = RowRead> {
+        let due = self.due_keys(now, limit).unwrap_or_default();
+        due.into_iter().filter_map(|(_, db, key)| self.missing_rows(Address::new(db, &key), ValuePart::Key))
     }
 
     /// Whether the rows of a lookup are in memory, and short.

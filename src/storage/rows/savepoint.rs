@@ -1,4 +1,4 @@
-//! The savepoint of a row engine. Nothing reaches the files inside an entry, so only the overlay and what is in memory go back.
+//! The savepoint of a row engine. No live row reaches the files inside an entry, so only the overlay and what is in memory go back.
 //!
 //! Versions and physical numbers that were drawn stay unused, and the counts of removed elements stay too high. No reply shows either.
 

@@ -25,6 +25,13 @@ pub(crate) struct Demand {
     pub(crate) is_failing: bool,
     /// It is rewriting files to free a full disk.
     pub(crate) is_reclaiming: bool,
+    /// The bytes that it has yet to rewrite.
+    pub(crate) backlog_bytes: u64,
+    pub(crate) level_0_files: u64,
+    /// Memtables wait for flushes that make progress, so further writes would pile up in memory.
+    pub(crate) has_full_memtables: bool,
+    /// Flushes and compactions that have failed since the files were opened.
+    pub(crate) errors: u64,
 }
 
 /// How full the disk is.

@@ -298,14 +298,9 @@ impl RowEngine {
         Ok(keys.into_iter().next())
     }
 
-    /// Removes up to `limit` keys whose expiry is before `now`, oldest first.
-    pub(super) fn remove_expired(
-        &mut self,
-        now: UnixMs,
-        limit: usize,
-        removed: &mut dyn FnMut(Db, &[u8]),
-    ) -> StorageResult<usize> {
-        let Some(last) = now.0.checked_sub(1).filter(|_| limit > 0) else { return Ok(0) };
+    /// Up to `limit` keys whose expiry is before `now`, oldest first.
+    pub(super) fn due_keys(&self, now: UnixMs, limit: usize) -> StorageResult<Vec<(UnixMs, Db, Vec<u8>)>> {
+        let Some(last) = now.0.checked_sub(1).filter(|_| limit > 0) else { return Ok(Vec::new()) };
         let mut due = Vec::new();
         let reads = self.reads();
         for (db, database) in self.databases.iter().filter(|(_, database)| database.expires > 0) {
@@ -317,9 +312,19 @@ impl RowEngine {
                 Ok(left > 0)
             })?;
         }
-        drop(reads);
         due.sort_unstable();
         due.truncate(limit);
+        Ok(due)
+    }
+
+    /// Removes the [`due_keys`](Self::due_keys).
+    pub(super) fn remove_expired(
+        &mut self,
+        now: UnixMs,
+        limit: usize,
+        removed: &mut dyn FnMut(Db, &[u8]),
+    ) -> StorageResult<usize> {
+        let due = self.due_keys(now, limit)?;
         for (_, db, key) in &due {
             let at = Address::new(*db, key);
             let old = self.known(at)?;

@@ -133,6 +133,10 @@ impl RowEngine {
         Ok(Some(self.users.during(self.files.sync_job())))
     }
 
+    pub(super) fn has_running_batch(&self) -> bool {
+        matches!(&self.writer, Some(Writer(Some(batch))) if !batch.thread.is_finished())
+    }
+
     /// Whether a batch has ended, and [`finish_batch`](Self::finish_batch) has not seen that yet.
     pub(super) fn has_ended_batch(&self) -> bool {
         matches!(&self.writer, Some(Writer(Some(batch))) if batch.thread.is_finished())

@@ -12,9 +12,10 @@
 use std::ops::Range;
 
 use super::RowEngine;
-use super::format::{Meta, Shape, element_row, element_value};
+use super::format::{Meta, NAME_MAX_BYTES, Shape, decode_element, element_row, element_value};
 use super::known::Known;
-use super::zset_view::{Head, RowZset, corrupt, item, score_in};
+use super::rewrite::TOMBSTONE_BYTES;
+use super::zset_view::{Head, RowZset, corrupt, decode_score, item, score_in};
 use crate::storage::zsets::{ScoreRule, ZaddOutcome};
 use crate::storage::{Address, Kind, StorageResult, ZsetEngine, ZsetRead};
 use crate::types::UnixMs;
@@ -118,6 +119,21 @@ impl RowEngine {
         self.put_head(at, Some(known), head, known.expires_at)
     }
 
+    /// A copy of a set without the members of some ranks, if that is the better way to remove them. Others must stay.
+    fn rewrite_without(&mut self, head: Head, ranks: &Range<u64>) -> StorageResult<Option<Head>> {
+        let tombstone_bytes = |bytes: u64| TOMBSTONE_BYTES + 3 * bytes.min(NAME_MAX_BYTES as u64);
+        if !self.is_worth_rewriting(&head.tree, ranks.end.saturating_sub(ranks.start), tombstone_bytes)? {
+            return Ok(None);
+        }
+        let item_at = |rank| head.tree.get(&self.reads(), rank, <[u8]>::to_vec).map(Option::unwrap_or_default);
+        let removed = item_at(ranks.start)?..=item_at(ranks.end - 1)?;
+        let stays = |row: &[u8], value: &[u8]| {
+            let (_, member, score) = decode_element(row, value)?;
+            Ok(!removed.contains(&item(decode_score(score)?, member)))
+        };
+        Ok(self.rewrite(&head.tree, std::slice::from_ref(ranks), Some(&stays))?.map(|tree| Head { tree, ..head }))
+    }
+
     /// Removes a key that is there although it has expired.
     fn remove_if_expired(&mut self, at: Address<'_>, old: Option<Known>) -> StorageResult<()> {
         match old {
@@ -214,14 +230,20 @@ impl ZsetEngine for RowEngine {
             return Ok(0);
         };
         let ranks = ranks.start..ranks.end.min(head.tree.len());
+        let count = ranks.end.saturating_sub(ranks.start);
+        let is_all = count == head.tree.len() && count > REMOVED_AT_ONCE_MAX;
+        let rest = if is_all { None } else { self.rewrite_without(head, &ranks)? };
         let mut rows = Vec::new();
         RowZset::new(self.reads(), head).walk(ranks.clone(), reverse, &mut |member, score| {
             removed(member, score);
-            rows.push(element_row(head.tree.version(), member));
+            rows.extend((!is_all && rest.is_none()).then(|| element_row(head.tree.version(), member)));
             true
         })?;
-        let count = rows.len() as u64;
-        self.remove_members(at, known, head, &[ranks], rows)?;
+        match rest {
+            Some(rest) => self.put_head(at, Some(known), rest, known.expires_at)?,
+            None if is_all => self.replace(at, Some(known), None)?,
+            None => self.remove_members(at, known, head, &[ranks], rows)?,
+        }
         Ok(count)
     }
 

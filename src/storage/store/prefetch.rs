@@ -3,6 +3,7 @@
 use super::Store;
 use crate::storage::rows::{RowEngine, RowRead, ValuePart};
 use crate::storage::{Address, EngineKind};
+use crate::types::UnixMs;
 
 impl Store {
     /// Whether any engine on disk is open.
@@ -14,6 +15,12 @@ impl Store {
     /// The first read from the disk that a lookup needs, if any. This never waits for the disk itself.
     pub fn missing_rows(&self, at: Address<'_>, part: ValuePart<'_>) -> Option<RowRead> {
         self.row_engine_of(at)?.missing_rows(at, part)
+    }
+
+    /// The reads from the disk that a sweep of up to `limit` expired keys needs. This may wait for the expiry index.
+    pub(crate) fn missing_due_rows(&self, now: UnixMs, limit: usize) -> Vec<RowRead> {
+        let now = self.sweep_limit(now);
+        self.lsm.iter().chain(&self.btree).flat_map(|engine| engine.missing_due_rows(now, limit)).collect()
     }
 
     /// Whether a lookup needs neither the disk nor a long row.
@@ -31,7 +38,7 @@ impl Store {
         self.btree.as_ref().is_some_and(RowEngine::asks_for_pause)
     }
 
-    fn row_engine_of(&self, at: Address<'_>) -> Option<&RowEngine> {
+    pub(super) fn row_engine_of(&self, at: Address<'_>) -> Option<&RowEngine> {
         match self.placement.engine_for(at.db, at.key) {
             EngineKind::Hash => None,
             EngineKind::Lsm => self.lsm.as_ref(),

@@ -11,6 +11,7 @@ use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 type VisitAddress<'v> = dyn FnMut(&dyn Engine, Address<'_>) -> StorageResult<()> + 'v;
 
 /// What the shard has told the store of its slots.
+#[derive(Clone)]
 pub(super) struct Visibility {
     owned: SlotSet,
     owns_all: bool,

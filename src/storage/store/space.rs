@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::Store;
 use crate::storage::rows::{Demand, Fill, RowEngine, RowOptions};
-use crate::storage::{Engine, EngineKind, SlotUsage, StorageResult, SyncJob};
+use crate::storage::{Address, Engine, EngineKind, SlotUsage, StorageResult, SyncJob};
 use crate::types::SlotSet;
 
 /// What a store's data means for the disk, approximately.
@@ -106,6 +106,11 @@ impl Store {
     #[inline]
     pub(crate) fn sweep_long_trims(&mut self, may: bool) {
         self.lsm.iter_mut().chain(&mut self.btree).for_each(|engine| engine.sweeps_long_trims = may);
+    }
+
+    /// Whether any trim of a list or a sorted set takes bounded memory. On disk, a long one needs room for a copy of the rest.
+    pub(crate) fn trims_in_bounded_memory(&self, at: Address<'_>) -> bool {
+        self.row_engine_of(at).is_none_or(|engine| engine.removes_in_bounded_memory(at))
     }
 
     /// Whether [`Self::prepare_compaction`] has work to do.

@@ -13,7 +13,9 @@
 //! Entries, nodes and pending entries are in the order of their ids, groups and consumers in that of their names.
 //! Runs and varints are those of [`crate::codec`]. The tail has the groups and the producers; see `tail`.
 
-use super::{ConsumerId, GroupHead, GroupId, Holder, IdRange, NodeMark, Owner, Pending, Producers, StreamView, tail};
+use super::{
+    ConsumerId, Fields, GroupHead, GroupId, Holder, IdRange, NodeMark, Owner, Pending, Producers, StreamView, tail,
+};
 use crate::codec::{Reader, push_sized, push_varint};
 use crate::ordered::{ColdSort, IntoTree};
 use crate::storage::StorageResult;
@@ -113,6 +115,10 @@ pub struct StreamReleased {
 }
 
 impl StreamEntry {
+    pub(in crate::storage) fn of(id: StreamId, fields: &Fields<'_>) -> Self {
+        Self { id, fields: fields.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect() }
+    }
+
     /// Fields and values in turn.
     pub fn flat(&self) -> Vec<&[u8]> {
         self.fields.iter().flat_map(|(field, value)| [&field[..], &value[..]]).collect()
@@ -159,7 +165,6 @@ impl StreamObject {
     /// # Errors
     /// When the engine cannot be read.
     pub fn of(view: &dyn StreamView) -> StorageResult<Self> {
-        let head = view.head();
         let mut nodes = Vec::new();
         view.nodes(&mut |mark| {
             nodes.push(StreamNode {
@@ -175,13 +180,17 @@ impl StreamObject {
             while nodes.get(at + 1).is_some_and(|node: &StreamNode| node.master_id <= id) {
                 at += 1;
             }
-            let fields = fields.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect();
             if let Some(node) = nodes.get_mut(at) {
-                node.entries.push(StreamEntry { id, fields });
+                node.entries.push(StreamEntry::of(id, fields));
             }
             true
         })?;
-        let mut named = Vec::new();
+        Ok(Self { nodes, ..Self::without_entries(view)? })
+    }
+
+    /// The counters, groups and producers of a stream.
+    pub(in crate::storage) fn without_entries(view: &dyn StreamView) -> StorageResult<Self> {
+        let (head, mut named) = (view.head(), Vec::new());
         view.groups(&mut |name, id, head| {
             named.push((name.to_vec(), id, *head));
             true
@@ -192,7 +201,7 @@ impl StreamObject {
             groups.push(StreamGroup::of(view, name, id, &head)?);
         }
         Ok(Self {
-            nodes,
+            nodes: Vec::new(),
             last_id: head.last,
             max_deleted_id: head.max_deleted,
             entries_added: head.added,
@@ -203,14 +212,41 @@ impl StreamObject {
 
     /// Calls `visit` with bytes for each thing that a digest is of. Nodes are not among them: they are no data.
     pub(in crate::storage) fn for_each_part(&self, visit: &mut dyn FnMut(&[u8])) {
+        self.visit_counters(visit);
         let mut bytes = Vec::new();
-        self.encode_counters(&mut bytes);
-        visit(&bytes);
         for entry in self.nodes.iter().flat_map(|node| &node.entries) {
             bytes.clear();
             encode_entry(entry, &mut bytes);
             visit(&bytes);
         }
+        self.visit_groups_and_producers(visit);
+    }
+
+    /// The same for a stream in its engine.
+    pub(in crate::storage) fn for_each_part_of(
+        view: &dyn StreamView,
+        visit: &mut dyn FnMut(&[u8]),
+    ) -> StorageResult<()> {
+        let (rest, mut bytes) = (Self::without_entries(view)?, Vec::new());
+        rest.visit_counters(visit);
+        view.entries(IdRange::ALL, false, &mut |id, fields| {
+            bytes.clear();
+            encode_entry(&StreamEntry::of(id, fields), &mut bytes);
+            visit(&bytes);
+            true
+        })?;
+        rest.visit_groups_and_producers(visit);
+        Ok(())
+    }
+
+    fn visit_counters(&self, visit: &mut dyn FnMut(&[u8])) {
+        let mut bytes = Vec::new();
+        self.encode_counters(&mut bytes);
+        visit(&bytes);
+    }
+
+    fn visit_groups_and_producers(&self, visit: &mut dyn FnMut(&[u8])) {
+        let mut bytes = Vec::new();
         for group in &self.groups {
             bytes.clear();
             group.encode(&mut bytes);

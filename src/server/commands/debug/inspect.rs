@@ -12,6 +12,7 @@ use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT};
 use crate::resp::Reply;
 use crate::runtime;
 use crate::server::commands::call::{CANNOT_READ, Call, DONE, Executed, late_error};
+use crate::storage::stored::Stored;
 use crate::storage::{Address, Engine, HashRead, Object, StringValue, digest};
 use crate::types::number::parse_i64;
 use crate::types::{Db, UnixMs};
@@ -143,8 +144,10 @@ pub(super) fn replica_digests(call: &mut Call<'_>) -> Executed {
 pub(super) fn digest_value(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), CommandError> {
     let mut digests = Vec::with_capacity(keys.names.len());
     for name in &keys.names {
-        let value = keys.at(name, |engine, at, now| Ok(engine.object(at, now)?))?;
-        digests.push(value.map_or([0; 20], |(object, expires_at)| digest::digest_value(&object, expires_at)));
+        digests.push(keys.at(name, |engine, at, now| match Stored::read(engine, at, now)? {
+            Some((value, expires_at)) => Ok(digest::digest_stored(&value, expires_at)?),
+            None => Ok([0; 20]),
+        })?);
     }
     reply.array(digests.len());
     for digest in &digests {

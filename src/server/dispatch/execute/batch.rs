@@ -38,18 +38,21 @@ impl Dispatcher<'_> {
         }
         let follows_batch = !request.batches.is_empty()
             && (request.batches.concern(position) || self.mode(request.session).keeps_order());
-        if follows_batch || !self.may_read(request, routed, policy) {
-            self.begin_unlocked(request);
-            request.batches.push(routed, spec, request.session.db, args);
-            request.batches.demand(position, policy);
+        let reads_here = !follows_batch && self.may_read(request, routed, policy);
+        self.begin(request);
+        if reads_here && request.batches.is_empty() {
+            if let Some(outcome) = self.read(request.session, position, spec, args, request.out) {
+                return outcome;
+            }
+        } else if reads_here
+            // If the read meets an expired key, a later sweep removes the key.
+            && request.batches.hold(|held| self.read(request.session, position, spec, args, held)).is_some()
+        {
             return full(request.batches);
         }
-        self.begin(request);
-        if request.batches.is_empty() {
-            return self.read(request.session, position, spec, args, request.out);
-        }
-        // If the read meets an expired key, a later sweep removes the key.
-        request.batches.hold(|held| self.read(request.session, position, spec, args, held));
+        self.release();
+        request.batches.push(routed, spec, request.session.db, args);
+        request.batches.demand(position, policy);
         full(request.batches)
     }
 

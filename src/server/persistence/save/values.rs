@@ -6,6 +6,7 @@ use crate::codec::{Decode, Encode};
 use crate::shard::{Change, Feed, ShardImage};
 use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::{self, Dialect, SaveOptions};
+use crate::storage::stored::Stored;
 
 /// How values are written.
 #[derive(Clone, Copy, Encode, Decode)]
@@ -25,13 +26,15 @@ pub(super) fn write_values(
     for image in images {
         let encoding = image.encoding().clone();
         let options = SaveOptions { encoding: &encoding, compress: format.compress };
-        image.for_each(&mut |db, key, expires_at, object| {
-            if let Some((feed, identity)) = feed.filter(|_| format.is_for_replica).zip(rdb::unportable_type(object)) {
+        image.for_each_stored(&mut |db, key, expires_at, value| {
+            if let Stored::Whole(object) = &value
+                && let Some((feed, identity)) = feed.filter(|_| format.is_for_replica).zip(rdb::unportable_type(object))
+            {
                 feed.add(&Change::Skipped(rdb::describe_unportable(db, key, identity)));
                 return Ok(());
             }
             writer.select(db)?;
-            writer.object(key, expires_at, object, options)
+            writer.stored((key, expires_at), value, options, &|at| at)
         })?;
     }
     Ok(())

@@ -118,6 +118,8 @@ pub struct FileReader<R> {
     is_preamble: bool,
     ended: bool,
     part_bytes: usize,
+    /// Strings, and hashes whose fields expire, come in parts too.
+    splits_all: bool,
     rest: Option<Rest>,
 }
 
@@ -162,6 +164,7 @@ impl<R: Read> FileReader<R> {
             is_preamble,
             ended,
             part_bytes: usize::MAX,
+            splits_all: false,
             rest: None,
         }
     }

@@ -1,5 +1,7 @@
 //! Writing a file.
 
+mod large;
+
 use std::io::{self, Seek, SeekFrom, Write};
 
 use super::super::output::Output;

@@ -12,7 +12,7 @@ use crate::types::{StreamId, UnixMs};
 /// Bytes at which a node is closed, whatever the settings say.
 const NODE_MAX_BYTES: usize = 1 << 30;
 
-fn form_of(stream: &StreamObject, dialect: Dialect) -> u8 {
+pub(in super::super) fn form_of(stream: &StreamObject, dialect: Dialect) -> u8 {
     let mut consumers = stream.groups.iter().flat_map(|group| &group.consumers);
     if dialect != Dialect::Valkey && stream.groups.iter().any(|group| !group.released.is_empty()) {
         STREAM_5
@@ -32,22 +32,36 @@ pub(in super::super) fn save(stream: &StreamObject, dialect: Dialect, out: &mut 
     for node in &stream.nodes {
         let mut rest = &node.entries[..];
         let mut master = node.master_id;
-        while let Some(first) = rest.first() {
+        while !rest.is_empty() {
             let count = fitting(rest);
             let (entries, others) = rest.split_at(count);
-            nodes.push((master, pack(master, first, entries)));
+            nodes.push((master, entries));
             rest = others;
             master = rest.first().map_or(master, |entry| entry.id);
         }
     }
     out.count(nodes.len());
-    for (master, packed) in nodes {
-        out.string(&master.to_bytes());
-        out.string(&packed);
-    }
-    out.length(stream.len());
+    nodes.into_iter().for_each(|(master, entries)| save_node(master, entries, out));
+    save_behind_nodes(stream, (stream.len(), stream.first_id()), form, out);
+    form
+}
+
+/// Writes a node, which has at least one entry.
+pub(in super::super) fn save_node(master: StreamId, entries: &[StreamEntry], out: &mut Output<'_>) {
+    out.string(&master.to_bytes());
+    out.string(&pack(master, &entries[0], entries));
+}
+
+/// Writes the rest of a stream that has so many entries from an id on.
+pub(in super::super) fn save_behind_nodes(
+    stream: &StreamObject,
+    (len, first): (u64, StreamId),
+    form: u8,
+    out: &mut Output<'_>,
+) {
+    out.length(len);
     id(stream.last_id, out);
-    id(stream.first_id(), out);
+    id(first, out);
     id(stream.max_deleted_id, out);
     out.length(stream.entries_added);
     out.count(stream.groups.len());
@@ -55,7 +69,6 @@ pub(in super::super) fn save(stream: &StreamObject, dialect: Dialect, out: &mut 
     if form >= STREAM_4 {
         save_producers(&stream.producers, out);
     }
-    form
 }
 
 fn save_producers(producers: &Producers, out: &mut Output<'_>) {

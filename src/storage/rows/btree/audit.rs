@@ -5,6 +5,7 @@
 
 use super::header::{Header, Root};
 use super::page::{Fault, META_PAGES, Page, Pages, u64_at};
+use super::read_ahead::Window;
 
 const WORD_BYTES: usize = size_of::<u64>();
 
@@ -67,8 +68,13 @@ impl Audit<'_> {
         if page.is_leaf {
             return self.free_pages(&page);
         }
-        (0..page.len)
-            .try_for_each(|at| self.tree(Root { page: page.node(at)?.child(), depth: depth - 1 }, is_free_list))
+        let mut ahead = Window::default();
+        (0..page.len).try_for_each(|at| {
+            if depth > 2 || is_free_list {
+                ahead.advance(self.pages, (page, at), true, |node| Some(node.child()..node.child() + 1));
+            }
+            self.tree(Root { page: page.node(at)?.child(), depth: depth - 1 }, is_free_list)
+        })
     }
 
     /// A record of the free list is `transaction u64` to `count u64 | page u64 *`.

@@ -51,6 +51,11 @@ impl<'p> Cursor<'p> {
         (frame.page, frame.at)
     }
 
+    /// The branch above the leaf, and the leaf's index in it.
+    pub(super) fn parent(&self) -> Option<(Page<'p>, usize)> {
+        self.path.get(self.depth.checked_sub(2)?).map(|frame| (frame.page, frame.at))
+    }
+
     /// Moves to where `key` is or would be inserted, and returns its node if it exists. Keys must come in ascending order.
     #[inline]
     pub(super) fn seek(&mut self, key: &[u8]) -> Result<Option<Node<'p>>, Fault> {

@@ -8,11 +8,15 @@
 use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::ptr::null_mut;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+/// Linux cuts one request down to the device's read-ahead or its largest transfer, which is usually at least this.
+const ADVICE_MAX_BYTES: usize = 128 << 10;
 
 /// The addresses of one map. Regions form a list that only grows, so the signal handler reads it without a lock.
 #[derive(Default)]
@@ -123,6 +127,16 @@ impl FileMap {
         // SAFETY: the call reads no memory, and writes one byte for the one page that it is asked about.
         unsafe { libc::mincore(page as *mut c_void, 1, &raw mut state) };
         state & 1 != 0
+    }
+
+    /// Has the kernel begin to read a range of the file. It does not wait for the disk.
+    pub(super) fn will_need(&self, bytes: Range<usize>) {
+        let (start, end) = (bytes.start & !(rustix::param::page_size() - 1), bytes.end.min(self.len));
+        for offset in (start..end).step_by(ADVICE_MAX_BYTES) {
+            let (address, len) = ((self.start + offset) as *mut c_void, ADVICE_MAX_BYTES.min(end - offset));
+            // SAFETY: this is advice about a part of the map. It changes no byte of it.
+            unsafe { libc::madvise(address, len, libc::MADV_WILLNEED) };
+        }
     }
 
     /// Whether a read has returned zeros instead of the file's bytes.

@@ -10,6 +10,7 @@
 //! The offsets end at `lower` and are sorted by key. The nodes are padded to even lengths and fill the page from `upper` on.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::map::FileMap;
@@ -96,6 +97,12 @@ impl Pages {
     /// Whether a page can be read without the disk. That includes one that does not exist.
     pub(super) fn is_in_memory(&self, number: u64) -> bool {
         number >= self.count || self.map.is_in_memory(number as usize * self.page_bytes)
+    }
+
+    /// Has the disk begin to read those of some pages that exist.
+    pub(super) fn will_need(&self, pages: Range<u64>) {
+        let offset = |page: u64| page.min(self.count) as usize * self.page_bytes;
+        self.map.will_need(offset(pages.start)..offset(pages.end));
     }
 
     /// The number of pages that an overflow page claims for its value.

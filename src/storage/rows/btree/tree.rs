@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::fs::File;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use super::cursor::Cursor;
 use super::header::Header;
 use super::map::FileMap;
 use super::page::{Fault, META_PAGES, Node, Page, Pages};
+use super::read_ahead::ReadAhead;
 use crate::storage::rows::damage::DamageReport;
 use crate::storage::rows::store::{Rows, VisitRow};
 use crate::storage::{StorageError, StorageResult};
@@ -19,6 +21,8 @@ use crate::storage::{StorageError, StorageResult};
 const MAP_MIN_BYTES: usize = 16 << 20;
 /// Leaves on each side that LMDB may merge an underfull leaf with.
 const MERGED_LEAVES: usize = 2;
+/// A value of so many pages is worth a look at the page cache, to read them together.
+const LONG_VALUE_PAGES: u64 = 4;
 const CHECKSUM_MISMATCH: &str = "has a row that does not match its checksum";
 
 /// The file that a tree is in, for errors.
@@ -152,10 +156,20 @@ impl Tree {
     #[inline]
     fn value<'t>(&'t self, leaf: &Page<'t>, node: &Node<'t>) -> Result<&'t [u8], Fault> {
         let stored = self.stored(node)?;
+        if let Some(first) = node.overflow() {
+            self.request_value(first..first + self.pages.pages_for(node));
+        }
         if !self.coverage.covers(node.key) {
             return Ok(stored);
         }
         checksum::verified(node.key, stored).ok_or(leaf.fault(CHECKSUM_MISMATCH))
+    }
+
+    fn request_value(&self, pages: Range<u64>) {
+        // A check of the key reads both ends.
+        if pages.end - pages.start >= LONG_VALUE_PAGES && !self.pages.is_in_memory(pages.end - 2) {
+            self.pages.will_need(pages);
+        }
     }
 
     fn verify_key<'t>(&'t self, leaf: &Page<'t>, node: &Node<'t>) -> Result<(), Fault> {
@@ -215,11 +229,16 @@ impl Tree {
     fn walk_all(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
         let Some(mut cursor) = self.checked(Cursor::new(&self.pages, self.header.rows))? else { return Ok(()) };
         let mut next = self.checked(self.first_of_walk(&mut cursor, if reverse { end } else { start }, reverse))?;
+        let mut ahead: Option<ReadAhead> = None;
         while let Some(node) = next {
             let leaf = cursor.position().0;
             if node.key < start || node.key >= end {
                 // Damage may have moved this key out of the range.
                 return self.checked(self.verify_key(&leaf, &node));
+            }
+            match &mut ahead {
+                Some(ahead) => ahead.advance(&self.pages, &cursor, &node, !reverse),
+                None => ahead = Some(ReadAhead::default()),
             }
             if !visit(node.key, self.checked(self.value(&leaf, &node))?)? {
                 break;

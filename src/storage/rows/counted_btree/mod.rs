@@ -43,7 +43,7 @@ use crate::storage::{StorageError, StorageResult};
 
 /// Most bytes of a node with several items: with its key a row takes less than half of an LMDB page, above which it
 /// would get pages of its own.
-const NODE_MAX_BYTES: usize = 1960;
+pub(super) const NODE_MAX_BYTES: usize = 1960;
 /// Most items of a leaf. Finding one in it steps over those before it.
 const LEAF_MAX_ITEMS: usize = 128;
 /// A node of fewer bytes is joined with a neighbour, if that has room.
@@ -82,6 +82,11 @@ impl CountedBTree {
     /// An empty tree under a version that no collection had.
     pub(super) fn new(version: u64, order: Order) -> Self {
         Self { order, version, len: 0, root: 0, next: 0, height: 0 }
+    }
+
+    /// An empty tree of the same order.
+    pub(super) fn empty_under(&self, version: u64) -> Self {
+        Self::new(version, self.order)
     }
 
     /// The tree that a collection's row describes; `head` is what stands behind version and length.

@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use super::node::{self, Child, Entry, Growth, INNER_PART, Items, LEAF_PART};
 use super::{CountedBTree, LazyView, NODE_MAX_BYTES, NodeRows, Order, corrupt, missing};
 use crate::storage::StorageResult;
-use crate::storage::rows::RowEngine;
 use crate::storage::rows::format::node_row;
 use crate::storage::rows::overlay::Overlay;
 use crate::storage::rows::store::OrderedStore;
+use crate::storage::rows::{RowEngine, interrupt};
 
 /// Bytes of items that [`CountedBTree::fill`] gathers before it writes them.
 const FILL_BYTES: usize = 256 * 1024;
@@ -22,7 +22,7 @@ pub(in crate::storage::rows) struct NodeWriter<'e> {
 }
 
 impl<'e> NodeWriter<'e> {
-    pub(super) fn new(overlay: &'e mut Overlay, files: &'e dyn OrderedStore) -> Self {
+    pub(in crate::storage::rows) fn new(overlay: &'e mut Overlay, files: &'e dyn OrderedStore) -> Self {
         Self { overlay, files, view: LazyView::new() }
     }
 
@@ -60,6 +60,7 @@ impl NodeRows for NodeWriter<'_> {
         if let Some(value) = self.overlay.get(&row) {
             return read(value.ok_or_else(|| missing(tree, node))?);
         }
+        interrupt::check()?;
         let view = match self.view.get() {
             Some(view) => view,
             None => {

@@ -89,12 +89,17 @@ impl Compactions {
 
     pub(super) fn demand(&self, db: &DB) -> Demand {
         let is_reclaiming = self.ttl_s.lock().is_some();
-        let has_work = is_reclaiming || is_compacting(db) || property(db, properties::NUM_IMMUTABLE_MEM_TABLE) > 0;
+        let (closed, is_failing) = (property(db, properties::NUM_IMMUTABLE_MEM_TABLE), self.pace(db) == Pace::Failing);
+        let has_work = is_reclaiming || is_compacting(db) || closed > 0;
         Demand {
             file_bytes: property(db, properties::TOTAL_SST_FILES_SIZE),
             free_bytes: if has_work && self.geometry.fits_reserve() { self.geometry.compaction_bytes() } else { 0 },
-            is_failing: self.pace(db) == Pace::Failing,
+            is_failing,
+            has_full_memtables: closed >= CLOSED_MEMTABLES_MAX && !is_failing,
             is_reclaiming,
+            backlog_bytes: property(db, properties::ESTIMATE_PENDING_COMPACTION_BYTES),
+            level_0_files: property(db, &properties::num_files_at_level(0)),
+            errors: property(db, properties::BACKGROUND_ERRORS),
         }
     }
 

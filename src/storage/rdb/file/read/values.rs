@@ -27,7 +27,7 @@ impl<R: Read> FileReader<R> {
         let is_valkey = self.version == VALKEY_VERSION;
         match form {
             kinds::STRING => match self.any_length()? {
-                Length::Plain(bytes) if bytes / STRING_PARTS > self.part_bytes as u64 => {
+                Length::Plain(bytes) if self.splits_all && bytes / STRING_PARTS > self.part_bytes as u64 => {
                     self.take_string_part(bytes, bytes.div_ceil(STRING_PARTS))
                 }
                 length => self.skip_string_of(length),
@@ -84,7 +84,7 @@ impl<R: Read> FileReader<R> {
     fn take_items(&mut self, head_bytes: usize, count: u64) -> FileResult<()> {
         let (form, start) = (self.taken[0], self.taken.len());
         for done in 0..count {
-            if self.taken.len() - start >= self.part_bytes {
+            if self.taken.len() - start >= self.part_bytes && (self.splits_all || form != kinds::HASH_METADATA) {
                 let mut length = Vec::new();
                 Output::new(&mut length, false).length(done);
                 self.taken.splice(head_bytes..start, length);
@@ -114,6 +114,11 @@ impl<R: Read> FileReader<R> {
 
     /// Has large collections and strings come in parts of at least this size. A key's record has the first; see [`Self::next_part`].
     pub fn in_parts(self, part_bytes: usize) -> Self {
+        Self { part_bytes, splits_all: true, ..self }
+    }
+
+    /// The same only for lists, sets, sorted sets, and hashes whose fields do not expire.
+    pub(crate) fn with_plain_collections_in_parts(self, part_bytes: usize) -> Self {
         Self { part_bytes, ..self }
     }
 

@@ -1,0 +1,157 @@
+//! Refuses a write that would need more memory than the process has, because it copies or takes much of a large value on disk.
+//!
+//! In the log, such a write would end every replica, and again at each start. What it needs depends on its arguments and on the data,
+//! so the leader first executes it on a [view](Store::view), and gives up once that has taken a share of the free memory.
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::LazyLock;
+
+use tokio::sync::Semaphore;
+
+use crate::clock;
+use crate::command::events::EventFilter;
+use crate::command::{CommandSpec, Flags, Handler, MultiKey, Shared, WriteContext, find, keys_of};
+use crate::level::Level;
+use crate::limits::FEW_ELEMENTS_MAX;
+use crate::resp::{Protocol, ReplyBuffer};
+use crate::runtime::{block_in_place, purge_allocator, thread_allocated_bytes};
+use crate::shard::log_entry::{Record, Records};
+use crate::shard::queue::command_batch::Op;
+use crate::shard::{CommandBatch, Shard, Write};
+use crate::stats::machine;
+use crate::storage::Address;
+use crate::storage::rows::{Stop, interruptible};
+use crate::storage::store::Store;
+use crate::types::rng::Rng;
+use crate::types::{Db, UnixMs};
+
+const NO_MEMORY: &str = "OOM a command would copy or take more of a value on disk than the server's free memory holds; \
+                         it was not executed, nor were the commands that were sent with it; work on the value in parts";
+
+/// Values below this part of the process's memory fit, however small their elements are.
+const SMALL_DIVISOR: u64 = 64;
+/// What a command has read may take this part of the free memory. Its rows can take four times as much again.
+const READ_DIVISOR: u64 = 6;
+/// A write's rows are in the overlay, in a batch and in a memtable. Across engines, values are copied as often.
+const COPIES: u64 = 4;
+const SAMPLED_ELEMENTS: usize = 16;
+/// A write that takes next to nothing is admitted however little is free, like those that need no trial.
+const FREE_MIN_BYTES: u64 = 16 << 20;
+const PURGED_MIN_BYTES: i64 = 4 << 20;
+
+pub(super) static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(machine::allowed_total);
+/// Each trial counts on all of the free memory, so one runs at a time.
+static TRIALS: Semaphore = Semaphore::const_new(1);
+
+/// Whether a batch may have to be [refused](refusal).
+#[inline]
+pub(crate) fn needs_trial(shard: &Shard, batch: &CommandBatch) -> bool {
+    let is_candidate =
+        |op: &Op| matches!(op, Op::Write { spec } if spec.may_hold_many_elements() || spec.trims_range());
+    shard.keyspaces.has_row_engines() && batch.ops.iter().any(is_candidate) && may_outgrow_memory(shard, batch)
+}
+
+fn may_outgrow_memory(shard: &Shard, batch: &CommandBatch) -> bool {
+    let holds = |test: &dyn Fn(&Store) -> bool| shard.replica_unless_busy().is_none_or(|store| test(&store));
+    let (mut records, mut args, mut has_moved_large) = (Records::over(&batch.log), Vec::new(), false);
+    while let Some((spec, db)) = next_write(&mut records, &mut args) {
+        let write = (spec, db, &args[..]);
+        let is_large = |store: &Store| row_bytes(store, write) > *MEMORY_BYTES / SMALL_DIVISOR;
+        let is_risky = if spec.trims_range() {
+            holds(&|store| !store.trims_in_bounded_memory(Address::new(db, args[1])) && is_large(store))
+        } else {
+            spec.holds_many_elements(&args)
+                && (has_moved_large || holds(&|store| !is_caught_up(store, write) && is_large(store)))
+        };
+        if is_risky {
+            return true;
+        }
+        has_moved_large |= spec.moves_value() && holds(&is_large);
+    }
+    false
+}
+
+/// Whether it is a read of a consumer group that has few entries to deliver. Consumers poll all the time, many without COUNT.
+fn is_caught_up(store: &Store, (spec, db, args): Write<'_>) -> bool {
+    let has_few = |key| -> Option<bool> {
+        let stream = store.engine(db, key).stream(Address::new(db, key), UnixMs(i64::MIN)).ok()??;
+        let (head, (_, group)) = (stream.head(), stream.group(args[2]).ok()??);
+        let unread = if group.last >= head.last { 0 } else { head.added.saturating_sub(group.entries_read?) };
+        let rereads = args.last().is_some_and(|id| *id != b">");
+        Some(unread + if rereads { group.pending } else { 0 } <= FEW_ELEMENTS_MAX)
+    };
+    spec.multi_key == MultiKey::ReadStreams
+        && keys_of(spec, args).unwrap_or_default().iter().all(|&(at, _)| has_few(args[at]) == Some(true))
+}
+
+/// The next command with a valid number of arguments.
+fn next_write<'a>(records: &mut Records<'a>, args: &mut Vec<&'a [u8]>) -> Option<(&'static CommandSpec, Db)> {
+    loop {
+        if let Record::Command { db } = records.next(args).ok()??
+            && let Some(spec) = find(args.first()?).filter(|spec| spec.arity.accepts(args.len()))
+        {
+            return Some((spec, db));
+        }
+    }
+}
+
+/// About how many bytes the values on disk take that a command names.
+fn row_bytes(store: &Store, (spec, db, args): Write<'_>) -> u64 {
+    let keys = keys_of(spec, args).unwrap_or_default();
+    let on_disk = keys.iter().map(|&(at, _)| Address::new(db, args[at])).filter(|at| !store.is_in_memory(db, at.key));
+    let bytes = |at: Address<'_>| store.engine(db, at.key).memory_usage(at, SAMPLED_ELEMENTS, UnixMs(i64::MIN)).ok()?;
+    on_disk.filter_map(bytes).sum::<usize>() as u64
+}
+
+/// The error for a batch that does not fit into the memory. It is only for the leader.
+pub(in crate::shard) async fn refusal(shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
+    let (_permit, store) = shard.wait_for_read_with(Some(&TRIALS)).await?;
+    let view = store.view().ok();
+    drop(store);
+    block_in_place(|| {
+        PEAK_BYTES.set(thread_allocated_bytes());
+        let fits = catch_unwind(AssertUnwindSafe(|| view.is_none_or(|view| fits(shard, batch, view))));
+        if PEAK_BYTES.get() - thread_allocated_bytes() > PURGED_MIN_BYTES {
+            // The state machine allocates from another arena.
+            purge_allocator();
+        }
+        // The state machine has its own remedy for a panic.
+        matches!(fits, Ok(false)).then_some(NO_MEMORY)
+    })
+}
+
+thread_local! {
+    static ALLOCATED_MAX_BYTES: Cell<i64> = const { Cell::new(0) };
+    static PEAK_BYTES: Cell<i64> = const { Cell::new(0) };
+}
+
+fn allocated_bytes() -> i64 {
+    let bytes = thread_allocated_bytes();
+    PEAK_BYTES.set(PEAK_BYTES.get().max(bytes));
+    bytes
+}
+
+fn fits(shard: &Shard, batch: &CommandBatch, mut view: Store) -> bool {
+    let (free_bytes, before) = (machine::free_for_process().max(FREE_MIN_BYTES), thread_allocated_bytes());
+    ALLOCATED_MAX_BYTES.set(before + (free_bytes / READ_DIVISOR).cast_signed());
+    let shared = Shared { events: EventFilter::OFF, ..shard.shared() };
+    let (now, mut rng, mut replies) = (shard.time.of_read(clock::now()), Rng::new(0), ReplyBuffer::default());
+    let (mut records, mut args) = (Records::over(&batch.log), Vec::new());
+    while let Some((spec, db)) = next_write(&mut records, &mut args) {
+        let (Handler::Write(handler), false) = (spec.handler, spec.flags.has(Flags::SCRIPT)) else { continue };
+        let mut context = WriteContext::new(&mut view, db, now, Level::in_force(), &shared, &mut rng);
+        let must_stop = Stop::When(|| allocated_bytes() > ALLOCATED_MAX_BYTES.get());
+        if interruptible(must_stop, || handler(&mut context, &args, &mut replies.reply(Protocol::Resp2))).is_none() {
+            return false;
+        }
+    }
+    allocated_bytes() - before <= (free_bytes / COPIES).cast_signed()
+}
+
+/// The error for commands across engines that do not fit. They are executed on whole copies of their values.
+pub(in crate::shard) fn refusal_across_engines(shard: &Shard, batch: &CommandBatch) -> Option<&'static str> {
+    let (store, steps) = (shard.replica(), batch.alone()?);
+    let bytes: u64 = steps.iter().map(|step| row_bytes(&store, (step.spec, step.db, &step.borrowed()))).sum();
+    (bytes > *MEMORY_BYTES / SMALL_DIVISOR && bytes * COPIES > machine::free_for_process()).then_some(NO_MEMORY)
+}

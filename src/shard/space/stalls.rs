@@ -1,0 +1,54 @@
+//! Writes that wait for the LSM engine's flushes and compactions.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::clock;
+use crate::runtime::block_in_place;
+use crate::shard::Shard;
+use crate::storage::rows::BEHIND_POLL;
+
+/// Shorter waits are how any bulk load is paced.
+const LONG_WAIT: Duration = Duration::from_secs(2);
+/// How long such a wait is reported after its end.
+const REPORT_LASTS: Duration = Duration::from_secs(30);
+
+/// The waits of one replica.
+#[derive(Default)]
+pub(crate) struct Stalls(Mutex<Waits>);
+
+#[derive(Default)]
+struct Waits {
+    total: Duration,
+    /// The latest long wait: when it was last seen, and its length by then.
+    long: Option<(Instant, Duration)>,
+}
+
+impl Stalls {
+    pub(crate) fn total(&self) -> Duration {
+        self.0.lock().total
+    }
+
+    /// The length of a long wait that goes on or has just ended.
+    pub(crate) fn recent_long_wait(&self) -> Option<Duration> {
+        self.0.lock().long.filter(|(at, _)| at.elapsed() < REPORT_LASTS).map(|(_, wait)| wait)
+    }
+}
+
+/// Holds the next entry back while an engine is behind. Reads go on meanwhile. On a full disk the engine may never catch up.
+pub(in crate::shard) fn wait_for_compactions(shard: &Shard) {
+    let must_wait = || shard.replica().is_behind() && !shard.space.is_full() && !shard.lifecycle.is_stopped();
+    if !must_wait() {
+        return;
+    }
+    let (begun, before) = (clock::instant(), shard.space.stalls.total());
+    block_in_place(|| {
+        while must_wait() {
+            std::thread::sleep(BEHIND_POLL);
+            let (mut waits, wait) = (shard.space.stalls.0.lock(), begun.elapsed());
+            waits.total = before + wait;
+            waits.long = (wait >= LONG_WAIT).then_some((begun + wait, wait)).or(waits.long);
+        }
+    });
+}

@@ -1,0 +1,84 @@
+//! Asks the kernel for the pages that a walk will need next, so that the disk reads several at a time.
+//!
+//! The kernel's own read-ahead is off, and would not help: leaves that are neighbours in the tree lie anywhere in the file.
+
+use std::ops::Range;
+
+use super::cursor::Cursor;
+use super::page::{Node, Page, Pages};
+
+/// A look at the page cache costs a system call, so a walk that finds its pages there looks once in so many nodes.
+const WARM_NODES: usize = 8;
+const WINDOW_MIN_NODES: usize = 4;
+const WINDOW_MAX_NODES: usize = 64;
+/// Of a longer value, the rest is requested when it is read.
+const VALUE_MAX_PAGES: u64 = 32;
+
+/// The state of one walk.
+#[derive(Default)]
+pub(super) struct ReadAhead {
+    leaf: Option<u64>,
+    leaves: Window,
+    values: Window,
+}
+
+impl ReadAhead {
+    /// To be called at each row of the walk but the first. Many walks want only that one.
+    #[inline]
+    pub(super) fn advance(&mut self, pages: &Pages, cursor: &Cursor<'_>, node: &Node<'_>, forward: bool) {
+        let (leaf, at) = cursor.position();
+        if self.leaf.replace(leaf.number).is_some_and(|last| last != leaf.number)
+            && let Some(parent) = cursor.parent()
+        {
+            self.leaves.advance(pages, parent, forward, |node| Some(node.child()..node.child() + 1));
+        }
+        if node.overflow().is_some() {
+            self.values.advance(pages, (leaf, at), forward, |node| {
+                let first = node.overflow()?;
+                Some(first..first.saturating_add(pages.pages_for(node).min(VALUE_MAX_PAGES)))
+            });
+        }
+    }
+}
+
+/// Reads ahead along the nodes of one level.
+#[derive(Default)]
+pub(super) struct Window {
+    page: u64,
+    /// The distance up to which the nodes ahead are dealt with.
+    covered: usize,
+    /// Nodes that are requested at a time. It grows while pages are missing, and is 0 while they are in memory.
+    size: usize,
+}
+
+impl Window {
+    /// Notes that the walk has come to a node. `target` gives the pages that a node points to.
+    pub(super) fn advance(
+        &mut self,
+        pages: &Pages,
+        (page, at): (Page<'_>, usize),
+        forward: bool,
+        target: impl Fn(&Node<'_>) -> Option<Range<u64>>,
+    ) {
+        let is_same_page = std::mem::replace(&mut self.page, page.number) == page.number;
+        self.covered = if is_same_page { self.covered.saturating_sub(1) } else { 0 };
+        if self.covered > self.size / 2 {
+            return;
+        }
+        let index = |distance| if forward { Some(at + distance) } else { at.checked_sub(distance) };
+        let ahead =
+            (self.covered + 1..).map_while(|distance| page.node(index(distance).filter(|&it| it < page.len)?).ok());
+        let Some(first) = ahead.clone().find_map(|node| target(&node)) else { return };
+        let grown = (self.size * 2).clamp(WINDOW_MIN_NODES, WINDOW_MAX_NODES);
+        self.size = if pages.is_in_memory(first.start) { self.size / 2 } else { grown };
+        self.covered += if self.size == 0 { WARM_NODES } else { self.size };
+        let mut run = 0..0;
+        for next in ahead.take(self.size).filter_map(|node| target(&node)) {
+            if next.start != run.end {
+                pages.will_need(std::mem::replace(&mut run, next.clone()));
+            }
+            run.end = next.end;
+        }
+        pages.will_need(run);
+    }
+}
