@@ -177,7 +177,7 @@ impl Level {
     pub(crate) const EXACT_ROWS: Self = Self(8);
     /// The metadata has the encoding settings, like all other cluster-wide settings.
     pub(crate) const SHARED_ENCODINGS: Self = Self(8);
-    /// Reports have the problems `disk-stalled`, `slow-link` and `overloaded`.
+    /// Reports have the problems `disk-stalled`, `slow-link`, `overloaded` and `compaction-behind`.
     pub(crate) const SLOWNESS: Self = Self(8);
     /// A long trim leaves the rows of a stream's entries to the sweep.
     pub(crate) const SWEPT_TRIMS: Self = Self(8);

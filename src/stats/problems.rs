@@ -89,6 +89,7 @@ codes! {
     DiskStalled: "disk-stalled", Critical;
     SlowLink: "slow-link", Warning;
     Overloaded: "overloaded", Warning;
+    CompactionBehind: "compaction-behind", Warning;
 }
 
 impl Code {
@@ -99,7 +100,7 @@ impl Code {
 
     /// The feature level from which other nodes can decode it.
     pub(crate) fn level(self) -> Level {
-        if matches!(self, Self::DiskStalled | Self::SlowLink | Self::Overloaded) {
+        if matches!(self, Self::DiskStalled | Self::SlowLink | Self::Overloaded | Self::CompactionBehind) {
             Level::SLOWNESS
         } else {
             Level::PROBLEMS

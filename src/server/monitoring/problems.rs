@@ -10,6 +10,7 @@ use crate::command::find;
 use crate::server::Server;
 use crate::server::dispatch::pause::PauseMode;
 use crate::server::import::status::{Phase, Status};
+use crate::shard::disk_demand;
 use crate::shard::search::Build;
 use crate::stats::problems::{Code, FIRST_INDEX_BUILD, Problem, Problems};
 use crate::types::human;
@@ -69,6 +70,7 @@ impl Server {
             self.memory_problem(),
             self.disk_problem(),
             self.stall_problem(),
+            self.compaction_problem(),
             self.overload.problem(),
         ];
         found.into_iter().flatten().chain(failures::problems()).collect()
@@ -124,6 +126,16 @@ impl Server {
                 "the disk has not completed a write or sync of the log for {seconds} s; check the volume and the kernel's log"
             ))
         })
+    }
+
+    fn compaction_problem(&self) -> Option<Problem> {
+        let replicas = self.replicas();
+        let seconds = replicas.iter().filter_map(|shard| shard.space.stalls().recent_long_wait()).max()?.as_secs();
+        let backlog = human::bytes(replicas.iter().map(|shard| disk_demand(shard).backlog_bytes).sum());
+        Some(Code::CompactionBehind.with(format_args!(
+            "writes have waited {seconds} s for the lsm engine's flushes and compactions, whose backlog is {backlog}; \
+             write less, or use a faster disk, more cores or more nodes"
+        )))
     }
 
     fn disk_problem(&self) -> Option<Problem> {

@@ -10,6 +10,7 @@ use crate::server::dispatch::all_shards::KeyCount;
 use crate::server::import::status::{Phase, Status};
 use crate::server::persistence::save::progress;
 use crate::settings::Setting;
+use crate::shard::disk_demand;
 use crate::types::ReadPolicy;
 
 /// The raft log stands for Redis's append-only file, and snapshots for rewriting it.
@@ -229,6 +230,15 @@ pub(super) fn engines(out: &mut Writer, server: &Server) {
         let value = format!("keys={keys},expires={expires},memory={},disk={}", usage.memory_bytes, usage.disk_bytes);
         out.field(format_args!("engine_{kind}"), value);
     }
+    let replicas = server.replicas();
+    let demands = Vec::from_iter(replicas.iter().map(|shard| disk_demand(shard)));
+    out.field("lsm_compaction_backlog_bytes", demands.iter().map(|it| it.backlog_bytes).sum::<u64>());
+    out.field("lsm_level0_files_max", demands.iter().map(|it| it.level_0_files).max().unwrap_or(0));
+    out.field("lsm_background_errors", demands.iter().map(|it| it.errors).sum::<u64>());
+    out.field(
+        "lsm_write_stall_ms",
+        replicas.iter().map(|shard| shard.space.stalls().total().as_millis()).sum::<u128>(),
+    );
     // While a changed list of keyspaces is carried out: of the shard that has got least far.
     let router = server.router();
     let leading = router.shards().filter(|shard| shard.leads());
