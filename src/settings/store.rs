@@ -48,6 +48,8 @@ pub struct Settings {
     pub(super) is_fsync_configured: AtomicBool,
     /// The settings that a file or a flag names.
     pub(super) configured: BTreeSet<Setting>,
+    /// Those that CONFIG SET has named, perhaps with their default.
+    set_at_runtime: Mutex<BTreeSet<Setting>>,
     /// The configuration had save points at the start.
     pub(super) had_save_points: bool,
     pub(super) keyspaces: Vec<KeyspaceRule>,
@@ -77,6 +79,7 @@ impl Default for Settings {
             was_one_shard: AtomicBool::new(false),
             is_fsync_configured: AtomicBool::new(false),
             configured: BTreeSet::new(),
+            set_at_runtime: Mutex::default(),
             had_save_points: false,
             keyspaces: Vec::new(),
             config_file: None,
@@ -239,7 +242,7 @@ impl Settings {
 
     /// A number, raised to what the machine or the data call for unless an operator has chosen it.
     pub(crate) fn unless_chosen_at_least(&self, setting: Setting, needed: u64) -> u64 {
-        let is_chosen = self.is_configured(setting) || self.value(setting) != self.default_of(setting.spec());
+        let is_chosen = self.is_configured(setting) || self.set_at_runtime.lock().contains(&setting);
         self.unsigned(setting).max(if is_chosen { 0 } else { needed })
     }
 
@@ -407,6 +410,7 @@ impl Settings {
             }
             asked.push((setting, name, text));
         }
+        let named = Vec::from_iter(asked.iter().map(|&(setting, ..)| setting));
         let mut old = Vec::new();
         let mut new = Vec::new();
         for (setting, name, text) in asked {
@@ -426,6 +430,7 @@ impl Settings {
             self.store_all(old);
             return failed(setting.spec().name, &reason);
         }
+        self.set_at_runtime.lock().extend(named);
         Ok(changed)
     }
 
@@ -530,5 +535,19 @@ impl Settings {
             self.store(setting, value);
         }
         self.generation.fetch_add(1, Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chosen_value_is_not_raised_even_if_it_is_the_default() {
+        let rate = |settings: &Settings| settings.unless_chosen_at_least(Setting::ScrubBytesPerSecond, 9 << 20) >> 20;
+        let (settings, default) = (Settings::default(), [("scrub-bytes-per-second", "4mb")]);
+        assert_eq!((rate(&settings), rate(&Settings::with(&default).unwrap())), (9, 4));
+        settings.set_many(&default, Origin::Local, |_| Ok(())).unwrap();
+        assert_eq!(rate(&settings), 4);
     }
 }
