@@ -1,7 +1,11 @@
 //! Values that are read from end to end, as for a save or a digest, in bounded memory.
 
+use std::io::{self, Write};
+
+use super::rdb::SaveOptions;
+use super::rdb::file::{FileWriter, Items, Outline};
 use super::rows::{Stop, interruptible};
-use super::streams::StreamView;
+use super::streams::{IdRange, NodeMark, StreamEntry, StreamObject, StreamView};
 use super::{Address, Engine, HashRead, KeyMeta, Kind, ListRead, Object, SetRead, StorageResult, ZsetRead};
 use crate::types::UnixMs;
 
@@ -48,6 +52,30 @@ impl<'e> Stored<'e> {
         };
         Ok(large.map(|large| (Self::Large(Box::new(large)), expires_at)))
     }
+
+    /// Adds the value to an RDB file. `field_expiry` gives the expiry that a hash's field is to have there.
+    pub(crate) fn save(
+        self,
+        writer: &mut FileWriter<impl Write>,
+        (key, expires_at): (&[u8], Option<UnixMs>),
+        options: SaveOptions<'_>,
+        field_expiry: &dyn Fn(UnixMs) -> UnixMs,
+    ) -> io::Result<()> {
+        match self {
+            Self::Whole(mut object) => {
+                if let Object::ExpiringHash(fields) = &mut object {
+                    fields.iter_mut().for_each(|field| field.expires_at = field.expires_at.map(field_expiry));
+                }
+                writer.object(key, expires_at, &object, options)
+            }
+            Self::Large(large) => {
+                let outline = large.outline().map_err(io::Error::other)?;
+                let mut items = writer.begin_items((key, expires_at), outline, options.compress);
+                large.add_to(&mut items, field_expiry).map_err(io::Error::other)?;
+                items.end()
+            }
+        }
+    }
 }
 
 impl Large<'_> {
@@ -60,4 +88,45 @@ impl Large<'_> {
             Self::Stream(_) => Kind::Stream,
         }
     }
+
+    /// What a file says before the items, and their number.
+    fn outline(&self) -> StorageResult<(Outline, u64)> {
+        Ok(match self {
+            Self::Hash(hash) => (Outline::Hash { has_expiries: hash.has_expiries() }, hash.live_len()?),
+            Self::List(list) => (Outline::List, list.len()),
+            Self::Set(set) => (Outline::Set, set.len()),
+            Self::Zset(zset) => (Outline::Zset, zset.len()),
+            Self::Stream(view) => {
+                let mut nodes = 0;
+                view.nodes(&mut |_| nodes += 1)?;
+                (Outline::Stream(Box::new(StreamObject::without_entries(&**view)?), view.head()), nodes)
+            }
+        })
+    }
+
+    fn add_to(&self, items: &mut Items<'_, impl Write>, field_expiry: &dyn Fn(UnixMs) -> UnixMs) -> StorageResult<()> {
+        match self {
+            Self::Hash(hash) => {
+                hash.for_each_with_expiry(&mut |field, value, at| items.add_field(field, value, at.map(field_expiry)))
+            }
+            Self::List(list) => list.walk(0, false, &mut |element| items.add_element(element)),
+            Self::Set(set) => set.for_each(&mut |member| items.add_element(member)),
+            // From the last to the first, so that Redis adds each in front.
+            Self::Zset(zset) => zset.walk(0..zset.len(), true, &mut |member, score| items.add_scored(member, score)),
+            Self::Stream(view) => add_nodes(&**view, items),
+        }
+    }
+}
+
+fn add_nodes(view: &dyn StreamView, items: &mut Items<'_, impl Write>) -> StorageResult<()> {
+    let (mut node, mut entries): (StorageResult<Option<NodeMark>>, _) = (Ok(None), Vec::new());
+    view.entries(IdRange::ALL, false, &mut |id, fields| {
+        if entries.is_empty() {
+            node = view.node(id);
+        }
+        let Ok(Some(mark)) = node else { return false };
+        entries.push(StreamEntry::of(id, fields));
+        entries.len() < mark.live as usize || items.add_node(mark.master, &std::mem::take(&mut entries))
+    })?;
+    node.map(drop)
 }

@@ -91,7 +91,7 @@ impl Output {
             self.keys += 1;
             self.databases = self.databases.max(db.0 + 1);
             self.writer.select(db)?;
-            self.writer.stored((key, expires_at.map(|at| expiries.shifted(at))), value, options, &field_expiry)
+            value.save(&mut self.writer, (key, expires_at.map(|at| expiries.shifted(at))), options, &field_expiry)
         })
     }
 

@@ -20,6 +20,7 @@ use std::io;
 pub(super) use read::translate;
 pub use read::{Entry, FileReader, Record, translate_payload};
 pub use write::{FileWriter, FragmentEnd};
+pub(in crate::storage) use write::{Items, Outline};
 
 use super::REDIS_VERSION_MAX;
 use crate::types::{Db, text};

@@ -34,7 +34,7 @@ pub(super) fn write_values(
                 return Ok(());
             }
             writer.select(db)?;
-            writer.stored((key, expires_at), value, options, &|at| at)
+            value.save(writer, (key, expires_at), options, &|at| at)
         })?;
     }
     Ok(())

@@ -12,6 +12,7 @@ use super::{MAGIC, OP_AUX, OP_END, OP_EXPIRY_MS, OP_FUNCTION, OP_RESIZE, OP_SELE
 use crate::codec::{Decode, Encode};
 use crate::storage::Object;
 use crate::types::{Db, UnixMs};
+pub(in crate::storage) use large::{Items, Outline};
 
 /// Bytes that are gathered before they are written.
 const GATHERED_BYTES: usize = 256 * 1024;

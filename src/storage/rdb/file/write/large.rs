@@ -1,155 +1,110 @@
-//! Writes a collection that stays in its engine, element by element. It gets the plain form of its kind, which needs only a count
-//! in advance.
+//! Writes a collection element by element. It gets the plain form of its kind, which needs only a count in advance.
 
 use std::io::{self, Write};
 
 use super::super::super::output::Output;
-use super::super::super::{Dialect, SaveOptions, expiring_hash, kinds, stream};
+use super::super::super::{Dialect, expiring_hash, kinds, stream};
 use super::FileWriter;
-use crate::storage::stored::{Large, Stored};
-use crate::storage::streams::{IdRange, NodeMark, StreamEntry, StreamObject, StreamView};
-use crate::storage::{HashRead, Object, StorageError, StorageResult};
-use crate::types::UnixMs;
+use crate::storage::streams::{StreamEntry, StreamHead, StreamObject};
+use crate::types::{StreamId, UnixMs};
 
-/// Gives the expiry that a hash's field is to have in the file.
-pub(crate) type FieldExpiry<'f> = dyn Fn(UnixMs) -> UnixMs + 'f;
+/// What has to be known of a collection besides its items.
+pub(in crate::storage) enum Outline {
+    List,
+    Set,
+    Zset,
+    Hash {
+        has_expiries: bool,
+    },
+    /// Its items are nodes, and the object has none.
+    Stream(Box<StreamObject>, StreamHead),
+}
 
-/// The items of one value. The engine's walks pass on no errors, so the first is kept here.
-struct Items<'w, W> {
+/// The items of one collection. Each method that adds one returns whether to continue, as the visitor of an engine's walk does.
+pub(in crate::storage) struct Items<'w, W> {
     writer: &'w mut FileWriter<W>,
+    outline: Outline,
+    form: u8,
     compress: bool,
     /// Announced, and not written yet.
     left: u64,
     result: io::Result<()>,
 }
 
+impl<W: Write> FileWriter<W> {
+    /// Begins a key whose value has so many items.
+    pub(in crate::storage) fn begin_items(
+        &mut self,
+        (key, expires_at): (&[u8], Option<UnixMs>),
+        (outline, count): (Outline, u64),
+        compress: bool,
+    ) -> Items<'_, W> {
+        let form = match &outline {
+            Outline::List => kinds::LIST,
+            Outline::Set => kinds::SET,
+            Outline::Zset => kinds::ZSET_2,
+            Outline::Hash { has_expiries: false } => kinds::HASH,
+            Outline::Hash { .. } if self.dialect == Dialect::Valkey => kinds::VALKEY_HASH,
+            Outline::Hash { .. } => kinds::HASH_METADATA,
+            Outline::Stream(rest, _) => stream::form_of(rest, self.dialect),
+        };
+        self.expiry(expires_at);
+        self.version = self.version.max(kinds::file_version(form));
+        self.gathered.push(form);
+        let mut out = self.output();
+        out.string(key);
+        if matches!(outline, Outline::Hash { .. }) && form == kinds::HASH_METADATA {
+            // The times count from the earliest, for which any lower bound will do.
+            out.raw(&0_i64.to_le_bytes());
+        }
+        out.length(count);
+        Items { writer: self, outline, form, compress, left: count, result: Ok(()) }
+    }
+}
+
 impl<W: Write> Items<'_, W> {
-    fn output(&mut self) -> Output<'_> {
-        Output::new(&mut self.writer.gathered, self.compress)
-    }
-
-    fn announce(&mut self, count: u64) {
-        self.left = count;
-        self.output().length(count);
-    }
-
-    /// Returns whether to continue.
     fn add(&mut self, write: impl FnOnce(&mut Output<'_>)) -> bool {
-        write(&mut self.output());
+        write(&mut Output::new(&mut self.writer.gathered, self.compress));
         self.left = self.left.wrapping_sub(1);
         self.result = self.writer.flush_if_large();
         self.result.is_ok()
     }
 
-    fn add_fields(&mut self, hash: &HashRead<'_>, form: u8, field_expiry: &FieldExpiry<'_>) -> StorageResult<()> {
-        if form == kinds::HASH_METADATA {
-            // The times count from the earliest, for which any lower bound will do.
-            self.output().raw(&0_i64.to_le_bytes());
-        }
-        self.announce(hash.live_len()?);
-        hash.for_each_with_expiry(&mut |field, value, expires_at| {
-            let expires_at = expires_at.map(field_expiry);
-            self.add(|out| match form {
-                kinds::HASH => [field, value].into_iter().for_each(|string| out.string(string)),
-                kinds::VALKEY_HASH => expiring_hash::save_valkey_field((field, value, expires_at), out),
-                _ => expiring_hash::save_field((field, value, expires_at), 0, out),
-            })
+    /// Of a list or a set.
+    pub(in crate::storage) fn add_element(&mut self, element: &[u8]) -> bool {
+        self.add(|out| out.string(element))
+    }
+
+    pub(in crate::storage) fn add_scored(&mut self, member: &[u8], score: f64) -> bool {
+        self.add(|out| {
+            out.string(member);
+            out.raw(&score.to_le_bytes());
         })
     }
 
-    fn add_nodes(&mut self, view: &dyn StreamView) -> StorageResult<()> {
-        let mut count = 0;
-        view.nodes(&mut |_| count += 1)?;
-        self.announce(count);
-        let (mut node, mut entries): (StorageResult<Option<NodeMark>>, _) = (Ok(None), Vec::new());
-        view.entries(IdRange::ALL, false, &mut |id, fields| {
-            if entries.is_empty() {
-                node = view.node(id);
-            }
-            let Ok(Some(mark)) = node else { return false };
-            entries.push(StreamEntry::of(id, fields));
-            entries.len() < mark.live as usize
-                || self.add(|out| stream::save_node(mark.master, &std::mem::take(&mut entries), out))
-        })?;
-        node.map(drop)
-    }
-}
-
-impl<W: Write> FileWriter<W> {
-    /// A key with its value, in memory that does not grow with a collection's length.
-    pub(crate) fn stored(
-        &mut self,
-        (key, expires_at): (&[u8], Option<UnixMs>),
-        value: Stored<'_>,
-        options: SaveOptions<'_>,
-        field_expiry: &FieldExpiry<'_>,
-    ) -> io::Result<()> {
-        let mut object = match value {
-            Stored::Whole(object) => object,
-            Stored::Large(large) => {
-                self.expiry(expires_at);
-                let mut items = Items { writer: self, compress: options.compress, left: 0, result: Ok(()) };
-                write_large(&mut items, key, &large, field_expiry).map_err(io::Error::other)?;
-                items.result?;
-                let detail = "its length does not match its elements".to_owned();
-                let miscounted = || io::Error::other(StorageError::Corrupt { what: "collection", detail });
-                return if items.left == 0 { Ok(()) } else { Err(miscounted()) };
-            }
-        };
-        if let Object::ExpiringHash(fields) = &mut object {
-            fields.iter_mut().for_each(|field| field.expires_at = field.expires_at.map(field_expiry));
-        }
-        self.object(key, expires_at, &object, options)
+    pub(in crate::storage) fn add_field(&mut self, field: &[u8], value: &[u8], expires_at: Option<UnixMs>) -> bool {
+        let form = self.form;
+        self.add(|out| match form {
+            kinds::HASH => [field, value].into_iter().for_each(|string| out.string(string)),
+            kinds::VALKEY_HASH => expiring_hash::save_valkey_field((field, value, expires_at), out),
+            _ => expiring_hash::save_field((field, value, expires_at), 0, out),
+        })
     }
 
-    fn begin_value(&mut self, form: u8, key: &[u8]) {
-        self.version = self.version.max(kinds::file_version(form));
-        self.gathered.push(form);
-        self.output().string(key);
+    pub(in crate::storage) fn add_node(&mut self, master: StreamId, entries: &[StreamEntry]) -> bool {
+        self.add(|out| stream::save_node(master, entries, out))
     }
-}
 
-fn write_large<W: Write>(
-    items: &mut Items<'_, W>,
-    key: &[u8],
-    value: &Large<'_>,
-    field_expiry: &FieldExpiry<'_>,
-) -> StorageResult<()> {
-    let dialect = items.writer.dialect;
-    match value {
-        Large::Hash(hash) => {
-            let expiring = if dialect == Dialect::Valkey { kinds::VALKEY_HASH } else { kinds::HASH_METADATA };
-            let form = if hash.has_expiries() { expiring } else { kinds::HASH };
-            items.writer.begin_value(form, key);
-            items.add_fields(hash, form, field_expiry)
+    /// Must follow the last item.
+    pub(in crate::storage) fn end(self) -> io::Result<()> {
+        self.result?;
+        if self.left != 0 {
+            return Err(io::Error::other("the length of a stored collection does not match its elements"));
         }
-        Large::List(list) => {
-            items.writer.begin_value(kinds::LIST, key);
-            items.announce(list.len());
-            list.walk(0, false, &mut |element| items.add(|out| out.string(element)))
+        if let Outline::Stream(rest, head) = &self.outline {
+            let mut out = Output::new(&mut self.writer.gathered, self.compress);
+            stream::save_behind_nodes(rest, (head.len, head.first), self.form, &mut out);
         }
-        Large::Set(set) => {
-            items.writer.begin_value(kinds::SET, key);
-            items.announce(set.len());
-            set.for_each(&mut |member| items.add(|out| out.string(member)))
-        }
-        Large::Zset(zset) => {
-            items.writer.begin_value(kinds::ZSET_2, key);
-            items.announce(zset.len());
-            zset.walk(0..zset.len(), true, &mut |member, score| {
-                items.add(|out| {
-                    out.string(member);
-                    out.raw(&score.to_le_bytes());
-                })
-            })
-        }
-        Large::Stream(view) => {
-            let (rest, head) = (StreamObject::without_entries(&**view)?, view.head());
-            let form = stream::form_of(&rest, dialect);
-            items.writer.begin_value(form, key);
-            items.add_nodes(&**view)?;
-            stream::save_behind_nodes(&rest, (head.len, head.first), form, &mut items.output());
-            Ok(())
-        }
+        Ok(())
     }
 }
