@@ -27,28 +27,29 @@ def calls(node, command):
 
 
 @DISK_ENGINES
-def test_writes_go_on_during_a_cold_walk_which_sees_none_of_them(server, engine):
+@pytest.mark.parametrize("walked", ["hash", "set", "stream", "keys"])
+def test_writes_go_on_during_a_cold_walk_which_sees_none_of_them(server, engine, walked):
+    # A server for each case: several restarts would start a compaction, whose new file is in the page cache.
     node = server(SETTINGS, engine)
     fill_more(node)
     field, member = node.call("HKEYS", "hash")[-1], node.call("SMEMBERS", "set")[-1]
     key = [it for it in node.call("KEYS", "key:*") if it < b"key:0300"][-1]
-    cases = [
-        (field, ("HGETALL", "hash"), ("HDEL", "hash", field)),
-        (member, ("SMEMBERS", "set"), ("SADD", "set", "new")),
-        (struct.pack(">QQ", ITEMS - 50, 1), ("XRANGE", "stream", "-", "+"), ("XADD", "stream", "*", "a", "b")),
-        (key, ("KEYCOUNT", "[key:", "(key;") if engine == "btree" else ("KEYS", "key:*"), ("SET", "key:new", 1)),
-    ]
-    for name, read, write in cases:
-        expected = node.call(*read)
-        restart([node])
-        with node.client() as slow, node.client(timeout_s=20) as other:
-            read_from_disk(node, other)
-            send_and_hold(node, slow, name, read, ("PING",))
-            other.call(*write)
-            node.call("DEBUG", "HOLD-READ", "OFF")
-            assert [slow.read(), slow.read()] == [expected, "PONG"]
-            assert calls(node, read[0]) == 1
-            assert slow.call(*read) != expected
+    name, read, write = {
+        "hash": (field, ("HGETALL", "hash"), ("HDEL", "hash", field)),
+        "set": (member, ("SMEMBERS", "set"), ("SADD", "set", "new")),
+        "stream": (struct.pack(">QQ", ITEMS - 50, 1), ("XRANGE", "stream", "-", "+"), ("XADD", "stream", "*", "a", "b")),
+        "keys": (key, ("KEYCOUNT", "[key:", "(key;") if engine == "btree" else ("KEYS", "key:*"), ("SET", "key:new", 1)),
+    }[walked]
+    expected = node.call(*read)
+    restart([node])
+    with node.client() as slow, node.client(timeout_s=20) as other:
+        read_from_disk(node, other)
+        send_and_hold(node, slow, name, read, ("PING",))
+        other.call(*write)
+        node.call("DEBUG", "HOLD-READ", "OFF")
+        assert [slow.read(), slow.read()] == [expected, "PONG"]
+        assert calls(node, read[0]) == 1
+        assert slow.call(*read) != expected
 
 
 @DISK_ENGINES
