@@ -142,8 +142,10 @@ impl CommandSpec {
     pub(crate) fn holds_many_elements(&self, args: &[&[u8]]) -> bool {
         let position = |word: &str| args.iter().skip(2).position(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         let has = |word| position(word).is_some();
-        let is_many =
-            |count: &&[u8]| parse_i64(count).is_some_and(|it| it == 0 || it.unsigned_abs() > FEW_ELEMENTS_MAX);
+        // A count of 0 is no limit. Nor is a negative one, except for LREM.
+        let is_few =
+            |count: i64| (count > 0 || (count < 0 && self.name == "LREM")) && count.unsigned_abs() <= FEW_ELEMENTS_MAX;
+        let is_many = |count: &&[u8]| parse_i64(count).is_some_and(|count| !is_few(count));
         let counts_many = || position("COUNT").and_then(|at| args.get(at + 3)).map(is_many);
         match self.name {
             "XADD" | "XTRIM" => {

@@ -72,13 +72,6 @@ pub(crate) fn purge_allocator() {
     }
 }
 
-/// The bytes that this thread has allocated, less those that it has freed.
-pub(crate) fn thread_allocated_bytes() -> i64 {
-    let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().map_or(0, |counter| counter.get());
-    let freed = tikv_jemalloc_ctl::thread::deallocatedp::read().map_or(0, |counter| counter.get());
-    allocated.wrapping_sub(freed).cast_signed()
-}
-
 /// Goes behind the tasks that are ready. Unlike tokio's `yield_now`, this asks the operating system for no events.
 pub async fn yield_to_ready() {
     let mut is_back = false;

@@ -146,6 +146,7 @@ def test_a_write_that_does_not_fit_the_memory_is_refused_before_the_log(server, 
         ("SPOP", "set", 4900),
         ("RENAME", "set", "memory:set"),
         ("XREADGROUP", "GROUP", "group", "consumer", "STREAMS", "stream", ">"),
+        ("XREADGROUP", "GROUP", "group", "consumer", "COUNT", -1, "STREAMS", "stream", ">"),
     ]:
         with pytest.raises(ReplyError, match=r"^OOM .* free memory"):
             node.call(*command)
@@ -161,6 +162,9 @@ def test_a_write_that_does_not_fit_the_memory_is_refused_before_the_log(server, 
     assert len(node.call("XREADGROUP", "GROUP", "group", "consumer", "COUNT", 10, "STREAMS", "stream", ">")[0][1]) == 10
     with node.client() as client:
         assert client.pipeline([("MULTI",), ("DEL", "renamed"), ("COPY", "renamed", "copy"), ("EXEC",)])[-1] == [1, 0]
+        client.call("XGROUP", "SETID", "stream", "group", "$")
+        again = [("XGROUP", "SETID", "stream", "group", 0), ("XREADGROUP", "GROUP", "group", "consumer", "STREAMS", "stream", ">")]
+        assert "free memory" in str(client.pipeline([("MULTI",), *again, ("EXEC",)])[-1])
 
 
 @pytest.mark.heavy
@@ -177,7 +181,9 @@ def test_a_trim_with_room_neither_in_memory_nor_on_the_disk_is_refused(server, s
         node.call("ZREMRANGEBYRANK", "zset", 0, 149_999)
     assert node.call("ZREMRANGEBYRANK", "zset", 0, 999) == 1000
     other.unlink()
-    assert node.call("ZREMRANGEBYRANK", "zset", 0, 149_999, timeout_s=120) == 150_000
+    with node.client(120) as client:
+        trim_and_copy = [("ZREMRANGEBYRANK", "zset", 100, -1), ("ZUNIONSTORE", "copy", 1, "zset")]
+        assert client.pipeline([("MULTI",), *trim_and_copy, ("EXEC",)])[-1] == [198_900, 100]
 
 
 def test_the_default_caches_fit_a_memory_limit(server, tmp_path):

@@ -15,7 +15,7 @@ use crate::command::{CommandSpec, Flags, Handler, MultiKey, Shared, WriteContext
 use crate::level::Level;
 use crate::limits::FEW_ELEMENTS_MAX;
 use crate::resp::{Protocol, ReplyBuffer};
-use crate::runtime::{block_in_place, purge_allocator, thread_allocated_bytes};
+use crate::runtime::{block_in_place, purge_allocator};
 use crate::shard::log_entry::{Record, Records};
 use crate::shard::queue::command_batch::Op;
 use crate::shard::{CommandBatch, Shard, Write};
@@ -54,35 +54,40 @@ pub(crate) fn needs_trial(shard: &Shard, batch: &CommandBatch) -> bool {
 
 fn may_outgrow_memory(shard: &Shard, batch: &CommandBatch) -> bool {
     let holds = |test: &dyn Fn(&Store) -> bool| shard.replica_unless_busy().is_none_or(|store| test(&store));
-    let (mut records, mut args, mut has_moved_large) = (Records::over(&batch.log), Vec::new(), false);
+    // After a large value is renamed or its group is moved, the store no longer tells what a later command will find.
+    let (mut records, mut args, mut is_unforeseen) = (Records::over(&batch.log), Vec::new(), false);
     while let Some((spec, db)) = next_write(&mut records, &mut args) {
         let write = (spec, db, &args[..]);
         let is_large = |store: &Store| row_bytes(store, write) > *MEMORY_BYTES / SMALL_DIVISOR;
-        let is_risky = if spec.trims_range() {
-            holds(&|store| !store.trims_in_bounded_memory(Address::new(db, args[1])) && is_large(store))
-        } else {
-            spec.holds_many_elements(&args)
-                && (has_moved_large || holds(&|store| !is_caught_up(store, write) && is_large(store)))
+        let is_bounded = |store: &Store| match spec.trims_range() {
+            true => store.trims_in_bounded_memory(Address::new(db, args[1])),
+            false => is_caught_up(store, write),
         };
-        if is_risky {
+        if (spec.trims_range() || spec.holds_many_elements(&args))
+            && (is_unforeseen || holds(&|store| !is_bounded(store) && is_large(store)))
+        {
             return true;
         }
-        has_moved_large |= spec.moves_value() && holds(&is_large);
+        is_unforeseen |= (spec.moves_value() || spec.manages_consumer_groups()) && holds(&is_large);
     }
     false
 }
 
 /// Whether it is a read of a consumer group that has few entries to deliver. Consumers poll all the time, many without COUNT.
 fn is_caught_up(store: &Store, (spec, db, args): Write<'_>) -> bool {
+    if spec.multi_key != MultiKey::ReadStreams {
+        return false;
+    }
+    let keys = keys_of(spec, args).unwrap_or_default();
+    let takes_pending = args.iter().any(|arg| arg.eq_ignore_ascii_case(b"CLAIM"))
+        || args.iter().rev().take(keys.len()).any(|id| *id != b">");
     let has_few = |key| -> Option<bool> {
         let stream = store.engine(db, key).stream(Address::new(db, key), UnixMs(i64::MIN)).ok()??;
         let (head, (_, group)) = (stream.head(), stream.group(args[2]).ok()??);
         let unread = if group.last >= head.last { 0 } else { head.added.saturating_sub(group.entries_read?) };
-        let rereads = args.last().is_some_and(|id| *id != b">");
-        Some(unread + if rereads { group.pending } else { 0 } <= FEW_ELEMENTS_MAX)
+        Some(unread + if takes_pending { group.pending } else { 0 } <= FEW_ELEMENTS_MAX)
     };
-    spec.multi_key == MultiKey::ReadStreams
-        && keys_of(spec, args).unwrap_or_default().iter().all(|&(at, _)| has_few(args[at]) == Some(true))
+    keys.iter().all(|&(at, _)| has_few(args[at]) == Some(true))
 }
 
 /// The next command with a valid number of arguments.
@@ -126,6 +131,14 @@ thread_local! {
     static PEAK_BYTES: Cell<i64> = const { Cell::new(0) };
 }
 
+/// The bytes that this thread has allocated, less those that it has freed.
+fn thread_allocated_bytes() -> i64 {
+    let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().map_or(0, |counter| counter.get());
+    let freed = tikv_jemalloc_ctl::thread::deallocatedp::read().map_or(0, |counter| counter.get());
+    allocated.wrapping_sub(freed).cast_signed()
+}
+
+/// The same, noted for the peak.
 fn allocated_bytes() -> i64 {
     let bytes = thread_allocated_bytes();
     PEAK_BYTES.set(PEAK_BYTES.get().max(bytes));

@@ -52,7 +52,7 @@ impl RowEngine {
         if removed <= REMOVED_MIN || self.is_fork() {
             return Ok(false);
         }
-        let item_bytes = (tree.sampled_bytes(&self.reads(), SAMPLED_ITEMS)? as u64).div_ceil(tree.len());
+        let item_bytes = self.item_bytes(tree)?;
         let (memory_bytes, kept_bytes) = (removed * tombstone_bytes(item_bytes), (tree.len() - removed) * item_bytes);
         Ok(self.has_room_to_copy(kept_bytes) && memory_bytes > kept_bytes.min(TOMBSTONES_MAX_BYTES.load(Relaxed)))
     }
@@ -78,8 +78,7 @@ impl RowEngine {
         stays: Option<&Stays<'_>>,
     ) -> StorageResult<Option<CountedBTree>> {
         if self.is_fork_or_view() {
-            // A view serves only to measure a write's memory, and the copy would take none.
-            return Ok(Some(*tree));
+            return self.rewrite_in_view(tree, removed, stays).map(Some);
         }
         // The batch in flight has an older count of versions.
         while self.has_running_batch() {
@@ -93,11 +92,8 @@ impl RowEngine {
         // The sweep must find that row if the copy is abandoned or rolled back.
         self.garbage = Front::default();
         self.file_bytes.take();
-        let written = self
-            .write_directly(&mut rows)
-            .and_then(|()| self.copy_items(tree, removed, &mut copy))
-            .and_then(|()| stays.map_or(Ok(()), |stays| self.copy_elements(tree.version(), stays, copy.version())));
-        match written {
+        match self.write_directly(&mut rows).and_then(|()| self.copy_rest((tree, removed, stays), &mut copy, &mut rows))
+        {
             Ok(()) => {
                 self.forget_garbage(&garbage);
                 Ok(Some(copy))
@@ -107,8 +103,35 @@ impl RowEngine {
         }
     }
 
-    fn copy_items(&self, tree: &CountedBTree, removed: &[Range<u64>], copy: &mut CountedBTree) -> StorageResult<()> {
-        let (mut next, mut removed, mut rows) = (0, removed.iter().peekable(), Overlay::default());
+    /// A view serves to measure the memory of writes, and the real copy takes none. So only a short rest is copied, and later commands
+    /// find a long one untrimmed.
+    fn rewrite_in_view(
+        &mut self,
+        tree: &CountedBTree,
+        removed: &[Range<u64>],
+        stays: Option<&Stays<'_>>,
+    ) -> StorageResult<CountedBTree> {
+        let kept = tree.len() - removed.iter().map(|range| range.end - range.start).sum::<u64>();
+        if kept * self.item_bytes(tree)? > STEP_BYTES as u64 {
+            return Ok(*tree);
+        }
+        let (mut copy, mut rows) = (tree.empty_under(self.new_version()), Overlay::default());
+        self.copy_rest((tree, removed, stays), &mut copy, &mut rows)?;
+        self.overlay.copy_from(&rows, &RowRange { start: vec![0], end: vec![0xff] });
+        Ok(copy)
+    }
+
+    fn item_bytes(&self, tree: &CountedBTree) -> StorageResult<u64> {
+        Ok((tree.sampled_bytes(&self.reads(), SAMPLED_ITEMS)? as u64).div_ceil(tree.len()))
+    }
+
+    fn copy_rest(
+        &self,
+        (tree, removed, stays): (&CountedBTree, &[Range<u64>], Option<&Stays<'_>>),
+        copy: &mut CountedBTree,
+        rows: &mut Overlay,
+    ) -> StorageResult<()> {
+        let (mut next, mut removed) = (0, removed.iter().peekable());
         while next < tree.len() {
             let (mut items, mut bytes) = (Vec::new(), 0);
             while next < tree.len() && bytes < STEP_BYTES {
@@ -123,30 +146,34 @@ impl RowEngine {
                     Ok(next < end && bytes < STEP_BYTES)
                 })?;
             }
-            copy.fill(&mut NodeWriter::new(&mut rows, &*self.files), items.iter().map(Vec::as_slice))?;
-            self.write_directly(&mut rows)?;
+            copy.fill(&mut NodeWriter::new(rows, &*self.files), items.iter().map(Vec::as_slice))?;
+            self.write_directly(rows)?;
         }
-        Ok(())
+        stays.map_or(Ok(()), |stays| self.copy_elements((tree.version(), copy.version()), stays, rows))
     }
 
     /// In the order of the rows, so that a B+ tree writes each page once.
-    fn copy_elements(&self, from: u64, stays: &Stays<'_>, to: u64) -> StorageResult<()> {
-        let (prefix, mut rows) = (element_prefix(to), Overlay::default());
+    fn copy_elements(&self, (from, to): (u64, u64), stays: &Stays<'_>, rows: &mut Overlay) -> StorageResult<()> {
+        let prefix = element_prefix(to);
         let mut rest = Some(RowRange::with_prefix(element_prefix(from)));
         while let Some(range) = rest.take() {
+            let full_bytes = rows.bytes() + STEP_BYTES;
             self.reads().walk(&range, &mut |row, value| {
                 if stays(row, value)? {
                     rows.put([&prefix, &row[prefix.len()..]].concat(), value.to_vec());
                 }
-                rest = (rows.bytes() >= STEP_BYTES).then(|| RowRange { start: after_row(row), end: range.end.clone() });
+                rest = (rows.bytes() >= full_bytes).then(|| RowRange { start: after_row(row), end: range.end.clone() });
                 Ok(rest.is_none())
             })?;
-            self.write_directly(&mut rows)?;
+            self.write_directly(rows)?;
         }
         Ok(())
     }
 
     fn write_directly(&self, rows: &mut Overlay) -> StorageResult<()> {
+        if self.is_fork_or_view() {
+            return Ok(());
+        }
         while self.has_room_to_copy(0) {
             // The store is locked, so this waits only as long as memory requires, and not for compactions.
             if !self.demand().has_full_memtables {
