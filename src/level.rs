@@ -71,7 +71,8 @@
 //! - Searches name their level, keep the digits of numbers, and ask for the size and the count of a cursor's rows.
 //! - The encoding settings are in the metadata and in backups. The service `ENCODINGS`, which is called just before the level rises.
 //! - Reports have problems for stalled disks, slow links and overload.
-//! - The garbage row for the trimmed entries of a stream.
+//! - The garbage row for the trimmed entries of a stream. The pages of long strings.
+//! - SCAN walks a prefix of the B+ tree in key order, with its own cursors.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -181,6 +182,10 @@ impl Level {
     pub(crate) const SLOWNESS: Self = Self(8);
     /// A long trim leaves the rows of a stream's entries to the sweep.
     pub(crate) const SWEPT_TRIMS: Self = Self(8);
+    /// The disk engines store a long string in pages.
+    pub(crate) const PAGED_STRINGS: Self = Self(8);
+    /// SCAN walks a prefix of the B+ tree in key order.
+    pub(crate) const PREFIX_WALKS: Self = Self(8);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(8);

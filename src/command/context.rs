@@ -8,6 +8,7 @@ use super::events::{EventClass, EventFilter, Notification};
 use crate::level::Level;
 use crate::storage::store::Store;
 use crate::storage::streams::StreamView;
+use crate::storage::strings::{Patch, StringRead};
 use crate::storage::{
     Address, Engine, Expiry, HashRead, KeyMeta, Kind, ListRead, SetRead, StorageResult, StringValue, ZsetRead,
 };
@@ -97,6 +98,12 @@ impl<'a> ReadContext<'a> {
     pub fn string(&self, key: &[u8]) -> StorageResult<Option<StringValue<'a>>> {
         let at = self.at(key).touching(self.touch);
         Ok(self.count(self.engine(at).string(at, self.now)?))
+    }
+
+    /// The same, to read parts of the string.
+    pub(super) fn read_string(&self, key: &[u8]) -> StorageResult<Option<StringRead<'a>>> {
+        let at = self.at(key).touching(self.touch);
+        Ok(self.count(self.engine(at).read_string(at, self.now)?))
     }
 
     /// Looks up a hash, counting a hit or a miss.
@@ -256,6 +263,17 @@ impl<'a> WriteContext<'a> {
     pub fn string(&self, key: &[u8]) -> StorageResult<Option<StringValue<'_>>> {
         let at = self.at(key);
         self.engine(at).string(at, self.now)
+    }
+
+    /// The same, to read parts of the string.
+    pub(super) fn read_string(&self, key: &[u8]) -> StorageResult<Option<StringRead<'_>>> {
+        let at = self.at(key);
+        self.engine(at).read_string(at, self.now)
+    }
+
+    pub(super) fn write_string(&mut self, key: &[u8], patches: &[Patch<'_>]) -> StorageResult<()> {
+        let (at, now) = (self.at(key), self.now);
+        self.engine_mut(at).write_string(at, now, patches)
     }
 
     /// Looks up a hash.

@@ -3,6 +3,7 @@
 use super::key_positions::keys_of;
 use super::spec::{Arg, ArgKind, CommandSpec, Group};
 use crate::storage::rows::ValuePart;
+use crate::types::number::parse_i64;
 
 /// Visits each key of a request, once for each part of its value that the command probably reads.
 pub fn for_each_look_up<'a>(spec: &CommandSpec, args: &[&'a [u8]], mut visit: impl FnMut(&'a [u8], ValuePart<'a>)) {
@@ -15,13 +16,27 @@ pub fn for_each_look_up<'a>(spec: &CommandSpec, args: &[&'a [u8]], mut visit: im
         Group::SortedSet | Group::Geo => (reads_more, reads_more),
         _ => (false, false),
     };
+    let whole =
+        if reads_ends { ValuePart::Ends } else { named_byte(spec, args).map_or(ValuePart::Key, ValuePart::Byte) };
     for (index, _) in keys_of(spec, args).unwrap_or_default() {
         for &name in &members {
             visit(args[index], if is_ranked { ValuePart::RankedMember(name) } else { ValuePart::Member(name) });
         }
         if reads_ends || members.is_empty() {
-            visit(args[index], if reads_ends { ValuePart::Ends } else { ValuePart::Key });
+            visit(args[index], whole);
         }
+    }
+}
+
+/// The offset of the first byte of a string that a command reads or writes, if it concerns only a part.
+#[inline]
+fn named_byte(spec: &CommandSpec, args: &[&[u8]]) -> Option<usize> {
+    let offset = || usize::try_from(parse_i64(args.get(2)?)?).ok();
+    match spec.name {
+        "GETBIT" | "SETBIT" => Some(offset()? / 8),
+        "GETRANGE" | "SETRANGE" | "SUBSTR" => offset(),
+        "APPEND" => Some(usize::MAX),
+        _ => None,
     }
 }
 
@@ -59,6 +74,7 @@ mod tests {
                 ValuePart::Member(name) => format!("{}.{}", text(key), text(name)),
                 ValuePart::RankedMember(name) => format!("{}#{}", text(key), text(name)),
                 ValuePart::Ends => format!("{}*", text(key)),
+                ValuePart::Byte(offset) => format!("{}[{offset}]", text(key)),
             });
         });
         found.join(" ")
@@ -69,6 +85,8 @@ mod tests {
         for (request, expected) in [
             ("MSET a 1 b 2", "a b"),
             ("DEL a", "a"),
+            ("SETBIT s 81 1", "s[10]"),
+            ("GETRANGE s 81 90", "s[81]"),
             ("HLEN h", "h"),
             ("HGET h f", "h.f"),
             ("HSET h f 1 g 2", "h.g h.f"),

@@ -12,14 +12,6 @@ pub(super) fn reply_string(value: &StringValue<'_>, reply: &mut Reply<'_>) {
     }
 }
 
-/// Whether a string from the store has these bytes.
-pub(super) fn is_string(value: &StringValue<'_>, bytes: &[u8]) -> bool {
-    match value {
-        StringValue::Bytes(stored) => **stored == *bytes,
-        StringValue::Int(number) => itoa::Buffer::new().format(*number).as_bytes() == bytes,
-    }
-}
-
 /// The length in bytes of a string from the store.
 pub(super) fn string_len(value: &StringValue<'_>) -> usize {
     match value {

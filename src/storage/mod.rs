@@ -41,6 +41,7 @@ pub mod slot_digest;
 pub mod store;
 pub(crate) mod stored;
 pub mod streams;
+pub(crate) mod strings;
 pub mod value;
 pub mod zsets;
 
@@ -165,6 +166,11 @@ pub trait Engine:
 
     /// The string at a key; `WrongType` when it holds another kind.
     fn string(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<StringValue<'_>>>;
+    /// The same as a view, which reads only the requested parts of a long string.
+    #[doc(hidden)]
+    fn read_string(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<strings::StringRead<'_>>> {
+        Ok(self.string(at, now)?.map(|value| strings::StringRead::Whole(value.into_bytes())))
+    }
     /// Creates or replaces a key with a string, whatever it held.
     fn set_string(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()>;
     /// The same, but the string stays text where it is the decimal form of a number.
@@ -190,6 +196,12 @@ pub trait Engine:
     ) -> StorageResult<()> {
         let _ = ranges;
         self.edit_string(at, now, edit)
+    }
+    /// The same for an edit that consists of patches. In a long string, it costs only the patched parts on every engine.
+    #[doc(hidden)]
+    fn write_string(&mut self, at: Address<'_>, now: UnixMs, patches: &[strings::Patch<'_>]) -> StorageResult<()> {
+        let ranges: smallvec::SmallVec<[_; 4]> = patches.iter().map(|&(start, it)| start..start + it.len()).collect();
+        self.patch_string(at, now, &ranges, &mut |bytes| patches.iter().for_each(|&it| strings::apply(bytes, it)))
     }
 
     // ---- hashes ----

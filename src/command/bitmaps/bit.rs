@@ -16,13 +16,14 @@ pub(super) fn setbit(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
         b"1" => true,
         _ => return Err(BIT),
     };
-    let bytes = ctx.string(args[1])?.map(|value| value.into_bytes());
-    let before = bytes.as_ref().is_some_and(|bytes| bits::get(bytes, offset));
-    let reaches = bytes.is_some_and(|bytes| offset / 8 < bytes.len() as u64);
+    let (index, mut byte) = ((offset / 8) as usize, [0]);
+    let string = ctx.read_string(args[1])?.unwrap_or_default();
+    string.copy_to(index, &mut byte)?;
+    let (before, reaches) = (bits::get(&byte, offset % 8), index < string.len());
+    drop(string);
     if !reaches || before != on {
-        let (at, now) = (ctx.at(args[1]), ctx.now);
-        let byte = (offset / 8) as usize;
-        ctx.engine_mut(at).patch_string(at, now, &[byte..byte + 1], &mut |bytes| bits::set(bytes, offset, on))?;
+        let flipped = u8::from(before != on) << (7 - offset % 8);
+        ctx.write_string(args[1], &[(index, &[byte[0] ^ flipped])])?;
         ctx.changed(1, EventClass::String, "setbit", args[1]);
     }
     reply.integer(i64::from(before));
@@ -32,7 +33,8 @@ pub(super) fn setbit(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
 /// `GETBIT key offset`
 pub(super) fn getbit(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let offset = bit_offset(args[2], ctx.shared.bulk_max_bytes, None)?;
-    let bit = ctx.string(args[1])?.is_some_and(|value| bits::get(&value.into_bytes(), offset));
-    reply.integer(i64::from(bit));
+    let mut byte = [0];
+    ctx.read_string(args[1])?.unwrap_or_default().copy_to((offset / 8) as usize, &mut byte)?;
+    reply.integer(i64::from(bits::get(&byte, offset % 8)));
     Ok(())
 }

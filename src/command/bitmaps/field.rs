@@ -9,7 +9,10 @@ use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
 use crate::command::events::EventClass;
+use crate::ordered::ColdSort;
 use crate::resp::Reply;
+use crate::storage::StorageResult;
+use crate::storage::strings::{Patch, StringRead};
 use crate::types::bits::field::{FieldType, Overflow};
 use crate::types::number::parse_i64;
 
@@ -67,15 +70,15 @@ impl Operation {
         !matches!(self.action, Action::Get)
     }
 
-    /// The first byte that the field does not reach.
-    fn end(&self) -> usize {
+    /// The bytes of the string that the field touches.
+    fn bytes(&self) -> Range<usize> {
         let end = (self.offset + self.field.bits()).div_ceil(8);
-        usize::try_from(end).expect("offsets are below the longest string")
+        (self.offset / 8) as usize..usize::try_from(end).expect("offsets are below the longest string")
     }
 
-    /// Does it to a string that reaches as far as all fields to write; returns what to reply, and whether a value changed.
+    /// Executes it on the [bytes](Self::bytes) of its field. Returns the reply, and whether a value changed.
     fn execute(&self, bytes: &mut [u8]) -> (Option<i64>, bool) {
-        let old = self.field.get(bytes, self.offset);
+        let old = self.field.get(bytes, self.offset % 8);
         let (new, answer) = match self.action {
             Action::Get => return (Some(old), false),
             Action::Set(value, overflow) => (self.field.fit_new(value, overflow), old),
@@ -85,8 +88,44 @@ impl Operation {
             }
         };
         let Some(new) = new else { return (None, false) };
-        self.field.set(bytes, self.offset, new);
+        self.field.set(bytes, self.offset % 8, new);
         (Some(answer), new != old)
+    }
+}
+
+/// Copies of the parts of a string that some operations touch, by their offsets. They are sorted and do not overlap.
+struct Windows(SmallVec<[(usize, SmallVec<[u8; 16]>); 4]>);
+
+impl Windows {
+    fn read(string: &StringRead<'_>, operations: &[Operation]) -> StorageResult<Self> {
+        let mut ranges: SmallVec<[Range<usize>; 4]> = operations.iter().map(Operation::bytes).collect();
+        ranges.cold_sort_by_key(|range| range.start);
+        let mut windows = Self(SmallVec::new());
+        for range in ranges {
+            match windows.0.last_mut().filter(|(start, bytes)| range.start <= start + bytes.len()) {
+                Some((start, bytes)) => bytes.resize(bytes.len().max(range.end - *start), 0),
+                None => windows.0.push((range.start, SmallVec::from_elem(0, range.len()))),
+            }
+        }
+        windows.0.iter_mut().try_for_each(|(start, bytes)| string.copy_to(*start, bytes))?;
+        Ok(windows)
+    }
+
+    /// The window that contains a range of the string, and the range within the window.
+    fn find(&self, range: Range<usize>) -> (usize, Range<usize>) {
+        let index = self.0.partition_point(|(start, _)| *start <= range.start) - 1;
+        let start = self.0[index].0;
+        (index, range.start - start..range.end - start)
+    }
+
+    fn get(&self, range: Range<usize>) -> &[u8] {
+        let (index, within) = self.find(range);
+        &self.0[index].1[within]
+    }
+
+    fn get_mut(&mut self, range: Range<usize>) -> &mut [u8] {
+        let (index, within) = self.find(range);
+        &mut self.0[index].1[within]
     }
 }
 
@@ -105,32 +144,22 @@ fn field_type(arg: &[u8]) -> Result<FieldType, CommandError> {
 /// `BITFIELD key [GET type offset | [OVERFLOW WRAP|SAT|FAIL] SET type offset value | INCRBY type offset increment ...]`
 pub(super) fn bitfield(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let operations = Operation::parse_all(args, ctx.shared.bulk_max_bytes)?;
-    let value = ctx.string(args[1])?;
-    let end = operations.iter().filter(|operation| operation.writes()).map(Operation::end).max();
-    let Some(end) = end else {
-        let bytes = value.map(|value| value.into_bytes()).unwrap_or_default();
-        answer_reads(&operations, &bytes, reply);
-        return Ok(());
-    };
-    let is_new = value.is_none();
-    let grows = value.is_none_or(|value| value.into_bytes().len() < end);
+    let string = ctx.read_string(args[1])?;
+    let (is_new, string) = (string.is_none(), string.unwrap_or_default());
+    let written = || operations.iter().filter(|operation| operation.writes()).map(Operation::bytes);
+    let Some(end) = written().map(|range| range.end).max() else { return answer_reads(&operations, &string, reply) };
+    let (grows, mut windows) = (string.len() < end, Windows::read(&string, &operations)?);
+    drop(string);
     let mut answers = Vec::with_capacity(operations.len());
     let mut changes = 0;
-    let (at, now) = (ctx.at(args[1]), ctx.now);
-    let written = operations.iter().filter(|operation| operation.writes());
-    let ranges: SmallVec<[Range<usize>; 4]> =
-        written.map(|operation| (operation.offset / 8) as usize..operation.end()).collect();
-    ctx.engine_mut(at).patch_string(at, now, &ranges, &mut |bytes| {
-        if bytes.len() < end {
-            bytes.resize(end, 0);
-        }
-        for operation in &operations {
-            let (answer, changed) = operation.execute(bytes);
-            // In a string that grew, whatever was written counts.
-            changes += u64::from(changed || (grows && operation.writes() && answer.is_some()));
-            answers.push(answer);
-        }
-    })?;
+    for operation in &operations {
+        let (answer, changed) = operation.execute(windows.get_mut(operation.bytes()));
+        // In a string that grew, whatever was written counts.
+        changes += u64::from(changed || (grows && operation.writes() && answer.is_some()));
+        answers.push(answer);
+    }
+    let patches: SmallVec<[Patch<'_>; 4]> = written().map(|range| (range.start, windows.get(range))).collect();
+    ctx.write_string(args[1], &patches)?;
     ctx.changed(changes, EventClass::String, "setbit", args[1]);
     if changes == 0 && grows {
         // A string that grew is another one, also where all writes were refused. Redis has no event for that.
@@ -156,14 +185,14 @@ pub(super) fn bitfield_ro(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Rep
     if operations.iter().any(Operation::writes) {
         return Err(ONLY_GET);
     }
-    let bytes = ctx.string(args[1])?.map(|value| value.into_bytes()).unwrap_or_default();
-    answer_reads(&operations, &bytes, reply);
-    Ok(())
+    answer_reads(&operations, &ctx.read_string(args[1])?.unwrap_or_default(), reply)
 }
 
-fn answer_reads(operations: &[Operation], bytes: &[u8], reply: &mut Reply<'_>) {
+fn answer_reads(operations: &[Operation], string: &StringRead<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let windows = Windows::read(string, operations)?;
     reply.array(operations.len());
     for operation in operations {
-        reply.integer(operation.field.get(bytes, operation.offset));
+        reply.integer(operation.field.get(windows.get(operation.bytes()), operation.offset % 8));
     }
+    Ok(())
 }

@@ -7,6 +7,8 @@ use crate::command::context::ReadContext;
 use crate::command::cursor::Cursor;
 use crate::command::error::{CommandError, CommandResult, SYNTAX};
 use crate::resp::Reply;
+use crate::storage::StorageResult;
+use crate::storage::strings::StringRead;
 use crate::types::bits;
 
 /// A part of a string, as the client wrote it.
@@ -36,6 +38,16 @@ impl Range {
     }
 }
 
+/// Called with the bit offset of a piece of a string, the piece, and the first and last wanted bit within the piece.
+type VisitBits<'v> = dyn FnMut(u64, &[u8], u64, u64) -> bool + 'v;
+
+fn visit_bits(string: &StringRead<'_>, (first, last): (u64, u64), visit: &mut VisitBits<'_>) -> StorageResult<()> {
+    string.visit((first / 8) as usize..(last / 8) as usize + 1, &mut |offset, piece| {
+        let start = offset as u64 * 8;
+        visit(start, piece, first.saturating_sub(start), (last - start).min(piece.len() as u64 * 8 - 1))
+    })
+}
+
 /// `BITCOUNT key [start end [BYTE|BIT]]`
 pub(super) fn bitcount(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let mut range = Range::WHOLE;
@@ -48,16 +60,16 @@ pub(super) fn bitcount(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<
         range.end = Some(cursor.integer()?);
         range.of_bits = cursor.remaining() > 0 && unit_is_bit(&mut cursor)?;
     }
-    let value = ctx.string(args[1])?;
+    let string = ctx.read_string(args[1])?.unwrap_or_default();
     // Two positions from the end in the wrong order are empty whatever the length, also where both are before the start.
     let backwards = matches!(range.end, Some(end) if range.start < 0 && end < 0 && range.start > end);
-    let count = match value {
-        Some(value) if !backwards => {
-            let bytes = value.into_bytes();
-            range.bits(bytes.len()).map_or(0, |(first, last)| bits::count(&bytes, first, last))
-        }
-        _ => 0,
-    };
+    let mut count = 0;
+    if let Some(stretch) = range.bits(string.len()).filter(|_| !backwards) {
+        visit_bits(&string, stretch, &mut |_, piece, first, last| {
+            count += bits::count(piece, first, last);
+            true
+        })?;
+    }
     reply.integer(i64::try_from(count).expect("strings in memory have fewer bits"));
     Ok(())
 }
@@ -83,18 +95,18 @@ pub(super) fn bitpos(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
             range.end = Some(cursor.integer()?);
         }
     }
-    let position = match ctx.string(args[1])? {
-        // An endless row of clear bits.
-        None => (!on).then_some(0),
-        Some(value) => {
-            let bytes = value.into_bytes();
-            range.bits(bytes.len()).and_then(|(first, last)| {
-                let found = bits::position(&bytes, on, first, last);
-                // The bits beyond the end are clear, if the client gave no end.
-                found.or_else(|| (!on && range.end.is_none()).then_some(last + 1))
-            })
-        }
-    };
+    let string = ctx.read_string(args[1])?;
+    // A missing key is an endless row of clear bits.
+    let mut position = (string.is_none() && !on).then_some(0);
+    let string = string.unwrap_or_default();
+    if let Some(stretch @ (_, last)) = range.bits(string.len()) {
+        visit_bits(&string, stretch, &mut |start, piece, first, last| {
+            position = bits::position(piece, on, first, last).map(|bit| start + bit);
+            position.is_none()
+        })?;
+        // The bits beyond the end are clear, if the client gave no end.
+        position = position.or_else(|| (!on && range.end.is_none()).then_some(last + 1));
+    }
     reply.integer(position.map_or(-1, |bit| i64::try_from(bit).expect("strings in memory have fewer bits")));
     Ok(())
 }

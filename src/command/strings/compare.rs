@@ -4,9 +4,9 @@ use twox_hash::XxHash3_64;
 
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::{CommandError, CommandResult, arity_error};
-use crate::command::text::is_string;
 use crate::resp::Reply;
-use crate::storage::{Kind, StringValue};
+use crate::storage::Kind;
+use crate::storage::strings::StringRead;
 
 /// A digest is written with so many hexadecimal digits.
 const DIGEST_DIGITS: usize = 16;
@@ -30,26 +30,28 @@ impl Comparison {
     ];
 
     /// Compares. An absent string differs from every argument.
-    pub(super) fn holds(self, stored: Option<StringValue<'_>>, argument: &[u8]) -> Result<bool, CommandError> {
+    pub(super) fn holds(self, stored: Option<StringRead<'_>>, argument: &[u8]) -> Result<bool, CommandError> {
         const NO_DIGEST: CommandError = CommandError::Static("ERR must be exactly 16 hexadecimal characters");
         let is_equal = match (self, stored) {
             (_, None) => false,
-            (Self::Equal | Self::NotEqual, Some(stored)) => is_string(&stored, argument),
+            (Self::Equal | Self::NotEqual, Some(stored)) => {
+                stored.len() == argument.len() && stored.slice(0..stored.len())? == argument
+            }
             _ if argument.len() != DIGEST_DIGITS => return Err(NO_DIGEST),
-            (_, Some(stored)) => digest_of(stored).as_bytes().eq_ignore_ascii_case(argument),
+            (_, Some(stored)) => digest_of(&stored.slice(0..stored.len())?).as_bytes().eq_ignore_ascii_case(argument),
         };
         Ok(is_equal == matches!(self, Self::Equal | Self::DigestEqual))
     }
 }
 
-fn digest_of(value: StringValue<'_>) -> String {
-    format!("{:0DIGEST_DIGITS$x}", XxHash3_64::oneshot(&value.into_bytes()))
+fn digest_of(value: &[u8]) -> String {
+    format!("{:0DIGEST_DIGITS$x}", XxHash3_64::oneshot(value))
 }
 
 /// `DIGEST key`
 pub(super) fn digest(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     match ctx.string(args[1])? {
-        Some(value) => reply.bulk(digest_of(value).as_bytes()),
+        Some(value) => reply.bulk(digest_of(&value.into_bytes()).as_bytes()),
         None => reply.null(),
     }
     Ok(())
@@ -71,7 +73,7 @@ pub(super) fn delex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
             Some(Kind::String) => {
                 let named = Comparison::WORDS.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
                 let (_, comparison) = named.ok_or(UNKNOWN)?;
-                comparison.holds(ctx.string(key)?, argument)?
+                comparison.holds(ctx.read_string(key)?, argument)?
             }
             Some(_) => return Err(NO_STRING),
         },
@@ -83,7 +85,7 @@ pub(super) fn delex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
 
 /// `DELIFEQ key value`
 pub(super) fn delifeq(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let is_equal = Comparison::Equal.holds(ctx.string(args[1])?, args[2])?;
+    let is_equal = Comparison::Equal.holds(ctx.read_string(args[1])?, args[2])?;
     reply.integer(i64::from(is_equal && ctx.remove(args[1])?));
     Ok(())
 }

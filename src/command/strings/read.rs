@@ -1,10 +1,10 @@
 //! Reading strings.
 
-use std::borrow::Cow;
+use std::ops::Range;
 
 use crate::command::context::ReadContext;
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER};
-use crate::command::text::{reply_len, reply_string, string_len};
+use crate::command::text::{reply_len, reply_string};
 use crate::limits::LOOK_AHEAD_COMMANDS_MAX;
 use crate::resp::Reply;
 use crate::storage::StorageError;
@@ -40,15 +40,15 @@ pub(super) fn mget(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
 
 /// `STRLEN key`
 pub(super) fn strlen(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    reply_len(ctx.string(args[1])?.as_ref().map_or(0, string_len), reply);
+    reply_len(ctx.read_string(args[1])?.map_or(0, |string| string.len()), reply);
     Ok(())
 }
 
 /// `GETRANGE key start end`, and `SUBSTR`, its older name.
 pub(super) fn getrange(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (start, end) = (integer(args[2])?, integer(args[3])?);
-    let bytes = ctx.string(args[1])?.map_or(Cow::Borrowed(&[][..]), |value| value.into_bytes());
-    reply.bulk(slice(&bytes, start, end));
+    let string = ctx.read_string(args[1])?.unwrap_or_default();
+    reply.bulk(&string.slice(range(string.len(), start, end))?);
     Ok(())
 }
 
@@ -57,24 +57,24 @@ fn integer(arg: &[u8]) -> Result<i64, CommandError> {
 }
 
 /// The bytes from `start` to `end`, both included; negative positions count from the end.
-fn slice(bytes: &[u8], start: i64, end: i64) -> &[u8] {
+fn range(len: usize, start: i64, end: i64) -> Range<usize> {
     if start < 0 && end < 0 && start > end {
-        return &[];
+        return 0..0;
     }
-    let len = i64::try_from(bytes.len()).expect("lengths in memory fit an i64");
+    let len = i64::try_from(len).expect("lengths in memory fit an i64");
     let from_start = |position: i64| if position < 0 { (len + position).max(0) } else { position };
     let start = from_start(start);
     let end = from_start(end).min(len - 1);
     if start > end {
-        return &[];
+        return 0..0;
     }
     let index = |position: i64| usize::try_from(position).expect("positions were made positive");
-    &bytes[index(start)..=index(end)]
+    index(start)..index(end) + 1
 }
 
 #[cfg(test)]
 mod tests {
-    use super::slice;
+    use super::range;
 
     #[test]
     fn slices_follow_redis() {
@@ -89,8 +89,8 @@ mod tests {
             (0, -100, "H"),
             (i64::MIN, i64::MAX, "Hello"),
         ] {
-            assert_eq!(slice(b"Hello", start, end), expected.as_bytes(), "{start} {end}");
+            assert_eq!(&"Hello"[range(5, start, end)], expected, "{start} {end}");
         }
-        assert_eq!(slice(b"", 0, -1), b"");
+        assert_eq!(range(0, 0, -1), 0..0);
     }
 }

@@ -169,7 +169,7 @@ pub(super) fn set(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<
     };
     let allowed = match options.comparison {
         _ if options.exists == Some(!found) => false,
-        Some((comparison, argument)) => comparison.holds(ctx.string(args[1])?, argument)?,
+        Some((comparison, argument)) => comparison.holds(ctx.read_string(args[1])?, argument)?,
         None => true,
     };
     if allowed && ctx.level >= Level::REDIS_8 && matches!(expiry, Expiry::At(time) if time <= ctx.now) {

@@ -170,7 +170,7 @@ fn execute(
         shard.note_rows_of_lost_entries(store.ahead_until());
     }
     store.set_encoding(&settings.encoding);
-    store.sweep_long_trims(header.level >= Level::SWEPT_TRIMS);
+    store.set_row_level(header.level);
     store.hash_engine_mut().set_clock(header.now);
     shard.events.invalidations().begin_entry(|| shard.group.get().is_some() && shard.is_leader());
     let offers = proposal.as_mut().map(|own| std::mem::take(&mut own.offers)).unwrap_or_default();

@@ -149,9 +149,9 @@ impl<'s> ScriptGrowth<'s> {
     }
 
     fn string_length(&self, store: &Store, db: Db, key: &[u8]) -> StorageResult<u64> {
-        match store.engine(db, key).string(Address::new(db, key), self.environment.now) {
+        match store.engine(db, key).read_string(Address::new(db, key), self.environment.now) {
             Err(StorageError::WrongType) => Ok(0),
-            found => Ok(found?.map_or(0, |string| string.into_bytes().len() as u64)),
+            found => Ok(found?.map_or(0, |string| string.len() as u64)),
         }
     }
 

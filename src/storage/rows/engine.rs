@@ -1,22 +1,21 @@
 //! The typed operations.
 
-use std::borrow::Cow;
 use std::ops::Bound;
 
 use super::counted_btree::scaled_bytes;
 use super::databases::Database;
 use super::field_times::FieldTimes;
-use super::format::{
-    Garbage, KeyOrder, Meta, RowRange, Shape, canonical_int, elements_from, is_digested, key_row, split_expiry,
-};
+use super::format::{Garbage, KeyOrder, Meta, RowRange, Shape, elements_from, is_digested, key_row, split_expiry};
 use super::hash_view::RowHash;
 use super::known::{Known, expires_at};
+use super::strings::Pages;
 use super::{RowEngine, SWEEP_ROWS_PER_COMMIT};
 use crate::storage::extension::{ExtensionEngine, ExtensionObject};
 use crate::storage::field_expiry::FieldExpiryEngine;
 use crate::storage::sets::SetEncoding;
 use crate::storage::settings::EMBSTR_MAX_BYTES;
 use crate::storage::streams::{StreamEngine, StreamObject};
+use crate::storage::strings::{Patch, StringRead};
 use crate::storage::value::EngineUsage;
 use crate::storage::{
     Address, EncodingSettings, Engine, Expiry, HashRead, KeyMeta, Kind, ListEngine, LookUp, Object, ScanCursor,
@@ -30,33 +29,7 @@ const KEY_OVERHEAD_BYTES: usize = 48;
 /// Bytes that a file adds to a row of an element.
 const ROW_OVERHEAD_BYTES: usize = 12;
 
-/// Shape and body of a string: canonical numbers are kept as such.
-fn string_body(value: &[u8], number: &mut [u8; 8]) -> Shape {
-    match canonical_int(value) {
-        Some(int) => {
-            *number = int.to_be_bytes();
-            Shape::Int
-        }
-        None => Shape::Bytes,
-    }
-}
-
 impl RowEngine {
-    /// Puts a string in the place of whatever was there.
-    fn put_string(
-        &mut self,
-        at: Address<'_>,
-        old: Option<Known>,
-        value: &[u8],
-        expires_at: Option<UnixMs>,
-    ) -> StorageResult<()> {
-        let mut number = [0; 8];
-        let shape = string_body(value, &mut number);
-        let body = if shape == Shape::Int { &number[..] } else { value };
-        let meta = Meta { expires_at, ..Meta::new(shape, at.key, body) };
-        self.replace(at, old, Some(&meta))
-    }
-
     /// Makes a collection report the encoding of large ones, as one does that once was large.
     fn make_big(&mut self, at: Address<'_>) -> StorageResult<()> {
         let old = self.known(at)?;
@@ -107,7 +80,7 @@ impl Engine for RowEngine {
             Ok(match meta.shape {
                 Shape::Int => "int",
                 Shape::Bytes if !meta.edited && meta.body.len() <= EMBSTR_MAX_BYTES => "embstr",
-                Shape::Bytes | Shape::Extension(_) => "raw",
+                Shape::Bytes | Shape::Paged | Shape::Extension(_) => "raw",
                 Shape::Set => meta.set_encoding().name(),
                 Shape::Hash if !meta.big && FieldTimes::of(meta)?.is_some() => "listpackex",
                 Shape::Hash | Shape::List | Shape::Zset if !meta.big => "listpack",
@@ -122,13 +95,15 @@ impl Engine for RowEngine {
     fn memory_usage(&self, at: Address<'_>, samples: usize, now: UnixMs) -> StorageResult<Option<usize>> {
         let found = self.read_live(&self.reads(), at, now, |meta| {
             let collection = if meta.shape.is_collection() { Some(meta.collection()?) } else { None };
-            Ok((meta.shape, meta.body.len(), meta.expires_at.is_some(), collection, self.trimmed_rows(meta)?))
+            let body_bytes = if meta.shape == Shape::Paged { Pages::of(meta)?.len } else { meta.body.len() };
+            Ok((meta.shape, body_bytes, meta.expires_at.is_some(), collection, self.trimmed_rows(meta)?))
         })?;
         let Some((shape, body_bytes, expires, collection, trimmed)) = found else { return Ok(None) };
         // The key is in its own row, in the slot index of the B+ tree, and in the expiry index.
         let copies = 1 + usize::from(self.order == KeyOrder::Bytes) + usize::from(expires);
         let key_bytes = (at.key.len() + KEY_OVERHEAD_BYTES) * copies + usize::from(is_digested(at.key)) * 32;
         let elements = match collection {
+            Some(_) if shape == Shape::Paged => 0,
             Some(_) if shape == Shape::List => self.sampled_list_bytes(at, samples, now)?,
             Some(collection) => {
                 let order = if shape == Shape::Zset { self.sampled_order_bytes(at, samples, now)? } else { 0 };
@@ -336,11 +311,11 @@ impl Engine for RowEngine {
     }
 
     fn string(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<StringValue<'_>>> {
-        self.read_live(&self.reads(), at, now, |meta| match meta.shape {
-            Shape::Bytes => Ok(StringValue::Bytes(Cow::Owned(meta.body.to_vec()))),
-            Shape::Int => Ok(StringValue::Int(meta.int()?)),
-            _ => Err(StorageError::WrongType),
-        })
+        self.whole_string(at, now)
+    }
+
+    fn read_string(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<StringRead<'_>>> {
+        self.view_string(at, now)
     }
 
     fn set_string(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()> {
@@ -351,8 +326,7 @@ impl Engine for RowEngine {
     fn set_text(&mut self, at: Address<'_>, value: &[u8], expiry: Expiry, now: UnixMs) -> StorageResult<()> {
         let old = self.known(at)?;
         let expires_at = expires_at(old, expiry, now);
-        let meta = Meta { expires_at, ..Meta::new(Shape::Bytes, at.key, value) };
-        self.replace(at, old, Some(&meta))
+        self.put_bytes(at, old, Meta { expires_at, ..Meta::new(Shape::Bytes, at.key, value) })
     }
 
     fn edit_string(&mut self, at: Address<'_>, now: UnixMs, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()> {
@@ -363,8 +337,11 @@ impl Engine for RowEngine {
         };
         edit(&mut value);
         let expires_at = old.filter(|known| known.is_live(now)).and_then(|known| known.expires_at);
-        let meta = Meta { expires_at, edited: true, ..Meta::new(Shape::Bytes, at.key, &value) };
-        self.replace(at, old, Some(&meta))
+        self.put_bytes(at, old, Meta { expires_at, edited: true, ..Meta::new(Shape::Bytes, at.key, &value) })
+    }
+
+    fn write_string(&mut self, at: Address<'_>, now: UnixMs, patches: &[Patch<'_>]) -> StorageResult<()> {
+        self.patch_rows(at, now, patches)
     }
 
     fn hash(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<HashRead<'_>>> {

@@ -22,8 +22,7 @@ impl RowEngine {
         let borrowed = Borrowed::default();
         let files = Box::new(PinnedStore(borrowed.clone()));
         let empty = Self::open(files, Path::new(""), self.order, NO_FLUSH).expect("there are no files to read yet");
-        let (encoding, sweeps_long_trims) = (self.encoding.clone(), self.sweeps_long_trims);
-        Self { borrowed, next_version: FIRST_VERSION, encoding, sweeps_long_trims, ..empty }
+        Self { borrowed, next_version: FIRST_VERSION, encoding: self.encoding.clone(), level: self.level, ..empty }
     }
 
     /// An engine with all of this one's keys as they are now, which needs no lock. Unlike [`pin`](Self::pin), it writes nothing.
@@ -32,7 +31,7 @@ impl RowEngine {
         Ok(Self {
             overlay: self.overlay.copy(),
             heads: self.heads.copy_unwritten(),
-            sweeps_long_trims: self.sweeps_long_trims,
+            level: self.level,
             encoding: self.encoding.clone(),
             users: self.users.clone(),
             ..Self::with_state(self.files.pin()?, &self.directory, (self.order, NO_FLUSH), state)

@@ -18,6 +18,7 @@
 //! 'X' physical u32  expires_at i64 with its sign flipped  part   the full name when digested, else empty
 //! 'Y' physical u32  due at i64 with its sign flipped  part       the same, of hashes by their earliest expiry of a field
 //! 'E' version u64   hash u32  part                               an element: [name length u32, name] when digested, then the value
+//! 'E' version u64   number u32                                   a page of a long string, see `strings`
 //! 'N' version u64   node u64                                     a node of a collection's tree, see `counted_btree`
 //! 'G' 0 version u64                                              elements u64: a dead collection
 //! 'G' 1 physical u32                                             row to go on at: a dead database
@@ -28,12 +29,13 @@
 //! The value of a key's row:
 //!
 //! ```text
-//! u8     bits 0-3: 0 string, 1 integer, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream, 7 extension type
+//! u8     bits 0-3: 0 string, 1 integer, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream, 7 extension type, 8 paged string
 //!        bit 4: expires   bit 5: edited, so reported as raw   bit 6: left the compact encoding   bit 7: digested name
 //! u8     which extension type, if it is one
 //! i64    expires_at, when bit 4 is set
 //! u32 …  length and bytes of the full name, when bit 7 is set
 //! …      string: its bytes    integer: i64    collection: version u64, elements u64, then what its kind keeps besides:
+//!        paged string: its length u64; the elements are its pages, missing ones included
 //!        set: u8 1 when it is an intset
 //!        hash, once a field of it got an expiry: expiries u64, fields that expire u64, earliest expiry i64
 //!        extension type: its head, unless that is long and so the element with the empty name; the other elements are
@@ -388,6 +390,8 @@ pub(super) enum Shape {
     Bytes,
     /// A string kept as an integer.
     Int,
+    /// A string whose pages are elements.
+    Paged,
     /// A hash, whose fields are elements.
     Hash,
     /// A list.
@@ -405,7 +409,7 @@ pub(super) enum Shape {
 impl Shape {
     pub(super) fn kind(self) -> Kind {
         match self {
-            Self::Bytes | Self::Int => Kind::String,
+            Self::Bytes | Self::Int | Self::Paged => Kind::String,
             Self::Hash => Kind::Hash,
             Self::List => Kind::List,
             Self::Set => Kind::Set,
@@ -458,6 +462,7 @@ impl<'r> Meta<'r> {
             Shape::Zset => 5,
             Shape::Stream => 6,
             Shape::Extension(_) => 7,
+            Shape::Paged => 8,
         };
         for (set, flag) in [
             (self.expires_at.is_some(), FLAG_EXPIRES),
@@ -496,6 +501,7 @@ impl<'r> Meta<'r> {
                 let id = rest.split_off_first().ok_or_else(|| corrupt(WHAT, value))?;
                 Shape::Extension(registered(ExtensionId(*id))?.identity.id)
             }
+            8 => Shape::Paged,
             _ => return Err(corrupt(WHAT, value)),
         };
         let mut expires_at = None;

@@ -44,6 +44,15 @@ pub(crate) fn interruptible<T>(stop: Stop, work: impl FnOnce() -> T) -> Option<T
     (!is_interrupted()).then_some(result)
 }
 
+/// The result of some work, and about how many bytes of rows it has read from the files.
+#[cfg(test)]
+pub(crate) fn bytes_read<T>(work: impl FnOnce() -> T) -> (T, usize) {
+    let _restore = Restore(STATE.replace(State::Watched(Stop::AfterBytes(usize::MAX))));
+    let result = work();
+    let State::Watched(Stop::AfterBytes(left)) = STATE.get() else { unreachable!("nothing reads so much") };
+    (result, usize::MAX - left)
+}
+
 /// Whether the result of the current work will be dropped.
 #[inline]
 pub(crate) fn is_interrupted() -> bool {

@@ -88,6 +88,7 @@ mod slots;
 mod store;
 mod stream;
 mod streams;
+mod strings;
 mod sweep;
 mod verify;
 mod walks;
@@ -107,6 +108,8 @@ pub(super) use format::{POSITION_COUNT, position_of};
 pub use hash_view::RowHash;
 pub use heads::limit_decoded_heads;
 pub(super) use image::RowImage;
+#[cfg(test)]
+pub(crate) use interrupt::bytes_read;
 pub(crate) use interrupt::{Stop, interruptible, is_interrupted};
 pub use list_view::RowList;
 pub use options::{LogSync, RowOptions};
@@ -115,6 +118,7 @@ pub(crate) use rewrite::limit_tombstones;
 pub use set_view::RowSet;
 pub use store::FrozenRows;
 pub(crate) use store::{Demand, Fill};
+pub(super) use strings::PagedString;
 pub use verify::{FileCheck, Verified};
 pub use zset_view::RowZset;
 
@@ -134,6 +138,7 @@ use store::{OrderedStore, Rows};
 use writer::Writer;
 
 use super::{EncodingSettings, Engine, StorageError, StorageResult};
+use crate::level::Level;
 use crate::limits::{ENTRIES_UNDER_WAY_MAX, UNWRITTEN_ROWS_MAX_BYTES};
 
 /// When the overlay is written to the files.
@@ -207,7 +212,8 @@ pub struct RowEngine {
     loading: bool,
     /// The rows of what is to be swept.
     garbage: Front,
-    pub(super) sweeps_long_trims: bool,
+    /// The feature level whose rows may be written.
+    pub(super) level: Level,
     removed: RemovedElements,
     first_times: FirstTimes,
     /// About how many bytes the files hold, if that was measured since they were written.
@@ -307,7 +313,7 @@ impl RowEngine {
             entry_open: false,
             loading: false,
             garbage: Front::default(),
-            sweeps_long_trims: false,
+            level: Level::FIRST,
             removed: RemovedElements::default(),
             first_times: FirstTimes::default(),
             file_bytes: OnceLock::new(),

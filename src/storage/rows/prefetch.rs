@@ -17,6 +17,7 @@ use super::heads::Heads;
 use super::lists::tree_of;
 use super::overlay::Overlay;
 use super::store::{OrderedStore, StoreView};
+use super::strings::Pages;
 use super::zset_view::{Head, decode_score, item};
 use crate::storage::extension::decode_head;
 use crate::storage::{Address, StorageError, StorageResult};
@@ -38,6 +39,8 @@ pub enum ValuePart<'a> {
     /// The first elements of a hash or set, both ends of a list or sorted set, or the head of an extension type. That is all
     /// of a small collection.
     Ends,
+    /// The byte of a string at an offset, or its last byte.
+    Byte(usize),
 }
 
 type SharedFiles = Arc<RwLock<Option<Arc<dyn OrderedStore>>>>;
@@ -129,6 +132,15 @@ impl Probe<'_> {
     }
 
     fn follow(&self, meta: &Meta<'_>, part: ValuePart<'_>) -> StorageResult<()> {
+        if meta.shape == Shape::Paged {
+            let pages = Pages::of(meta)?;
+            let ValuePart::Byte(offset) = part else {
+                // The command may read all pages.
+                self.bytes.update(|bytes| bytes + pages.len);
+                return Ok(());
+            };
+            return self.get(pages.row_near(offset), |_| Ok(()));
+        }
         if part == ValuePart::Key || !meta.shape.is_collection() {
             return Ok(());
         }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::Store;
+use crate::level::Level;
 use crate::storage::rows::{Demand, Fill, RowEngine, RowOptions};
 use crate::storage::{Address, Engine, EngineKind, SlotUsage, StorageResult, SyncJob};
 use crate::types::SlotSet;
@@ -102,10 +103,10 @@ impl Store {
         self.lsm.as_ref()?.reclaim_job(fill)
     }
 
-    /// Says whether long trims of streams may leave rows to the sweep. Older releases cannot read the note of them.
+    /// Sets the feature level whose rows the disk engines may write.
     #[inline]
-    pub(crate) fn sweep_long_trims(&mut self, may: bool) {
-        self.lsm.iter_mut().chain(&mut self.btree).for_each(|engine| engine.sweeps_long_trims = may);
+    pub(crate) fn set_row_level(&mut self, level: Level) {
+        self.lsm.iter_mut().chain(&mut self.btree).for_each(|engine| engine.level = level);
     }
 
     /// Whether any trim of a list or a sorted set takes bounded memory. On disk, a long one needs room for a copy of the rest.

@@ -80,8 +80,8 @@ fn sample(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, visit: &mut dyn FnMut(u
     let (at, now) = (ctx.at(key).touching(false), ctx.now);
     let engine = ctx.engine(at);
     let elements = match kind {
-        Kind::String => engine.string(at, now)?.map(|string| {
-            visit(string.into_bytes().len());
+        Kind::String => engine.read_string(at, now)?.map(|string| {
+            visit(string.len());
             Ok(1)
         }),
         Kind::List => {

@@ -71,7 +71,7 @@ fn walk(shard: &Shard, kind: EngineKind, db: Db, histograms: &mut [Histogram]) -
 /// The bytes of a string, or the elements of a collection.
 fn size(engine: &dyn Engine, at: Address<'_>, kind: Kind, now: UnixMs) -> StorageResult<Option<u64>> {
     Ok(match kind {
-        Kind::String => engine.string(at, now)?.map(|string| string.into_bytes().len() as u64),
+        Kind::String => engine.read_string(at, now)?.map(|string| string.len() as u64),
         Kind::List => engine.list(at, now)?.map(|list| list.len()),
         Kind::Set => engine.members(at, now)?.map(|set| set.len()),
         Kind::Zset => engine.zset(at, now)?.map(|zset| zset.len()),
