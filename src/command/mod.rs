@@ -63,6 +63,7 @@ pub use databases::Replacement;
 pub use error::{CommandError, CommandOutcome};
 pub use full_keyspaces::{FullKeyspaces, adds_to_full_keyspace};
 pub use key_positions::{keys_of, slot_of_only_key};
+pub(crate) use keys::prefix_walk;
 pub use keys::{database, slot_walk};
 pub(crate) use lists::move_ends;
 pub use look_ups::for_each_look_up;

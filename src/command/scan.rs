@@ -113,6 +113,10 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
+    pub(crate) fn has_prefix(&self) -> bool {
+        !self.prefix.is_empty()
+    }
+
     /// Whether SCAN returns a key.
     pub(crate) fn passes(&self, key: &[u8], kind: Kind) -> bool {
         self.matches(key) && self.kind.is_none_or(|name| name.eq_ignore_ascii_case(kind.name().as_bytes()))

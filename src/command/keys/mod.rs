@@ -7,6 +7,7 @@ mod basic;
 mod expire;
 mod merged;
 mod object;
+pub(crate) mod prefix_walk;
 pub mod slot_walk;
 mod transfer;
 mod walk;

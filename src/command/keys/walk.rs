@@ -3,9 +3,11 @@
 //! A cursor of SCAN has 46 bits of its own, and says in two more what they are: a cursor of one of the engines, by its
 //! number in [`EngineKind::ALL`], or a position (`merged`), by which all engines are walked where a database has keys in
 //! several. A cursor of 0 begins and ends. One of an engine that does not have all keys of the database any more restarts the scan.
-//! A step that names its slots has the cursors of `slot_walk`, which also has the short form of a position.
+//! A step that names its slots has the cursors of `slot_walk`, which also has the short form of a position. A walk in key
+//! order has those of `prefix_walk`.
 
 use super::merged;
+use super::prefix_walk::{self, BOUND, PrefixWalk};
 use super::slot_walk::{self, END, Place};
 use crate::command::context::ReadContext;
 use crate::command::error::CommandResult;
@@ -19,10 +21,6 @@ use crate::types::glob;
 pub(super) const ENGINE_CURSOR_BITS: u32 = 46;
 /// What the bits above say where those below are a position: the number behind those of the engines.
 pub(super) const POSITIONS: u64 = EngineKind::ALL.len() as u64;
-/// With a pattern that begins with literal bytes, an engine that is ordered by key is first asked for the
-/// keys that begin with them. If there are at most this many, they are the answer, whatever the size of
-/// the database; or at most as many as the client asks for, if that is more.
-const PREFIX_MAX_KEYS: usize = 1000;
 
 /// `KEYS pattern`
 pub(super) fn keys(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
@@ -45,7 +43,7 @@ pub(super) fn keys(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
 }
 
 /// Keys as a reply whose header comes later, when their number is known.
-struct Found {
+pub(super) struct Found {
     keys: ReplyBuffer,
     count: usize,
     protocol: crate::resp::Protocol,
@@ -56,56 +54,108 @@ impl Found {
         Self { keys: ReplyBuffer::beside(reply), count: 0, protocol: reply.protocol() }
     }
 
-    fn push(&mut self, key: &[u8]) {
+    pub(super) fn push(&mut self, key: &[u8]) {
         self.keys.reply(self.protocol).bulk(key);
         self.count += 1;
+    }
+
+    /// The current size, for [`truncate`](Self::truncate).
+    pub(super) fn mark(&self) -> (usize, usize) {
+        (self.keys.len(), self.count)
+    }
+
+    pub(super) fn truncate(&mut self, (bytes, count): (usize, usize)) {
+        self.keys.truncate(bytes);
+        self.count = count;
     }
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    let ScanCursor(cursor) = parse_cursor(args[1], ctx.level)?;
+    // Only the parts of a SCAN across shards have a scope, so no client sends or sees a bound.
+    let is_part = ctx.scope.is_some();
+    let bound = args[1].strip_prefix(BOUND).filter(|_| is_part);
+    let cursor = if bound.is_some() { 0 } else { parse_cursor(args[1], ctx.level)?.0 };
     let options = Options::of_scan(args, ctx.level)?;
+    let (ordered, mut found) = (PrefixWalk::new(ctx, &options), Found::new(reply));
+    let has_key_cursors = ctx.level >= Level::PREFIX_WALKS && !options.prefix.is_empty();
+    let is_key_cursor = has_key_cursors && prefix_walk::slot_of_cursor(cursor).is_some();
+    let resumed = ordered.as_ref().filter(|_| is_key_cursor).map(|walk| walk.key_at(cursor)).transpose()?.flatten();
+    let from = bound.or(resumed.as_deref());
+    let next = match &ordered {
+        _ if is_key_cursor && is_part => resumed.map_or(Next::Cursor(0), Next::Key),
+        Some(walk) if from.is_some() || (cursor == 0 && has_key_cursors) => {
+            walk.step(from, &mut found)?.map_or(Next::Cursor(0), Next::Key)
+        }
+        _ => {
+            let cursor = if is_key_cursor { 0 } else { cursor };
+            Next::Cursor(step(ctx, cursor, (&options, ordered.as_ref()), &mut found)?.0)
+        }
+    };
+    reply.array(2);
+    match next {
+        Next::Cursor(cursor) => reply.bulk_display(cursor),
+        Next::Key(key) if is_part => reply.bulk(&[BOUND, &key].concat()),
+        Next::Key(key) => reply.bulk_display(prefix_walk::cursor_at(&key)),
+    }
+    reply.array(found.count);
+    reply.append(&mut found.keys);
+    Ok(())
+}
+
+/// The start of the next step.
+enum Next {
+    Cursor(u64),
+    Key(Vec<u8>),
+}
+
+/// A step in the order of positions, or of one engine.
+fn step(
+    ctx: &ReadContext<'_>,
+    cursor: u64,
+    (options, ordered): (&Options<'_>, Option<&PrefixWalk<'_>>),
+    found: &mut Found,
+) -> StorageResult<ScanCursor> {
     let is_short = ctx.level >= Level::SCAN_CURSORS;
     let cursor = Place::of(cursor).filter(|_| is_short).map_or(cursor, Place::cursor);
     let walk = cursor >> ENGINE_CURSOR_BITS;
     let inner = cursor & ((1 << ENGINE_CURSOR_BITS) - 1);
-    let mut found = Found::new(reply);
     let mut engines = ctx.store.engines_of(ctx.db);
     // The cursors of a disk engine have no short form, so only a walk that began with them goes on with them.
     let has_own_cursors = |kind| !is_short || kind == EngineKind::Hash || walk == index(kind) as u64;
-    let next = match (engines.next(), engines.next()) {
+    let own = match (engines.next(), engines.next()) {
         (Some((kind, engine)), None) if walk != POSITIONS && ctx.scope.is_none() && has_own_cursors(kind) => {
-            let inner = if walk == index(kind) as u64 { inner } else { 0 };
-            match step(ctx, engine, ScanCursor(inner), &options, &mut found)? {
-                ScanCursor::START => ScanCursor::START,
-                next => joined(kind, next),
-            }
+            Some((kind, engine, ScanCursor(if walk == index(kind) as u64 { inner } else { 0 })))
         }
-        _ if walk < POSITIONS && all_by_prefix(ctx, &options, &mut found)? => ScanCursor::START,
-        _ if let Some(scope) = ctx.scope => {
-            let next = slot_walk::step(ctx, scope, (cursor, options.count), &mut |key, kind| {
-                if options.passes(key, kind) {
-                    found.push(key);
-                }
-            })?;
-            ScanCursor(next.map_or(0, Place::cursor))
+        _ => None,
+    };
+    let begins = own.map_or(walk < POSITIONS, |(.., from)| from == ScanCursor::START);
+    if let Some(ordered) = ordered.filter(|_| begins) {
+        let empty = found.mark();
+        if ordered.step(None, found)?.is_none() {
+            return Ok(ScanCursor::START);
         }
-        _ => {
-            let from = if walk == POSITIONS { inner } else { 0 };
-            let next = merged::step(ctx, from..END, options.count, &mut |key, kind| {
-                if options.passes(key, kind) {
-                    found.push(key);
-                }
-            })?;
-            next.map_or(ScanCursor::START, |next| ScanCursor(Place::Position(next).client_cursor(ctx.level)))
+        found.truncate(empty);
+    }
+    let mut visit = |key: &[u8], kind| {
+        if options.passes(key, kind) {
+            found.push(key);
         }
     };
-    reply.array(2);
-    reply.bulk_display(next.0);
-    reply.array(found.count);
-    reply.append(&mut found.keys);
-    Ok(())
+    if let Some((kind, engine, from)) = own {
+        let next = engine.scan(ctx.db, from, options.count, ctx.now, &mut |key, kind| {
+            visit(key, kind);
+            true
+        })?;
+        return Ok(if next == ScanCursor::START { next } else { joined(kind, next) });
+    }
+    if let Some(scope) = ctx.scope {
+        let next = slot_walk::step(ctx, scope, (cursor, options.count), &mut visit)?;
+        return Ok(ScanCursor(next.map_or(0, Place::cursor)));
+    }
+    let from = if walk == POSITIONS { inner } else { 0 };
+    let next = merged::step(ctx, from..END, options.count, &mut visit)?;
+    Ok(ScanCursor(next.map_or(0, |next| Place::Position(next).client_cursor(ctx.level))))
 }
 
 fn index(kind: EngineKind) -> usize {
@@ -115,77 +165,6 @@ fn index(kind: EngineKind) -> usize {
 fn joined(kind: EngineKind, inner: ScanCursor) -> ScanCursor {
     assert!(inner.0 >> ENGINE_CURSOR_BITS == 0, "an engine's cursor is below 2^{ENGINE_CURSOR_BITS}");
     ScanCursor((index(kind) as u64) << ENGINE_CURSOR_BITS | inner.0)
-}
-
-/// One step in one engine.
-fn step(
-    ctx: &ReadContext<'_>,
-    engine: &dyn Engine,
-    cursor: ScanCursor,
-    options: &Options<'_>,
-    found: &mut Found,
-) -> StorageResult<ScanCursor> {
-    if cursor == ScanCursor::START && by_prefix(ctx, engine, options, found)? {
-        return Ok(ScanCursor::START);
-    }
-    engine.scan(ctx.db, cursor, options.count, ctx.now, &mut |key, kind| {
-        if options.passes(key, kind) {
-            found.push(key);
-        }
-        true
-    })
-}
-
-/// Answers a whole walk over several engines in one step, if [`by_prefix`] does for each that may have keys with the
-/// pattern's prefix. Otherwise adds nothing.
-fn all_by_prefix(ctx: &ReadContext<'_>, options: &Options<'_>, found: &mut Found) -> StorageResult<bool> {
-    let prefix = options.prefix.clone();
-    let (bytes, count) = (found.keys.len(), found.count);
-    for kind in EngineKind::ALL.into_iter().filter(|&kind| ctx.store.placement().may_hold(ctx.db, &prefix, kind)) {
-        let Some(engine) = ctx.store.engine_of_kind(kind) else { continue };
-        if !by_prefix(ctx, engine, options, found)? {
-            found.keys.truncate(bytes);
-            found.count = count;
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Answers the whole walk over an ordered engine in one step, if a pattern's literal prefix leaves few keys.
-/// Otherwise adds nothing.
-fn by_prefix(
-    ctx: &ReadContext<'_>,
-    engine: &dyn Engine,
-    options: &Options<'_>,
-    found: &mut Found,
-) -> StorageResult<bool> {
-    use std::ops::Bound::{Included, Unbounded};
-
-    let prefix = options.prefix.clone();
-    if prefix.is_empty() {
-        return Ok(false);
-    }
-    let limit = options.count.max(PREFIX_MAX_KEYS);
-    let (start_bytes, start_count) = (found.keys.len(), found.count);
-    let (mut visited, mut complete) = (0, true);
-    let ordered = engine.range(ctx.db, Included(&prefix), Unbounded, false, ctx.now, &mut |key, kind| {
-        if !key.starts_with(&prefix) {
-            return false;
-        }
-        visited += 1;
-        complete = visited <= limit;
-        if complete && options.passes(key, kind) && ctx.is_in_scope(key) {
-            found.push(key);
-        }
-        complete
-    })?;
-    if ordered.is_none() || !complete {
-        found.keys.truncate(start_bytes);
-        found.count = start_count;
-        return Ok(false);
-    }
-    Ok(true)
 }
 
 /// `RANDOMKEY`: an engine is chosen by its share of the keys, then one of its keys.

@@ -1,12 +1,14 @@
 //! SCAN in the order of slots.
 //!
 //! A step asks in rounds. Each round concerns a *window* of slots behind the cursor, and asks all their owners at once. The
-//! windows grow until the step has its keys, so a few rounds cross any number of ranges.
+//! windows grow until the step has its keys, so a few rounds cross any number of ranges. A step in
+//! [key order](crate::command::prefix_walk) has one window of all slots.
 
 use super::all_keys::AllKeys;
 use crate::cluster::node::router::{Args, Router};
-use crate::command::CommandSpec;
+use crate::command::prefix_walk::{BOUND, cursor_at, slot_of_cursor};
 use crate::command::slot_walk::{Place, Step};
+use crate::command::{CommandSpec, ScanOptions};
 use crate::level::Level;
 use crate::resp::{Reply, ReplyReader};
 use crate::server::replies::LateReply;
@@ -18,6 +20,16 @@ use crate::types::{SLOT_COUNT, Slot, SlotSet};
 const GROWTH_MAX: usize = 8;
 /// A window takes up to so many slots more, if no other shard has to be asked for them.
 const FREE_SLOTS_MAX: usize = 512;
+/// A step in key order asks each shard for at least so many keys, unless the client wants fewer.
+const SHARE_MIN: usize = 16;
+/// A shard takes this for the cursor 0, but continues in the order of slots unless the step is the whole walk.
+const RESTART: &[u8] = b"1";
+
+/// The start of the next step.
+enum Stop {
+    Place(Place),
+    Key(Vec<u8>),
+}
 
 /// The keys that a step has found, as elements of a reply.
 #[derive(Default)]
@@ -34,28 +46,42 @@ impl AllKeys {
             Ok(step) => step,
             Err(error) => return LateReply::error(&error.to_string(), protocol),
         };
-        if let Some(from) = from.filter(|&from| from != Place::before(Slot(0)) && !slots.contains(from.slot())) {
-            // A client that asks every node has come to a shard here, and another node leads it now.
-            slots.insert_all(&router.slots_at(router.position_of(from.slot())));
-        }
-        let (mut found, mut walked) = (Found::default(), 0);
         let has_windows = self.names_scopes(spec);
-        let mut width = if may_use_prefix || !has_windows { usize::from(SLOT_COUNT) } else { 1 };
+        let has_prefix = ScanOptions::after_cursor(&args[2..]).is_ok_and(|options| options.has_prefix());
+        let key_slot = parse_u64(args[1]).and_then(slot_of_cursor).filter(|_| has_prefix && has_windows);
+        let resumed = key_slot.or(from.filter(|&from| from != Place::before(Slot(0))).map(Place::slot));
+        if let Some(slot) = resumed.filter(|&slot| !slots.contains(slot)) {
+            // A client that asks every node has come to a shard here, and another node leads it now.
+            slots.insert_all(&router.slots_at(router.position_of(slot)));
+        }
+        // A step by prefix asks all shards with one cursor.
+        let common = match key_slot {
+            Some(slot) => match Found::default().add(&self.parts(spec, args, SlotSet::range(slot, slot)).await) {
+                Ok(Some(Stop::Key(key))) => Some([BOUND, &key].concat()),
+                Ok(_) => Some(RESTART.to_vec()),
+                Err(bytes) => return LateReply { bytes, is_error: true },
+            },
+            None => (may_use_prefix && has_windows).then(|| b"0".to_vec()),
+        };
+        // In key order, the keys of all shards are interleaved.
+        let count =
+            if key_slot.is_some() { count.div_ceil(router.len().max(1)).max(count.min(SHARE_MIN)) } else { count };
+        let (mut found, mut walked, mut stop) = (Found::default(), 0, None);
+        let mut width = if common.is_some() || !has_windows { usize::from(SLOT_COUNT) } else { 1 };
         let mut next = from.and_then(|from| from.within(&slots));
         while let Some(from) = next.filter(|_| found.count < count) {
             let (window, behind) = window(&router, &slots, from.slot(), width);
             walked += window.len();
-            let cursor = if may_use_prefix && has_windows { 0 } else { from.cursor() };
-            let (cursor, left) = (cursor.to_string(), (count - found.count).to_string());
+            let (cursor, left) = (from.cursor().to_string(), (count - found.count).to_string());
             let mut args = Args::from_slice(args);
-            args[1] = cursor.as_bytes();
+            args[1] = common.as_deref().unwrap_or(cursor.as_bytes());
             // The last COUNT holds.
             args.extend([b"COUNT".as_slice(), left.as_bytes()]);
-            next = match found.add(&self.parts(spec, &args, window).await) {
+            stop = match found.add(&self.parts(spec, &args, window).await) {
                 Ok(stop) => stop,
                 Err(bytes) => return LateReply { bytes, is_error: true },
             };
-            if next.is_some() {
+            if stop.is_some() {
                 // A shard has visited as many keys as were asked for, whether they match or not.
                 break;
             }
@@ -66,7 +92,11 @@ impl AllKeys {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, protocol);
         reply.array(2);
-        reply.bulk_display(next.map_or(0, |next| next.client_cursor(Level::in_force())));
+        reply.bulk_display(match stop.or(next.map(Stop::Place)) {
+            Some(Stop::Place(place)) => place.client_cursor(Level::in_force()),
+            Some(Stop::Key(key)) => cursor_at(&key),
+            None => 0,
+        });
         reply.array(found.count);
         reply.raw(&found.bytes);
         out.into()
@@ -75,30 +105,37 @@ impl AllKeys {
 
 impl Found {
     /// Adds the keys of a window up to the first place at which a part has stopped. Answers that place, or a part's error.
-    fn add(&mut self, parts: &[(SlotSet, Vec<u8>)]) -> Result<Option<Place>, Vec<u8>> {
-        let (mut stops, mut readers) = (Vec::new(), Vec::new());
+    fn add(&mut self, parts: &[(SlotSet, Vec<u8>)]) -> Result<Option<Stop>, Vec<u8>> {
+        let (mut places, mut bounds, mut readers) = (Vec::new(), Vec::new(), Vec::new());
         for (_, reply) in parts {
             let mut reader = ReplyReader::new(reply);
             if reader.error().is_some() {
                 return Err(reply.clone());
             }
             reader.array();
-            stops.extend(parse_u64(reader.bulk()).and_then(Place::of));
+            let cursor = reader.bulk();
+            places.extend(parse_u64(cursor).and_then(Place::of));
+            bounds.extend(cursor.strip_prefix(BOUND));
             readers.push(reader);
         }
         // Each part stops in a slot of its own.
-        let stop = stops.into_iter().min_by_key(|stop| stop.slot());
+        let (place, bound) = (places.into_iter().min_by_key(|place| place.slot()), bounds.into_iter().min());
+        if place.is_some() && bound.is_some() {
+            // Keys are moving between engines, so only some shards can walk in key order.
+            return Ok(Some(Stop::Place(Place::before(Slot(0)))));
+        }
         for mut reader in readers {
             for _ in 0..reader.array() {
-                let key = reader.raw();
+                let raw = reader.raw();
+                let key = ReplyReader::new(raw).bulk();
                 // The others come with the next step.
-                if stop.is_none_or(|stop| slot_of(ReplyReader::new(key).bulk()) <= stop.slot()) {
-                    self.bytes.extend_from_slice(key);
+                if place.is_none_or(|place| slot_of(key) <= place.slot()) && bound.is_none_or(|bound| key < bound) {
+                    self.bytes.extend_from_slice(raw);
                     self.count += 1;
                 }
             }
         }
-        Ok(stop)
+        Ok(place.map(Stop::Place).or(bound.map(|key| Stop::Key(key.to_vec()))))
     }
 }
 

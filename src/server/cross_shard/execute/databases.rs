@@ -6,6 +6,7 @@ use super::parts::{Part, checked, kind_of};
 use super::read_ahead::{ReadAhead, Walked};
 use super::{Command, TrialExecutor, encoded, failed, is_error};
 use crate::cluster::node::merge::{Merge, merge};
+use crate::command::prefix_walk::slot_of_cursor;
 use crate::command::slot_walk::{Place, Step, step_start};
 use crate::command::{Replacement, ScanOptions};
 use crate::level::Level;
@@ -162,7 +163,8 @@ impl TrialExecutor {
     async fn scan(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
         let Step { from, count, .. } = Step::parse(args).map_err(|error| Stop::Failed(error.to_string()))?;
         // On a single shard, the plain SCAN also has the hash engine's cursors.
-        let cursor = parse_u64(args[1]).filter(|&it| Place::of(it).is_none() && !self.server.may_migrate_slots());
+        let cursor = parse_u64(args[1]).filter(|&it| Place::of(it).is_none() && slot_of_cursor(it).is_none());
+        let cursor = cursor.filter(|_| !self.server.may_migrate_slots());
         let from = from.map(|from| cursor.map_or(from, |it| Place::Hash(ScanCursor(it))));
         let (keys, next) = match from {
             Some(from) => self.walk(db, position_of(from), count, &args[2..]).await?,
