@@ -25,9 +25,9 @@ This page lists every command and subcommand. [Compatibility](compatibility.md) 
 | n | the size of the value at the key, in elements or, for a string, in bytes |
 
 A cost applies to all three [engines](../operate/engines.md) unless it names them. `hash` finds a key, a hash field or a set member in O(1).
-`lsm` and `btree` store each key, string, element, and node of a list or sorted set as one row, and their costs count the rows
-read or written. Each row takes O(log R) in an engine with R rows; this factor is omitted. A write is logged as the command
-itself, however much data it changes.
+`lsm` and `btree` store each key, element, page of a [long string](../operate/engines.md#long-strings), and node of a list or sorted set
+as one row, and their costs count the rows read or written. Each row takes O(log R) in an engine with R rows; this factor is omitted.
+A write is logged as the command itself, however much data it changes.
 
 ";
 
@@ -36,27 +36,9 @@ const ENGINES: [&str; 3] = ["hash", "lsm", "btree"];
 /// Costs that differ from the declared one, in the order of [`ENGINES`]. An empty text repeats the previous engine's cost
 /// or, for the first engine, the declared cost.
 const EXCEPTIONS: &[(&str, [&str; 3])] = &[
-    // A row is written whole.
-    ("APPEND", ["", "O(n)", ""]),
-    ("BITFIELD", ["", "O(N+n)", ""]),
-    ("BITFIELD_RO", ["", "O(N+n)", ""]),
-    ("GETBIT", ["", "O(n)", ""]),
-    ("SETBIT", ["", "O(n)", ""]),
-    ("SETRANGE", ["", "O(n)", ""]),
-    ("STRLEN", ["", "O(n)", ""]),
-    ("EXPIRE", ["", "O(1), or O(n) for a string", ""]),
-    ("EXPIREAT", ["", "O(1), or O(n) for a string", ""]),
-    ("GETEX", ["", "O(1), or O(n) for a string", ""]),
-    ("PERSIST", ["", "O(1), or O(n) for a string", ""]),
-    ("PEXPIRE", ["", "O(1), or O(n) for a string", ""]),
-    ("PEXPIREAT", ["", "O(1), or O(n) for a string", ""]),
-    ("GETRANGE", ["", "O(n)", ""]),
-    ("SUBSTR", ["", "O(n)", ""]),
-    // Row engines copy values whole, and move all but strings by one row. What is left behind there is swept later.
+    // Row engines copy values whole, and move them by one row. What is left behind there is swept later.
     ("COPY", ["O(n)", "", ""]),
-    ("MOVE", ["O(1)", "O(1), or O(n) for a string", ""]),
-    ("RENAME", ["O(1), plus DEL of the overwritten value", "O(1), or O(n) for a string", ""]),
-    ("RENAMENX", ["O(1)", "O(1), or O(n) for a string", ""]),
+    ("RENAME", ["O(1), plus DEL of the overwritten value", "O(1)", ""]),
     ("DEL", ["O(N+n)", "O(N)", ""]),
     ("UNLINK", ["O(N+n)", "O(N)", ""]),
     // One path through a counted tree.
@@ -69,7 +51,14 @@ const EXCEPTIONS: &[(&str, [&str; 3])] = &[
     ("LRANGE", ["O(N), plus LINDEX to find the first", "O(N+log(n))", ""]),
     // Only one engine has keys in order.
     ("KEYS", ["O(N) for all keys", "", "O(N) for the keys with the pattern's prefix"]),
-    ("SCAN", ["O(COUNT) per call", "", "O(COUNT) per call; skips keys outside the MATCH prefix"]),
+    (
+        "SCAN",
+        [
+            "O(COUNT) per call",
+            "",
+            "O(COUNT) per call; [skips keys](../operate/engines.md#scanning-a-prefix) outside the MATCH prefix",
+        ],
+    ),
     ("KEYCOUNT", ["not supported", "not supported", "O(N) for the keys in the range"]),
     ("KEYRANGE", ["not supported", "not supported", "O(N) for the keys returned"]),
 ];
@@ -161,6 +150,9 @@ fn cost(name: &str, declared: &str) -> String {
 }
 
 #[cfg(test)]
+mod costs;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -175,7 +167,7 @@ mod tests {
     fn engines_are_named_only_where_they_differ() {
         assert_eq!(cost("GET", "O(1)"), "O(1)");
         assert_eq!(cost("COPY", "O(N)"), "O(n)");
-        assert_eq!(cost("APPEND", "O(1)"), "hash: O(1)<br>lsm, btree: O(n)");
+        assert_eq!(cost("DEL", "O(N)"), "hash: O(N+n)<br>lsm, btree: O(N)");
         assert!(cost("KEYRANGE", "O(N)").starts_with("hash, lsm: not supported<br>btree: "));
     }
 
