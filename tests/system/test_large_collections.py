@@ -106,6 +106,43 @@ def test_a_save_and_a_digest_take_bounded_memory(server, engine, kind):
 
 
 @pytest.mark.heavy
+@DISK_ENGINES
+def test_a_large_stream_is_loaded_and_restored_in_bounded_memory(server, tmp_path, engine):
+    archive, settings = Archive(tmp_path), SETTINGS | {"rdbcompression": "no"}
+    node = server(settings | archive.settings, engine)
+    fill(node, "stream", 80)
+    for command in [
+        "XGROUP CREATE stream group 0",
+        "XGROUP CREATE stream ahead 99999",
+        "XREADGROUP GROUP group reader COUNT 5 STREAMS stream >",
+        "XNACK stream group FAIL IDS 1 4-0",
+        "XADD stream IDMP producer message * field value",
+        "XDEL stream 2-0 8000-0",
+        f"XSETID stream {FAR_FUTURE_MS}-5",
+        f"PEXPIREAT stream {FAR_FUTURE_MS}",
+        "XGROUP CREATE empty group 0 MKSTREAM",
+        "XSETID empty 0-0 ENTRIESADDED 1",
+    ]:
+        node.call(*command.split())
+
+    def state(it):
+        reads = ["DEBUG DIGEST", "XINFO GROUPS stream", "XPENDING stream group", "PEXPIRETIME stream"]
+        return [it.call(*read.split(), timeout_s=120) for read in reads]
+
+    def peak_bytes(it):
+        return it.resident_bytes("VmHWM") - it.resident_bytes("RssFile")
+
+    assert node.call("SAVE", timeout_s=120) == "OK"
+    (directory := tmp_path / "loaded").mkdir()
+    shutil.copy(node.directory / "dump.rdb", directory)
+    loaded = server(settings, engine, directory=directory)
+    archive.mark(node, "all")
+    archive.restore(restored := server(settings, engine))
+    assert max(peak_bytes(loaded), peak_bytes(restored)) < 120 << 20
+    assert state(loaded) == state(restored) == state(node)
+
+
+@pytest.mark.heavy
 @pytest.mark.parametrize(("engine", "kept"), [("lsm", 0), ("lsm", 20_000), ("btree", 20_000)])
 def test_a_long_trim_of_a_sorted_set_takes_bounded_memory(server, engine, kept):
     node, count = server(SETTINGS, engine), 200_000

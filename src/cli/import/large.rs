@@ -56,7 +56,7 @@ pub(super) fn store<'s>(sender: &'s mut Sender<'_>, entry: Entry<'_>) -> Result<
 /// Sends the commands that build one key.
 pub(super) struct Builder<'p> {
     node: &'p mut Pipeline,
-    key: Vec<u8>,
+    pub(super) key: Vec<u8>,
     expiry: Option<UnixMs>,
     /// Those that were sent.
     elements: usize,
@@ -77,9 +77,13 @@ impl Builder<'_> {
 
     fn add(&mut self, Pieces { additions, expiries, count, count_command }: &Pieces) -> Result<(), AdminError> {
         self.elements += count;
-        let count = self.elements;
         additions.iter().try_for_each(|args| self.call(args, 0))?;
-        // After an eviction the next piece creates the key again, so the number of keys does not show the loss.
+        self.check_count(count_command, self.elements)?;
+        self.pipeline(expiries)
+    }
+
+    /// After an eviction the next piece creates the key again, so the number of keys does not show the loss.
+    pub(super) fn check_count(&mut self, count_command: &str, count: usize) -> Result<(), AdminError> {
         let stored = self.node.insist(&[count_command.as_bytes(), &self.key], true)?.text();
         if stored != count.to_string() {
             return Err(self.node.refused(format!(
@@ -87,10 +91,10 @@ impl Builder<'_> {
                 text::key(&self.key)
             )));
         }
-        self.expire_fields(expiries)
+        Ok(())
     }
 
-    fn expire_fields(&mut self, commands: &[Command]) -> Result<(), AdminError> {
+    pub(super) fn pipeline(&mut self, commands: &[Command]) -> Result<(), AdminError> {
         let mut commands = commands.iter();
         while commands.len() > 0 {
             let mut count = 0;

@@ -12,7 +12,7 @@ use super::large;
 use super::sender::Sender;
 use super::tally::Tally;
 use crate::clock;
-use crate::storage::rdb::file::{Entry, FileReader, Record};
+use crate::storage::rdb::file::{Entry, FileReader, Record, may_lack_entries};
 use crate::storage::{Object, rdb};
 use crate::types::UnixMs;
 
@@ -56,7 +56,7 @@ pub(in crate::cli) fn load(connection: Pipeline, node: &Node, path: &Path) -> Re
     let (mut tally, mut loaded) = (Tally::new(), Loaded::default());
     tally.begin(file.metadata().ok().map(|found| found.len()));
     let reader = FileReader::new(BufReader::new(file)).map_err(|error| in_file(error.to_string()))?;
-    let mut reader = reader.with_plain_collections_in_parts(large::WHOLE_MAX_BYTES);
+    let mut reader = reader.with_plain_collections_in_parts(large::WHOLE_MAX_BYTES).with_stream_entries_apart();
     let mut sender = Sender::over(connection, node, true, &mut tally)?;
     // The bar is drawn only on a terminal.
     let line = (!std::io::stderr().is_terminal()).then(StatusLine::begin);
@@ -67,11 +67,18 @@ pub(in crate::cli) fn load(connection: Pipeline, node: &Node, path: &Path) -> Re
                     let (end, now, expired) = (end_of(&entry), clock::now(), sender.tally.expired);
                     if end.is_some_and(|end| end < now) {
                         sender.tally.expired += 1;
-                    } else if large::is_large(&entry, sender.value_bytes_max) {
+                    } else if large::is_large(&entry, sender.value_bytes_max) || may_lack_entries(entry.value) {
                         let mut value = large::store(&mut sender, entry)?;
                         while let Some(part) = reader.next_part().map_err(|error| in_file(error.to_string()))? {
                             value.add_part(part)?;
                         }
+                        let entries = reader.skipped_entries();
+                        while let Some(commands) =
+                            reader.next_stream_commands(&value.key).map_err(|error| in_file(error.to_string()))?
+                        {
+                            value.pipeline(&commands)?;
+                        }
+                        entries.map_or(Ok(()), |entries| value.check_count("XLEN", entries as usize))?;
                         value.finish()?;
                         sender.tally.stored += 1;
                     } else {

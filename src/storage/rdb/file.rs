@@ -17,6 +17,7 @@ mod write;
 
 use std::io;
 
+pub(crate) use read::may_lack_entries;
 pub(super) use read::translate;
 pub use read::{Entry, FileReader, Record, translate_payload};
 pub use write::{FileWriter, FragmentEnd};

@@ -24,7 +24,7 @@
 mod load;
 mod save;
 
-pub(super) use load::load;
+pub(super) use load::{load, load_node};
 pub(super) use save::{form_of, save, save_behind_nodes, save_node};
 
 const FLAG_REMOVED: i64 = 1;

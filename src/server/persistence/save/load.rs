@@ -26,7 +26,7 @@ use crate::server::replies::lossy;
 use crate::settings::Setting;
 use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Step};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
-use crate::storage::rdb::pieces::Pieces;
+use crate::storage::rdb::pieces::{Command, Pieces};
 use crate::storage::{Object, aof, rdb};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, text};
@@ -96,7 +96,8 @@ enum Piece {
 }
 
 fn open(file: File) -> Result<FileReader<BufReader<File>>, FileError> {
-    Ok(FileReader::new(BufReader::with_capacity(IMPORT_CHUNK_BYTES, file))?.in_parts(IMPORT_CHUNK_BYTES))
+    let reader = FileReader::new(BufReader::with_capacity(IMPORT_CHUNK_BYTES, file))?;
+    Ok(reader.in_parts(IMPORT_CHUNK_BYTES).with_stream_entries_apart())
 }
 
 /// Reads a file to its checksum, so that most refusals come before anything is stored. Blocking.
@@ -194,7 +195,7 @@ fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -
             Record::Key(entry) if entry.expires_at.is_some_and(|at| at < now) => expired += 1,
             Record::Key(entry) => {
                 let (db, mut restore) = (entry.db, entry.into_restore(false));
-                if reader.has_part() {
+                if reader.has_part() || reader.skipped_entries().is_some() {
                     // If the key expired in between, the next part would create it again.
                     let (key, expiry) = (restore[1].clone(), std::mem::replace(&mut restore[2], "0".into()));
                     send(Piece::Keys(vec![(db, restore)], reader.offset()));
@@ -228,6 +229,14 @@ fn send_parts(
     (db, key): (Db, &[u8]),
     pieces: &mpsc::Sender<Piece>,
 ) -> Result<(), LoadError> {
+    let send = |commands: Vec<Command>, offset| {
+        drop(pieces.blocking_send(Piece::Keys(commands.into_iter().map(|args| (db, args)).collect(), offset)));
+    };
+    while !pieces.is_closed()
+        && let Some(commands) = reader.next_stream_commands(key)?
+    {
+        send(commands, reader.offset());
+    }
     while !pieces.is_closed()
         && let Some(part) = reader.next_part()?
     {
@@ -238,8 +247,7 @@ fn send_parts(
             Err(_) => unreachable!("only collections and strings have parts"),
         };
         for commands in additions.into_iter().map(|args| vec![args]).chain([expiries]) {
-            let commands = commands.into_iter().map(|args| (db, args)).collect();
-            drop(pieces.blocking_send(Piece::Keys(commands, reader.offset())));
+            send(commands, reader.offset());
         }
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! Reading a file.
 
+mod streams;
 mod values;
 
 use std::io::{ErrorKind, Read};
@@ -11,6 +12,8 @@ use super::{
     OP_KEY_METADATA, OP_MODULE_AUX, OP_RESIZE, OP_SELECT, OP_SLOT, VALKEY_MAGIC,
 };
 use crate::types::{Db, UnixMs};
+
+pub(crate) use streams::may_lack_entries;
 
 type FileResult<T> = Result<T, FileError>;
 
@@ -120,7 +123,9 @@ pub struct FileReader<R> {
     part_bytes: usize,
     /// Strings, and hashes whose fields expire, come in parts too.
     splits_all: bool,
+    skips_entries: bool,
     rest: Option<Rest>,
+    skipped: Option<streams::Skipped>,
 }
 
 /// Makes a payload that RESTORE takes at every feature level, if the value allows, of one that a newer server has checked.
@@ -165,7 +170,9 @@ impl<R: Read> FileReader<R> {
             ended,
             part_bytes: usize::MAX,
             splits_all: false,
+            skips_entries: false,
             rest: None,
+            skipped: None,
         }
     }
 
@@ -312,6 +319,7 @@ impl<R: Read> FileReader<R> {
             return Ok(None);
         }
         while self.next_part()?.is_some() {}
+        self.skipped = None;
         if std::mem::take(&mut self.had_metadata) {
             return Ok(Some(Record::ModuleData));
         }

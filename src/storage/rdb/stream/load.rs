@@ -31,15 +31,7 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
     let mut object = StreamObject::default();
     let mut last = None;
     for _ in 0..input.count(NODE_MIN_BYTES)? {
-        let name = input.string()?;
-        let master =
-            <[u8; ID_BYTES]>::try_from(&*name).map_err(|_| input.error("a node key that is not a stream ID"))?;
-        let packed = input.string()?;
-        let items = listpack::decode(&packed, &mut input.memory)?;
-        // What is kept of them is charged for entry by entry.
-        input.memory.give_back_items(items.len());
-        let node = node(StreamId::from_bytes(master), &items, &mut input.memory);
-        let mut node = node.map_err(|reason| input.error(reason))?;
+        let node = load_node(input)?;
         if last.is_some_and(|last| last >= node.master_id) {
             return Err(input.error("nodes out of order"));
         }
@@ -47,9 +39,6 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
         if !node.entries.is_empty() {
             last = Some(node.last_left());
         }
-        let counts = [items[0], items[1]].map(|item| item.int().map_or(0, listpack::int_bytes));
-        let weight = packed.len().saturating_sub(counts[0] + counts[1]);
-        node.weight = u32::try_from(weight).unwrap_or(u32::MAX);
         // A node of which everything was removed says nothing.
         if !node.entries.is_empty() {
             object.nodes.push(node);
@@ -83,6 +72,19 @@ pub(in super::super) fn load(form: u8, input: &mut Input<'_>) -> Result<StreamOb
         object.producers = producers(input)?;
     }
     Ok(object)
+}
+
+pub(in super::super) fn load_node(input: &mut Input<'_>) -> Result<StreamNode, DecodeError> {
+    let name = input.string()?;
+    let master = <[u8; ID_BYTES]>::try_from(&*name).map_err(|_| input.error("a node key that is not a stream ID"))?;
+    let packed = input.string()?;
+    let items = listpack::decode(&packed, &mut input.memory)?;
+    // What is kept of them is charged for entry by entry.
+    input.memory.give_back_items(items.len());
+    let node = node(StreamId::from_bytes(master), &items, &mut input.memory).map_err(|reason| input.error(reason))?;
+    let counts = [items[0], items[1]].map(|item| item.int().map_or(0, listpack::int_bytes));
+    let weight = packed.len().saturating_sub(counts[0] + counts[1]);
+    Ok(StreamNode { weight: u32::try_from(weight).unwrap_or(u32::MAX), ..node })
 }
 
 fn producers(input: &mut Input<'_>) -> Result<Producers, DecodeError> {

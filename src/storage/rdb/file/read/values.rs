@@ -229,11 +229,7 @@ impl<R: Read> FileReader<R> {
 
     /// Returns where each group's list of released entries is, with its count.
     fn skip_stream(&mut self, form: u8) -> FileResult<Vec<Range<usize>>> {
-        let nodes = self.length()?;
-        self.skip_strings(nodes)?;
-        self.skip_strings(nodes)?;
-        // Its length and last id; and since the second form the first id, the highest removed and a count.
-        self.skip_lengths(if form == kinds::STREAM { 3 } else { 8 })?;
+        self.take_stream_entries(form)?;
         let mut released = Vec::new();
         for _ in 0..self.length()? {
             self.skip_string()?;

@@ -1,0 +1,118 @@
+//! Reads a large stream in bounded memory.
+//!
+//! Only RESTORE can create a stream's groups exactly, but they stand behind its entries in the file. So the reader skips the entries,
+//! and the key's record is the stream without them. They are then read again, and added by XADD. XSETID restores the counters.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::os::unix::fs::FileExt;
+
+use super::super::super::input::Input;
+use super::super::super::pieces::Command;
+use super::super::super::{kinds, stream};
+use super::{FileReader, FileResult};
+use crate::types::StreamId;
+
+/// A smaller stream is restored whole, which also keeps the boundaries of its nodes.
+const WHOLE_MAX_BYTES: usize = 8 << 20;
+const PART_BYTES: usize = 256 << 10;
+const PART_COMMANDS: usize = 4096;
+/// No nodes, no entries, three IDs of 0-0, and one entry that was ever added.
+const WITHOUT_ENTRIES: [u8; 9] = [0, 0, 0, 0, 0, 0, 0, 0, 1];
+
+/// Whether a value may be a stream whose entries were skipped.
+pub(crate) fn may_lack_entries(value: &[u8]) -> bool {
+    let is_stream = matches!(value, [kinds::STREAM_2 | kinds::STREAM_3 | kinds::STREAM_4 | kinds::STREAM_5, ..]);
+    is_stream && value[1..].starts_with(&WITHOUT_ENTRIES)
+}
+
+/// The unread nodes of a stream, and its counters.
+pub(super) struct Skipped {
+    offset: u64,
+    nodes: u64,
+    entries: u64,
+    last: StreamId,
+    max_deleted: StreamId,
+    added: u64,
+}
+
+/// Reads a file from an offset without moving its position.
+struct ReadAt<'f>(&'f File, u64);
+
+impl Read for ReadAt<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read_at(buffer, self.1).inspect(|&read| self.1 += read as u64)
+    }
+}
+
+impl<R: Read> FileReader<R> {
+    /// Leaves the entries of a large stream to [`next_stream_commands`](FileReader::next_stream_commands).
+    pub(crate) fn with_stream_entries_apart(self) -> Self {
+        Self { skips_entries: true, ..self }
+    }
+
+    /// Takes the nodes and the counters of a stream.
+    pub(super) fn take_stream_entries(&mut self, form: u8) -> FileResult<()> {
+        let (nodes, offset) = (self.length()?, self.offset);
+        // The groups of the first form get their counters from the entries.
+        let may_skip = self.skips_entries && form != kinds::STREAM;
+        let mut is_skipped = false;
+        for _ in 0..nodes {
+            self.skip_strings(2)?;
+            is_skipped |= may_skip && self.taken.len() > WHOLE_MAX_BYTES;
+            if is_skipped {
+                self.taken.truncate(1);
+            }
+        }
+        if !is_skipped {
+            // Its length and last id; and since the second form the first id, the highest removed and a count.
+            return self.skip_lengths(if form == kinds::STREAM { 3 } else { 8 });
+        }
+        let (entries, last, _first, max_deleted) = (self.length()?, self.id()?, self.id()?, self.id()?);
+        // XSETID of older servers allowed counters that today's refuses.
+        let (max_deleted, added) = (max_deleted.min(last), self.length()?.min(i64::MAX as u64).max(entries));
+        self.skipped = Some(Skipped { offset, nodes, entries, last, max_deleted, added });
+        self.taken.splice(1.., WITHOUT_ENTRIES);
+        Ok(())
+    }
+
+    fn id(&mut self) -> FileResult<StreamId> {
+        Ok(StreamId::new(self.length()?, self.length()?))
+    }
+
+    /// The number of entries that the last key lacks until its [commands](Self::next_stream_commands) have run.
+    pub(crate) fn skipped_entries(&self) -> Option<u64> {
+        self.skipped.as_ref().map(|skipped| skipped.entries)
+    }
+}
+
+impl FileReader<BufReader<File>> {
+    /// The next commands that complete the last key, if it is a stream whose entries were skipped.
+    pub(crate) fn next_stream_commands(&mut self, key: &[u8]) -> FileResult<Option<Vec<Command>>> {
+        let Some(mut rest) = self.skipped.take() else { return Ok(None) };
+        let mut reader = FileReader::at_start(BufReader::new(ReadAt(self.input.get_ref(), rest.offset)), self.version);
+        reader.offset = rest.offset;
+        let (mut commands, mut bytes) = (Vec::<Command>::new(), 0);
+        while rest.nodes > 0 && bytes < PART_BYTES && commands.len() < PART_COMMANDS {
+            reader.taken.clear();
+            reader.skip_strings(2)?;
+            let node = stream::load_node(&mut Input::new(&reader.taken, "stream"));
+            for entry in node.map_err(|error| reader.damaged(error.reason))?.entries {
+                let mut args = vec!["XADD".into(), key.to_vec(), entry.id.to_string().into()];
+                args.extend(entry.fields.into_iter().flat_map(<[Vec<u8>; 2]>::from));
+                bytes += args.iter().map(Vec::len).sum::<usize>();
+                commands.push(args);
+            }
+            rest.nodes -= 1;
+        }
+        if rest.nodes > 0 {
+            self.skipped = Some(Skipped { offset: reader.offset, ..rest });
+        } else {
+            let Skipped { last, added, max_deleted, .. } = rest;
+            let counters = format!("{last} ENTRIESADDED {added} MAXDELETEDID {max_deleted}");
+            commands
+                .push(["XSETID".into(), key.to_vec()].into_iter().chain(counters.split(' ').map(Vec::from)).collect());
+        }
+        Ok(Some(commands))
+    }
+}
