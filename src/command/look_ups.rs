@@ -1,5 +1,6 @@
 //! What a request will look up, as far as the command's declaration tells.
 
+use super::bitmaps::first_field_byte;
 use super::key_positions::keys_of;
 use super::spec::{Arg, ArgKind, CommandSpec, Group};
 use crate::storage::rows::ValuePart;
@@ -36,6 +37,7 @@ fn named_byte(spec: &CommandSpec, args: &[&[u8]]) -> Option<usize> {
         "GETBIT" | "SETBIT" => Some(offset()? / 8),
         "GETRANGE" | "SETRANGE" | "SUBSTR" => offset(),
         "APPEND" => Some(usize::MAX),
+        "BITFIELD" | "BITFIELD_RO" => first_field_byte(args),
         _ => None,
     }
 }
@@ -86,6 +88,7 @@ mod tests {
             ("MSET a 1 b 2", "a b"),
             ("DEL a", "a"),
             ("SETBIT s 81 1", "s[10]"),
+            ("BITFIELD s OVERFLOW SAT INCRBY u16 #5 1", "s[10]"),
             ("GETRANGE s 81 90", "s[81]"),
             ("HLEN h", "h"),
             ("HGET h f", "h.f"),

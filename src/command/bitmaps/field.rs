@@ -129,6 +129,11 @@ impl Windows {
     }
 }
 
+/// The offset of the first byte that a BITFIELD request touches.
+pub(in crate::command) fn first_field_byte(args: &[&[u8]]) -> Option<usize> {
+    Some(Operation::parse_all(args, i64::MAX).ok()?.first()?.bytes().start)
+}
+
 fn field_type(arg: &[u8]) -> Result<FieldType, CommandError> {
     const TYPE: CommandError = CommandError::Static(
         "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",

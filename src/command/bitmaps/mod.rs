@@ -14,6 +14,7 @@ use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler
 use crate::types::number::parse_i64;
 use bit::{getbit, setbit};
 use combine::bitop;
+pub(super) use field::first_field_byte;
 use field::{bitfield, bitfield_ro};
 use range::{bitcount, bitpos};
 

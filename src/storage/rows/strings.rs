@@ -194,7 +194,7 @@ impl RowEngine {
         self.put_paged_key(at, old, Pages { len: pages.len.max(end), ..pages }, expires_at)
     }
 
-    /// Writes all pages of a string. It overwrites an `old` string of a similar length in place, which leaves no garbage to sweep.
+    /// Writes the pages of a string. It overwrites an `old` string of a similar length in place, which leaves no garbage to sweep.
     fn put_pages(&mut self, old: Option<Known>, value: &[u8]) -> StorageResult<Pages> {
         let count = value.len().div_ceil(PAGE_BYTES);
         let old = old.filter(|old| old.kind == Kind::String).and_then(|old| old.collection);
@@ -203,7 +203,11 @@ impl RowEngine {
         let pages = Pages { version, len: value.len() };
         (count..old_count as usize).for_each(|number| self.overlay.remove(pages.row(number)));
         for (number, page) in value.chunks(PAGE_BYTES).enumerate() {
-            self.overlay.put(pages.row(number), page.to_vec());
+            if page != &ZEROS[..page.len()] {
+                self.overlay.put(pages.row(number), page.to_vec());
+            } else if number < old_count as usize {
+                self.overlay.remove(pages.row(number));
+            }
             self.wrote()?;
         }
         Ok(pages)
@@ -273,6 +277,7 @@ mod tests {
                 if rng.below(8) == 0 {
                     let len = [9, PATCHED_MAX_BYTES, WHOLE_MAX_BYTES + 1, 3 << 19, 3 << 20][rng.below(5) as usize];
                     model = random_bytes(rng, len);
+                    model[len / 4..len / 2].fill(0);
                     engine.set_string(key, &model, Expiry::Clear, NOW).unwrap();
                 } else {
                     let (offset, len) = (random_offset(rng, model.len() + 30_000), random_offset(rng, 10_000));
@@ -332,6 +337,8 @@ mod tests {
         engine.write_string(key, NOW, &[(500 << 20, b"x")]).unwrap();
         engine.commit(1).unwrap();
         while engine.sweep(10_000).unwrap() > 0 {}
+        assert_eq!(rows_tagged(&engine, b'E'), 1);
+        engine.set_string(at(b"zeros"), &vec![0; 2 << 20], Expiry::Clear, NOW).unwrap();
         assert_eq!(rows_tagged(&engine, b'E'), 1);
         // The format: version 2, 130,032 pages and 524,288,001 bytes. The last page ends with its last written byte.
         let row = engine.read_key(&engine.reads(), key, |meta| Ok(meta.encode())).unwrap().unwrap();
