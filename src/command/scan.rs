@@ -49,7 +49,7 @@ pub(crate) struct Options<'a> {
     /// The argument of MATCH.
     pub(crate) pattern_text: Option<&'a [u8]>,
     /// The prefix of all names that match.
-    pub(super) prefix: Vec<u8>,
+    pub(crate) prefix: Vec<u8>,
     /// About how many elements to visit.
     pub(super) count: usize,
     /// Name of a type; only SCAN takes it.
@@ -111,10 +111,6 @@ impl<'a> Options<'a> {
             return Err(SYNTAX);
         }
         Ok(options)
-    }
-
-    pub(crate) fn has_prefix(&self) -> bool {
-        !self.prefix.is_empty()
     }
 
     /// Whether SCAN returns a key.

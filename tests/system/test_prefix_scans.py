@@ -1,6 +1,9 @@
 """On `btree`, SCAN with a prefix costs the keys that have it."""
 
+import itertools
+
 import pytest
+from harness import Client
 
 MATCHES = sorted(b"order:%d" % number for number in range(5000))
 OTHERS = [b"%s:%d" % (name, number) for name in (b"item", b"user") for number in range(20_000)]
@@ -48,12 +51,29 @@ def test_a_scan_visits_only_its_prefix(server, shards):
 
 
 @SHARDS
+def test_a_scan_ends_while_later_keys_are_added(server, shards):
+    node, numbers = server({"shards": shards}, "btree"), itertools.count()
+
+    def add(calls, keys):
+        assert calls <= CALLS_MAX
+        fill(node, [b"order:%09d" % next(numbers) for _ in keys])
+
+    add(0, MATCHES)
+    assert len(walk([node], add)[0]) == len(MATCHES)
+
+
+def test_a_tagged_prefix_gets_the_whole_count(server):
+    node = fill(server({"shards": 4}, "btree"), [b"{tag}" + key for key in MATCHES])
+    assert walk([node], pattern="{tag}*")[1] == len(MATCHES) // 100
+
+
+@SHARDS
 def test_a_scan_whose_next_key_is_deleted_misses_nothing(server, shards):
     node, deleted = fill(server({"shards": shards}, "btree"), MATCHES + OTHERS[:1000]), []
 
     def delete_next(calls, keys):
         if calls == 3:
-            deleted.append(MATCHES[MATCHES.index(max(keys)) + 1])
+            deleted.append(MATCHES[MATCHES.index(min(keys)) - 1])
             node.call("DEL", *deleted)
 
     found, _ = walk([node], delete_next)
@@ -85,3 +105,15 @@ def test_a_cursor_is_valid_on_every_node(cluster):
     fill(nodes[0])
     found, calls = walk(nodes)
     assert found == MATCHES and calls <= CALLS_MAX
+
+
+@SHARDS
+def test_the_scans_of_all_primaries_add_up(cluster, shards):
+    made = cluster(shards=shards, engine="btree", settings={"cluster-balance": "off"})
+    made.wait_leaders_at_home()
+    fill(made.nodes[0], MATCHES)
+    found = []
+    for port in {row[2][1] for row in made.nodes[0].call("CLUSTER", "SLOTS")}:
+        with Client(port) as client:
+            found += walk([client])[0]
+    assert sorted(found) == MATCHES

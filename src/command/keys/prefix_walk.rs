@@ -1,4 +1,5 @@
 //! SCAN in key order, where the B+ tree has all keys with the pattern's prefix. Such a walk costs only those keys.
+//! It descends, because new keys are often named by time or sequence, and an ascending walk might never catch up with them.
 //!
 //! A cursor is too short for a key, so it is the position of the next key, and the slot index turns that back into the key. No
 //! state is needed, so the cursor is valid on every replica and after a restart or a migration. If the key has been deleted
@@ -7,18 +8,18 @@
 //! Across shards, the client's node first asks the owner of the cursor's slot for the key, and then all shards for a step from there.
 //! Those requests and their replies have a *bound*, which is [`BOUND`] and the key, in the place of the cursor.
 
-use std::ops::Bound::{Included, Unbounded};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use super::slot_walk::END;
 use super::walk::Found;
 use crate::command::context::ReadContext;
 use crate::command::scan::Options;
 use crate::storage::placement::{Position, position, slot_at};
-use crate::storage::{Engine, EngineKind, StorageResult};
+use crate::storage::{Engine, EngineKind, Kind, StorageResult, VisitKey};
 use crate::types::{Slot, UnixMs};
 
 /// The first step is the whole walk if at most so many keys have the prefix, whatever the client's COUNT.
-const FIRST_STEP_MAX_KEYS: usize = 1000;
+const WHOLE_MAX_KEYS: usize = 1000;
 /// Cursors have at most 14 digits, which leaves no room for the lowest bits of a position.
 const DROPPED_BITS: u32 = 2;
 pub(crate) const BOUND: &[u8] = b"[";
@@ -64,29 +65,50 @@ impl<'a> PrefixWalk<'a> {
         Ok(keys.pop().filter(|_| keys.is_empty()))
     }
 
-    /// Takes a step from a key, or the first step. Returns the key at which the next one begins.
-    pub(super) fn step(&self, from: Option<&[u8]>, found: &mut Found) -> StorageResult<Option<Vec<u8>>> {
-        let Self { ctx, engine, options } = *self;
-        let limit = if from.is_some() { options.count } else { options.count.max(FIRST_STEP_MAX_KEYS) };
-        let (mut visited, mut stop, mut has_more) = (0, Ok(None), false);
-        let start = Included(from.unwrap_or(&options.prefix));
-        engine.range(ctx.db, start, Unbounded, false, ctx.now, &mut |key, kind| {
-            if !key.starts_with(&options.prefix) {
-                return false;
-            }
+    /// Takes the whole walk in one step, in ascending order, if few keys have the prefix. Otherwise adds nothing.
+    pub(super) fn take_whole(&self, found: &mut Found) -> StorageResult<bool> {
+        let (limit, mut visited, empty) = (self.options.count.max(WHOLE_MAX_KEYS), 0, found.mark());
+        self.walk(None, false, &mut |key, kind| {
             visited += 1;
-            if visited > options.count && matches!(stop, Ok(None)) {
-                // A key that shares its cursor with another cannot begin a step.
-                stop = self.key_at(cursor_at(key)).map(|next| next.map(|next| (next, found.mark())));
-            }
-            has_more = visited > limit && !matches!(stop, Ok(None));
-            if !has_more && options.passes(key, kind) && ctx.is_in_scope(key) {
-                found.push(key);
-            }
-            !has_more
+            self.add(key, kind, found);
+            visited <= limit
         })?;
-        let Some((next, mark)) = stop?.filter(|_| has_more) else { return Ok(None) };
-        found.truncate(mark);
-        Ok(Some(next))
+        if visited > limit {
+            found.truncate(empty);
+        }
+        Ok(visited <= limit)
+    }
+
+    /// Takes a step down from a key, or from the last one. Returns the key at which the next step begins.
+    pub(super) fn step(&self, from: Option<&[u8]>, found: &mut Found) -> StorageResult<Option<Vec<u8>>> {
+        let (mut visited, mut next) = (0, Ok(None));
+        self.walk(from, true, &mut |key, kind| {
+            visited += 1;
+            if visited > self.options.count {
+                // A key that shares its cursor with another cannot begin a step.
+                next = self.key_at(cursor_at(key));
+            }
+            let continues = matches!(next, Ok(None));
+            if continues {
+                self.add(key, kind, found);
+            }
+            continues
+        })?;
+        next
+    }
+
+    fn add(&self, key: &[u8], kind: Kind, found: &mut Found) {
+        if self.options.passes(key, kind) && self.ctx.is_in_scope(key) {
+            found.push(key);
+        }
+    }
+
+    /// Visits the keys with the prefix, up to `last`.
+    fn walk(&self, last: Option<&[u8]>, reverse: bool, visit: &mut VisitKey<'_>) -> StorageResult<()> {
+        let prefix = &self.options.prefix[..];
+        let behind =
+            prefix.iter().rposition(|&byte| byte != 0xff).map(|at| [&prefix[..at], &[prefix[at] + 1]].concat());
+        let end = last.map_or(behind.as_deref().map_or(Unbounded, Excluded), Included);
+        self.engine.range(self.ctx.db, Included(prefix), end, reverse, self.ctx.now, visit).map(drop)
     }
 }

@@ -85,7 +85,9 @@ pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
     let next = match &ordered {
         _ if is_key_cursor && is_part => resumed.map_or(Next::Cursor(0), Next::Key),
         Some(walk) if from.is_some() || (cursor == 0 && has_key_cursors) => {
-            walk.step(from, &mut found)?.map_or(Next::Cursor(0), Next::Key)
+            let is_whole = from.is_none() && walk.take_whole(&mut found)?;
+            let next = if is_whole { None } else { walk.step(from, &mut found)? };
+            next.map_or(Next::Cursor(0), Next::Key)
         }
         _ => {
             let cursor = if is_key_cursor { 0 } else { cursor };
@@ -130,12 +132,10 @@ fn step(
         _ => None,
     };
     let begins = own.map_or(walk < POSITIONS, |(.., from)| from == ScanCursor::START);
-    if let Some(ordered) = ordered.filter(|_| begins) {
-        let empty = found.mark();
-        if ordered.step(None, found)?.is_none() {
-            return Ok(ScanCursor::START);
-        }
-        found.truncate(empty);
+    if let Some(ordered) = ordered.filter(|_| begins)
+        && ordered.take_whole(found)?
+    {
+        return Ok(ScanCursor::START);
     }
     let mut visit = |key: &[u8], kind| {
         if options.passes(key, kind) {

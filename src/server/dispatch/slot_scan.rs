@@ -47,8 +47,8 @@ impl AllKeys {
             Err(error) => return LateReply::error(&error.to_string(), protocol),
         };
         let has_windows = self.names_scopes(spec);
-        let has_prefix = ScanOptions::after_cursor(&args[2..]).is_ok_and(|options| options.has_prefix());
-        let key_slot = parse_u64(args[1]).and_then(slot_of_cursor).filter(|_| has_prefix && has_windows);
+        let prefix = ScanOptions::after_cursor(&args[2..]).map(|options| options.prefix).unwrap_or_default();
+        let key_slot = parse_u64(args[1]).and_then(slot_of_cursor).filter(|_| !prefix.is_empty() && has_windows);
         let resumed = key_slot.or(from.filter(|&from| from != Place::before(Slot(0))).map(Place::slot));
         if let Some(slot) = resumed.filter(|&slot| !slots.contains(slot)) {
             // A client that asks every node has come to a shard here, and another node leads it now.
@@ -61,11 +61,14 @@ impl AllKeys {
                 Ok(_) => Some(RESTART.to_vec()),
                 Err(bytes) => return LateReply { bytes, is_error: true },
             },
-            None => (may_use_prefix && has_windows).then(|| b"0".to_vec()),
+            None if !(may_use_prefix && has_windows) => None,
+            // In key order, a client that asks every node would lose the rest of each shard whose leader changes meanwhile.
+            None if slots.is_all() || is_one_shard(&router, &slots) => Some(b"0".to_vec()),
+            None => Some(RESTART.to_vec()),
         };
-        // In key order, the keys of all shards are interleaved.
-        let count =
-            if key_slot.is_some() { count.div_ceil(router.len().max(1)).max(count.min(SHARE_MIN)) } else { count };
+        // In key order, the keys of all shards are interleaved, unless the prefix has a hash tag.
+        let is_spread = key_slot.is_some_and(|slot| slot != slot_of(&prefix)) && slots.is_all();
+        let count = if is_spread { count.div_ceil(router.len().max(1)).max(count.min(SHARE_MIN)) } else { count };
         let (mut found, mut walked, mut stop) = (Found::default(), 0, None);
         let mut width = if common.is_some() || !has_windows { usize::from(SLOT_COUNT) } else { 1 };
         let mut next = from.and_then(|from| from.within(&slots));
@@ -119,7 +122,7 @@ impl Found {
             readers.push(reader);
         }
         // Each part stops in a slot of its own.
-        let (place, bound) = (places.into_iter().min_by_key(|place| place.slot()), bounds.into_iter().min());
+        let (place, bound) = (places.into_iter().min_by_key(|place| place.slot()), bounds.into_iter().max());
         if place.is_some() && bound.is_some() {
             // Keys are moving between engines, so only some shards can walk in key order.
             return Ok(Some(Stop::Place(Place::before(Slot(0)))));
@@ -129,7 +132,7 @@ impl Found {
                 let raw = reader.raw();
                 let key = ReplyReader::new(raw).bulk();
                 // The others come with the next step.
-                if place.is_none_or(|place| slot_of(key) <= place.slot()) && bound.is_none_or(|bound| key < bound) {
+                if place.is_none_or(|place| slot_of(key) <= place.slot()) && bound.is_none_or(|bound| key > bound) {
                     self.bytes.extend_from_slice(raw);
                     self.count += 1;
                 }
@@ -137,6 +140,10 @@ impl Found {
         }
         Ok(place.map(Stop::Place).or(bound.map(|key| Stop::Key(key.to_vec()))))
     }
+}
+
+fn is_one_shard(router: &Router, slots: &SlotSet) -> bool {
+    slots.iter().next().is_some_and(|slot| slots.is_subset(&router.slots_at(router.position_of(slot))))
 }
 
 /// The next `width` of some slots, with those behind them that the last one's shard has too; and the slot that follows.
