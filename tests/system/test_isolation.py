@@ -96,7 +96,7 @@ def test_a_stuck_transaction_fails_only_the_commands_on_its_slots(shards):
 
 def test_a_script_across_shards_holds_up_no_ping(shards):
     (node, (first, *_)), (_, (second, *_)) = shards[:2]
-    node.call("CONFIG", "SET", "busy-reply-threshold", 20)
+    node.call("CONFIG", "SET", "busy-reply-threshold", 20, "script-max-steps", 10**12)
     with node.client() as slow:
         send(slow, [("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 2, first, second)])
         time.sleep(0.5)

@@ -10,6 +10,8 @@ from traffic import Crowd, RespCaller, Traffic
 
 CLIENTS = 3000
 CORES = 0.1
+# A quick CPU takes the default number of steps in two seconds.
+ENDLESS = {"script-max-steps": 10**12}
 TRANSFER = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])"
 MB = 10**6
 
@@ -75,7 +77,8 @@ def test_scripts_below_the_busy_threshold_leave_the_status_healthy(cluster):
 
 
 def test_requests_that_wait_for_a_script_do_not_keep_others_from_starting(cluster):
-    node, keys = cluster(nodes=1, shards=4, replicas=1).nodes[0], [f"locked:{number}" for number in range(150)]
+    node = cluster(nodes=1, shards=4, replicas=1, settings=ENDLESS).nodes[0]
+    keys = [f"locked:{number}" for number in range(150)]
     with ExitStack() as stack:
         script, other, *waiters = (stack.enter_context(node.client(60)) for _ in range(102))
         script.send(script.encode(["EVAL", "redis.call('DEL', KEYS[1]) while true do end", len(keys), *keys]))
@@ -89,7 +92,7 @@ def test_requests_that_wait_for_a_script_do_not_keep_others_from_starting(cluste
 
 @pytest.mark.heavy
 def test_a_transaction_that_waits_for_a_blocked_shard_loses_its_other_locks(cluster):
-    made = cluster(shards=3, replicas=1, settings={"cluster-balance": "off", "busy-reply-threshold": 200})
+    made = cluster(shards=3, replicas=1, settings=ENDLESS | {"cluster-balance": "off", "busy-reply-threshold": 200})
     driver, blocked, healthy = made.nodes
     keys = keys_by_leader(driver)
     blocked_key, healthy_key = keys[identity(blocked)], keys[identity(healthy)]

@@ -108,6 +108,8 @@ def fill(made, numbers, request):
             replies = client.pipeline([request(f"key:{next(numbers)}") for _ in range(50)])
             if any(code in str(reply) for reply in replies for code in ("OOM", "MISCONF")):
                 break
+            # Memory is sampled ten times a second, so a quicker client would get well past the limit.
+            time.sleep(0.015)
     return node.call("DBSIZE")
 
 
