@@ -67,8 +67,10 @@ def test_undone_requests_stay_undone_when_the_disk_engine_is_ahead(server, two_e
             block = [("MULTI",), *(command() for _ in range(chance.randint(1, 3))), ("EXEC",)]
             requests = [command(), *block, command(), command()]
             assert ours.pipeline(requests) == theirs.pipeline(requests), requests
+    # Short log entries that fill the memtable. The gap that SETRANGE leaves takes no space until it is inverted.
+    node.call("SETRANGE", "d:{t}gap", 30 << 20, "x")
     for number in range(6):
-        node.call("SETRANGE", f"d:{{t}}large{number}", 30 << 20, "x")
+        node.call("BITOP", "NOT", f"d:{{t}}large{number}", "d:{t}gap")
     wait_until("the engine has written its files", lambda: list(node.directory.glob("shard-*/lsm/*.sst")))
     assert not list(node.directory.glob("shard-*/snapshot-*.kvs")), "the log would not be replayed"
     node.kill()
