@@ -6,6 +6,7 @@ use super::extension::{EditExtension, ExtensionEngine, ExtensionObject, Extensio
 use super::field_expiry::{ExpiringField, FieldExpiryEngine, FieldRemoved};
 use super::hash::MemoryStream;
 use super::streams::{EditStream, StreamObject, StreamView};
+use super::strings::Patch;
 use super::value::EngineUsage;
 use super::zsets::{ScoreRule, ZaddOutcome};
 use super::{
@@ -136,6 +137,11 @@ impl Engine for NullEngine {
     fn edit_string(&mut self, _: Address<'_>, _: UnixMs, edit: &mut dyn FnMut(&mut Vec<u8>)) -> StorageResult<()> {
         // Callers may take results out of the edit, so it must run.
         edit(&mut Vec::new());
+        Ok(())
+    }
+
+    fn write_string(&mut self, _: Address<'_>, _: UnixMs, _: &[Patch<'_>]) -> StorageResult<()> {
+        // The default would fill a string up to the offset, for each replayed SETBIT.
         Ok(())
     }
 

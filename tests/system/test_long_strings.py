@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from harness import ReplyError
+from harness import ReplyError, wait_until
 
 DISK_ENGINES = pytest.mark.parametrize("engine", ["lsm", "btree"])
 SETTINGS = {"enable-debug-command": "yes", "appendonly": "yes"}
@@ -86,6 +86,21 @@ def test_a_change_writes_only_its_pages(server, engine):
             client.call("APPEND", "key", "x")
             client.call("EXPIRE", "key", 1000 + number)
     assert bytes_written(node) - before < 3 * len(value)
+
+
+@DISK_ENGINES
+def test_a_restart_does_not_build_the_strings_that_the_files_have(server, engine):
+    node, offset = server(SETTINGS | {"lsm-write-buffer-bytes": "4mb"}, engine), 400 << 20
+    node.call("SETBIT", "bit", offset * 8, 1)
+    node.call("BITFIELD", "field", "SET", "u8", offset * 8, 1)
+    node.call("SETRANGE", "range", offset, "x")
+    for number in range(30):
+        node.call("SET", number, random.randbytes(1_000_000))
+    wait_until("the engine has written its files", lambda: node.disk_bytes(f"shard-1/{engine}") > 10_000_000)
+    assert not list(node.directory.glob("shard-*/snapshot-*.kvs")), "the log would not be replayed"
+    node.kill()
+    assert node.start().call("STRLEN", "range") == offset + 1
+    assert node.resident_bytes("VmHWM") < offset / 2
 
 
 @DISK_ENGINES
