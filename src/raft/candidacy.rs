@@ -26,7 +26,7 @@ fn index_of(stored: &StoredMembership) -> u64 {
 }
 
 impl Member {
-    fn change_candidacy(&self, change: impl FnOnce(&mut ElectionTimer)) {
+    pub(super) fn change_candidacy(&self, change: impl FnOnce(&mut ElectionTimer)) {
         let mut timer = self.election_timer.lock();
         let timer_ran = timer.runs();
         change(&mut timer);

@@ -230,13 +230,10 @@ impl Member {
 
     async fn transfer_leader(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_transfer(&incoming.payload).map_err(text)?;
-        // It would stand for election immediately.
-        if *request.to_node_id() == self.node.0
-            && let Some(why) = self.votes.refusal()
-        {
-            return Err(why.to_owned());
+        // openraft would shorten the election timeout of the other voters, and they would compete with the successor.
+        if *request.to_node_id() == self.node.0 {
+            self.succeed(request).await?;
         }
-        self.raft.handle_transfer_leader(request).await.map_err(text)?.map_err(text)?;
         Ok(Default::default())
     }
 

@@ -1,8 +1,13 @@
-//! A leader that has transferred its leadership sends no more heartbeats, and learns of the new term when its successor
-//! connects to it. If nobody can connect to it, it would stay in the leader role. So it asks.
+//! The time between a leadership transfer and the successor's election.
+//!
+//! The successor must sync its log and its vote before anybody hears from it, so the old leader does not stand meanwhile. That
+//! leader sends no more heartbeats, and learns of the new term when its successor connects to it. If nobody can connect to it, it
+//! would stay in the leader role. So it asks.
 
 use std::convert::Infallible;
 use std::time::Duration;
+
+use openraft::raft::TransferLeaderError;
 
 use super::group::Group;
 use super::peers::Member;
@@ -10,6 +15,25 @@ use super::types::{LeaderId, Vote};
 use super::wire;
 use crate::bus::{Class, services};
 use crate::types::NodeId;
+
+/// Shortest election timeouts for which a successor waits for its log. After these, the other voters stand for election.
+const LOG_WAITS: usize = 4;
+
+/// Keeps a replica from standing for election while it lives.
+struct Abstention<'a>(&'a Member);
+
+impl<'a> Abstention<'a> {
+    fn new(member: &'a Member) -> Self {
+        member.change_candidacy(|timer| timer.transfers += 1);
+        Self(member)
+    }
+}
+
+impl Drop for Abstention<'_> {
+    fn drop(&mut self) {
+        self.0.change_candidacy(|timer| timer.transfers -= 1);
+    }
+}
 
 impl Group {
     /// Waits for `until`, and meanwhile looks for the leader after `term` at `successor`.
@@ -20,6 +44,7 @@ impl Group {
         until: impl Future<Output = T>,
     ) -> T {
         let Some(member) = self.member() else { return until.await };
+        let _abstention = Abstention::new(member);
         let interval = Duration::from_millis(self.timing().heartbeat_ms);
         tokio::select! {
             biased;
@@ -30,6 +55,20 @@ impl Group {
 }
 
 impl Member {
+    /// Stands for election at the leader's request, as soon as the log has all of the leader's entries on disk.
+    pub(super) async fn succeed(&self, request: wire::Transfer) -> Result<(), String> {
+        for _ in 0..LOG_WAITS {
+            if let Some(why) = self.votes.refusal() {
+                return Err(why.to_owned());
+            }
+            match self.raft.handle_transfer_leader(request.clone()).await.map_err(|error| error.to_string())? {
+                Err(TransferLeaderError::LogNotFlushed { .. }) => {}
+                outcome => return outcome.map_err(|error| error.to_string()),
+            }
+        }
+        Err("this replica has not synced the leader's entries in time".to_owned())
+    }
+
     /// Asks `successor` at intervals whom it follows, and follows that leader if its term is above `term`.
     async fn follow_successor(&self, successor: NodeId, term: u64, interval: Duration) -> Infallible {
         loop {

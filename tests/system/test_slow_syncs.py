@@ -25,6 +25,19 @@ def test_a_leader_is_elected_with_syncs_of_300_ms(cluster, shards):
         traffic.wait_served(3, despite_errors=True)
 
 
+@pytest.mark.quiet
+def test_leadership_is_transferred_with_syncs_of_300_ms(cluster):
+    made = cluster(settings=SETTINGS, conditions={})
+    leader, *others = leader_first(made)
+    made.impose(sync_ms=300)
+    with Traffic(made.nodes * 3, lambda client, count: ("SET", f"key:{client}", count)) as traffic:
+        # Of two candidates in a term the higher id wins, so each node takes over once.
+        for successor in [*others, leader]:
+            traffic.wait_served()
+            assert successor.call("CLUSTER", "FAILOVER") == "OK"
+        traffic.wait_served()
+
+
 def snapshots(node):
     """The number of snapshots that a node has begun."""
     with node.client() as client:

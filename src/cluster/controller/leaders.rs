@@ -101,8 +101,8 @@ pub(super) fn is_caught_up(status: &GroupStatus, member: NodeId) -> bool {
     matched.is_some_and(|matched| matched + CLOSE_ENTRIES >= status.last_log_index.unwrap_or(0))
 }
 
-/// Whether a member confirms the end of the log quickly, several times in a row. A successor waits only for the shortest election
-/// timeout for the entries that it lacks. On a full link a few entries take longer, and the group would be left without a leader.
+/// Whether a member confirms the end of the log quickly, several times in a row. The group has no leader while a successor waits for
+/// the entries that it lacks, and on a full link a few entries take seconds.
 async fn keeps_up(group: &Group, member: NodeId) -> bool {
     const SAMPLES: usize = 3;
     const LAG_MAX: Duration = Duration::from_millis(300);
