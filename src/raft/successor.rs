@@ -16,7 +16,7 @@ use super::wire;
 use crate::bus::{Class, services};
 use crate::types::NodeId;
 
-/// Shortest election timeouts for which a successor waits for its log. After these, the other voters stand for election.
+/// Shortest election timeouts for which a successor waits for its log. By their end, the other voters have stood for election.
 const LOG_WAITS: usize = 4;
 
 /// Keeps a replica from standing for election while it lives.

@@ -104,6 +104,27 @@ async fn the_group_recovers_when_leadership_is_handed_to_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_leader_stands_for_election_again_after_a_transfer() {
+    let mut cluster = Cluster::three().await;
+    let first = cluster.leader().await;
+    let followers = cluster.followers(first);
+    let (successor, other) = (followers[0], followers[1]);
+    propose(cluster.group(first), 1).await.expect("applied");
+    cluster.agree_on(&[1]).await;
+    cluster.group(other).raft().expect("it has a bus").runtime_config().elect(false);
+    while cluster.group(first).transfer_leader(NodeId(successor)).await.is_err() {
+        if cluster.leader().await == successor {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    propose(cluster.group(cluster.leader().await), 2).await.expect("applied");
+    cluster.agree_on(&[1, 2]).await;
+    cluster.stop(successor).await;
+    assert_eq!(cluster.leader().await, first);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_not_handed_to_a_voter_that_cannot_lead() {
     let mut cluster = Cluster::three().await;
     let leader = cluster.leader().await;
