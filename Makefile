@@ -333,7 +333,7 @@ bench-balance: setup-build ## the balance of up to 1,000 simulated nodes; draws 
 	scripts/cargo run --release --locked --example balance -- $(CARGO_TARGET_DIR)/balance.svg
 
 .PHONY: bench-large
-bench-large: setup-build build ## a data set four times its memory, LSM and B+ tree (root); writes benches/larger_than_memory/RESULTS.md
+bench-large: setup build ## the disk engines beside Kvrocks, with up to ten times more data than memory (root); writes benches/larger_than_memory/RESULTS.md
 	benches/larger_than_memory/run.py $(ARGS)
 
 .PHONY: microbench

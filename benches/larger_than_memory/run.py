@@ -1,18 +1,18 @@
 #!/usr/bin/env python3
-"""Measures a data set that is several times larger than the memory its server may use, and writes RESULTS.md.
+"""Measures the disk engines beside Kvrocks with more data than memory, and writes RESULTS.md.
 
-    make bench-large                                          512 MiB of memory, 2 GiB of values, LSM and B+ tree
-    make bench-large ARGS="--quick"                           half the size and short parts: about two minutes
-    make bench-large ARGS="--engines btree --limit-mib 256 --times 8 --seconds 10"
+    make bench-large                                          1 GiB and 10 GiB of values in 1 GiB of memory: about two hours
+    make bench-large ARGS="--quick"                           1 GiB in 256 MiB, and one round of short parts
+    make bench-large ARGS="--engines kvrocks,btree --limit-mib 256 --times 8 --seconds 10"
 
 A server per engine runs in a control group with a memory limit, so that what it reads comes from the disk. Values
 of a kilobyte cannot be compressed and tell which key and which write they belong to: every reply is checked. Clients
-are processes that send one request at a time; they share the machine's cores with the server. They are too slow
-to find the highest rate of GET, so redis-benchmark does that. During every part, one more client reads a key that is in memory.
+are processes that share the machine's cores with the server. They are too slow to find the highest rate of GET, so
+redis-benchmark does that. During every part, one more client reads a key that is in memory. A part's CPU time and written
+bytes include the compactions that follow it.
 """
 
 import argparse
-import json
 import mmap
 import multiprocessing
 import os
@@ -23,28 +23,32 @@ import tempfile
 import threading
 import time
 from pathlib import Path
+from statistics import median
 
 HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE), str(HERE.parent.parent / "scripts")]
+sys.path[:0] = [str(HERE), str(HERE.parent), str(HERE.parent.parent / "scripts")]
+import peers  # noqa: E402
 import report  # noqa: E402
 from builds import build_name  # noqa: E402
-from harness import Client, Disconnected, ReplyError, Server, cache_dir, info, machine, require  # noqa: E402
+from compare.contenders import Kvrocks  # noqa: E402
+from harness import Client, Disconnected, ReplyError, Server, info, machine, require  # noqa: E402
 from limit import MemoryLimit  # noqa: E402
 
 MIB = 1 << 20
-ENGINES = ("lsm", "btree")
+ENGINES = (report.PEER, "lsm", "btree")
 VALUE_BYTES = 1024
 # Random bytes that values are cut from, far more than a compressor looks at together.
 NOISE = random.Random(1).randbytes(8 * MIB)
 LOAD_PIPELINE = 100
 RANGE_KEYS = 100
+PIPELINE = 16
+PIPELINED_PARTS = ("overwrite", "ttl", "setbit")
+TTL_MS = 2000
+BITMAP_BITS = 100_000_000
 # Connections of redis-benchmark, and readers of the disk that it is compared with.
 FLOOD_CLIENTS = 50
 FLOOD_PIPELINES = {"flood": 1, "flood-pipelined": 16}
 HOT_PAUSE_S = 0.001
-# The default caches of the LSM engine need this limit, of which the rest of the process takes a part.
-DEFAULT_LIMIT_MIB, PROCESS_MIB = 512, 128
-DEFAULT_CACHES_MIB = {"lsm-block-cache-bytes": 256, "lsm-write-buffer-bytes": 128}
 
 
 def key(number: int) -> bytes:
@@ -69,7 +73,7 @@ class Worker:
     """One client process: writes only keys of its own, reads all."""
 
     def __init__(self, port: int, options, place: int):
-        self.keys, self.seconds = options.keys, options.seconds
+        self.keys, self.seconds, self.engine = options.keys, options.seconds, options.engine
         self.place, self.workers = place, options.clients
         self.client = Client(port, timeout_s=120)
         self.random = random.Random(place)
@@ -78,12 +82,38 @@ class Worker:
     def load(self) -> list:
         """Sets every key of this worker's share of the range, once; in order, as a bulk load comes."""
         share = range(self.keys * self.place // self.workers, self.keys * (self.place + 1) // self.workers)
+        latencies = []
         for begin in range(share.start, share.stop, LOAD_PIPELINE):
-            numbers = range(begin, min(begin + LOAD_PIPELINE, share.stop))
-            for reply in self.client.pipeline([("SET", key(number), value(number, 0)) for number in numbers]):
-                if reply != "OK":
-                    raise SystemExit(f"SET answered {reply}")
-        return []
+            numbers, begun = range(begin, min(begin + LOAD_PIPELINE, share.stop)), time.perf_counter()
+            self.pipeline([("SET", key(number), value(number, 0)) for number in numbers], "OK")
+            latencies.append(time.perf_counter() - begun)
+        return latencies
+
+    def pipeline(self, commands: list, *expected) -> None:
+        for reply in self.client.pipeline(commands):
+            if reply not in expected:
+                raise SystemExit(f"{commands[0][0]} answered {reply}")
+
+    def next_write(self) -> tuple:
+        number = self.random.randrange(self.keys // self.workers) * self.workers + self.place
+        self.written[number] = self.written.get(number, 0) + 1
+        return "SET", key(number), value(number, self.written[number])
+
+    def overwrite(self) -> list:
+        return self.timed(lambda: self.pipeline([self.next_write() for _ in range(PIPELINE)], "OK"))
+
+    def ttl(self) -> list:
+        def command():
+            number = self.random.randrange(10**12)
+            return "SET", b"ttl:%012d" % number, value(number, 0), "PX", TTL_MS
+
+        return self.timed(lambda: self.pipeline([command() for _ in range(PIPELINE)], "OK"))
+
+    def setbit(self) -> list:
+        def command():
+            return "SETBIT", "bitmap", self.random.randrange(BITMAP_BITS), 1
+
+        return self.timed(lambda: self.pipeline([command() for _ in range(PIPELINE)], 0, 1))
 
     def timed(self, act) -> list:
         """Latencies in seconds of acts one after the other."""
@@ -107,14 +137,7 @@ class Worker:
 
     def set(self) -> list:
         """SETs of keys that are there, chosen at random."""
-
-        def act():
-            number = self.random.randrange(self.keys // self.workers) * self.workers + self.place
-            write = self.written.get(number, 0) + 1
-            self.client.call("SET", key(number), value(number, write))
-            self.written[number] = write
-
-        return self.timed(act)
+        return self.timed(lambda: self.client.call(*self.next_write()))
 
     def mixed(self) -> list:
         """Nine GETs to a SET."""
@@ -135,9 +158,13 @@ class Worker:
         """A hundred keys in order with their values, from a random place."""
 
         def act():
-            number = self.random.randrange(self.keys - RANGE_KEYS)
-            found = self.client.call("KEYRANGE", b"[" + key(number), "+", "LIMIT", RANGE_KEYS, "WITHVALUES")
-            names, values = found[0::2], found[1::2]
+            number = self.random.randrange(self.keys // RANGE_KEYS) * RANGE_KEYS
+            if self.engine == report.PEER:
+                _, names = self.client.call("SCAN", 0, "MATCH", key(number)[:-2] + b"*", "COUNT", RANGE_KEYS)
+                values = self.client.call("MGET", *names)
+            else:
+                found = self.client.call("KEYRANGE", b"[" + key(number), "+", "LIMIT", RANGE_KEYS, "WITHVALUES")
+                names, values = found[0::2], found[1::2]
             if names != [key(number + step) for step in range(RANGE_KEYS)]:
                 raise SystemExit(f"KEYRANGE from {key(number)} answered {names[:3]} …")
             for step, one in enumerate(values):
@@ -240,57 +267,68 @@ class HotClient(threading.Thread):
 
 
 def flood(server: Server, options: argparse.Namespace, pipeline: int) -> tuple[int, float]:
-    """Lets redis-benchmark read random keys. Returns the keys that any client found, and the seconds."""
+    """Lets redis-benchmark read random keys. Returns the GETs of all clients, and the seconds."""
     load = f"-t get -n 2000000000 -r {options.keys} -c {FLOOD_CLIENTS} -P {pipeline}"
     command = ["redis-benchmark", "-p", str(server.port), *load.split()]
     with server.client(timeout_s=120) as client:
-        hits, begun = int(info(client, "stats")["keyspace_hits"]), time.monotonic()
+
+        def calls() -> int:
+            return int(info(client, "commandstats")["cmdstat_get"].split(",")[0].removeprefix("calls="))
+
+        before, begun = calls(), time.monotonic()
         with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
             try:
                 time.sleep(options.seconds)
-                return int(info(client, "stats")["keyspace_hits"]) - hits, time.monotonic() - begun
+                return calls() - before, time.monotonic() - begun
             finally:
                 process.kill()
 
 
-def settle(server: Server, most_s: float = 120) -> float:
+def settle(server: Server, most_s: float = 600) -> float:
     """Waits until the server has nothing to do, so that no part pays for the one before; the seconds it took."""
     begun = time.monotonic()
     while time.monotonic() - begun < most_s:
         cpu = server.cpu_seconds()
-        time.sleep(2)
-        if server.cpu_seconds() - cpu < 0.1:
+        time.sleep(1)
+        if server.cpu_seconds() - cpu < 0.05:
             break
     return time.monotonic() - begun
 
 
-def device_bytes_read(server: Server) -> int:
-    """Bytes the server has caused to be read from the disk."""
-    lines = Path(f"/proc/{server.process.pid}/io").read_text().splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("read_bytes:"))
+def spent(server: Server) -> dict:
+    """The server's CPU time, the bytes that it has read from the disk, and those that it has written to files."""
+    counters = dict(line.split(": ") for line in Path(f"/proc/{server.process.pid}/io").read_text().splitlines())
+    return {
+        "cpu_us": server.cpu_seconds() * 1e6,
+        "read_bytes": int(counters["read_bytes"]),
+        "written_bytes": int(counters["write_bytes"]),
+    }
 
 
-def measure(server: Server, workers: Workers, options: argparse.Namespace, part: str) -> dict:
-    """One timed part: rate, latencies, and what the server spent on each request."""
-    hot = HotClient(server)
-    cpu, read = server.cpu_seconds(), device_bytes_read(server)
+def one_round(server: Server, workers: Workers, options: argparse.Namespace, part: str) -> dict:
+    hot, found = HotClient(server), {}
     hot.start()
-    found = {}
     if part in FLOOD_PIPELINES:
         count, took = flood(server, options, FLOOD_PIPELINES[part])
         count -= len(hot.latencies)
     else:
         latencies, took = workers.run(part)
-        count = len(latencies)
-        places = {"p50_ms": count // 2, "p99_ms": count * 99 // 100, "longest_ms": -1}
-        found = {name: latencies[place] * 1000 for name, place in places.items()}
+        count = options.keys if part == "load" else len(latencies) * (PIPELINE if part in PIPELINED_PARTS else 1)
+        found["p99_ms"] = latencies[len(latencies) * 99 // 100] * 1000
     hot_latencies = hot.finish()
-    found |= {
-        "rate": count / took,
-        "hot_p99_ms": hot_latencies[len(hot_latencies) * 99 // 100] * 1000,
-        "cpu_us": (server.cpu_seconds() - cpu) / count * 1e6,
-        "read_bytes": (device_bytes_read(server) - read) / count,
-    }
+    return found | {"count": count, "rate": count / took, "hot_p99_ms": hot_latencies[len(hot_latencies) * 99 // 100] * 1000}
+
+
+def measure(server: Server, workers: Workers, options: argparse.Namespace, part: str) -> dict:
+    """One part: the medians of its rounds, and what the server spent on each request until it was idle again."""
+    before = spent(server)
+    rounds = [one_round(server, workers, options, part) for _ in range(1 if part == "load" else options.rounds)]
+    if part == "ttl":
+        time.sleep(TTL_MS / 1000)
+    settle(server)
+    count = sum(each.pop("count") for each in rounds)
+    found = {name: median(each[name] for each in rounds) for name in rounds[0]}
+    found |= {name: (total - before[name]) / count for name, total in spent(server).items()}
     print(f"  {part}: " + ", ".join(f"{name} {number:,.1f}" for name, number in found.items()), flush=True)
     return found
 
@@ -323,19 +361,22 @@ def disk_reads_a_second(folder: Path) -> float:
     return sum(counts) / seconds
 
 
-def cache_settings(limit_mib: int) -> dict[str, str]:
-    """Smaller caches for a limit that the default ones would exceed."""
-    share = (limit_mib - PROCESS_MIB) / (DEFAULT_LIMIT_MIB - PROCESS_MIB)
-    return {name: f"{max(1, int(mib * share))}mb" for name, mib in DEFAULT_CACHES_MIB.items() if share < 1}
+def peer_settings(limit_mib: int) -> dict[str, int]:
+    """Kvrocks does not fit its caches to a memory limit. It has up to four memtables."""
+    return {"rocksdb.block_cache_size": limit_mib // 4, "rocksdb.write_buffer_size": limit_mib // 32}
 
 
 def one_engine(engine: str, options, folder: Path) -> dict:
     """Everything about one engine."""
     with MemoryLimit(options.limit_mib * MIB) as limit:
         print(f"==== {engine}: {options.keys:,} values of {VALUE_BYTES} bytes; {limit.describe()}", flush=True)
-        changed = cache_settings(options.limit_mib) | dict(options.set)
-        settings = {"appendonly": "yes", "appendfsync": "everysec", **changed}
-        server = Server("kvorum", folder / engine, settings, engine, prefix=limit.prefix())
+        if engine == report.PEER:
+            changed = peer_settings(options.limit_mib)
+            server = Kvrocks(engine, folder / engine, changed, prefix=limit.prefix())
+        else:
+            changed = {"appendonly": "yes", "appendfsync": "everysec", **dict(options.set)}
+            server = Server("kvorum", folder / engine, changed, engine, prefix=limit.prefix())
+        options.engine = engine
         try:
             return {"limit": limit.describe(), "settings": changed, **run_engine(engine, options, server, limit)}
         except Exception as problem:
@@ -351,16 +392,10 @@ def run_engine(engine: str, options, server: Server, limit: MemoryLimit) -> dict
     watch = MemoryWatch(server)
     watch.start()
     workers = Workers(server.port, options)
-    cpu = server.cpu_seconds()
-    _, took = workers.run("load")
-    print(f"  load: {options.keys / took:,.0f} SET/s, {server.cpu_seconds() - cpu:.0f} s of CPU", flush=True)
-    found = {"load_rate": options.keys / took, "keys": options.keys, "parts": {}}
-    found["settled_s"] = settle(server)
-    print(f"  settled after {found['settled_s']:.0f} s", flush=True)
-    found["disk_reads"] = disk_reads_a_second(server.directory.parent)
-    print(f"  the disk gives {found['disk_reads']:,.0f} random reads of 4 KiB a second", flush=True)
+    found = {"parts": {"load": measure(server, workers, options, "load")}}
+    found["loaded_disk"] = stored_bytes(server)
     for part in options.parts:
-        if part != "keyrange" or engine == "btree":
+        if part != "load" and (part, engine) != ("keyrange", "lsm"):
             found["parts"][part] = measure(server, workers, options, part)
     workers.run("verify")
     workers.close()
@@ -368,13 +403,20 @@ def run_engine(engine: str, options, server: Server, limit: MemoryLimit) -> dict
     found |= {
         "resident": watch.resident,
         "anonymous": watch.anonymous,
-        "engine_disk": server.disk_bytes(f"shard-1/{engine}"),
-        "log_disk": server.disk_bytes("log"),
+        "engine_disk": stored_bytes(server),
     }
+    server.call("DEL", "bitmap")
     found["restart_s"] = restart(server, options)
     found["kills"] = limit.kills()
-    print(f"  {found}", flush=True)
+    print("  " + ", ".join(f"{name} {number:,.1f}" for name, number in found.items() if name != "parts"), flush=True)
     return found
+
+
+def stored_bytes(server: Server) -> int:
+    """The engine's files, without the log."""
+    if server.kind == report.PEER:
+        return sum(path.stat().st_size for path in server.directory.glob("db/*.sst"))
+    return server.disk_bytes(f"shard-1/{server.engine}")
 
 
 def restart(server: Server, options) -> float:
@@ -384,7 +426,7 @@ def restart(server: Server, options) -> float:
     server.start(ready_within_s=300)
     took = time.monotonic() - begun
     with server.client(timeout_s=120) as client:
-        if client.call("DBSIZE") != options.keys:
+        if server.kind == "kvorum" and client.call("DBSIZE") != options.keys:
             raise SystemExit(f"{client.call('DBSIZE')} keys of {options.keys} came back")
         for number in random.Random(2).sample(range(options.keys), 1000):
             check(number, client.call("GET", key(number)))
@@ -394,30 +436,31 @@ def restart(server: Server, options) -> float:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--engines", type=lambda text: text.split(","), default=ENGINES)
-    parser.add_argument("--limit-mib", type=int, default=DEFAULT_LIMIT_MIB, help="memory the server may use")
-    parser.add_argument("--times", type=float, default=4.0, help="size of the values, in limits")
-    parser.add_argument("--seconds", type=float, default=30.0, help="length of each part")
+    parser.add_argument("--limit-mib", type=int, default=1024, help="memory the server may use")
+    parser.add_argument("--times", type=lambda text: [*map(float, text.split(","))], default=[1, 10], help="sizes, in limits")
+    parser.add_argument("--seconds", type=float, default=30.0, help="length of each round")
+    parser.add_argument("--rounds", type=int, default=3, help="of each part but the load")
     parser.add_argument("--clients", type=int, default=16)
     parser.add_argument("--parts", type=lambda text: text.split(","), default=tuple(report.PARTS))
     parser.add_argument("--set", type=lambda text: text.split("=", 1), action="append", default=[], help="setting=value")
     parser.add_argument("--dir", help="where the servers' directories are made")
     parser.add_argument("--no-report", action="store_true", help="print only")
-    parser.add_argument("--quick", action="store_true", help="default to --limit-mib 256 --seconds 4")
+    parser.add_argument("--quick", action="store_true", help="default to --limit-mib 256 --times 4 --seconds 4 --rounds 1")
     if parser.parse_args().quick:
-        parser.set_defaults(limit_mib=256, seconds=4.0)
+        parser.set_defaults(limit_mib=256, times=[4], seconds=4.0, rounds=1)
     options = parser.parse_args()
     require("redis-benchmark")
-    options.keys = int(options.limit_mib * MIB * options.times) // VALUE_BYTES
-    place = cache_dir() / "bench-large-2.json"
-    measured = json.loads(place.read_text()) if place.exists() else {}
-    measured["load"] = os.getloadavg()[0]
+    measured = {"load": os.getloadavg()[0], "sizes": {}}
     with tempfile.TemporaryDirectory(prefix="kvorum-large-", dir=options.dir) as folder:
-        folder = Path(folder)
+        measured["disk_reads"] = disk_reads_a_second(Path(folder))
+    for times in options.times:
+        options.keys = int(options.limit_mib * MIB * times) // VALUE_BYTES
         for engine in options.engines:
-            measured[engine] = one_engine(engine, options, folder)
+            with tempfile.TemporaryDirectory(prefix="kvorum-large-", dir=options.dir) as folder:
+                measured["sizes"].setdefault(options.keys, {})[engine] = one_engine(engine, options, Path(folder))
     if not options.no_report:
-        measured |= {"build": build_name(), "machine": machine(), "clients": options.clients, "flood_clients": FLOOD_CLIENTS, "value_bytes": VALUE_BYTES}
-        place.write_text(json.dumps(measured, indent=1))
+        measured |= {"build": build_name(), "machine": machine(), "flood_clients": FLOOD_CLIENTS, "value_bytes": VALUE_BYTES}
+        measured |= {"options": options, "peer_version": peers.KVROCKS_VERSION}
         report.write(measured, HERE)
         print(f"written: {HERE / 'RESULTS.md'}")
     return 0
