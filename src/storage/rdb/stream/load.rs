@@ -79,7 +79,7 @@ pub(in super::super) fn load_node(input: &mut Input<'_>) -> Result<StreamNode, D
     let master = <[u8; ID_BYTES]>::try_from(&*name).map_err(|_| input.error("a node key that is not a stream ID"))?;
     let packed = input.string()?;
     let items = listpack::decode(&packed, &mut input.memory)?;
-    // What is kept of them is charged for entry by entry.
+    // The items that are kept are charged again, entry by entry.
     input.memory.give_back_items(items.len());
     let node = node(StreamId::from_bytes(master), &items, &mut input.memory).map_err(|reason| input.error(reason))?;
     let counts = [items[0], items[1]].map(|item| item.int().map_or(0, listpack::int_bytes));

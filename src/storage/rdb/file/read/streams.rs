@@ -65,7 +65,7 @@ impl<R: Read> FileReader<R> {
             }
         }
         if !is_skipped {
-            // Its length and last id; and since the second form the first id, the highest removed and a count.
+            // The length and last id; and since the second form the first id, the highest removed and a count.
             return self.skip_lengths(if form == kinds::STREAM { 3 } else { 8 });
         }
         let (entries, last, _first, max_deleted) = (self.length()?, self.id()?, self.id()?, self.id()?);
