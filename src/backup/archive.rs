@@ -91,6 +91,11 @@ impl Archive {
         *self.store.lease_end.lock() = Some(lease_end);
     }
 
+    /// Without keys, makes all writes and deletions fail while `is_encrypted` says so. It is asked for each object.
+    pub(crate) fn refuse_clear_while(&self, is_encrypted: impl Fn() -> bool + Send + Sync + 'static) {
+        self.store.is_encrypted.get_or_init(|| Box::new(is_encrypted));
+    }
+
     /// Gives the archive this ID unless it has one, and returns the one that it has.
     pub async fn claim(&self, id: ArchiveId) -> Result<ArchiveId> {
         // Some servers ignore the condition of a write.

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::io;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
@@ -42,6 +43,8 @@ pub(super) struct Store {
     pub(super) keys: Keys,
     /// From then on, another server may be the writer.
     pub(super) lease_end: Mutex<Option<Instant>>,
+    /// Tells a process without keys whether others encrypt the archive.
+    pub(super) is_encrypted: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// A bucket with Object Lock refuses uploads without a checksum, and some other services refuse those with one.
     sends_checksums: AtomicBool,
 }
@@ -93,6 +96,7 @@ impl Store {
             secrets,
             keys: access.keys.clone(),
             lease_end: Mutex::default(),
+            is_encrypted: OnceLock::new(),
             sends_checksums: AtomicBool::new(false),
         })
     }
@@ -101,6 +105,8 @@ impl Store {
     pub(super) fn check_writable(&self, name: Name) -> Result<()> {
         let cause = if !self.keys.is_empty() && !Level::ARCHIVE_WRITER.is_in_force() {
             format!("encryption requires feature level {}", Level::ARCHIVE_WRITER)
+        } else if self.keys.is_empty() && self.is_encrypted.get().is_some_and(|is_encrypted| is_encrypted()) {
+            "the archive is encrypted, and this server has no backup-encryption-key-file".to_owned()
         } else if name != Name::Id && self.lease_end.lock().is_some_and(|end| !end.elapsed().is_zero()) {
             "this server has not been able to confirm that it is still the archive's writer".to_owned()
         } else {

@@ -1,6 +1,7 @@
 //! Objects come back as they were written, or not at all.
 
 use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::*;
 use crate::backup::envelope::{Decoder, Encoder, Fault};
@@ -92,6 +93,17 @@ async fn an_image_whose_source_fails_does_not_appear() {
     let write = |out: &mut dyn Write| out.write_all(b"half").and(Err(io::Error::other("the disk is gone")));
     let error = sample.archive.put_image(CHAIN, header(SHARD, 5), write, |_| {}).await.unwrap_err();
     assert!(error.to_string().contains("the disk is gone"));
+    assert_eq!(sample.names("").await, []);
+}
+
+#[tokio::test]
+async fn an_image_in_clear_does_not_appear_once_others_encrypt() {
+    static IS_ENCRYPTED: AtomicBool = AtomicBool::new(false);
+    let sample = Sample::new().await;
+    sample.archive.refuse_clear_while(|| IS_ENCRYPTED.load(Relaxed));
+    let write = |out: &mut dyn Write| out.write_all(b"secret").map(|()| IS_ENCRYPTED.store(true, Relaxed));
+    let error = sample.archive.put_image(CHAIN, header(SHARD, 5), write, |_| {}).await.unwrap_err();
+    assert!(IS_ENCRYPTED.load(Relaxed) && error.to_string().contains("backup-encryption-key-file"));
     assert_eq!(sample.names("").await, []);
 }
 

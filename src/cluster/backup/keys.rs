@@ -45,6 +45,11 @@ impl Backups {
         stored.filter(|it| it.since == record.since).unwrap_or_default()
     }
 
+    /// Whether a node has announced a key for the archive at this node's `backup-url`.
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.record().is_some_and(|record| record.url == self.options.url && self.key_use(&record).is_encrypted())
+    }
+
     /// Records the key with which this node encrypts, if it has one.
     pub(super) async fn announce_key(&self, record: &Record) -> Result<(), BackupError> {
         let Some(own) = self.archive.key_ids().into_iter().next().filter(|_| Level::PROBLEMS.is_in_force()) else {

@@ -12,6 +12,8 @@ impl Backups {
     /// Starts backups on a server whose shards are loaded. It does not wait for the storage.
     pub fn start(Configured { archive, options }: Configured, parts: Parts) -> Arc<Self> {
         let backups = Arc::new(Self::new(archive, options, parts));
+        let weak = Arc::downgrade(&backups);
+        backups.archive.refuse_clear_while(move || weak.upgrade().is_some_and(|backups| backups.is_encrypted()));
         runtime::spawn(storage::check_forever(Arc::clone(&backups)));
         runtime::spawn(exchange::exchange_forever(Arc::clone(&backups)));
         runtime::spawn(jobs::run_forever(Arc::clone(&backups)));

@@ -136,7 +136,6 @@ async fn check(backups: &Backups, record: &Record, claim: &mut Claim) -> Result<
         return Ok(());
     }
     if backups.archive.key_ids().is_empty() && backups.key_use(record).is_encrypted() {
-        backups.archive.write_until(clock::instant());
         *backups.storage.found.lock() = Some((record.since, Found::Encrypted));
         return Ok(());
     }
