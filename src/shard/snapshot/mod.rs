@@ -89,11 +89,11 @@ impl Shard {
         let bytes_before = self.snapshots.applied_bytes.load(Ordering::Relaxed);
         self.snapshots.is_requested.store(false, Ordering::Relaxed);
         let result = self.group().snapshot().await;
-        drop(guard);
         if let Ok(index) = &result {
             self.snapshots.applied_bytes.fetch_sub(bytes_before, Ordering::Relaxed);
             self.snapshots.last_index.store(index.0, Ordering::Relaxed);
         }
+        drop(guard);
         self.stats.snapshot_done(result.is_ok(), clock::now());
         result
     }
