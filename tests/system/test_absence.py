@@ -75,7 +75,8 @@ def test_a_short_absence_costs_what_was_missed(cluster, engine, leader_changes):
     before = copied_bytes([leader, other])
     bring_back(made, absent)
     assert copied_bytes([leader, other]) - before < MB
-    wait_until("the log is released", lambda: max(map(log_bytes, made.nodes)) < 5 * MB, 30)
+    # The node that has returned may have written all that it missed at once, and so into one segment.
+    wait_until("the log is released", lambda: max(log_bytes(leader), log_bytes(other)) < 5 * MB, 30)
 
 
 @pytest.mark.heavy
