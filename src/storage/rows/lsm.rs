@@ -39,7 +39,7 @@ use rocksdb::{
 pub(super) use view::walk_rows;
 
 use compactions::{Compactions, LAST_LEVEL};
-use geometry::Geometry;
+use geometry::{Geometry, LEVEL_0_TRIGGER};
 use row_cache::RowCache;
 use view::{LsmView, Shortcuts};
 
@@ -59,11 +59,7 @@ use crate::storage::{StorageError, StorageResult, SyncJob};
 const MEMTABLE_RANGES_MAX: u64 = 1024;
 /// Share of tombstones among its rows at which a file is compacted immediately.
 const TOMBSTONES_MAX_SHARE: f64 = 0.5;
-/// Most flushes and compactions at a time, in the whole process.
-const BACKGROUND_JOBS_MAX: usize = 16;
-/// Files in level 0 at which it is compacted: RocksDB's default.
-const LEVEL_0_TRIGGER: &str = "4";
-/// How long a lower trigger stays at most. A compaction that has begun goes on afterwards.
+/// How long a lower trigger for level 0 stays at most. A compaction that has begun goes on afterwards.
 const LOW_TRIGGER_MAX: Duration = Duration::from_secs(5);
 /// The row cache takes half of the cache's budget, up to this.
 const ROW_CACHE_MAX_BYTES: usize = 16 << 30;
@@ -116,13 +112,6 @@ fn block_cache(bytes: usize) -> Cache {
     Cache::new_lru_cache_opts(&options)
 }
 
-/// All engines share RocksDB's thread pools, which grow to the largest number that one engine asks for. A quarter of the threads
-/// flush, at least one, and the others compact.
-fn background_jobs() -> i32 {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    (cores + 1).min(BACKGROUND_JOBS_MAX) as i32
-}
-
 fn database_options(shared: &Shared, files_max: i32, geometry: Geometry) -> StorageResult<Options> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&shared.cache);
@@ -150,7 +139,7 @@ fn database_options(shared: &Shared, files_max: i32, geometry: Geometry) -> Stor
     let share_bytes = shared.buffers_max_bytes / shared.open.load(Ordering::Relaxed).max(1);
     let filled = (share_bytes as f64 / geometry.memtable_bytes() as f64).min(1.0);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_SHARE * filled);
-    options.set_max_background_jobs(background_jobs());
+    options.set_max_background_jobs(compactions::background_jobs());
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.add_compact_on_deletion_collector_factory(0, 0, TOMBSTONES_MAX_SHARE);
@@ -232,7 +221,7 @@ impl LsmStore {
             self.closed.fetch_add(1, Ordering::AcqRel);
             self.ranges.store(0, Ordering::Relaxed);
             self.dead_rows.reset();
-            self.compactions.note_flush();
+            self.compactions.note_flush(&self.db);
         }
         Ok(())
     }
@@ -270,8 +259,8 @@ fn wait_until_written_out(
 
 /// Merges level 0 into the next by lowering its trigger. A manual compaction could flush new rows before the log is synced.
 fn compact_level_0(db: &DB) -> StorageResult<()> {
-    let set_trigger = |files: &str| db.set_options(&[("level0_file_num_compaction_trigger", files)]);
-    let (lowered, mut waited) = (set_trigger("1"), Duration::ZERO);
+    let set_trigger = |files: u64| db.set_options(&[("level0_file_num_compaction_trigger", &files.to_string())]);
+    let (lowered, mut waited) = (set_trigger(1), Duration::ZERO);
     while lowered.is_ok() && waited < LOW_TRIGGER_MAX && property(db, &properties::num_files_at_level(0)) > 0 {
         std::thread::sleep(WRITTEN_OUT_LOOK);
         waited += WRITTEN_OUT_LOOK;

@@ -4,18 +4,20 @@
 //! Instead, the state machine waits before it takes the lock, and only while the background work does not fail. If it does fail, the
 //! node refuses writes.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
-use rocksdb::{DB, Options, properties};
+use rocksdb::{DB, Env, Options, properties};
 
-use super::geometry::Geometry;
-use super::{LEVEL_0_TRIGGER, property};
+use super::geometry::{Geometry, LEVEL_0_TRIGGER};
+use super::property;
 use crate::storage::rows::store::{Demand, Fill};
 use crate::storage::{StorageResult, SyncJob};
 
+/// Most flushes and compactions at a time, in the whole process.
+const BACKGROUND_JOBS_MAX: usize = 16;
 /// Memtables that wait for their flush, at which writes wait.
 const CLOSED_MEMTABLES_MAX: u64 = 2;
 /// Only a caller that never asks [`Compactions::are_behind`] gets this far.
@@ -47,6 +49,13 @@ pub(super) struct Compactions {
     ttl_s: Arc<Mutex<Option<u64>>>,
 }
 
+/// All engines share RocksDB's thread pools, which grow to the largest number that one engine asks for. A quarter of the threads
+/// flush, at least one, and the others compact.
+pub(super) fn background_jobs() -> i32 {
+    static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+    (*CORES + 1).min(BACKGROUND_JOBS_MAX) as i32
+}
+
 pub(super) fn disable_write_stalls(options: &mut Options) {
     options.set_max_write_buffer_number(STALL_MEMTABLES);
     options.set_level_zero_slowdown_writes_trigger(1 << 20);
@@ -60,15 +69,23 @@ impl Compactions {
         Self { geometry, may_be_behind: true.into(), old_errors: 0.into(), ttl_s: Arc::default() }
     }
 
-    pub(super) fn note_flush(&self) {
+    /// Lets only as many compactions run in the process as the disk has room for. Several that find it full together leave RocksDB
+    /// waiting for the space of them all, which the reserve does not have.
+    pub(super) fn note_flush(&self, db: &DB) {
         self.may_be_behind.store(true, Relaxed);
+        let fitting = i32::try_from(room_bytes(db) / self.geometry.compaction_bytes()).unwrap_or(i32::MAX);
+        let jobs = background_jobs();
+        if let Ok(mut pools) = Env::new() {
+            pools.set_background_threads(fitting.clamp(1, jobs - (jobs / 4).max(1)));
+        }
     }
 
     fn pace(&self, db: &DB) -> Pace {
         let errors = property(db, properties::BACKGROUND_ERRORS);
         let closed = property(db, properties::NUM_IMMUTABLE_MEM_TABLE);
         let is_behind = closed >= CLOSED_MEMTABLES_MAX
-            || closed + property(db, &properties::num_files_at_level(0)) >= self.geometry.level_0_files_max()
+            || closed + property(db, &properties::num_files_at_level(0))
+                >= self.geometry.level_0_files_max(room_bytes(db))
             || property(db, properties::ESTIMATE_PENDING_COMPACTION_BYTES) >= BACKLOG_MAX_BYTES;
         if !is_behind {
             self.old_errors.store(errors, Relaxed);
@@ -117,14 +134,19 @@ impl Compactions {
             *state.lock() = new;
             if old.or(new).is_some() {
                 // Setting the same again makes RocksDB look at the ages of the files again.
-                let trigger = if new == Some(1) { "1" } else { LEVEL_0_TRIGGER };
+                let trigger = if new == Some(1) { 1 } else { LEVEL_0_TRIGGER }.to_string();
                 let ttl_s = new.unwrap_or(USUAL_TTL_S).to_string();
-                db.set_options(&[("ttl", &ttl_s), ("level0_file_num_compaction_trigger", trigger)])?;
+                db.set_options(&[("ttl", &ttl_s), ("level0_file_num_compaction_trigger", &trigger)])?;
             }
             Ok(())
         };
         ((fill == Fill::Full && self.geometry.fits_reserve()) || old.is_some()).then(|| Box::new(job) as SyncJob)
     }
+}
+
+/// The free space that compactions may plan with. The other half is for the log and the flushes, which go on meanwhile.
+fn room_bytes(db: &DB) -> u64 {
+    crate::disk::free_bytes(db.path()).unwrap_or(u64::MAX) / 2
 }
 
 fn is_compacting(db: &DB) -> bool {

@@ -6,6 +6,8 @@
 
 use rocksdb::Options;
 
+/// Files in level 0 at which it is compacted: RocksDB's default.
+pub(super) const LEVEL_0_TRIGGER: u64 = 4;
 const MIB: u64 = 1 << 20;
 const DISK_FRACTION: u64 = 32;
 const DISK_MIN_BYTES: u64 = 256 * MIB;
@@ -38,9 +40,20 @@ impl Geometry {
         (self.room_bytes / 16).min(28 * MIB)
     }
 
-    /// The files in level 0 at which writes wait. One compaction takes them all, with the next level.
-    pub(super) fn level_0_files_max(self) -> u64 {
-        (self.room_bytes / 4 * 3 / self.memtable_bytes()).min(36)
+    /// The files in level 0 at which writes wait. One compaction takes them all, with the next level. RocksDB prefers it to that
+    /// level's own, until the level has outgrown its size and theirs together by the factor by which they exceed the trigger.
+    pub(super) fn level_0_files_max(self, free_bytes: u64) -> u64 {
+        let fits = |files: &u64| {
+            let bytes = files * self.memtable_bytes();
+            !self.fits_reserve || bytes + (self.base_level_bytes() + bytes) * files / LEVEL_0_TRIGGER <= free_bytes
+        };
+        // At the trigger itself, all other levels go first, and writes would wait for the whole backlog.
+        let (least, most) = (LEVEL_0_TRIGGER + 1, (self.room_bytes / 4 * 3 / self.memtable_bytes()).min(36));
+        (least..=most).rev().find(fits).unwrap_or(least)
+    }
+
+    fn base_level_bytes(self) -> u64 {
+        (self.room_bytes / 4).min(256 * MIB)
     }
 
     pub(super) fn apply(self, options: &mut Options) {
@@ -48,7 +61,7 @@ impl Geometry {
         // resumes only with as much free space.
         options.set_write_buffer_size((self.memtable_bytes() + self.memtable_bytes().min(4 * MIB)) as usize);
         options.set_target_file_size_base((self.room_bytes / 16).min(64 * MIB));
-        options.set_max_bytes_for_level_base((self.room_bytes / 4).min(256 * MIB));
+        options.set_max_bytes_for_level_base(self.base_level_bytes());
         options.set_max_compaction_bytes((self.room_bytes / 2).min(1024 * MIB));
     }
 }

@@ -225,8 +225,17 @@ fn removals_are_worth_a_flush_by_the_bytes_that_they_free() {
 }
 
 #[test]
+fn level_0_has_fewer_files_as_the_disk_fills() {
+    let files = |total_mib: u64, free_mib: u64| Geometry::for_disk(total_mib << 20).level_0_files_max(free_mib << 20);
+    assert_eq!([12_500, 5000, 1000, 0].map(|free_mib| files(1 << 20, free_mib)), [36, 20, 6, 5]);
+    assert_eq!([60, 32, 16].map(|free_mib| files(400, free_mib)), [12, 8, 5]);
+    assert_eq!(files(200, 0), 36, "no compaction fits into the reserve of a tiny disk");
+}
+
+#[test]
 fn a_slow_compaction_holds_up_the_writer_but_no_flush() {
-    let (dir, geometry) = (tempfile::tempdir().unwrap(), Geometry::for_disk(u64::MAX));
+    // This shape does not depend on the free space.
+    let (dir, geometry) = (tempfile::tempdir().unwrap(), Geometry::for_disk(0));
     let mut options = database_options(shared(&RowOptions::default()), -1, geometry).unwrap();
     let is_done = Arc::new(AtomicBool::new(false));
     let (may_go_on, deadline) = (Arc::clone(&is_done), Instant::now() + Duration::from_secs(120));
@@ -240,7 +249,7 @@ fn a_slow_compaction_holds_up_the_writer_but_no_flush() {
     let are_behind_after_flush = |_| {
         db.put(b"row", b"value").unwrap();
         db.flush().unwrap();
-        compactions.note_flush();
+        compactions.note_flush(&db);
         compactions.are_behind(&db)
     };
     let waits = (0..50).map(are_behind_after_flush).filter(|&is_behind| is_behind).count();
