@@ -38,6 +38,8 @@ class Outages:
 
     def __init__(self, nodes, recorder, slower_s=0.0):
         self.patience_s = PATIENCE_S + slower_s
+        # A node that was cut off fences its abandoned writes before it sends new ones, which takes up to two commits.
+        self.fencing_s = 2 * slower_s
         self.done, self.recorder, self.values = threading.Event(), recorder, itertools.count()
         # For each node and key: when a write began, and its error if it failed.
         self.attempts = {(node, key): [] for key in key_of_each_shard(nodes[0]) for node in nodes}
@@ -91,7 +93,7 @@ class Outages:
             for first, last, error in spans_of_failure(attempts):
                 longest_s = max(longest_s, last - first)
                 for began, ended, asked in self.healthy:
-                    assert not first + node_timeout_s < began < ended < last, (
+                    assert not first + node_timeout_s < began < ended < last - self.fencing_s, (
                         f"{asked.directory.name} said healthy when writes of {key} through {node.directory.name} "
                         f"had failed for {began - first:.1f} s: {error}"
                     )
