@@ -5,7 +5,7 @@
 pub(super) struct ElectionTimer {
     pub(super) is_allowed: bool,
     pub(super) is_quiescent: bool,
-    /// Leadership transfers from this replica that are in progress.
+    /// Leadership transfers that are in progress.
     pub(super) transfers: usize,
     /// The index of a membership that has this replica as its only voter and may be outdated.
     pub(super) alone_at: Option<u64>,

@@ -14,6 +14,7 @@ use super::clock::boottime_ns;
 use super::copies::CopyProgress;
 use super::group::Group;
 use super::peers::{DAMAGED, Member, UNFIT};
+use super::successor::TRANSFER_TIMEOUTS;
 use super::types::{EntryPayload, LeaderId, Membership, PeerNode, TypeConfig, Vote};
 use super::wire;
 use crate::bus::{BusError, Class, services};
@@ -25,8 +26,6 @@ use crate::types::NodeId;
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 /// Entries that a learner may lack and count as caught up: it gets them while the voters are changed.
 const CATCH_UP_ENTRIES: u64 = 64;
-/// Longest election timeouts that handing leadership over may take.
-const TRANSFER_TIMEOUTS: u32 = 4;
 /// Longest election timeouts after which a silent member is unheard.
 const UNHEARD_TIMEOUTS: u32 = 3;
 

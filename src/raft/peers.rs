@@ -230,6 +230,7 @@ impl Member {
 
     async fn transfer_leader(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_transfer(&incoming.payload).map_err(text)?;
+        spawn_on(self.bus.runtime(), Arc::clone(&self).stand_by(*request.from_leader()));
         // openraft would shorten the election timeout of the other voters, and they would compete with the successor.
         if *request.to_node_id() == self.node.0 {
             self.succeed(request).await?;

@@ -1,10 +1,11 @@
 //! The time between a leadership transfer and the successor's election.
 //!
-//! The successor must sync its log and its vote before anybody hears from it, so the old leader does not stand meanwhile. That
+//! The successor must sync its log and its vote before anybody hears from it, so no other voter stands meanwhile. The old
 //! leader sends no more heartbeats, and learns of the new term when its successor connects to it. If nobody can connect to it, it
 //! would stay in the leader role. So it asks.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::TransferLeaderError;
@@ -16,7 +17,9 @@ use super::wire;
 use crate::bus::{Class, services};
 use crate::types::NodeId;
 
-/// Shortest election timeouts for which a successor waits for its log. By their end, the other voters have stood for election.
+/// Longest election timeouts that handing leadership over may take.
+pub(super) const TRANSFER_TIMEOUTS: u32 = 4;
+/// Shortest election timeouts for which a successor waits for its log: half of that time. The other half is for its vote.
 const LOG_WAITS: usize = 4;
 
 /// Keeps a replica from standing for election while it lives.
@@ -67,6 +70,19 @@ impl Member {
             }
         }
         Err("this replica has not synced the leader's entries in time".to_owned())
+    }
+
+    /// Begins no election until the leader with the vote `old` has a successor. That one's own timer would also end its first attempt.
+    pub(super) async fn stand_by(self: Arc<Self>, old: Vote) {
+        let _abstention = Abstention::new(&self);
+        let wait = self.raft.wait(Some(self.election_max() * TRANSFER_TIMEOUTS));
+        drop(
+            wait.metrics(
+                |now| (now.vote.committed && now.vote != old) || now.running_state.is_err(),
+                "a successor leads",
+            )
+            .await,
+        );
     }
 
     /// Asks `successor` at intervals whom it follows, and follows that leader if its term is above `term`.

@@ -111,7 +111,7 @@ async fn a_former_leader_stands_for_election_again_after_a_transfer() {
     let (successor, other) = (followers[0], followers[1]);
     propose(cluster.group(first), 1).await.expect("applied");
     cluster.agree_on(&[1]).await;
-    cluster.group(other).raft().expect("it has a bus").runtime_config().elect(false);
+    cluster.group(other).member().expect("it has a bus").change_candidacy(|timer| timer.transfers += 1);
     while cluster.group(first).transfer_leader(NodeId(successor)).await.is_err() {
         if cluster.leader().await == successor {
             break;
