@@ -7,6 +7,8 @@ pub(super) struct ElectionTimer {
     pub(super) is_quiescent: bool,
     /// Leadership transfers that are in progress.
     pub(super) transfers: usize,
+    /// The last term whose leader has begun one.
+    pub(super) transferred_term: u64,
     /// The index of a membership that has this replica as its only voter and may be outdated.
     pub(super) alone_at: Option<u64>,
 }

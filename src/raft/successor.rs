@@ -8,11 +8,12 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::RaftMetrics;
 use openraft::raft::TransferLeaderError;
 
 use super::group::Group;
 use super::peers::Member;
-use super::types::{LeaderId, Vote};
+use super::types::{LeaderId, TypeConfig, Vote};
 use super::wire;
 use crate::bus::{Class, services};
 use crate::types::NodeId;
@@ -26,9 +27,15 @@ const LOG_WAITS: usize = 4;
 struct Abstention<'a>(&'a Member);
 
 impl<'a> Abstention<'a> {
-    fn new(member: &'a Member) -> Self {
-        member.change_candidacy(|timer| timer.transfers += 1);
-        Self(member)
+    /// `None` if it has abstained for the leader of this term before. One that keeps trying must not hold up all elections.
+    fn once(member: &'a Member, term: u64) -> Option<Self> {
+        let mut is_first = false;
+        member.change_candidacy(|timer| {
+            is_first = term > timer.transferred_term;
+            timer.transferred_term = timer.transferred_term.max(term);
+            timer.transfers += usize::from(is_first);
+        });
+        is_first.then(|| Self(member))
     }
 }
 
@@ -47,7 +54,7 @@ impl Group {
         until: impl Future<Output = T>,
     ) -> T {
         let Some(member) = self.member() else { return until.await };
-        let _abstention = Abstention::new(member);
+        let _abstention = Abstention::once(member, term);
         let interval = Duration::from_millis(self.timing().heartbeat_ms);
         tokio::select! {
             biased;
@@ -74,15 +81,11 @@ impl Member {
 
     /// Begins no election until the leader with the vote `old` has a successor. That one's own timer would also end its first attempt.
     pub(super) async fn stand_by(self: Arc<Self>, old: Vote) {
-        let _abstention = Abstention::new(&self);
+        let Some(_abstention) = Abstention::once(&self, old.leader_id.term) else { return };
         let wait = self.raft.wait(Some(self.election_max() * TRANSFER_TIMEOUTS));
-        drop(
-            wait.metrics(
-                |now| (now.vote.committed && now.vote != old) || now.running_state.is_err(),
-                "a successor leads",
-            )
-            .await,
-        );
+        let is_over =
+            |now: &RaftMetrics<TypeConfig>| (now.vote.committed && now.vote != old) || now.running_state.is_err();
+        drop(wait.metrics(is_over, "a successor leads").await);
     }
 
     /// Asks `successor` at intervals whom it follows, and follows that leader if its term is above `term`.

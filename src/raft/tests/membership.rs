@@ -104,6 +104,31 @@ async fn the_group_recovers_when_leadership_is_handed_to_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_repeats_a_transfer_does_not_hold_up_the_election() {
+    let mut cluster = Cluster::three().await;
+    let leader = cluster.leader().await;
+    let followers = cluster.followers(leader);
+    let (gone, other) = (followers[0], followers[1]);
+    propose(cluster.group(leader), 1).await.expect("applied");
+    cluster.agree_on(&[1]).await;
+    cluster.stop(gone).await;
+    let old = cluster.group(leader);
+    old.member().expect("it has a bus").change_candidacy(|timer| timer.transfers += 1);
+    let electing = eventually("the other voter leads", || cluster.group(other).read_gate());
+    let repeating = async {
+        old.gate().give_up(old.status().term);
+        loop {
+            old.raft().expect("it has a bus").trigger().transfer_leader(gone).await.expect("runs");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        () = electing => {}
+        () = repeating => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_former_leader_stands_for_election_again_after_a_transfer() {
     let mut cluster = Cluster::three().await;
     let first = cluster.leader().await;
