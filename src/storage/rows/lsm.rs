@@ -178,13 +178,15 @@ impl LsmStore {
         let shared = shared(options);
         let geometry = Geometry::for_disk(crate::disk::space(path).map_or(u64::MAX, |space| space.total_bytes));
         let db = Arc::new(DB::open(&database_options(shared, options.lsm_files_max, geometry)?, path)?);
+        let compactions = Compactions::new(geometry);
+        compactions.limit_threads(&db);
         shared.open.fetch_add(1, Ordering::Relaxed);
         Ok(Self {
             db,
             shared,
             log: options.log.clone(),
             geometry,
-            compactions: Compactions::new(geometry),
+            compactions,
             closed: Arc::default(),
             ranges: AtomicU64::new(0),
             dead: DeadRanges::default(),

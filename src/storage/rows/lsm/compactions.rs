@@ -69,10 +69,14 @@ impl Compactions {
         Self { geometry, may_be_behind: true.into(), old_errors: 0.into(), ttl_s: Arc::default() }
     }
 
-    /// Lets only as many compactions run in the process as the disk has room for. Several that find it full together leave RocksDB
-    /// waiting for the space of them all, which the reserve does not have.
     pub(super) fn note_flush(&self, db: &DB) {
         self.may_be_behind.store(true, Relaxed);
+        self.limit_threads(db);
+    }
+
+    /// Lets only as many compactions run in the process as the disk has room for. Several that find it full together leave RocksDB
+    /// waiting for the space of them all, which the reserve does not have. Opening a database lifts the limit.
+    pub(super) fn limit_threads(&self, db: &DB) {
         let fitting = i32::try_from(room_bytes(db) / self.geometry.compaction_bytes()).unwrap_or(i32::MAX);
         let jobs = background_jobs();
         if let Ok(mut pools) = Env::new() {

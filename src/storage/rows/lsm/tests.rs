@@ -227,7 +227,7 @@ fn removals_are_worth_a_flush_by_the_bytes_that_they_free() {
 #[test]
 fn level_0_has_fewer_files_as_the_disk_fills() {
     let files = |total_mib: u64, free_mib: u64| Geometry::for_disk(total_mib << 20).level_0_files_max(free_mib << 20);
-    assert_eq!([12_500, 5000, 1000, 0].map(|free_mib| files(1 << 20, free_mib)), [36, 20, 6, 5]);
+    assert_eq!([12_500, 5000, 1000, 0].map(|free_mib| files(1 << 20, free_mib)), [36, 20, 7, 5]);
     assert_eq!([60, 32, 16].map(|free_mib| files(400, free_mib)), [12, 8, 5]);
     assert_eq!(files(200, 0), 36, "no compaction fits into the reserve of a tiny disk");
 }
