@@ -2,17 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use super::failure::INTERRUPTED;
-use super::member::{Answered, Member, error_reply};
+use super::member::{Member, error_reply};
 use super::{Job, running, validated};
 use crate::server::Server;
 use crate::shard::{ExecuteOptions, Replies};
 
 impl Server {
     /// Executes requests whose keys are on any shards, and answers one reply for each. Writes go on if the future is dropped.
-    /// The job's mailbox then has the time of the trials as its work.
     pub(in crate::server) async fn transact(self: &Arc<Self>, job: Job) -> Replies {
         let (mailbox, ExecuteOptions { protocol, policy, .. }) = (Arc::clone(&job.mailbox), job.options);
         let (mut members, answers) = Member::all_of(self, job);
@@ -21,14 +19,12 @@ impl Server {
         }
         running::submit(self, members);
         let (mut replies, count) = (Replies { bytes: mailbox.take_buffer(), ..Replies::default() }, answers.len());
-        let mut work = Duration::ZERO;
         for answer in answers {
-            let Answered { reply, took } = answer.await.unwrap_or_else(|_| {
+            let reply = answer.await.unwrap_or_else(|_| {
                 self.counters.cross_shard.unknown_outcomes.fetch_add(1, Relaxed);
                 self.counters.errors.count(INTERRUPTED);
-                error_reply(INTERRUPTED).into()
+                error_reply(INTERRUPTED)
             });
-            work += took;
             if replies.ends.len() + 1 == count {
                 replies.outcome = Replies::outcome_of(&reply);
             }
@@ -36,7 +32,6 @@ impl Server {
             replies.bytes.close_large();
             replies.ends.push(replies.bytes.len());
         }
-        mailbox.note_work(work);
         replies
     }
 }

@@ -87,12 +87,12 @@ pub(super) struct Member {
     is_counted: bool,
     /// Keeps the texts of its scripts known after its client has left.
     _sources: Vec<Arc<Source>>,
-    answer: oneshot::Sender<Answered>,
+    answer: oneshot::Sender<Vec<u8>>,
 }
 
 impl Member {
     /// The members of a job, and where their replies arrive.
-    pub(super) fn all_of(server: &Server, job: Job) -> (Vec<Self>, Vec<oneshot::Receiver<Answered>>) {
+    pub(super) fn all_of(server: &Server, job: Job) -> (Vec<Self>, Vec<oneshot::Receiver<Vec<u8>>>) {
         let Job { requests, mut watches, mailbox, options, is_redirected, caller } = job;
         let replies_max_bytes = server.limits.replies_max_bytes.load(Relaxed);
         let client = Client::new(options.protocol, options.touch, mailbox.tracker(), replies_max_bytes);
@@ -213,7 +213,7 @@ impl Member {
             self.count(server, &reply, took);
         }
         // The client may have left.
-        let _ = self.answer.send(Answered { reply, took });
+        let _ = self.answer.send(reply);
     }
 
     /// Counts the commands and their errors, and keeps the logs of slow and large commands.

@@ -1,8 +1,5 @@
 //! Gives the driver the requests of a pipeline that no shard has executed.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use smallvec::SmallVec;
 
 use super::{How, Item, PendingBatches};
@@ -78,9 +75,6 @@ impl PendingBatches {
         let (mailbox, options) = (how.mailbox.sibling(), ExecuteOptions { policy, ..how.options });
         mailbox.limit_replies(self.replies_max_bytes);
         let (watches, is_redirected) = (Vec::new(), how.is_redirected);
-        let job = Job { requests, watches, mailbox: Arc::clone(&mailbox), options, is_redirected, caller: None };
-        let replies = how.server.transact(job).await;
-        how.mailbox.note_work(Duration::from_nanos(how.mailbox.take_work_ns() + mailbox.take_work_ns()));
-        replies
+        how.server.transact(Job { requests, watches, mailbox, options, is_redirected, caller: None }).await
     }
 }
