@@ -6,7 +6,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{Semaphore, watch};
+use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::Instant;
 
 use super::frame::{Body, Header, Kind, OutFrame};
@@ -50,6 +51,8 @@ pub(super) struct Inbound {
     pub(super) counters: Counters,
     /// When the last frame came, in ms since it was connected.
     heard_ms: AtomicU64,
+    /// Since when the reader has had input without a break, on the same clock. `u64::MAX` while it waits for more.
+    behind_since_ms: AtomicU64,
     /// Checks for silence since then. Unlike time, they stop while this process does.
     silent_checks: AtomicU32,
     outbox: Outbox,
@@ -68,6 +71,19 @@ impl Inbound {
 
     pub(super) fn queued_bytes(&self) -> usize {
         self.outbox.queued_bytes()
+    }
+
+    async fn note_waits<T>(&self, reading: impl Future<Output = T>) -> T {
+        let mut reading = pin!(reading);
+        std::future::poll_fn(|context| {
+            let polled = reading.as_mut().poll(context);
+            // Without budget, a socket is pending even if it has input.
+            if polled.is_pending() && has_budget_remaining() {
+                self.behind_since_ms.store(u64::MAX, Relaxed);
+            }
+            polled
+        })
+        .await
     }
 
     fn answer(&self, request: &Header, answer: Answer, urgency: Urgency) {
@@ -92,6 +108,14 @@ impl Inbound {
 }
 
 impl Bus {
+    /// For how long the forwarded requests of some node have been queuing in its connection without a break.
+    pub(crate) fn forward_backlog_age(&self) -> Option<Duration> {
+        let age = |it: &Arc<Inbound>| {
+            it.since.elapsed().checked_sub(Duration::from_millis(it.behind_since_ms.load(Relaxed)))
+        };
+        self.shared.inbound.lock().iter().filter(|it| it.class == Class::Forward).filter_map(age).max()
+    }
+
     /// Ends the forwarding connections of the nodes that have sent nothing, on any connection, since so many earlier calls.
     pub fn end_forwarding_of_silent_nodes(&self, calls: u32) {
         let all = self.shared.inbound.lock();
@@ -163,6 +187,7 @@ async fn receive(shared: Arc<Shared>, doors: Arc<Doors>, socket: Socket, address
         since: Instant::now(),
         counters: Counters::default(),
         heard_ms: AtomicU64::new(0),
+        behind_since_ms: AtomicU64::new(u64::MAX),
         silent_checks: AtomicU32::new(0),
         outbox: Outbox::new(queue_max_bytes),
         is_member: peer.is_member,
@@ -248,6 +273,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             inbound.counters.frames_in.fetch_add(1, Relaxed);
             let (now, sent) = (inbound.since.elapsed(), inbound.counters.frames_out.load(Relaxed));
             inbound.heard_ms.store(now.as_millis() as u64, Relaxed);
+            inbound.behind_since_ms.fetch_min(now.as_millis() as u64, Relaxed);
             inbound.silent_checks.store(0, Relaxed);
             if std::mem::replace(&mut frames_sent, sent) != sent {
                 arriving_since = now;
@@ -257,7 +283,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             }
         };
         let is_wanted = |header: &Header| shared.service(header.service, inbound.is_member).is_some();
-        let (header, payload) = match reader.next(count_bytes, is_wanted).await {
+        let (header, payload) = match inbound.note_waits(reader.next(count_bytes, is_wanted)).await {
             Ok(Some(frame)) => frame,
             Ok(None) => return,
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -266,7 +292,7 @@ async fn read(shared: Arc<Shared>, inbound: Arc<Inbound>, mut reader: FrameReade
             Err(_) => return,
         };
         // One read can bring thousands of frames.
-        tokio::task::coop::consume_budget().await;
+        consume_budget().await;
         // Answers that nobody reads are not piled up.
         std::future::poll_fn(|context| inbound.outbox.poll_room(context)).await;
         let is_request = match header.kind {

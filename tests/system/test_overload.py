@@ -52,7 +52,7 @@ def test_a_burst_of_transactions_waits_instead_of_failing(server, cluster, shape
 
 @pytest.mark.quiet
 def test_a_backlog_of_writes_to_one_shard_is_reported_and_fails_no_client(cluster):
-    """Most of this backlog is in the leader's queue of forwarded requests, on the thread that sends its heartbeats."""
+    """This backlog is in the leader's connections, which the thread that sends its heartbeats reads."""
     leader, *followers = leader_first(cluster(settings={"cluster-balance": "off"}, conditions={}))
     crowd = Crowd(2 * CLIENTS, lambda it: RespCaller(followers[it % 2], ("EVAL", TRANSFER, 2, f"from:{it}", f"to:{it}")))
     leader.impose(cores=CORES)

@@ -17,8 +17,8 @@ const WINDOW: Duration = Duration::from_secs(5);
 /// Overload is so many long waits within the window, with this sum. One long command causes only one.
 const LONG_WAITS_MIN: usize = 3;
 const LONG_WAITS_SUM_MIN: Duration = Duration::from_secs(1);
-/// The longest that a transaction waits for admission without a warning.
-const ADMISSION_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The longest that any other queue stands without a warning.
+const BACKLOG_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long the warning stays. The backlog comes and goes with the clients' requests.
 const WARNING_LASTS: Duration = Duration::from_secs(3);
 
@@ -27,7 +27,7 @@ const WARNING_LASTS: Duration = Duration::from_secs(3);
 pub(in crate::server) struct Overload {
     /// The end and the length of each long wait within the window.
     long_waits: Mutex<Vec<(Instant, Duration)>>,
-    /// When overload was last seen, and how long requests were waiting then.
+    /// When overload was last seen, and how long requests had been queuing then.
     seen: Mutex<Option<(Instant, Duration)>>,
     /// Held while a sample waits for its turn.
     sampling: Arc<tokio::sync::Mutex<()>>,
@@ -50,15 +50,15 @@ impl Overload {
         }
     }
 
-    /// Times an empty task in the run queues of connections and of `forwarded` requests, and notes how long transactions are
-    /// waiting for admission.
+    /// Times an empty task in the run queues of connections and of `forwarded` requests, and notes the age of the oldest
+    /// backlog elsewhere.
     pub(in crate::server) fn sample(
         self: &Arc<Self>,
         forwarded: Option<&Arc<RunQueue>>,
-        admission_wait: Option<Duration>,
+        backlog_age: Option<Duration>,
     ) {
-        if let Some(wait) = admission_wait.filter(|wait| *wait >= ADMISSION_WAIT_MAX) {
-            self.note(wait);
+        if let Some(age) = backlog_age.filter(|age| *age >= BACKLOG_AGE_MAX) {
+            self.note(age);
         }
         let Ok(sampling) = Arc::clone(&self.sampling).try_lock_owned() else { return };
         let (overload, begun) = (Arc::clone(self), clock::instant());
@@ -73,7 +73,7 @@ impl Overload {
     pub(super) fn problem(&self) -> Option<Problem> {
         let (_, wait) = self.seen.lock().filter(|(at, _)| at.elapsed() < WARNING_LASTS)?;
         Some(Code::Overloaded.with(format_args!(
-            "requests arrive faster than they are served, and wait {} ms for their turn; reduce the load, or add CPU or nodes",
+            "requests arrive faster than they are served, and have been queuing for {} ms; reduce the load, or add CPU or nodes",
             wait.as_millis()
         )))
     }

@@ -324,8 +324,9 @@ async fn keep_house(server: Arc<Server>) {
         // The tickers of idle shards do this less often.
         clock::pull();
         server.sample_memory();
-        let forwarded = server.cluster.as_ref().and_then(|node| node.bus.forward_queue());
-        server.overload.sample(forwarded, server.driver.admission_wait());
+        let bus = server.cluster.as_ref().map(|node| &node.bus);
+        let backlog_age = bus.and_then(|it| it.forward_backlog_age()).max(server.driver.admission_wait());
+        server.overload.sample(bus.and_then(|it| it.forward_queue()), backlog_age);
         server.compact_if_due();
         server.limit_memory_logs();
         server.evict_clients();
