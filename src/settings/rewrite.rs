@@ -76,7 +76,8 @@ impl Settings {
                 }
                 written = true;
             }
-            if !written && default != now && (!spec.is_for_nodes_only() || spec.setting == Setting::Users) {
+            let is_chosen = default != now || self.is_pinned(spec.setting);
+            if !written && is_chosen && (!spec.is_for_nodes_only() || spec.setting == Setting::Users) {
                 document.insert(spec.name, Item::Value(toml_value(spec.kind, &now)));
             }
         }

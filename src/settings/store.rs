@@ -242,8 +242,13 @@ impl Settings {
 
     /// A number, raised to what the machine or the data call for unless an operator has chosen it.
     pub(crate) fn unless_chosen_at_least(&self, setting: Setting, needed: u64) -> u64 {
-        let is_chosen = self.is_configured(setting) || self.set_at_runtime.lock().contains(&setting);
-        self.unsigned(setting).max(if is_chosen { 0 } else { needed })
+        self.unsigned(setting).max(if self.is_pinned(setting) { 0 } else { needed })
+    }
+
+    /// Whether an operator has chosen a number that would otherwise be raised. Even its default then has to be written down.
+    pub(super) fn is_pinned(&self, setting: Setting) -> bool {
+        matches!(setting, Setting::LsmWriteBufferBytes | Setting::ScrubBytesPerSecond)
+            && (self.is_configured(setting) || self.set_at_runtime.lock().contains(&setting))
     }
 
     /// The configuration that was read from standard input, for a restart in place.
@@ -549,5 +554,16 @@ mod tests {
         assert_eq!((rate(&settings), rate(&Settings::with(&default).unwrap())), (9, 4));
         settings.set_many(&default, Origin::Local, |_| Ok(())).unwrap();
         assert_eq!(rate(&settings), 4);
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = settings;
+        for (is_redis_format, line) in [(false, "scrub-bytes-per-second = \"4mb\""), (true, "scrub-bytes-per-second 4")]
+        {
+            let path = dir.path().join(is_redis_format.to_string());
+            settings.is_redis_format = is_redis_format;
+            for _ in 0..2 {
+                settings.rewrite(&path).unwrap();
+                assert_eq!(std::fs::read_to_string(&path).unwrap().matches(line).count(), 1);
+            }
+        }
     }
 }

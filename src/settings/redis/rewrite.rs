@@ -76,7 +76,7 @@ impl Settings {
                     Some(&last) if is_same => draft.replace(last, &self.lines_of(setting)),
                     _ => draft.added.extend(self.lines_of(setting)),
                 },
-                _ if is_same => {}
+                _ if is_same && (is_included || !positions.is_empty() || !self.is_pinned(setting)) => {}
                 Setting::Users => self.rewrite_users(&file, &positions, &mut draft)?,
                 _ if spec.is_for_nodes_only() && positions.is_empty() => {}
                 _ => {
