@@ -72,7 +72,7 @@
 //! - The encoding settings are in the metadata and in backups. The service `ENCODINGS`, which is called just before the level rises.
 //! - Reports have problems for stalled disks, slow links and overload.
 //! - The garbage row for the trimmed entries of a stream. The pages of long strings.
-//! - SCAN walks a prefix of the B+ tree in key order, with its own cursors.
+//! - SCAN walks a prefix of the B+ tree in key order, with its own cursors. The journal of the B+ tree's slot index.
 //!
 //! `CONTRIBUTING.md` tells how to add one.
 
@@ -186,6 +186,8 @@ impl Level {
     pub(crate) const PAGED_STRINGS: Self = Self(8);
     /// SCAN walks a prefix of the B+ tree in key order.
     pub(crate) const PREFIX_WALKS: Self = Self(8);
+    /// The B+ tree's file has a journal of its slot index.
+    pub(crate) const SLOT_JOURNAL: Self = Self(8);
 
     /// The newest level that is implemented. It is open to changes; all earlier ones are released.
     pub const OF_BUILD: Self = Self(8);

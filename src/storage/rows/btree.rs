@@ -16,10 +16,12 @@ mod audit;
 mod checksum;
 mod cursor;
 mod header;
+mod journal;
 mod map;
 mod mirror;
 mod page;
 mod read_ahead;
+mod row_set;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -29,8 +31,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
 
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, MdbError, RoTxn, RwTxn, WithoutTls};
@@ -43,10 +45,14 @@ use super::lmdb::open_environment;
 use super::options::{LogSync, RowOptions};
 use super::pinned::{Pinned, PinnedStore};
 use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
+use super::writer;
+use crate::level::Level;
+use crate::stats::machine;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 use crate::{disk, fail_point};
 use checksum::{Coverage, FIRST_ROW, MARKER_ROW};
+use journal::Journal;
 use mirror::Mirror;
 use page::META_PAGES;
 use sync::SyncedFile;
@@ -59,6 +65,21 @@ const FULL_DISK_BYTES: u64 = 8 << 20;
 const CONVERSION_RESERVE_BYTES: u64 = 256 << 20;
 /// What a row costs to convert besides its bytes.
 const CONVERSION_ROW_BYTES: usize = 64;
+/// The journal's limit for each row of the tree. A lap then rewrites about eight bytes of the index for each byte of the journal.
+const JOURNAL_ROW_BYTES: u64 = 4;
+/// A tree whose journal would be smaller has none: its index has too few pages to matter.
+const JOURNAL_MIN_BYTES: u64 = 64 << 10;
+/// The journals of a process share this fraction of its memory.
+const JOURNAL_MEMORY_DIVISOR: u64 = 32;
+/// Rows begin with a letter.
+const END: &[u8] = &[0xff];
+
+/// A row with its value, or with `None` to remove it.
+type Change<'r> = (&'r [u8], Option<&'r [u8]>);
+
+fn changes_of(rows: &Rows) -> Vec<Change<'_>> {
+    rows.iter().map(|(row, value)| (&row[..], value.as_deref())).collect()
+}
 
 /// An LMDB directory.
 pub(super) struct BTreeStore {
@@ -104,7 +125,8 @@ impl BTreeStore {
             .flatten()
             .ok_or_else(|| origin.damaged("the environment has no main table"))?;
         let file = Arc::new(SyncedFile::new(file, META_PAGES as usize * tree.page_bytes(), options.durable));
-        let (last, committing) = (RwLock::new(Commit::new(tree, &env)?), Mutex::new(None));
+        let journal = Journal::load(&tree)?;
+        let (last, committing) = (RwLock::new(Commit::new(tree, journal, &env)?), Mutex::new(None));
         let (map_bytes, log) = (env.info().map_size as u64, options.log.clone());
         let (peak_row_bytes, directory) = (AtomicU64::new(0), path.to_owned());
         Ok(Self { env, table, file, last, committing, peak_row_bytes, map_bytes, damage, directory, log })
@@ -140,13 +162,13 @@ impl BTreeStore {
         })
     }
 
-    fn write_in_transaction(&self, rows: &Rows, removed: &[RowRange], coverage: &Coverage) -> heed::Result<()> {
+    fn write_in_transaction(&self, rows: &[Change<'_>], removed: &[RowRange], coverage: &Coverage) -> heed::Result<()> {
         let mut write = self.env.write_txn()?;
         for range in removed {
             let bounds = (Bound::Included(range.start.as_slice().max(FIRST_ROW)), Bound::Excluded(&range.end[..]));
             self.table.delete_range(&mut write, &bounds)?;
         }
-        for (row, value) in rows {
+        for &(row, value) in rows {
             match value {
                 Some(value) if coverage.covers(row) => self.put(&mut write, row, value)?,
                 Some(value) => self.table.put(&mut write, row, value)?,
@@ -160,8 +182,20 @@ impl BTreeStore {
         self.file.syncing(|| write.commit())
     }
 
-    /// Commits a batch. The rows of `coverage` get a checksum.
-    fn commit(&self, rows: &Rows, removed: &[RowRange], coverage: &Coverage) -> StorageResult<()> {
+    fn write_deferring(&self, rows: &Rows, removed: &[RowRange], journal_max_bytes: u64) -> StorageResult<()> {
+        let last = self.last();
+        let plan = last.journal.plan(rows, removed, journal_max_bytes);
+        self.commit(&plan.changes(), &plan.removed, &last.tree.coverage, plan.journal.clone())
+    }
+
+    /// Commits sorted changes as they are. The rows of `coverage` get a checksum.
+    fn commit(
+        &self,
+        rows: &[Change<'_>],
+        removed: &[RowRange],
+        coverage: &Coverage,
+        journal: Journal,
+    ) -> StorageResult<()> {
         let mut committing = self.committing.lock();
         // After an error it is unknown what the mirror would have to follow.
         let mirror = committing.take();
@@ -173,7 +207,7 @@ impl BTreeStore {
         }
         tree.check_before_writing(rows)?;
         self.write_in_transaction(rows, removed, coverage).map_err(|error| self.explain(error))?;
-        let next = Commit::new(tree.reload(&self.file.file)?, &self.env)?;
+        let next = Commit::new(tree.reload(&self.file.file)?, journal, &self.env)?;
         *self.last.write() = next;
         self.peak_row_bytes.fetch_max(tree.used_bytes(), Relaxed);
         *committing = mirror.and_then(|mirror| mirror.follow(rows, removed, coverage));
@@ -187,7 +221,11 @@ impl OrderedStore for BTreeStore {
     }
 
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
-        self.commit(rows, removed, &self.last().tree.coverage)
+        static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(machine::allowed_total);
+        let share_bytes = *MEMORY_BYTES / JOURNAL_MEMORY_DIVISOR / writer::count() as u64;
+        let bytes = self.last().tree.row_count().saturating_mul(JOURNAL_ROW_BYTES).min(share_bytes);
+        let has_journal = bytes >= JOURNAL_MIN_BYTES && Level::SLOT_JOURNAL.is_in_force() && !self.lacks_checksums();
+        self.write_deferring(rows, removed, if has_journal { bytes } else { 0 })
     }
 
     fn sync_job(&self) -> SyncJob {
@@ -237,7 +275,9 @@ impl OrderedStore for BTreeStore {
 
     fn usage(&self) -> EngineUsage {
         // Pages are the kernel's cache, not this process' memory.
-        EngineUsage { disk_bytes: self.file.file.metadata().map_or(0, |file| file.len()), ..EngineUsage::default() }
+        let memory_bytes = self.last.read().journal.memory_bytes() as u64;
+        let disk_bytes = self.file.file.metadata().map_or(0, |file| file.len());
+        EngineUsage { memory_bytes, disk_bytes, ..EngineUsage::default() }
     }
 
     fn damage(&self) -> Option<&str> {
@@ -257,7 +297,7 @@ impl OrderedStore for BTreeStore {
             Coverage::All => return Ok(()),
         };
         let (mut rows, mut bytes, mut boundary) = (Rows::new(), 0, None);
-        tree.walk(start, &[0xff], false, &mut |row, value| {
+        tree.walk(start, END, false, &mut |row, value| {
             if bytes >= bytes_max {
                 boundary = Some(row.to_vec());
                 return Ok(false);
@@ -271,14 +311,14 @@ impl OrderedStore for BTreeStore {
         }
         // The rows and the boundary change in one transaction, so a crash leaves them in agreement.
         rows.insert(MARKER_ROW.to_vec(), Some(Coverage::marker(boundary.as_deref())));
-        self.commit(&rows, &[], &Coverage::All)
+        self.commit(&changes_of(&rows), &[], &Coverage::All, last.journal.clone())
     }
 }
 
 impl StoreView for Arc<Commit> {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         fail_point::reach_read(row);
-        Tree::get(&self.tree, row, found)
+        Pinned::get(self, row, found)
     }
 
     fn get_from_memory(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> bool {
@@ -290,30 +330,35 @@ impl StoreView for Arc<Commit> {
     }
 
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
-        Tree::walk(&self.tree, start, end, reverse, visit)
+        Pinned::walk(self, start, end, reverse, visit)
     }
 }
 
 /// A commit whose pages a read transaction keeps from being reused. The file grows while an old one lives.
 struct Commit {
     tree: Tree,
+    journal: Journal,
     _read: Mutex<RoTxn<'static, WithoutTls>>,
 }
 
 impl Commit {
     /// `tree` must be the file's last commit. Loading it has checked the meta pages, which LMDB reads here.
-    fn new(tree: Tree, env: &Env<WithoutTls>) -> StorageResult<Arc<Self>> {
-        Ok(Arc::new(Self { tree, _read: Mutex::new(env.clone().static_read_txn()?) }))
+    fn new(tree: Tree, journal: Journal, env: &Env<WithoutTls>) -> StorageResult<Arc<Self>> {
+        Ok(Arc::new(Self { tree, journal, _read: Mutex::new(env.clone().static_read_txn()?) }))
     }
 }
 
 impl Pinned for Arc<Commit> {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
-        Tree::get(&self.tree, row, found)
+        if self.journal.defers(row) {
+            found(&[]);
+            return Ok(());
+        }
+        self.tree.get(row, found)
     }
 
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<()> {
-        Tree::walk(&self.tree, start, end, reverse, visit)
+        self.journal.walk(&self.tree, (start, end), reverse, visit)
     }
 
     fn verify_structure(&self) -> StorageResult<()> {

@@ -15,6 +15,7 @@
 //! 'K' physical u32  slot u16  hash u32  part     (LSM)           a key, see below
 //! 'K' physical u32  part                         (B+ tree)       a key, see below
 //! 'S' physical u32  slot u16  hash u32  part     (B+ tree)       the full name when digested, else empty
+//! 'J' number u64                                 (B+ tree)       rows of the slot index, see `btree::journal`
 //! 'X' physical u32  expires_at i64 with its sign flipped  part   the full name when digested, else empty
 //! 'Y' physical u32  due at i64 with its sign flipped  part       the same, of hashes by their earliest expiry of a field
 //! 'E' version u64   hash u32  part                               an element: [name length u32, name] when digested, then the value

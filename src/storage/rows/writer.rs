@@ -31,6 +31,11 @@ const ROOM_MIN_BYTES: u64 = 256 << 20;
 /// The writers of this process.
 static WRITERS: AtomicUsize = AtomicUsize::new(0);
 
+/// The B+ trees of this process, at least one.
+pub(super) fn count() -> usize {
+    WRITERS.load(Relaxed).max(1)
+}
+
 /// A batch in flight.
 struct Batch {
     thread: JoinHandle<StorageResult<()>>,
@@ -53,7 +58,7 @@ impl Writer {
     /// Whether a batch is being written and the overlay, with this many new rows and bytes, has room for more.
     pub(super) fn lets_rows_gather(&mut self, rows: usize, bytes: usize, limits: FlushLimits) -> bool {
         let Some(batch) = &mut self.0 else { return false };
-        let rows_max = limits.rows * (ROWS_GROWTH_SHARED / WRITERS.load(Relaxed).max(1)).max(GROWTH_MIN);
+        let rows_max = limits.rows * (ROWS_GROWTH_SHARED / count()).max(GROWTH_MIN);
         let parts = (rows * ROOM_PARTS / rows_max.max(1)).max(bytes * ROOM_PARTS / (limits.bytes * GROWTH_MIN));
         batch.used_parts = parts;
         parts < ROOM_PARTS && !batch.thread.is_finished()

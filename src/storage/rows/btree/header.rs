@@ -52,6 +52,7 @@ pub(super) struct Header {
     pub(super) rows: Root,
     /// Branch, leaf and overflow pages of the rows. Only an estimate may rely on it.
     pub(super) row_pages: u64,
+    pub(super) row_count: u64,
     pub(super) last_page: u64,
     pub(super) transaction: u64,
 }
@@ -79,6 +80,7 @@ impl Header {
             free_list: Root::parse(&bytes[FREE_LIST_AT..], FREE_LIST_FLAGS)?,
             rows: Root::parse(&bytes[ROWS_AT..], 0)?,
             row_pages: [8, 16, 24].into_iter().map(|at| u64_at(bytes, ROWS_AT + at)).fold(0, u64::saturating_add),
+            row_count: u64_at(bytes, ROWS_AT + 32),
             last_page: u64_at(bytes, 136),
             transaction: u64_at(bytes, 144),
         };

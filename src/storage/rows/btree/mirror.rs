@@ -5,9 +5,10 @@
 
 use std::path::Path;
 
-use super::BTreeStore;
 use super::checksum::{Coverage, FIRST_ROW};
+use super::journal::Journal;
 use super::tree::Tree;
+use super::{BTreeStore, Change, END, changes_of};
 use crate::storage::StorageResult;
 use crate::storage::rows::format::RowRange;
 use crate::storage::rows::options::{LogSync, RowOptions};
@@ -17,8 +18,6 @@ use crate::storage::rows::store::{OrderedStore, Rows};
 const STEP_BYTES: usize = 1 << 20;
 /// What a row costs to copy besides its bytes.
 const ROW_BYTES: usize = 64;
-/// Rows begin with a letter.
-const END: &[u8] = &[0xff];
 
 pub(super) struct Mirror {
     copy: Box<BTreeStore>,
@@ -43,13 +42,12 @@ fn step_from(tree: &Tree, start: &[u8]) -> StorageResult<(Rows, Vec<u8>)> {
 
 impl Mirror {
     /// Repeats a commit of the tree. Returns `None` if that fails, or if the tree has begun to add checksums.
-    pub(super) fn follow(self, rows: &Rows, removed: &[RowRange], coverage: &Coverage) -> Option<Self> {
+    pub(super) fn follow(self, rows: &[Change<'_>], removed: &[RowRange], coverage: &Coverage) -> Option<Self> {
         if *coverage != self.copy.last().tree.coverage {
             return None;
         }
-        let covered = rows.iter().take_while(|(row, _)| **row < self.boundary);
-        let covered: Rows = covered.map(|(row, value)| (row.clone(), value.clone())).collect();
-        let written = self.copy.write(&covered, removed);
+        let covered = &rows[..rows.partition_point(|(row, _)| **row < *self.boundary)];
+        let written = self.copy.write_copied(covered, removed);
         written.inspect_err(|error| tracing::warn!(%error, "cannot write to the copy of a B+ tree")).ok().map(|()| self)
     }
 }
@@ -59,6 +57,11 @@ fn ended() -> std::io::Error {
 }
 
 impl BTreeStore {
+    /// The journal is copied like any other rows, and read when the copy is opened again.
+    fn write_copied(&self, rows: &[Change<'_>], removed: &[RowRange]) -> StorageResult<()> {
+        self.commit(rows, removed, &self.last().tree.coverage, Journal::default())
+    }
+
     pub(super) fn open_mirror(
         &self,
         path: &Path,
@@ -87,7 +90,7 @@ impl BTreeStore {
         let mut guard = self.committing.lock();
         let Mirror { copy, boundary } = guard.take().ok_or_else(ended)?;
         let (rows, boundary) = step_from(&self.last().tree, &boundary)?;
-        copy.write(&rows, &[])?;
+        copy.write_copied(&changes_of(&rows), &[])?;
         Ok(guard.insert(Mirror { copy, boundary }).boundary == END)
     }
 

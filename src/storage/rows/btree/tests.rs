@@ -298,3 +298,85 @@ fn a_full_map_says_so_and_loses_nothing() {
     .unwrap();
     assert_eq!(rows, [b"other".to_vec(), b"small".to_vec()]);
 }
+
+/// Rows of the slot index in two databases, with the rows around it and around the journal.
+fn index_rows(rng: &mut Rng, count: usize, removed_tenths: u64) -> Rows {
+    let mut row = || {
+        let (number, tag) =
+            (rng.next_u64() % 3000, ["G", "K", "X", "S0", "S0", "S0", "S1", "S1"][rng.next_u64() as usize % 8]);
+        let value = if number.is_multiple_of(50) { b"a digested name".to_vec() } else { Vec::new() };
+        let row = format!("{tag}{number:04}{}", "k".repeat(number as usize % 40));
+        (row.into_bytes(), (rng.next_u64() % 10 >= removed_tenths).then_some(value))
+    };
+    (0..count).map(|_| row()).collect()
+}
+
+fn rows_in_file(store: &BTreeStore, start: &[u8], end: &[u8]) -> usize {
+    let mut count = 0;
+    store
+        .last()
+        .tree
+        .walk(start, end, false, &mut |_, _| {
+            count += 1;
+            Ok(true)
+        })
+        .unwrap();
+    count
+}
+
+#[test]
+fn deferred_rows_are_read_in_place_and_outlast_a_restart_and_a_mirror() {
+    const LIMIT_BYTES: u64 = 20_000;
+    let (dir, mut rng, mut model) = (tempfile::tempdir().unwrap(), Rng::new(7), Model::new());
+    let mut path = dir.path().join("first");
+    let mut store = open(&path).unwrap();
+    store.add_checksums(0).unwrap();
+    let (mut most_deferred, mut most_pieces) = (0, 0);
+    for round in 0..600 {
+        let (pinned, before) = (store.pin().unwrap(), model.clone());
+        let rows = index_rows(&mut rng, [1, 10, 200][round % 3], [1, 5, 9][round / 50 % 3]);
+        let removed = Vec::from_iter((round % 97 == 96).then(|| RowRange::with_prefix(b"S1".to_vec())));
+        store.write_deferring(&rows, &removed, if round / 20 % 10 == 9 { 0 } else { LIMIT_BYTES }).unwrap();
+        model.retain(|row, _| removed.is_empty() || !row.starts_with(b"S1"));
+        for (row, value) in rows {
+            let mut found = None;
+            store.view().unwrap().get(&row, &mut |value| found = Some(value.to_vec())).unwrap();
+            assert_eq!(found, value, "round {round}");
+            drop(if let Some(value) = value { model.insert(row, value) } else { model.remove(&row) });
+        }
+        let mut pinned_rows = 0;
+        pinned
+            .view()
+            .unwrap()
+            .walk(b"S", b"T", false, &mut |row, _| {
+                pinned_rows += 1;
+                Ok(before.contains_key(row))
+            })
+            .unwrap();
+        assert_eq!(pinned_rows, before.range(b"S".to_vec()..b"T".to_vec()).count(), "round {round}");
+        drop(pinned);
+        if round % 71 == 60 {
+            let options = RowOptions { durable: false, btree_map_bytes: 64 << 20, ..RowOptions::default() };
+            path = dir.path().join(round.to_string());
+            store.begin_mirror(&path, &options, &|| false).unwrap();
+            while !store.extend_mirror().unwrap() {}
+        } else if round % 71 == 70 {
+            assert!(store.end_mirror().unwrap());
+            drop(store);
+            store = open(&path).unwrap();
+        }
+        let from = format!("S0{:04}", rng.next_u64() % 3000).into_bytes();
+        for (start, end, reverse) in [(FIRST_ROW, END, round % 2 == 0), (&from, b"S11", round % 2 == 1)] {
+            let expected = model.range(start.to_vec()..end.to_vec());
+            let found = walked(&store, start, end, reverse).unwrap();
+            assert!(found.iter().map(|(row, value)| (row, value)).eq(expected), "round {round}");
+        }
+        most_deferred = most_deferred.max(store.usage().memory_bytes);
+        most_pieces = most_pieces.max(rows_in_file(&store, b"J", b"K") as u64);
+    }
+    assert!((LIMIT_BYTES / 2..LIMIT_BYTES * 3 / 2).contains(&most_deferred), "{most_deferred}");
+    assert!(most_pieces * 1000 < 6 * LIMIT_BYTES, "{most_pieces}");
+    store.write_deferring(&index_rows(&mut rng, 100, 0), &[], u64::MAX).unwrap();
+    store.write(&Rows::new(), &[RowRange { start: vec![0], end: END.to_vec() }]).unwrap();
+    assert_eq!((walked(&store, FIRST_ROW, END, false).unwrap(), rows_in_file(&store, FIRST_ROW, END)), (vec![], 0));
+}

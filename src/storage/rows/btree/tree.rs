@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::Change;
 use super::audit::audit;
 use super::checksum::{self, Coverage, FIRST_ROW, MARKER_ROW};
 use super::cursor::Cursor;
@@ -14,7 +15,7 @@ use super::map::FileMap;
 use super::page::{Fault, META_PAGES, Node, Page, Pages};
 use super::read_ahead::ReadAhead;
 use crate::storage::rows::damage::DamageReport;
-use crate::storage::rows::store::{Rows, VisitRow};
+use crate::storage::rows::store::VisitRow;
 use crate::storage::{StorageError, StorageResult};
 
 /// A map is at least this long, so that a small file is not mapped again each time it grows.
@@ -109,6 +110,11 @@ impl Tree {
     /// The bytes of the pages that hold rows.
     pub(super) fn used_bytes(&self) -> u64 {
         self.header.row_pages.saturating_mul(self.header.page_bytes as u64)
+    }
+
+    /// Only an estimate may rely on it.
+    pub(super) fn row_count(&self) -> u64 {
+        self.header.row_count
     }
 
     /// Turns a fault into an error that names the file. Zeros that replaced an unreadable page are no result either.
@@ -265,15 +271,15 @@ impl Tree {
     }
 
     /// Checks the pages that LMDB will read to write these rows. LMDB trusts them: it could crash, or put a row in the wrong place.
-    pub(super) fn check_before_writing(&self, rows: &Rows) -> StorageResult<()> {
+    pub(super) fn check_before_writing(&self, rows: &[Change<'_>]) -> StorageResult<()> {
         self.checked(self.check_paths(rows))
     }
 
-    fn check_paths(&self, rows: &Rows) -> Result<(), Fault> {
+    fn check_paths(&self, rows: &[Change<'_>]) -> Result<(), Fault> {
         let Some(mut cursor) = Cursor::new(&self.pages, self.header.rows)? else { return Ok(()) };
         // The current leaf, the bytes that stay in it at least, and whether its neighbours are checked.
         let (mut current, mut kept_bytes, mut has_neighbours) = (0, 0, false);
-        for (row, value) in rows {
+        for &(row, value) in rows {
             let found = cursor.seek(row)?;
             cursor.check_path()?;
             let leaf = cursor.position().0;
