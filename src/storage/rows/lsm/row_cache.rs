@@ -11,6 +11,8 @@
 //! Records are appended to a ring, which overwrites the oldest. Positions only grow, so a slot is valid while its position is
 //! less than one lap behind, and eviction takes no work. A row has at most one valid slot.
 //!
+//! A record can also say that its row is absent. That spares a new key's write the search which its prefetch has just made.
+//!
 //! Pinned reads, such as the scrub's, bypass the cache. The rows of a removed range stay cached, so their keys must not be reused.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,6 +34,8 @@ const STRIPE_MIN_BYTES: usize = 16 << 10;
 const VALUE_MAX_BYTES: usize = 2048;
 /// Longer values get room up to a multiple of twice this, so that a node that grows stays in its record.
 const EXACT_MAX_BYTES: usize = 512;
+/// The value length of an absent row.
+const ABSENT: usize = u16::MAX as usize;
 const HEADER_BYTES: usize = 14;
 const ALIGN_BYTES: usize = 8;
 const SLOT_BYTES: usize = 8;
@@ -83,13 +87,14 @@ impl RowCache {
         self.stripes.iter().map(|stripe| bytes(&stripe.lock())).sum()
     }
 
-    /// The value is copied because the caller may look up other rows while it reads this one.
-    pub(super) fn get(&self, owner: Owner, row: &[u8]) -> Option<Value> {
+    /// `Some(None)` for an absent row. The value is copied because the caller may look up other rows while it reads this one.
+    pub(super) fn get(&self, owner: Owner, row: &[u8]) -> Option<Option<Value>> {
         let key = Key::new(owner, row);
         let mut stripe = self.stripes.get(key.stripe())?.lock();
         let found = stripe.find(&key)?;
         let start = found.record + HEADER_BYTES + row.len();
-        Some(Value::from_slice(&stripe.memory.bytes_mut()[start..start + found.value_bytes]))
+        let value = || Value::from_slice(&stripe.memory.bytes_mut()[start..start + found.value_bytes]);
+        Some((found.value_bytes != ABSENT).then(value))
     }
 
     /// Starts loading the buckets of rows, and then their records, so that the misses of the CPU caches overlap.
@@ -106,12 +111,11 @@ impl RowCache {
         }
     }
 
-    /// Notes the value of a row; `None` if it was removed.
+    /// Notes the value of a row; `None` if it is absent.
     pub(super) fn set(&self, owner: Owner, row: &[u8], value: Option<&[u8]>) {
         let key = Key::new(owner, row);
         if let Some(stripe) = self.stripes.get(key.stripe()) {
-            let fits = |value: &&[u8]| value.len() <= VALUE_MAX_BYTES && row.len() <= ROW_KEY_MAX_BYTES;
-            stripe.lock().set(&key, value.filter(fits));
+            stripe.lock().set(&key, value);
         }
     }
 }
@@ -225,13 +229,13 @@ impl Stripe {
     }
 
     fn set(&mut self, key: &Key<'_>, value: Option<&[u8]>) {
-        let found = self.find(key);
-        let Some(value) = value else {
+        let (found, length, value) = (self.find(key), value.map_or(ABSENT, <[u8]>::len), value.unwrap_or_default());
+        if value.len() > VALUE_MAX_BYTES || key.row.len() > ROW_KEY_MAX_BYTES {
             if let Some(found) = found {
                 self.memory.bytes_mut()[found.slot..found.slot + SLOT_BYTES].fill(0);
             }
             return;
-        };
+        }
         let record = match found {
             Some(found) if value.len() <= found.room_bytes => found.record,
             Some(found) => self.append(key, found.slot, value.len()),
@@ -241,7 +245,7 @@ impl Stripe {
             }
         };
         let record = &mut self.memory.bytes_mut()[record..];
-        write_length(record, 10, value.len());
+        write_length(record, 10, length);
         record[HEADER_BYTES + key.row.len()..][..value.len()].copy_from_slice(value);
     }
 
@@ -291,7 +295,7 @@ mod tests {
         for step in 0..200_000_u32 {
             let (owner, row) = (owners[rng.below(2) as usize], rng.below(4_000).to_string().into_bytes());
             if let Some(value) = cache.get(owner, &row) {
-                assert_eq!(model.get(&(owner.0, row.clone())), Some(&Some(value.to_vec())));
+                assert_eq!(model.get(&(owner.0, row.clone())), Some(&value.map(|value| value.to_vec())));
                 hits += 1;
             }
             let longest = [20, 100, 600, 2_200][rng.below(4) as usize];

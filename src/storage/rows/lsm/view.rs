@@ -101,33 +101,12 @@ pub(super) struct LsmView<'a> {
 
 impl StoreView for LsmView<'_> {
     fn get(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
-        let shortcuts = self.shortcuts;
-        if let Some(value) = shortcuts.rows.get(shortcuts.owner(), row) {
-            found(&value);
-            return Ok(());
-        }
-        let writes = shortcuts.writes.load(Ordering::Acquire);
-        let read = self.db.get_pinned_opt(row, &shortcuts.options).map_err(StorageError::from);
-        fail_point::reach_read(row);
-        if let Some(value) = self.damage.watch(read)? {
-            shortcuts.unless_written_since(writes, || shortcuts.rows.set(shortcuts.owner(), row, Some(&value[..])));
-            found(&value);
-        }
-        Ok(())
+        self.damage.watch(self.get_with(row, true, found).map_err(StorageError::from))
     }
 
     fn get_from_memory(&self, row: &[u8], found: &mut dyn FnMut(&[u8])) -> bool {
-        let shortcuts = self.shortcuts;
-        if let Some(value) = shortcuts.rows.get(shortcuts.owner(), row) {
-            found(&value);
-            return true;
-        }
-        match self.db.get_pinned_opt(row, &shortcuts.memory_options) {
-            Ok(Some(value)) => found(&value),
-            Ok(None) => {}
-            Err(error) => return error.kind() != ErrorKind::Incomplete,
-        }
-        true
+        let read = self.get_with(row, false, found);
+        !read.is_err_and(|error| error.kind() == ErrorKind::Incomplete)
     }
 
     fn begins_in_memory(&self, range: &RowRange) -> bool {
@@ -148,6 +127,23 @@ impl StoreView for LsmView<'_> {
 }
 
 impl LsmView<'_> {
+    fn get_with(&self, row: &[u8], may_wait: bool, found: &mut dyn FnMut(&[u8])) -> Result<(), rocksdb::Error> {
+        let shortcuts = self.shortcuts;
+        if let Some(value) = shortcuts.rows.get(shortcuts.owner(), row) {
+            value.as_deref().into_iter().for_each(found);
+            return Ok(());
+        }
+        let writes = shortcuts.writes.load(Ordering::Acquire);
+        let read = self.db.get_pinned_opt(row, if may_wait { &shortcuts.options } else { &shortcuts.memory_options });
+        if may_wait {
+            fail_point::reach_read(row);
+        }
+        let value = read?;
+        shortcuts.unless_written_since(writes, || shortcuts.rows.set(shortcuts.owner(), row, value.as_deref()));
+        value.as_deref().into_iter().for_each(found);
+        Ok(())
+    }
+
     /// Visits the rows of a range and notes the gaps between them. Returns whether `visit` wants more.
     fn walk_part(&self, mut part: RowRange, reverse: bool, visit: &mut VisitRow<'_>) -> StorageResult<bool> {
         while part.start < part.end {
