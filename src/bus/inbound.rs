@@ -110,9 +110,8 @@ impl Inbound {
 impl Bus {
     /// For how long the forwarded requests of some node have been queuing in its connection without a break.
     pub(crate) fn forward_backlog_age(&self) -> Option<Duration> {
-        let age = |it: &Arc<Inbound>| {
-            it.since.elapsed().checked_sub(Duration::from_millis(it.behind_since_ms.load(Relaxed)))
-        };
+        let age =
+            |it: &Arc<Inbound>| it.since.elapsed().checked_sub(Duration::from_millis(it.behind_since_ms.load(Relaxed)));
         self.shared.inbound.lock().iter().filter(|it| it.class == Class::Forward).filter_map(age).max()
     }
 

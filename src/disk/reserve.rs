@@ -36,6 +36,8 @@ use growth::Growth;
 const DISK_FRACTION: u64 = 16;
 /// The unit of its size: a multiple of all block sizes in use.
 const UNIT_BYTES: u64 = 64 << 10;
+/// Free space of this many times the reserve is plenty.
+const PLENTY_FACTOR: u64 = 4;
 /// With more free space than this, writes are not counted against it between two refreshes.
 const AMPLE_BYTES: i64 = 1 << 30;
 
@@ -148,6 +150,11 @@ impl Reserve {
     /// Whether the free space is down to twice the reserve without its growth, so that files kept for speed should go.
     pub fn is_tight(&self) -> bool {
         self.is_low() || self.free_bytes() < 2 * self.base_bytes.load(Relaxed)
+    }
+
+    /// Whether the space of deleted values can wait for the usual compactions.
+    pub(crate) fn has_plenty(&self) -> bool {
+        self.free_bytes() / PLENTY_FACTOR >= self.size_bytes()
     }
 
     /// Whether another file may grow by so many bytes, and still leave ordinary writes the size of the reserve. Blocking.

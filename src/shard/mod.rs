@@ -112,7 +112,7 @@ pub use space::Space;
 pub use space::admission::{Admission, Write};
 pub use space::compaction::compact_memory;
 pub use space::eviction::{Candidate, Inquiry, Offer};
-pub(crate) use space::full_disk::{disk_demand, reclaim_deleted};
+pub(crate) use space::full_disk::{begin_reclaiming, disk_demand, reclaim_deleted};
 pub(crate) use space::large_values::needs_trial;
 pub use time::Time;
 pub use write::cross_engine::spans_engines;

@@ -201,10 +201,11 @@ def test_a_cluster_below_level_7_still_splits_by_size(cluster):
     wait_until("it splits", has_split)
 
 
-def on_small_disks(cluster, small_disk, engine):
-    made = cluster(shards="auto", settings={"snapshot-log-bytes": "1mb", "log-segment-bytes": "256kb"}, engine=engine, start=False)
+def on_small_disks(cluster, small_disk, engine, mib=DISK_MIB):
+    settings = DEBUG | {"snapshot-log-bytes": "1mb", "log-segment-bytes": "256kb"}
+    made = cluster(shards="auto", settings=settings, engine=engine, start=False)
     for node in made.nodes:
-        small_disk(DISK_MIB, node.directory)
+        small_disk(mib, node.directory)
     made.start().wait_healthy()
     return made
 
@@ -231,6 +232,26 @@ def test_a_job_says_that_full_disks_leave_no_room_for_a_split(cluster, server, s
     add_node(made, server, "--no-wait", directory=small_disk(DISK_MIB))
     wait_until("the job says why", lambda: "lacks disk space" in obstacle(made))
     assert shards(made) == 1
+
+
+@pytest.mark.root
+@pytest.mark.heavy
+@pytest.mark.parametrize("command", [("SET",), pytest.param(("HSET", "field"), marks=pytest.mark.slow)], ids=["strings", "hashes"])
+def test_one_node_relieves_full_lsm_disks(cluster, server, small_disk, command):
+    mib, value_bytes = 300, 12_000
+    made, numbers = on_small_disks(cluster, small_disk, "lsm", mib), itertools.count()
+
+    def fill_up():
+        return fill(made, numbers, lambda key: (command[0], key, *command[1:], os.urandom(value_bytes)))
+
+    wait_until("the disks are nearly full", lambda: fill_up() * value_bytes > 0.8 * (mib << 20), 300)
+    wait_until("writes are refused", lambda: len({fill_up() for _ in range(20)}) == 1, 300)
+    before = made.nodes[0].call("DBSIZE")
+    add_node(made, server, "--no-wait", directory=small_disk(mib))
+    wait_until("the split has ended", lambda: shards(made) == 4 and status(made.nodes[0])["settled"], 1500)
+    assert made.nodes[3].call("DBSIZE") == before
+    wait_until("a tenth more fits", lambda: fill_up() > 1.1 * before, 300)
+    made.check_replicas()
 
 
 @pytest.mark.heavy

@@ -48,15 +48,19 @@ pub(in crate::cluster) fn answer(node: &Arc<ClusterNode>, target: ShardId, quest
     }
 }
 
-/// A migration may take a node beyond its limit if the node has the source too, and so gets the memory back.
+/// A migration may take a node beyond its limits if the node has the source too, and so gets the room back.
 fn resources_for(node: &ClusterNode, sources: &[ShardId]) -> Resources {
     let is_relief = node.state().is_some_and(|state| state.is_resharding() && state.split_frees_memory());
     let health = Health::of(node);
-    if is_relief && sources.iter().all(|&source| node.shard(source).is_some()) {
-        Resources::with_overdraft(&health)
-    } else {
-        Resources::of(&health)
+    if !is_relief || sources.iter().any(|&source| node.shard(source).is_none()) {
+        return Resources::of(&health);
     }
+    let mut resources = Resources::with_overdraft(&health);
+    let is_in_lsm = |source| resources.replicas.get(source).is_some_and(|data| data.is_mostly_lsm());
+    if !sources.is_empty() && sources.iter().all(is_in_lsm) {
+        resources.borrow_from(node.log.reserve());
+    }
+    resources
 }
 
 fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admission {

@@ -1,8 +1,9 @@
-//! Frees the disk that migrations leave occupied: their parts in the log, and the slots in the source's last snapshot.
+//! Frees the disk that migrations leave occupied: their parts in the log, and the slots in the source's last snapshot or LSM tree.
 //!
-//! Left alone, both stay until clients have written as much again.
+//! Left alone, they stay until clients have written as much again.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::resources::Resources;
 use super::snapshot_order::Cost;
@@ -10,7 +11,8 @@ use super::snapshot_round::{Choice, SnapshotRound};
 use super::state::Schedule;
 use crate::cluster::node::ClusterNode;
 use crate::cluster::plan::Purpose;
-use crate::shard::Shard;
+use crate::runtime::block_in_place;
+use crate::shard::{Shard, begin_reclaiming, disk_demand};
 use crate::{clock, disk, runtime};
 
 /// A compaction has to promise this fraction of the spare disk.
@@ -19,6 +21,8 @@ const GAIN_DIVISOR: u64 = 4;
 const GAIN_MIN_BYTES: u64 = 256 << 10;
 /// After a compaction that has freed little, the next waits this many times as long as it took.
 const PAUSE_FACTOR: u32 = 20;
+/// How often an LSM tree is asked whether it is done.
+const POLL: Duration = Duration::from_millis(100);
 
 /// Starts a compaction if it is worth its cost. Returns whether one is running.
 pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes: u64) -> bool {
@@ -29,7 +33,7 @@ pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes:
         Schedule::Now | Schedule::After(_) => {}
     }
     let plan = Plan::of(node, resources);
-    if plan.gain_bytes < GAIN_MIN_BYTES.max(spare_bytes / GAIN_DIVISOR) {
+    if plan.trees.is_empty() && plan.gain_bytes < GAIN_MIN_BYTES.max(spare_bytes / GAIN_DIVISOR) {
         return false;
     }
     *schedule = Schedule::Running;
@@ -49,6 +53,8 @@ pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes:
 struct Plan {
     /// The replicas that take a snapshot.
     snapshots: Vec<(Arc<Shard>, Cost)>,
+    /// The replicas whose LSM trees drop their deleted rows. What that gains is unknown.
+    trees: Vec<Arc<Shard>>,
     gain_bytes: u64,
     /// The disk that no snapshot may take.
     margin_bytes: u64,
@@ -66,7 +72,9 @@ impl Plan {
         // A segment goes only when all groups have a snapshot behind it, and these may be larger than what they replace.
         let log_gain_bytes = log.bytes.saturating_sub(snapshots.iter().map(|(_, cost)| cost.growth()).sum());
         snapshots.retain(|(_, cost)| log_gain_bytes > 0 || cost.shrinkage() > 0);
+        let trees = resources.replicas.iter().filter(|(_, it)| it.is_mostly_lsm() && !node.log.reserve().has_plenty());
         Self {
+            trees: trees.filter_map(|(id, _)| node.shard(*id)).collect(),
             gain_bytes: log.spare_bytes
                 + log_gain_bytes
                 + snapshots.iter().map(|(_, cost)| cost.shrinkage()).sum::<u64>(),
@@ -78,5 +86,9 @@ impl Plan {
     async fn run(self, node: &ClusterNode) {
         let room_bytes = || disk::free_bytes(&node.factory.dir).unwrap_or(0).saturating_sub(self.margin_bytes);
         SnapshotRound::of(node).run(self.snapshots, Choice::Fitting, &room_bytes).await;
+        block_in_place(|| self.trees.iter().for_each(|shard| begin_reclaiming(shard)));
+        while self.trees.iter().map(|shard| disk_demand(shard)).any(|it| it.is_reclaiming && !it.is_failing) {
+            tokio::time::sleep(POLL).await;
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! A node's report on its memory and disk, in the planner's terms.
 
 use crate::cluster::node::reports::{Health, Memory, ReplicaHealth};
-use crate::cluster::plan::{DataSize, Room, Space};
+use crate::cluster::plan::{DataSize, Purpose, Room, Space};
+use crate::disk::Reserve;
 use crate::ordered::VecMap;
 use crate::types::ShardId;
 
@@ -48,6 +49,12 @@ impl Resources {
             bytes.min(memory.available_bytes.unwrap_or(u64::MAX) / 2)
         };
         Self { overdraft_bytes: health.memory.map_or(0, of), ..Self::of(health) }
+    }
+
+    /// Counts the margin of the disk and a quarter of the reserve as spare. The rest is for the compactions that give the space back.
+    pub(super) fn borrow_from(&mut self, reserve: &Reserve) {
+        let lent_bytes = reserve.held_bytes() + self.room().margin(Purpose::Temporary).disk_bytes;
+        self.free = self.free + Space::disk(lent_bytes) - Space::disk(reserve.size_bytes() / 4 * 3);
     }
 
     /// The node's room, with its promises to migrations still counted as free. The largest replica keeps the disk for its next

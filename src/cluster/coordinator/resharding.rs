@@ -154,12 +154,13 @@ pub(super) fn change_number(state: &mut ClusterState, survey: &Survey, wanted: u
     }
 }
 
-/// Puts the new shards into the ring when all of them are ready. One by one, slots would migrate more than once.
+/// Puts the new shards into the ring when all of them are ready. One by one, slots would migrate more than once. A full
+/// disk is no obstacle here, because the split may be what relieves it.
 fn admit(state: &mut ClusterState, survey: &Survey) {
     let is_ready = |id: &ShardId| {
         state.founded.contains(id)
             && survey.reports.leader(*id).is_some()
-            && state.shards[id].replicas.iter().all(|node| survey.reports.is_healthy(*id, *node))
+            && state.shards[id].replicas.iter().all(|node| survey.reports.is_current(*id, *node))
     };
     if !state.sharding.coming.is_empty() && state.sharding.coming.iter().all(is_ready) {
         add_to_ring(state);

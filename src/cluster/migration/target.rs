@@ -96,7 +96,8 @@ async fn take_step(node: &ClusterNode, shard: &Shard, step: &Step, data: &[u8]) 
     // The reservation bounds what such a split takes.
     let is_relief = || node.state().is_some_and(|state| state.is_resharding() && state.split_frees_memory());
     if matches!(reached, FailPoint::Expected | FailPoint::LoadApplied)
-        && ((node.factory.counters.budget.is_full() && !is_relief()) || shard.space.is_full())
+        && (node.factory.counters.budget.is_full() || shard.space.is_full())
+        && !(is_relief() && shard.space.takes_locks())
     {
         return Err(MigrationError::TargetFull);
     }

@@ -256,12 +256,17 @@ impl Reports {
         self.led(group)?.copies.get(&node).copied()
     }
 
-    /// Whether a replica is open, is trusted, can write, answers its leader, and has nearly everything.
-    pub(in crate::cluster) fn is_healthy(&self, group: ShardId, node: NodeId) -> bool {
+    /// Whether a replica is open, is trusted, answers its leader, and has nearly everything.
+    pub(in crate::cluster) fn is_current(&self, group: ShardId, node: NodeId) -> bool {
         let applied = self.leading_replica(group).map_or(0, |leader| leader.applied);
         let is_close = |replica: &ReplicaStatus| replica.is_sound() && replica.applied + LAG_MAX_ENTRIES >= applied;
         self.replica(group, node).is_some_and(is_close)
             && self.led(group).is_none_or(|led| !led.unheard.contains(&node) && !led.copies.contains_key(&node))
+    }
+
+    /// Whether it can write too.
+    pub(in crate::cluster) fn is_healthy(&self, group: ShardId, node: NodeId) -> bool {
+        self.is_current(group, node)
             && !self.nodes[&node].cannot_log()
             && self.replica_health(group, node).is_none_or(|replica| replica.refusal.is_none())
     }

@@ -62,14 +62,17 @@ pub fn room_for_new_shards(view: &View, count: usize, may_evict: bool) -> (Space
     let each = data + DataSize::default().to_copy();
     let room_of = |(id, node): (&NodeId, &NodeView)| {
         let held = view.shards.values().filter(|shard| shard.replicas.contains(id));
-        let occupied = held.clone().map(|shard| shard.data.occupied()).sum::<Space>();
+        let (occupied, may_borrow) = (
+            held.clone().map(|shard| shard.data.occupied()).sum::<Space>(),
+            may_evict && node.room.overdraft_bytes > 0 && held.clone().all(|shard| shard.data.is_mostly_lsm()),
+        );
         let released = held.map(|shard| share(DataSize::released, shard)).sum::<Space>().scaled(count, 1);
         let spare = if may_evict { node.room.spare_for_split() } else { node.room.spare(Purpose::Temporary) };
         let mut room = spare + released;
         let empty_replicas = spare.memory_bytes / EMPTY_REPLICA_MEMORY_BYTES;
         room.memory_bytes = room.memory_bytes.min(each.scaled(empty_replicas, 1).memory_bytes);
         let usable = node.room.limit - node.room.margin(Purpose::Temporary);
-        if spare.disk_bytes == 0 && occupied.disk_bytes > usable.disk_bytes {
+        if spare.disk_bytes == 0 && occupied.disk_bytes > usable.disk_bytes && !may_borrow {
             // No compaction would make room for the first slot.
             room.disk_bytes = 0;
         }

@@ -113,6 +113,11 @@ impl DataSize {
         self.lsm_bytes + self.btree_bytes
     }
 
+    /// Whether most of it gives back its disk space slot by slot, as it migrates away.
+    pub(in crate::cluster) fn is_mostly_lsm(self) -> bool {
+        self.lsm_bytes > self.hash_bytes + self.btree_bytes
+    }
+
     /// What the data occupy in the long run. The hash engine needs disk for a snapshot, and for as much log.
     pub fn occupied(self) -> Space {
         Space { memory_bytes: self.hash_bytes, disk_bytes: 2 * self.hash_bytes + self.row_bytes() }

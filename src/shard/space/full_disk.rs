@@ -13,8 +13,6 @@ use crate::storage::store::{Footprint, Store};
 
 /// Most live rows that are copied to shrink an engine's files while the shard still takes writes.
 const BACKGROUND_COPY_MAX_BYTES: u64 = 4 << 20;
-/// Free space of this many times the reserve is plenty.
-const PLENTY_FACTOR: u64 = 4;
 
 /// What the compactions of a replica need of the disk. It does not wait for the store.
 pub(crate) fn disk_demand(shard: &Shard) -> Demand {
@@ -26,12 +24,19 @@ pub(crate) fn disk_demand(shard: &Shard) -> Demand {
 /// Has compactions free the space of deleted values, from when the disk is full until it has plenty of room. To be called every few
 /// seconds. Blocking.
 pub(crate) fn reclaim_deleted(shard: &Shard) {
-    let reserve = shard.log.reserve();
-    let fill = match reserve.free_bytes() / PLENTY_FACTOR {
-        _ if shard.space.is_full() => Fill::Full,
-        bytes if bytes < reserve.size_bytes() => Fill::Tight,
-        _ => Fill::Roomy,
-    };
+    match shard.log.reserve().has_plenty() {
+        _ if shard.space.is_full() => reclaim(shard, Fill::Full),
+        false => reclaim(shard, Fill::Tight),
+        true => reclaim(shard, Fill::Roomy),
+    }
+}
+
+/// Begins that work before the disk is full. Blocking.
+pub(crate) fn begin_reclaiming(shard: &Shard) {
+    reclaim(shard, Fill::Full);
+}
+
+fn reclaim(shard: &Shard, fill: Fill) {
     let job = shard.store.try_read().and_then(|store| store.reclaim_job(fill));
     // The job takes effect even if RocksDB has no room for its options file.
     if let Some(Err(error)) = job.map(|job| job())
