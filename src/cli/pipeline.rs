@@ -123,15 +123,24 @@ impl Pipeline {
 
     /// The same, but repeats a request that was not executed. An idempotent one is also repeated after an unknown outcome.
     pub(super) fn insist(&mut self, args: &[&[u8]], is_idempotent: bool) -> Result<Value, AdminError> {
+        self.repeat(is_idempotent, |node| node.call(args))
+    }
+
+    /// The same for any exchange.
+    pub(super) fn repeat<T>(
+        &mut self,
+        is_idempotent: bool,
+        exchange: impl Fn(&mut Self) -> Result<T, AdminError>,
+    ) -> Result<T, AdminError> {
         let passes =
             |message: &str| is_transient(message) || (is_idempotent && message.starts_with("ERR outcome unknown"));
         for _ in 1..ATTEMPTS_MAX {
-            match self.call(args) {
+            match exchange(self) {
                 Err(AdminError::Refused { message, .. }) if passes(&message) => std::thread::sleep(ATTEMPT_PAUSE),
                 done => return done,
             }
         }
-        self.call(args)
+        exchange(self)
     }
 
     /// Changes a setting.

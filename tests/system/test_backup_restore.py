@@ -326,6 +326,7 @@ def test_large_values_and_expiries(server, tmp_path):
     for number, piece in enumerate(pieces):
         commands += [["HSET", "hash", number, piece], ["HSET", "fields", number, piece]]
         commands += [["ZADD", "zset", number / 7 or "inf", piece], ["XADD", "stream", "*", "field", piece]]
+    commands += [["XADD", "long entries", "*", "field", chance.randbytes(size)] for size in [3_000_000, 9, 9] * 3]
     commands += [["SETBIT", "compressible", 24_000_000, 1], ["HSET", "compressible field", "a", bytes(1_500_000)]]
     commands += [["PEXPIREAT", "list", FAR_MS], ["HPEXPIREAT", "fields", FAR_MS, "FIELDS", 1, 7]]
     with source.client() as client:

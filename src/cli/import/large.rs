@@ -19,6 +19,7 @@ const PIECE_ELEMENTS: usize = 4096;
 const OVERHEAD_BYTES: usize = 1024;
 /// No compressed string grows by more than this factor.
 const EXPANSION_MAX: usize = 100;
+const ENTRY_EXISTS: &str = "equal or smaller than the target stream top item";
 /// The settings that limit the size of a request.
 const LIMITS: [&str; 2] = ["proto-max-bulk-len", "client-query-buffer-limit"];
 
@@ -94,22 +95,22 @@ impl Builder<'_> {
         Ok(())
     }
 
-    pub(super) fn pipeline(&mut self, commands: &[Command]) -> Result<(), AdminError> {
-        let mut commands = commands.iter();
-        while commands.len() > 0 {
-            let mut count = 0;
-            for args in commands.by_ref().take(PIECE_ELEMENTS) {
-                self.node.push(&args.iter().map(Vec::as_slice).collect::<Vec<_>>());
-                count += 1;
-                if self.node.unsent_bytes() >= PIECE_BYTES {
-                    break;
-                }
-            }
-            self.node.send()?;
-            for _ in 0..count {
-                if let Value::Error(message) = self.node.reply()? {
-                    return Err(self.node.refused(message));
-                }
+    /// Sends commands that may be repeated. An entry that its stream has already is no error: the count shows what is missing.
+    pub(super) fn pipeline(&mut self, mut commands: &[Command]) -> Result<(), AdminError> {
+        while !commands.is_empty() {
+            let mut room_bytes = PIECE_BYTES.min(self.argument_max_bytes / 2);
+            let fits = |args: &&Command| {
+                room_bytes = room_bytes.saturating_sub(args.iter().map(|arg| arg.len() + 16).sum());
+                room_bytes > 0
+            };
+            let count = commands.iter().take(PIECE_ELEMENTS).take_while(fits).count().max(1);
+            let sent = match commands.split_off(..count).unwrap_or_default() {
+                [args] => self.call(args, 0),
+                piece => self.node.repeat(true, |node| send_block(node, piece)),
+            };
+            match sent {
+                Err(AdminError::Refused { message, .. }) if message.contains(ENTRY_EXISTS) => {}
+                sent => sent?,
             }
         }
         Ok(())
@@ -134,4 +135,22 @@ impl Builder<'_> {
         self.node.insist(&args, args[0] != b"RPUSH")?;
         raised.into_iter().try_for_each(|(name, before)| self.node.set(name, &before))
     }
+}
+
+/// Executes all commands or none, if the user may use MULTI. A stream takes no entry that it has missed before a later one.
+fn send_block(node: &mut Pipeline, commands: &[Command]) -> Result<(), AdminError> {
+    node.push(&[b"MULTI"]);
+    commands.iter().for_each(|args| node.push(&Vec::from_iter(args.iter().map(Vec::as_slice))));
+    node.push(&[b"EXEC"]);
+    node.send()?;
+    let is_block = !matches!(node.reply()?, Value::Error(_));
+    let mut replies = commands.iter().map(|_| node.reply()).collect::<Result<Vec<_>, _>>()?;
+    match node.reply()? {
+        Value::Array(results) => replies = results,
+        failure => replies.extend(is_block.then_some(failure)),
+    }
+    replies.into_iter().try_for_each(|reply| match reply {
+        Value::Error(message) => Err(node.refused(message)),
+        _ => Ok(()),
+    })
 }
