@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import shutil
 import time
 
 import pytest
@@ -251,6 +252,22 @@ def test_one_node_relieves_full_lsm_disks(cluster, server, small_disk, command):
     wait_until("the split has ended", lambda: shards(made) == 4 and status(made.nodes[0])["settled"], 1500)
     assert made.nodes[3].call("DBSIZE") == before
     wait_until("a tenth more fits", lambda: fill_up() > 1.1 * before, 300)
+    made.check_replicas()
+
+
+@pytest.mark.root
+@pytest.mark.heavy
+def test_a_key_that_does_not_fit_leaves_the_reserve_alone(cluster, server, small_disk):
+    made = on_small_disks(cluster, small_disk, "lsm", 300)
+    with made.nodes[0].client() as client:
+        for number in range(700):
+            client.pipeline([("HSET", "a", number, os.urandom(100_000)), *(("SET", f"{number}:{it}", 1) for it in range(4))])
+    for node in made.nodes:
+        used = shutil.disk_usage(node.directory).used
+        (node.directory / "other").write_bytes(bytes(max(0, (280 << 20) - used)))
+    add_node(made, server, "--no-wait", directory=small_disk(300))
+    wait_until("the job says why", lambda: "MiB needed" in obstacle(made), 300)
+    wait_until("writes are accepted", lambda: made.nodes[0].call("SET", "probe", 1), 120)
     made.check_replicas()
 
 

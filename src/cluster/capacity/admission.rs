@@ -1,6 +1,7 @@
 //! Answers the source of a migration, which asks every replica of its target for room.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::compaction;
@@ -87,7 +88,7 @@ fn reserve(node: &Arc<ClusterNode>, target: ShardId, request: &Request) -> Admis
 /// A migration goes on until half of the smallest margin is gone, because its estimate was wrong or clients took the room.
 fn check(resources: &Resources, granted: Space) -> Admission {
     let margin = resources.room().margin(Purpose::Temporary).scaled(1, 2);
-    let needed = margin.zip(granted, |margin, granted| if granted > 0 { margin } else { 0 });
+    let needed = margin.zip(granted, |margin, granted| if granted > 0 { margin.max(1) } else { 0 });
     let free =
         Space { memory_bytes: resources.free.memory_bytes.max(resources.beyond_limit_bytes()), ..resources.free };
     if needed.fits_in(free) {
@@ -106,6 +107,7 @@ fn release(node: &Arc<ClusterNode>, target: ShardId, ticket: u64) {
             let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, shard.catch_up()).await;
         }
         tokio::time::sleep(RELEASE_DELAY).await;
+        node.capacity.has_migrated.store(true, Relaxed);
         node.capacity.ledger.lock().release(ticket);
     });
 }

@@ -3,6 +3,7 @@
 //! Left alone, they stay until clients have written as much again.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::resources::Resources;
@@ -23,6 +24,8 @@ const GAIN_MIN_BYTES: u64 = 256 << 10;
 const PAUSE_FACTOR: u32 = 20;
 /// How often an LSM tree is asked whether it is done.
 const POLL: Duration = Duration::from_millis(100);
+/// For how long it is waited for. Clients that keep deleting would keep it at work.
+const RECLAIM_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Starts a compaction if it is worth its cost. Returns whether one is running.
 pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes: u64) -> bool {
@@ -37,6 +40,7 @@ pub(super) fn begin(node: &Arc<ClusterNode>, resources: &Resources, spare_bytes:
         return false;
     }
     *schedule = Schedule::Running;
+    node.capacity.has_migrated.store(false, Relaxed);
     let (node, free_bytes) = (Arc::clone(node), resources.free.disk_bytes);
     runtime::spawn(async move {
         let (begun, gain_bytes) = (clock::instant(), plan.gain_bytes);
@@ -72,7 +76,8 @@ impl Plan {
         // A segment goes only when all groups have a snapshot behind it, and these may be larger than what they replace.
         let log_gain_bytes = log.bytes.saturating_sub(snapshots.iter().map(|(_, cost)| cost.growth()).sum());
         snapshots.retain(|(_, cost)| log_gain_bytes > 0 || cost.shrinkage() > 0);
-        let trees = resources.replicas.iter().filter(|(_, it)| it.is_mostly_lsm() && !node.log.reserve().has_plenty());
+        let is_due = node.capacity.has_migrated.load(Relaxed) && !node.log.reserve().has_plenty();
+        let trees = resources.replicas.iter().filter(|(_, it)| is_due && it.is_mostly_lsm());
         Self {
             trees: trees.filter_map(|(id, _)| node.shard(*id)).collect(),
             gain_bytes: log.spare_bytes
@@ -87,7 +92,8 @@ impl Plan {
         let room_bytes = || disk::free_bytes(&node.factory.dir).unwrap_or(0).saturating_sub(self.margin_bytes);
         SnapshotRound::of(node).run(self.snapshots, Choice::Fitting, &room_bytes).await;
         block_in_place(|| self.trees.iter().for_each(|shard| begin_reclaiming(shard)));
-        while self.trees.iter().map(|shard| disk_demand(shard)).any(|it| it.is_reclaiming && !it.is_failing) {
+        let (begun, demands) = (clock::instant(), || self.trees.iter().map(|shard| disk_demand(shard)));
+        while begun.elapsed() < RECLAIM_WAIT_MAX && demands().any(|it| it.is_reclaiming && !it.is_failing) {
             tokio::time::sleep(POLL).await;
         }
     }

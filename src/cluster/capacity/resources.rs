@@ -1,7 +1,7 @@
 //! A node's report on its memory and disk, in the planner's terms.
 
 use crate::cluster::node::reports::{Health, Memory, ReplicaHealth};
-use crate::cluster::plan::{DataSize, Purpose, Room, Space};
+use crate::cluster::plan::{DataSize, Room, Space};
 use crate::disk::Reserve;
 use crate::ordered::VecMap;
 use crate::types::ShardId;
@@ -53,8 +53,9 @@ impl Resources {
 
     /// Counts the margin of the disk and a quarter of the reserve as spare. The rest is for the compactions that give the space back.
     pub(super) fn borrow_from(&mut self, reserve: &Reserve) {
-        let lent_bytes = reserve.held_bytes() + self.room().margin(Purpose::Temporary).disk_bytes;
-        self.free = self.free + Space::disk(lent_bytes) - Space::disk(reserve.size_bytes() / 4 * 3);
+        self.free = self.free + Space::disk(reserve.held_bytes()) - Space::disk(reserve.size_bytes() / 4 * 3);
+        // The margin is a share of the limit.
+        self.limit.disk_bytes = 0;
     }
 
     /// The node's room, with its promises to migrations still counted as free. The largest replica keeps the disk for its next

@@ -1,6 +1,7 @@
 //! A node's reservations and its compaction schedule. Neither is persisted.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -24,6 +25,8 @@ pub(super) enum Schedule {
 pub(in crate::cluster) struct CapacityState {
     pub(super) ledger: Mutex<Ledger>,
     pub(super) compaction: Mutex<Schedule>,
+    /// A migration has ended since the last compaction began.
+    pub(super) has_migrated: AtomicBool,
 }
 
 impl CapacityState {

@@ -149,12 +149,18 @@ impl Reservation {
         let asking = self.holders.iter().map(|it| ask(&self.node, (*it, self.target), Question::Check(self.space)));
         let answers = join_all(asking).await;
         self.next_check_bytes = self.sent_bytes + CHECK_MAX_BYTES;
-        for answer in answers {
+        // The estimate knows nothing of a key that is much larger than the others.
+        let needed = self.space.zip(Space::disk(self.disk_copies() * self.sent_bytes), u64::max);
+        for (holder, answer) in self.holders.clone().into_iter().zip(answers) {
             match answer {
-                Ok(Some((_, spare))) => self.note_spare(spare),
+                Ok(Some((_, spare))) if self.disk_copies() * bytes as u64 <= spare.disk_bytes => self.note_spare(spare),
+                Ok(Some((_, spare))) => {
+                    return Err(NoRoom::Lacks { node: address(&self.node, holder), needed, spare });
+                }
                 // A node that has failed meanwhile does not stop a migration.
                 Ok(None) | Err(NoRoom::Unanswered { .. }) => {}
-                Err(lack) => return Err(lack),
+                Err(NoRoom::Lacks { node, spare, .. }) => return Err(NoRoom::Lacks { node, needed, spare }),
+                Err(busy) => return Err(busy),
             }
         }
         Ok(())
@@ -163,6 +169,11 @@ impl Reservation {
     /// How many times the estimated size has been sent, once at least.
     pub(super) fn error_factor(&self) -> u64 {
         self.sent_bytes.checked_div(self.estimated_bytes).unwrap_or(0).max(1)
+    }
+
+    /// What is sent is on the disk at once in the log, and soon again in a snapshot or an engine.
+    fn disk_copies(&self) -> u64 {
+        if self.space.disk_bytes > 0 { 2 } else { 0 }
     }
 
     fn note_spare(&mut self, spare: Space) {
@@ -182,6 +193,10 @@ impl Drop for Reservation {
     }
 }
 
+fn address(node: &ClusterNode, holder: NodeId) -> String {
+    node.state().map(|state| state.address(holder)).unwrap_or_default()
+}
+
 /// Returns the granted room and the node's spare room; `None` if the node is down, which must not hold migrations up.
 async fn ask(
     node: &Arc<ClusterNode>,
@@ -197,14 +212,13 @@ async fn ask(
     } else {
         sending.await
     };
-    let address = || node.state().map(|state| state.address(holder)).unwrap_or_default();
     match reply {
         Ok(Reply::Admission(Admission::Granted { space, spare })) => Ok(Some((space, spare))),
         Ok(Reply::Admission(Admission::Busy)) => Err(NoRoom::Busy),
         Ok(Reply::Admission(Admission::Lacks { needed, spare })) => {
-            Err(NoRoom::Lacks { node: address(), needed, spare })
+            Err(NoRoom::Lacks { node: address(node, holder), needed, spare })
         }
-        Err(why) if !is_away() => Err(NoRoom::Unanswered { node: address(), why }),
+        Err(why) if !is_away() => Err(NoRoom::Unanswered { node: address(node, holder), why }),
         _ => Ok(None),
     }
 }
