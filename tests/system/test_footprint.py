@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import time
 
 from harness import ReplyError, info, kvorum_binary
 
@@ -22,6 +23,8 @@ def test_ten_megabytes_hold_data_and_are_a_limit(server):
             replies = client.pipeline([["SET", key, b"v" * 1000] for key in range(first, first + 50)])
             if any(isinstance(reply, ReplyError) for reply in replies):
                 break
+            # Memory is sampled ten times a second, and a quick client writes all of this between two samples.
+            time.sleep(0.01)
         assert "OOM" in str(replies)
         assert 4000 < client.call("DBSIZE") < 20_000
 

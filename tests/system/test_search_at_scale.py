@@ -106,7 +106,7 @@ def test_a_slow_query_holds_up_no_other(server):
 def test_a_full_server_searches_after_a_restart(server):
     node = server({"maxmemory": "8mb"})
     create(node)
-    assert "OOM" in str(load(node, 8000))
+    wait_until("the server is full", lambda: "OOM" in str(load(node, 8000)))
     before = count_of(node)
     node.stop()
     node.settings["maxmemory"] = "2mb"
