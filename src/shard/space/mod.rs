@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::{Shard, ShardOptions};
 use crate::raft::SharedLog;
 use crate::storage::StorageError;
-use crate::storage::rows::{Demand, limit_tombstones};
+use crate::storage::rows::{Demand, set_process_memory};
 use crate::storage::store::Store;
 use crate::types::ShardId;
 use eviction::Reported;
@@ -36,7 +36,7 @@ pub struct Space {
 
 impl Space {
     pub(super) fn new(options: &ShardOptions, store: &mut Store) -> Self {
-        limit_tombstones(*large_values::MEMORY_BYTES);
+        set_process_memory(*large_values::MEMORY_BYTES);
         Self {
             shard: options.id,
             log: Arc::clone(&options.log),

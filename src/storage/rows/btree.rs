@@ -19,9 +19,9 @@ mod header;
 mod journal;
 mod map;
 mod mirror;
+mod packed_rows;
 mod page;
 mod read_ahead;
-mod row_set;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -31,8 +31,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, MdbError, RoTxn, RwTxn, WithoutTls};
@@ -42,12 +42,11 @@ use super::damage::DamageReport;
 use super::format::RowRange;
 use super::frozen::PinnedRows;
 use super::lmdb::open_environment;
-use super::options::{LogSync, RowOptions};
+use super::options::{LogSync, RowOptions, process_memory_bytes};
 use super::pinned::{Pinned, PinnedStore};
 use super::store::{FrozenRows, OrderedStore, Rows, StoreView, VisitRow};
 use super::writer;
 use crate::level::Level;
-use crate::stats::machine;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageError, StorageResult, SyncJob};
 use crate::{disk, fail_point};
@@ -90,6 +89,8 @@ pub(super) struct BTreeStore {
     /// Held while the file may be ahead of `last`.
     committing: Mutex<Option<Mirror>>,
     peak_row_bytes: AtomicU64,
+    /// The feature level has the journal.
+    may_defer: AtomicBool,
     map_bytes: u64,
     damage: DamageReport,
     directory: PathBuf,
@@ -128,8 +129,8 @@ impl BTreeStore {
         let journal = Journal::load(&tree)?;
         let (last, committing) = (RwLock::new(Commit::new(tree, journal, &env)?), Mutex::new(None));
         let (map_bytes, log) = (env.info().map_size as u64, options.log.clone());
-        let (peak_row_bytes, directory) = (AtomicU64::new(0), path.to_owned());
-        Ok(Self { env, table, file, last, committing, peak_row_bytes, map_bytes, damage, directory, log })
+        let (peak_row_bytes, may_defer, directory) = (AtomicU64::new(0), AtomicBool::new(false), path.to_owned());
+        Ok(Self { env, table, file, last, committing, peak_row_bytes, may_defer, map_bytes, damage, directory, log })
     }
 
     fn last(&self) -> Arc<Commit> {
@@ -221,11 +222,14 @@ impl OrderedStore for BTreeStore {
     }
 
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()> {
-        static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(machine::allowed_total);
-        let share_bytes = *MEMORY_BYTES / JOURNAL_MEMORY_DIVISOR / writer::count() as u64;
+        let share_bytes = process_memory_bytes() / JOURNAL_MEMORY_DIVISOR / writer::count() as u64;
         let bytes = self.last().tree.row_count().saturating_mul(JOURNAL_ROW_BYTES).min(share_bytes);
-        let has_journal = bytes >= JOURNAL_MIN_BYTES && Level::SLOT_JOURNAL.is_in_force() && !self.lacks_checksums();
+        let has_journal = bytes >= JOURNAL_MIN_BYTES && self.may_defer.load(Relaxed) && !self.lacks_checksums();
         self.write_deferring(rows, removed, if has_journal { bytes } else { 0 })
+    }
+
+    fn set_level(&self, level: Level) {
+        self.may_defer.store(level >= Level::SLOT_JOURNAL, Relaxed);
     }
 
     fn sync_job(&self) -> SyncJob {

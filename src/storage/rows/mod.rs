@@ -112,9 +112,9 @@ pub(super) use image::RowImage;
 pub(crate) use interrupt::bytes_read;
 pub(crate) use interrupt::{Stop, interruptible, is_interrupted};
 pub use list_view::RowList;
+pub(crate) use options::set_process_memory;
 pub use options::{LogSync, RowOptions};
 pub use prefetch::{RowRead, ValuePart};
-pub(crate) use rewrite::limit_tombstones;
 pub use set_view::RowSet;
 pub use store::FrozenRows;
 pub(crate) use store::{Demand, Fill};
@@ -514,6 +514,7 @@ impl RowEngine {
         self.databases.written();
         self.overlay.put(STATE_ROW.to_vec(), self.state().encode());
         self.lender.before_write(&*self.files);
+        self.files.set_level(self.level);
     }
 
     fn state(&self) -> StateRow {

@@ -3,6 +3,20 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crate::limits::LSM_FILES_MAX;
+
+static PROCESS_MEMORY_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
+
+/// Fits large removals and the journals of B+ trees to the memory that the process may use.
+pub(crate) fn set_process_memory(bytes: u64) {
+    PROCESS_MEMORY_BYTES.store(bytes, Relaxed);
+}
+
+pub(super) fn process_memory_bytes() -> u64 {
+    PROCESS_MEMORY_BYTES.load(Relaxed)
+}
 
 /// Makes the log durable up to the last entry that an engine was given. An engine calls it before rows become durable: else
 /// a power loss could leave an engine with entries that the log and all other engines have lost, a key that was
@@ -26,8 +40,6 @@ impl fmt::Debug for LogSync {
         formatter.write_str(if self.0.is_some() { "LogSync(..)" } else { "LogSync" })
     }
 }
-
-use crate::limits::LSM_FILES_MAX;
 
 /// What the row engines may take of the machine.
 #[derive(Clone, Debug)]

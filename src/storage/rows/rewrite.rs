@@ -6,12 +6,12 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::counted_btree::{CountedBTree, NodeWriter};
 use super::format::{Garbage, RowRange, STATE_ROW, StateRow, after_row, element_prefix};
 use super::front::Front;
 use super::known::Known;
+use super::options::process_memory_bytes;
 use super::overlay::Overlay;
 use super::{BEHIND_POLL, RowEngine, read_state};
 use crate::disk;
@@ -30,13 +30,6 @@ const STEP_BYTES: usize = 1 << 20;
 /// A copy ends when the disk has less room.
 const ROOM_MIN_BYTES: u64 = 64 << 20;
 
-static TOMBSTONES_MAX_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
-
-/// Fits large removals to the memory that the process may use.
-pub(crate) fn limit_tombstones(memory_bytes: u64) {
-    TOMBSTONES_MAX_BYTES.store(memory_bytes / MEMORY_DIVISOR, Relaxed);
-}
-
 /// Called with the row and the value of an element; returns whether it stays.
 pub(super) type Stays<'s> = dyn Fn(&[u8], &[u8]) -> StorageResult<bool> + 's;
 
@@ -54,7 +47,7 @@ impl RowEngine {
         }
         let item_bytes = self.item_bytes(tree)?;
         let (memory_bytes, kept_bytes) = (removed * tombstone_bytes(item_bytes), (tree.len() - removed) * item_bytes);
-        Ok(self.has_room_to_copy(kept_bytes) && memory_bytes > kept_bytes.min(TOMBSTONES_MAX_BYTES.load(Relaxed)))
+        Ok(self.has_room_to_copy(kept_bytes) && memory_bytes > kept_bytes.min(process_memory_bytes() / MEMORY_DIVISOR))
     }
 
     /// A sorted set has each member twice, and files have slack.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::format::RowRange;
 use super::options::RowOptions;
+use crate::level::Level;
 use crate::storage::value::EngineUsage;
 use crate::storage::{StorageResult, SyncJob};
 
@@ -51,6 +52,8 @@ pub(super) trait OrderedStore: Send + Sync {
     /// Removes the ranges and then writes the rows, all or nothing, visible to views opened afterwards
     /// and to the next process after a crash of this one (LSM: at the latest once a sync job has run).
     fn write(&self, rows: &Rows, removed: &[RowRange]) -> StorageResult<()>;
+    /// Sets the feature level whose files later writes may make.
+    fn set_level(&self, _level: Level) {}
     /// Makes everything written so far durable, once the log is. Must be called while nobody writes; the job runs without any
     /// lock, also beside reads and writes.
     fn sync_job(&self) -> SyncJob;

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::row_set::RowSet;
+use super::packed_rows::PackedRows;
 use super::tree::Tree;
 use super::{Change, END};
 use crate::ordered::ColdSort;
@@ -34,7 +34,7 @@ const WHAT: &str = "journal of the slot index";
 /// The journal as of one commit.
 #[derive(Clone, Default)]
 pub(super) struct Journal {
-    deferred: RowSet,
+    deferred: PackedRows,
     /// The numbers of its rows.
     pieces: Range<u64>,
     lap: Option<Lap>,
@@ -108,7 +108,7 @@ impl Journal {
             }
             Ok(true)
         })?;
-        let deferred = RowSet::default().with(&Vec::from_iter(rows.iter().map(|row| (&row[..], true))));
+        let deferred = PackedRows::default().with(&Vec::from_iter(rows.iter().map(|row| (&row[..], true))));
         Ok(Self { deferred, pieces: pieces.unwrap_or_default(), lap: None })
     }
 

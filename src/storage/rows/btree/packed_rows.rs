@@ -8,7 +8,7 @@ const CHUNK_MAX_ROWS: usize = 128;
 const _: () = assert!(CHUNK_MAX_ROWS * ROW_KEY_MAX_BYTES <= u16::MAX as usize);
 
 #[derive(Clone, Default)]
-pub(super) struct RowSet {
+pub(super) struct PackedRows {
     chunks: Vec<Arc<Chunk>>,
     bytes: usize,
 }
@@ -42,7 +42,7 @@ impl Chunk {
     }
 }
 
-impl RowSet {
+impl PackedRows {
     pub(super) fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }
