@@ -237,19 +237,26 @@ def test_a_job_says_that_full_disks_leave_no_room_for_a_split(cluster, server, s
 
 @pytest.mark.root
 @pytest.mark.heavy
-@pytest.mark.parametrize("command", [("SET",), pytest.param(("HSET", "field"), marks=pytest.mark.slow)], ids=["strings", "hashes"])
-def test_one_node_relieves_full_lsm_disks(cluster, server, small_disk, command):
-    mib, value_bytes = 300, 12_000
+@pytest.mark.timeout(1500)
+def test_one_node_relieves_full_lsm_disks(cluster, server, small_disk):
+    mib, value_bytes = 260, 12_000
     made, numbers = on_small_disks(cluster, small_disk, "lsm", mib), itertools.count()
 
+    def write(key):
+        return *(("HSET", key, "field") if key.endswith("0") else ("SET", key)), os.urandom(value_bytes)
+
     def fill_up():
-        return fill(made, numbers, lambda key: (command[0], key, *command[1:], os.urandom(value_bytes)))
+        return fill(made, numbers, write)
+
+    def has_split():
+        time.sleep(1)
+        return shards(made) == 4 and status(made.nodes[0])["settled"]
 
     wait_until("the disks are nearly full", lambda: fill_up() * value_bytes > 0.8 * (mib << 20), 300)
     wait_until("writes are refused", lambda: len({fill_up() for _ in range(20)}) == 1, 300)
     before = made.nodes[0].call("DBSIZE")
     add_node(made, server, "--no-wait", directory=small_disk(mib))
-    wait_until("the split has ended", lambda: shards(made) == 4 and status(made.nodes[0])["settled"], 1500)
+    wait_until("the split has ended", has_split, 900)
     assert made.nodes[3].call("DBSIZE") == before
     wait_until("a tenth more fits", lambda: fill_up() > 1.1 * before, 300)
     made.check_replicas()
