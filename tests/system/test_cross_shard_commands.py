@@ -185,7 +185,8 @@ def observe(node, protocol, expected_events=0):
             except TimeoutError:
                 break
             has_ended |= key == b"end"
-            events[key].append(channel)
+            # A miss is published by the node that reads, so it can overtake the event of the leader's write.
+            events[key, channel.endswith(b"keymiss")].append(channel)
             count += 1
         return replies, events, data_of(client)
 
