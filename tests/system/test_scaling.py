@@ -258,8 +258,8 @@ def test_one_node_relieves_full_lsm_disks(cluster, server, small_disk):
     add_node(made, server, "--no-wait", directory=small_disk(mib))
     wait_until("the split has ended", has_split, 900)
     assert made.nodes[3].call("DBSIZE") == before
-    wait_until("a tenth more fits", lambda: fill_up() > 1.1 * before, 300)
     made.check_replicas()
+    wait_until("a tenth more fits", lambda: fill_up() > 1.1 * before, 300)
 
 
 @pytest.mark.root
