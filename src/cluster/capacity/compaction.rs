@@ -24,7 +24,7 @@ const GAIN_MIN_BYTES: u64 = 256 << 10;
 const PAUSE_FACTOR: u32 = 20;
 /// How often an LSM tree is asked whether it is done.
 const POLL: Duration = Duration::from_millis(100);
-/// For how long it is waited for. Clients that keep deleting would keep it at work.
+/// The longest wait for a tree. Clients that keep deleting would keep it at work.
 const RECLAIM_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Starts a compaction if it is worth its cost. Returns whether one is running.

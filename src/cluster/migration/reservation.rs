@@ -171,7 +171,7 @@ impl Reservation {
         self.sent_bytes.checked_div(self.estimated_bytes).unwrap_or(0).max(1)
     }
 
-    /// What is sent is on the disk at once in the log, and soon again in a snapshot or an engine.
+    /// A part is in the log at once, and soon also in a snapshot or an engine.
     fn disk_copies(&self) -> u64 {
         if self.space.disk_bytes > 0 { 2 } else { 0 }
     }

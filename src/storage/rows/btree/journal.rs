@@ -48,7 +48,7 @@ struct Lap {
     first_piece: u64,
 }
 
-/// What a commit writes instead of a batch.
+/// The changes that a commit makes in place of its batch.
 pub(super) struct Plan<'b> {
     /// The rows of the batch that are not deferred.
     direct: Vec<Change<'b>>,
