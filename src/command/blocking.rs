@@ -1,8 +1,8 @@
-//! Commands that wait until they have something to answer.
+//! Blocking pops and moves: BLPOP, BLMOVE, BZPOPMIN and related commands.
 //!
-//! Each is a write that tries once, with the handler of the command that does not wait: `BLPOP key … timeout` is LPOP of
-//! the first key that has a list. That is what the log has, and what runs in a transaction. Who waits for whom, and how
-//! long, is the affair of `shard::blocked_clients`, which asks [`Waiting`] what a request waits for.
+//! Each handler is a write that makes one non-blocking attempt: `BLPOP key … timeout` is an LPOP of the first key that
+//! holds a list. That attempt is what gets logged and what runs in a transaction. The blocking itself is implemented in
+//! `shard/events/blocked_clients/`, which uses [`Waiting`] to get a request's keys and timeout.
 
 use super::context::WriteContext;
 use super::error::{CommandError, CommandResult};
@@ -25,7 +25,7 @@ const OUT_OF_RANGE: CommandError = CommandError::Static("ERR timeout is out of r
 const POP: Flags = Flags::WRITE.or(Flags::BLOCKING);
 const TIMEOUT: Arg = Arg::double("timeout");
 
-/// What pops of one or more keys have in common.
+/// Fields shared by BLPOP, BRPOP, BZPOPMIN and BZPOPMAX.
 const POP_OF_KEYS: CommandSpec = CommandSpec {
     arity: Arity::at_least(3),
     flags: POP,
@@ -36,7 +36,7 @@ const POP_OF_KEYS: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// What pops of several elements have in common.
+/// Fields shared by BLMPOP and BZMPOP.
 const POP_OF_COUNTED_KEYS: CommandSpec = CommandSpec {
     since: "7.0.0",
     arity: Arity::at_least(5),
@@ -46,7 +46,6 @@ const POP_OF_COUNTED_KEYS: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "BLMOVE",
@@ -153,20 +152,20 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-/// What a request waits for.
+/// The parameters with which a request blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiting {
-    /// For how long, in milliseconds; `None` is forever.
+    /// `None` means no timeout.
     pub timeout_ms: Option<u64>,
-    /// Values of this kind can answer it.
+    /// The type of value that can unblock the request.
     pub kind: Kind,
-    /// Most of its keys that matter, from the first on.
+    /// The request blocks on at most this many of its keys, starting with the first.
     pub keys_max: usize,
 }
 
 impl Waiting {
-    /// What a request waits for if nothing is there to answer it; `None` if it does not wait, because it is not of that
-    /// kind or has a wrong time-out, which the handler refuses.
+    /// Returns how a request blocks if no data is available. Returns `None` if the request is non-blocking, or if its
+    /// timeout is invalid, which the handler then rejects.
     pub fn of(spec: &CommandSpec, args: &[&[u8]]) -> Option<Self> {
         let Waits { timeout: at, kind, keys_max } = spec.waits?;
         let timeout_ms = match at {
@@ -177,14 +176,14 @@ impl Waiting {
         Some(Self { timeout_ms, kind, keys_max })
     }
 
-    /// The keys that a request waits for.
+    /// Returns the keys that the request blocks on.
     pub fn keys<'a>(&self, spec: &CommandSpec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
         let keys = keys_of(spec, args).unwrap_or_default();
         keys.iter().take(self.keys_max).map(|&(index, _)| args[index]).collect()
     }
 }
 
-/// A time-out in seconds, as milliseconds; `None` is forever.
+/// Parses a timeout in seconds and returns it in milliseconds. `None` means no timeout.
 fn timeout(arg: &[u8]) -> Result<Option<u64>, CommandError> {
     let seconds = parse_f64(arg).filter(|seconds| !seconds.is_nan()).ok_or(NOT_FLOAT)?;
     let millis = (seconds * 1000.0).ceil();
@@ -197,7 +196,7 @@ fn timeout(arg: &[u8]) -> Result<Option<u64>, CommandError> {
     Ok((millis > 0.0).then_some(millis as u64))
 }
 
-/// Checks a time-out. From level 5 on, the time at which it ends has to fit 64 bits.
+/// Validates a timeout. From feature level 5 on, the resulting deadline must fit in 64 bits.
 fn check_timeout(ctx: &WriteContext<'_>, arg: &[u8]) -> CommandResult {
     let beyond_a_double = || std::str::from_utf8(arg).ok()?.parse().ok().filter(|seconds: &f64| seconds.is_infinite());
     match timeout(arg) {
@@ -217,7 +216,7 @@ enum Pop {
     Zset(zsets::End),
 }
 
-/// Pops from the first key that has a value, and returns the key before the element.
+/// Pops from the first key that exists, and replies with the key followed by the element.
 fn pop_first(pop: Pop, ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (timeout_arg, keys) = args[1..].split_last().expect("the number of arguments was checked");
     check_timeout(ctx, timeout_arg)?;
@@ -276,14 +275,14 @@ fn brpoplpush(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
     lmove(ctx, &args[..3], reply)
 }
 
-/// `BLMPOP timeout numkeys key … LEFT|RIGHT [COUNT count]`; the time-out is checked last.
+/// `BLMPOP timeout numkeys key … LEFT|RIGHT [COUNT count]`. The timeout is validated last.
 fn blmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     parse_lmpop(args, 2)?;
     check_timeout(ctx, args[1])?;
     lmpop(ctx, &args[1..], reply)
 }
 
-/// `BZMPOP timeout numkeys key … MIN|MAX [COUNT count]`; the time-out is checked last.
+/// `BZMPOP timeout numkeys key … MIN|MAX [COUNT count]`. The timeout is validated last.
 fn bzmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     parse_zmpop(args, 2)?;
     check_timeout(ctx, args[1])?;

@@ -1,4 +1,4 @@
-//! The ACL categories. They follow from a command's flags and family, so a new command needs no entry here.
+//! ACL categories. They are derived from a command's flags and group, so a new command needs no entry here.
 
 use std::sync::LazyLock;
 
@@ -8,9 +8,9 @@ use crate::types::EXTENSIONS;
 /// A set of commands that an ACL rule can name, such as `@read`.
 #[derive(Clone, Copy, Debug)]
 pub struct Category {
-    /// Its name, with the `@`.
+    /// Includes the leading `@`.
     pub name: &'static str,
-    /// Takes a command, and its flags or those of its subcommand.
+    /// Tests for membership, given a command and its flags or those of its subcommand.
     test: fn(&CommandSpec, Flags) -> bool,
 }
 
@@ -53,31 +53,31 @@ fn is_scripting(spec: &CommandSpec) -> bool {
     spec.group == Group::Scripting
 }
 
-/// As in Redis, the permission to read or to write includes neither scripts nor the management of indexes, except for
-/// dropping one, which can delete keys.
+/// As in Redis, `@read` and `@write` exclude scripts and index management. Dropping an index is the exception, because
+/// it can delete keys.
 fn is_data_access(spec: &CommandSpec) -> bool {
     !spec.flags.has(Flags::SCRIPT) && !spec.flags.has(Flags::MANAGES_INDEXES)
 }
 
 impl Category {
-    /// The category of a name without the `@`, in any case.
+    /// Looks up a category by its case-insensitive name, without the `@`.
     pub fn find(name: &[u8]) -> Option<&'static Self> {
         CATEGORIES.iter().find(|category| category.name.as_bytes()[1..].eq_ignore_ascii_case(name))
     }
 
-    /// Whether a command, or this subcommand of it, is in the category.
+    /// Returns whether the command, or the given subcommand, is in the category.
     pub fn contains(&self, spec: &CommandSpec, subcommand: Option<&Subcommand>) -> bool {
         match subcommand {
             _ if matches!(spec.group, Group::Extension(id) if id.identity().category == self.name) => true,
             Some(subcommand) => (self.test)(spec, subcommand.flags),
-            // A container that does nothing by itself.
+            // A container command that cannot be called without a subcommand.
             None if !spec.subcommands.is_empty() && !spec.arity.accepts(1) => self.name == "@slow",
             None => (self.test)(spec, spec.flags),
         }
     }
 }
 
-/// The name by which rules and errors know a command: `get`, `config|set`.
+/// Returns a command's name as used in ACL rules and errors, such as `get` or `config|set`.
 pub fn full_name(spec: &CommandSpec, subcommand: Option<&Subcommand>) -> String {
     match subcommand {
         Some(subcommand) => format!("{}|{}", spec.name, subcommand.name).to_ascii_lowercase(),

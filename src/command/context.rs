@@ -1,4 +1,4 @@
-//! What a handler is given.
+//! The contexts through which read and write handlers access the store.
 
 use std::cell::Cell;
 
@@ -16,61 +16,56 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Db, Slot, SlotSet, UnixMs};
 
-/// Settings that handlers use. For writes they are the same on every replica: the log has the first two, and the third
-/// cannot be changed.
+/// Settings that handlers use. Writes see the same values on every replica, except for `events`: `databases` and
+/// `bulk_max_bytes` come from the log, and `one_shard` is immutable.
 #[derive(Clone, Copy, Debug)]
 pub struct Shared {
     /// Number of databases.
     pub databases: u16,
-    /// `proto-max-bulk-len`: longest string a command may build, in bytes.
+    /// `proto-max-bulk-len`: the maximum length of a string that a command may build.
     pub bulk_max_bytes: i64,
-    /// The server, or the one that became this cluster, had one shard. While a shard owns all slots, a command may then look at
-    /// keys that its arguments do not name.
+    /// This is a standalone server with one shard, or a cluster that was converted from one. If so, a command may
+    /// access undeclared keys as long as its shard owns all slots.
     pub one_shard: bool,
-    /// `notify-keyspace-events`. It differs between replicas, and decides nothing about the store.
+    /// `notify-keyspace-events`. It may differ between replicas, so it must not affect the store.
     pub events: EventFilter,
 }
 
-/// What a read sees: a store that cannot be changed, a time, and counters.
+/// The context of a read handler: an immutable store, the current time, and hit and miss counters.
 pub struct ReadContext<'a> {
-    /// The shard's store.
     pub store: &'a Store,
     /// The selected database.
     pub db: Db,
-    /// The time that decides what has expired.
+    /// The time against which expiry is checked.
     pub now: UnixMs,
-    /// The feature level that decides the reply: the log entry's in a logged script, else the one in force.
+    /// The feature level that determines the reply: the log entry's in a logged script, otherwise the active one.
     pub level: Level,
-    /// Settings.
     pub shared: &'a Shared,
-    /// Randomness of reads (RANDOMKEY, HRANDFIELD). In a script of the log it is the same on every replica.
+    /// Random generator for reads such as RANDOMKEY and HRANDFIELD. In a logged script, it is the same on every
+    /// replica.
     pub rng: Cell<Rng>,
-    /// Keys that were looked up and found.
     pub hits: Cell<u64>,
-    /// Keys that were looked up and not found.
     pub misses: Cell<u64>,
-    /// Whether lookups leave a trace for OBJECT IDLETIME (`CLIENT NO-TOUCH` turns it off).
+    /// Whether lookups update the access time that OBJECT IDLETIME reports. `CLIENT NO-TOUCH` turns this off.
     pub touch: bool,
-    /// A command that may wait has found nothing to read.
+    /// Set by a blocking command that found nothing to read.
     pub found_nothing: Cell<bool>,
-    /// The slots that a command about all keys concerns, if it names them. The shard owns them, and may own more.
+    /// Restricts a command over all keys, such as SCAN, to these slots. The shard owns them, and may own others too.
     pub scope: Option<&'a SlotSet>,
 }
 
 impl<'a> ReadContext<'a> {
-    /// The address of `key` in the selected database.
     #[inline]
     pub fn at<'k>(&self, key: &'k [u8]) -> Address<'k> {
         Address::new(self.db, key)
     }
 
-    /// The engine that keeps the key.
     #[inline]
     pub fn engine(&self, at: Address<'_>) -> &'a dyn Engine {
         self.store.engine(at.db, at.key)
     }
 
-    /// Number of keys of the selected database, expired ones that are still there included.
+    /// Returns the number of keys in scope in the selected database, including expired keys that are not yet removed.
     pub fn key_count(&self) -> usize {
         match self.scope.filter(|&scope| scope != self.store.owned()) {
             Some(scope) => self.store.keys_in_slots(self.db, scope) as usize,
@@ -78,7 +73,7 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// Is true if a command about all keys concerns this one.
+    /// Returns whether the key's slot is in `scope`. Always true without a scope.
     pub fn is_in_scope(&self, key: &[u8]) -> bool {
         self.scope.is_none_or(|scope| scope.contains(slot_of(key)))
     }
@@ -100,7 +95,7 @@ impl<'a> ReadContext<'a> {
         Ok(self.count(self.engine(at).string(at, self.now)?))
     }
 
-    /// The same, to read parts of the string.
+    /// Like `string`, for reading only parts of the value.
     pub(super) fn read_string(&self, key: &[u8]) -> StorageResult<Option<StringRead<'a>>> {
         let at = self.at(key).touching(self.touch);
         Ok(self.count(self.engine(at).read_string(at, self.now)?))
@@ -136,7 +131,7 @@ impl<'a> ReadContext<'a> {
         Ok(self.count(self.engine(at).members(at, self.now)?))
     }
 
-    /// Kind and expiry of a key; counts nothing.
+    /// Returns a key's type and expiry without counting a hit or a miss.
     pub fn meta(&self, key: &[u8]) -> StorageResult<Option<KeyMeta>> {
         self.meta_at(self.at(key))
     }
@@ -150,7 +145,7 @@ impl<'a> ReadContext<'a> {
         Ok(meta.filter(|_| !is_expired))
     }
 
-    /// Kind and expiry of a key, counting a hit or a miss.
+    /// Returns a key's type and expiry, counting a hit or a miss and updating the access time.
     pub fn lookup_meta(&self, key: &[u8]) -> StorageResult<Option<KeyMeta>> {
         let at = self.at(key);
         let found = self.count(self.meta_at(at)?);
@@ -160,14 +155,13 @@ impl<'a> ReadContext<'a> {
         Ok(found)
     }
 
-    /// Kind and expiry of a key, counting a hit or a miss but leaving no trace for OBJECT IDLETIME.
+    /// Returns a key's type and expiry, counting a hit or a miss but not updating the access time.
     pub fn probe(&self, key: &[u8]) -> StorageResult<Option<KeyMeta>> {
         let found = self.meta(key)?;
         self.count_only(found.is_some());
         Ok(found)
     }
 
-    /// Runs `body` with the generator of this context.
     pub fn with_rng<T>(&self, body: impl FnOnce(&mut Rng) -> T) -> T {
         let mut rng = self.rng.get();
         let result = body(&mut rng);
@@ -176,43 +170,38 @@ impl<'a> ReadContext<'a> {
     }
 }
 
-/// What a write sees: the store to change, the entry's time and generator, and no clock.
+/// The context of a write handler: the mutable store, and the log entry's time and random generator.
 pub struct WriteContext<'a> {
-    /// The shard's store.
     pub store: &'a mut Store,
     /// The selected database.
     pub db: Db,
     /// The log entry's time.
     pub now: UnixMs,
-    /// The log entry's feature level. What an option of a later one would do, the command does not know.
+    /// The log entry's feature level. Options that were introduced at a later level are treated as unknown.
     pub level: Level,
-    /// Settings.
     pub shared: &'a Shared,
-    /// The first argument, with the slot of that as a key, where that was computed before.
+    /// The first argument and its hash slot, if the slot has already been computed.
     pub first_argument: Option<(&'a [u8], Slot)>,
-    /// Seeded from the log entry: the same on every replica.
+    /// Seeded from the log entry, so it is the same on every replica.
     pub rng: &'a mut Rng,
-    /// Where a command that names several keys changed one of them only: which. Else all count as changed that it may
-    /// have changed by its declaration.
+    /// Set by a multi-key command that changed only this key. If `None`, every key that the command declares as written
+    /// counts as changed.
     pub only_changed: Option<Vec<u8>>,
     /// Number of changes made, for `rdb_changes_since_last_save` and for key events.
     pub dirty: u64,
-    /// Keys that were looked up and found.
     pub hits: u64,
-    /// Keys that were looked up and not found.
     pub misses: u64,
-    /// A command that may wait has found nothing to pop or to read.
+    /// Set by a blocking command that found nothing to pop or read.
     pub found_nothing: bool,
-    /// The events that the handler has named, of all classes; none while notifications are off.
+    /// The keyspace events that the handler has recorded, not yet filtered by class. Empty while notifications are off.
     pub notifications: Vec<Notification>,
-    /// The effects that the handler has named; `None` unless a Redis replica needs them.
+    /// The effects that the handler has recorded. `None` unless a Redis replica needs them.
     pub effects: Option<Box<Effects>>,
-    /// The slots that a command about all keys concerns, if it names them. The shard owns them, and may own more.
+    /// Restricts a command over all keys, such as FLUSHDB, to these slots. The shard owns them, and may own others too.
     pub scope: Option<&'a SlotSet>,
 }
 
 impl<'a> WriteContext<'a> {
-    /// The context of a write that has done nothing yet.
     #[inline]
     pub fn new(store: &'a mut Store, db: Db, now: UnixMs, level: Level, shared: &'a Shared, rng: &'a mut Rng) -> Self {
         Self {
@@ -234,38 +223,33 @@ impl<'a> WriteContext<'a> {
         }
     }
 
-    /// The address of `key` in the selected database.
     #[inline]
     pub fn at<'k>(&self, key: &'k [u8]) -> Address<'k> {
         Address::with_known(self.db, key, self.first_argument)
     }
 
-    /// The engine that keeps the key.
     #[inline]
     pub fn engine(&self, at: Address<'_>) -> &dyn Engine {
         self.store.engine(at.db, at.key)
     }
 
-    /// The engine that keeps the key, to change it.
     #[inline]
     pub fn engine_mut(&mut self, at: Address<'_>) -> &mut dyn Engine {
         self.store.engine_mut(at.db, at.key)
     }
 
-    /// Kind and expiry of a key.
     pub fn meta(&self, key: &[u8]) -> StorageResult<Option<KeyMeta>> {
         let at = self.at(key);
         self.engine(at).meta(at, self.now)
     }
 
-    /// Looks up a string.
     #[inline]
     pub fn string(&self, key: &[u8]) -> StorageResult<Option<StringValue<'_>>> {
         let at = self.at(key);
         self.engine(at).string(at, self.now)
     }
 
-    /// The same, to read parts of the string.
+    /// Like `string`, for reading only parts of the value.
     pub(super) fn read_string(&self, key: &[u8]) -> StorageResult<Option<StringRead<'_>>> {
         let at = self.at(key);
         self.engine(at).read_string(at, self.now)
@@ -276,19 +260,16 @@ impl<'a> WriteContext<'a> {
         self.engine_mut(at).write_string(at, now, patches)
     }
 
-    /// Looks up a hash.
     pub fn hash(&self, key: &[u8]) -> StorageResult<Option<HashRead<'_>>> {
         let at = self.at(key);
         self.engine(at).hash(at, self.now)
     }
 
-    /// Looks up a list.
     pub fn list(&self, key: &[u8]) -> StorageResult<Option<ListRead<'_>>> {
         let at = self.at(key);
         self.engine(at).list(at, self.now)
     }
 
-    /// Looks up a sorted set.
     pub fn zset(&self, key: &[u8]) -> StorageResult<Option<ZsetRead<'_>>> {
         let at = self.at(key);
         self.engine(at).zset(at, self.now)
@@ -300,13 +281,13 @@ impl<'a> WriteContext<'a> {
         self.engine(at).members(at, self.now)
     }
 
-    /// Counts a hit or a miss, for the writes that also answer what they found.
+    /// Counts a hit or a miss, for writes that also return the value they found.
     pub fn count(&mut self, found: bool) {
         let counter = if found { &mut self.hits } else { &mut self.misses };
         *counter += 1;
     }
 
-    /// Names an encoded request that Redis replicas execute instead of this command.
+    /// Records an encoded request that Redis replicas execute instead of this command.
     #[inline]
     pub fn effect(&mut self, request: impl FnOnce() -> Vec<u8>) {
         if let Some(effects) = &mut self.effects {
@@ -314,13 +295,13 @@ impl<'a> WriteContext<'a> {
         }
     }
 
-    /// Names an event of a key of the selected database.
+    /// Records a keyspace event for a key in the selected database.
     #[inline]
     pub fn notify(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
         self.notify_in(self.db, class, name, key);
     }
 
-    /// Names an event of a key of any database.
+    /// Records a keyspace event for a key in database `db`.
     #[inline]
     pub fn notify_in(&mut self, db: Db, class: EventClass, name: &'static str, key: &[u8]) {
         if self.shared.events.is_on() {
@@ -328,19 +309,20 @@ impl<'a> WriteContext<'a> {
         }
     }
 
-    /// Names the miss of a key that the command would have changed. The shard finds those of keys that it only reads.
+    /// Records a `keymiss` event for a key that the command would have changed. The shard generates these events itself
+    /// for keys that the command only reads.
     pub fn notify_miss(&mut self, key: &[u8]) {
         self.notify(EventClass::KeyMiss, "keymiss", key);
     }
 
-    /// Names an event that took elements from a collection, and `del` if they were the last.
+    /// Records an event that removed elements from a collection, followed by `del` if the collection is now empty.
     #[inline]
     pub fn notify_removal(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
         self.notify(class, name, key);
         self.notify_if_emptied(key);
     }
 
-    /// Names an event of a hash's field.
+    /// Records an event for a hash field.
     #[inline]
     pub fn notify_field(&mut self, name: &'static str, key: &[u8], field: &[u8]) {
         if self.shared.events.is_on() {
@@ -348,7 +330,7 @@ impl<'a> WriteContext<'a> {
         }
     }
 
-    /// Names `del` if a collection that the command has changed is gone.
+    /// Records `del` if a collection that the command changed no longer exists.
     #[inline]
     pub fn notify_if_emptied(&mut self, key: &[u8]) {
         if self.shared.events.has(EventClass::Generic) && matches!(self.meta(key), Ok(None)) {
@@ -356,7 +338,7 @@ impl<'a> WriteContext<'a> {
         }
     }
 
-    /// Counts changes of a key, and names their event if there are any.
+    /// Adds `count` to `dirty`, and records the event if `count` is nonzero.
     #[inline]
     pub fn changed(&mut self, count: u64, class: EventClass, name: &'static str, key: &[u8]) {
         self.dirty += count;
@@ -365,7 +347,7 @@ impl<'a> WriteContext<'a> {
         }
     }
 
-    /// Counts elements that were taken from a collection, and names their events if there are any.
+    /// Like `changed`, for elements removed from a collection: also records `del` if the collection is now empty.
     #[inline]
     pub fn removed(&mut self, count: u64, class: EventClass, name: &'static str, key: &[u8]) {
         self.dirty += count;
@@ -383,7 +365,7 @@ impl<'a> WriteContext<'a> {
         Ok(())
     }
 
-    /// Removes a key, and counts the change with its event if a live one was there.
+    /// Removes a key. If it existed and had not expired, counts the change, records `del` and returns true.
     pub fn remove(&mut self, key: &[u8]) -> StorageResult<bool> {
         let (at, now) = (self.at(key), self.now);
         let removed = self.engine_mut(at).remove(at, now)?;
@@ -391,7 +373,7 @@ impl<'a> WriteContext<'a> {
         Ok(removed)
     }
 
-    /// Refuses a string that would be longer than a client may send.
+    /// Rejects a string length above `proto-max-bulk-len`.
     pub fn check_string_length(&self, length: u64) -> Result<(), CommandError> {
         if length > self.shared.bulk_max_bytes.unsigned_abs() {
             return Err(STRING_TOO_LONG);

@@ -1,4 +1,4 @@
-//! Whole databases.
+//! Commands on whole databases: DBSIZE, FLUSHDB, FLUSHALL and SWAPDB.
 
 use smallvec::SmallVec;
 
@@ -14,7 +14,6 @@ use crate::storage::{EngineKind, KeyspaceRules, StorageResult};
 use crate::types::Db;
 use crate::types::number::{parse_i64, parse_u64};
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "DBSIZE",
@@ -76,24 +75,22 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 ];
 
 impl CommandSpec {
-    /// Whether it is FLUSHDB or FLUSHALL.
     pub fn is_flush(&self) -> bool {
         matches!(self.name, "FLUSHDB" | "FLUSHALL")
     }
 
-    /// Whether it is SWAPDB, which must take effect on all slots at once.
+    /// Returns whether this is SWAPDB, which must take effect on all slots atomically.
     pub fn is_swap(&self) -> bool {
         self.name == "SWAPDB"
     }
 }
 
-/// `DBSIZE`
 fn dbsize(ctx: &ReadContext<'_>, _: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply_len(ctx.key_count(), reply);
     Ok(())
 }
 
-/// The databases that a SWAPDB names.
+/// Returns the databases named by the arguments of SWAPDB.
 fn swapped(_: Db, args: &[&[u8]]) -> SmallVec<[Db; 2]> {
     let named = args.iter().skip(1).filter_map(|arg| u16::try_from(parse_u64(arg)?).ok());
     named.map(Db).collect()
@@ -115,7 +112,8 @@ fn flushall(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -
     Ok(())
 }
 
-/// Both modes empty the database before the reply; they differ in when memory is freed, which is the engine's affair.
+/// Validates `ASYNC` or `SYNC`. The mode is otherwise ignored: the database is emptied before the reply, and the engine
+/// decides when to free the memory.
 fn check_mode(args: &[&[u8]]) -> CommandResult {
     match &args[1..] {
         [] => Ok(()),
@@ -124,7 +122,7 @@ fn check_mode(args: &[&[u8]]) -> CommandResult {
     }
 }
 
-/// Removes the keys in scope from one database, or from all.
+/// Removes the keys in scope from `db`, or from all databases if it is `None`.
 fn flush(ctx: &mut WriteContext<'_>, db: Option<Db>) -> StorageResult<()> {
     let slots = ctx.scope.unwrap_or(ctx.store.owned()).clone();
     if !ctx.store.is_whole(&slots) || ctx.store.has_arrivals() {
@@ -133,7 +131,7 @@ fn flush(ctx: &mut WriteContext<'_>, db: Option<Db>) -> StorageResult<()> {
     }
     match db {
         Some(db) => flush_whole(ctx, db),
-        // Those too that the setting has made unreachable.
+        // Includes databases beyond the current `databases` setting.
         None => (0..DATABASES_MAX).try_for_each(|number| flush_whole(ctx, Db(number))),
     }
 }
@@ -150,16 +148,16 @@ fn flush_whole(ctx: &mut WriteContext<'_>, db: Db) -> StorageResult<()> {
     Ok(())
 }
 
-/// What a FLUSHALL, FLUSHDB or SWAPDB does.
+/// The effect of a FLUSHALL, FLUSHDB or SWAPDB.
 pub enum Replacement {
-    /// It empties the databases with these numbers.
+    /// Empties the databases in this range.
     Flush(std::ops::Range<u16>),
-    /// It exchanges two different databases.
+    /// Swaps two distinct databases.
     Swap(Db, Db),
 }
 
 impl Replacement {
-    /// `None` for other commands, and for arguments that let it change no database.
+    /// Returns `None` for other commands, for invalid arguments, and for swapping a database with itself.
     pub fn of((spec, db, args): (&CommandSpec, Db, &[&[u8]]), databases: u16) -> Option<Self> {
         match spec.name {
             "SWAPDB" => parse_pair(args, databases).ok().filter(|(a, b)| a != b).map(|(a, b)| Self::Swap(a, b)),
@@ -197,7 +195,7 @@ fn swapdb(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-/// Which engine keeps keys of which prefix in a database.
+/// Returns the sorted mapping from key prefix to engine for a database.
 fn placement(rules: &KeyspaceRules, db: Db) -> Vec<(&[u8], EngineKind)> {
     let of_db = rules.rules().iter().filter(|rule| rule.db == db);
     let mut placement: Vec<_> = of_db.map(|rule| (rule.prefix.as_slice(), rule.engine)).collect();

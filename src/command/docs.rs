@@ -1,8 +1,8 @@
-//! What `COMMAND` returns: everything in the table, told to clients.
+//! `COMMAND` and its subcommands, which describe the command table to clients.
 //!
-//! The server runs `COMMAND` by calling [`command`]; nothing here needs a session or a store. The
-//! replies have Redis 7.2's shape: flags and sets in RESP3 are sets, key specifications are maps of
-//! `begin_search` and `find_keys`, and subcommands are nested in their container.
+//! The server calls [`command`], which needs neither a session nor a store. Replies have the shape of Redis 7.2's: flag
+//! lists are sets in RESP3, key specifications are maps with `begin_search` and `find_keys`, and subcommands are nested
+//! in their container command.
 
 mod entry;
 mod help;
@@ -20,10 +20,10 @@ use entry::Entry;
 pub use help::help;
 pub use page::commands_page;
 
-/// Runs `COMMAND` and its subcommands; `args[0]` is `COMMAND` itself. Arities have been checked.
+/// Executes `COMMAND` or one of its subcommands. `args[0]` is `COMMAND` itself. The caller must have checked the arity.
 ///
 /// # Errors
-/// With Redis's texts, when the arguments are not in order.
+/// Returns Redis's error messages for invalid arguments.
 pub fn command(renames: &Renames, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let Some(subcommand) = args.get(1) else {
         info_all(renames, reply);
@@ -72,7 +72,7 @@ fn docs(renames: &Renames, names: &[&[u8]], reply: &mut Reply<'_>) {
     }
 }
 
-/// Goes over the entries twice, because a request can name millions.
+/// Iterates over the entries twice instead of collecting them, because a request can name millions.
 fn docs_of<I: Iterator<Item = Entry>>(entries: impl Fn() -> I, reply: &mut Reply<'_>) {
     reply.map(entries().count());
     for entry in entries() {
@@ -84,7 +84,7 @@ fn docs_of<I: Iterator<Item = Entry>>(entries: impl Fn() -> I, reply: &mut Reply
     }
 }
 
-/// `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`: the keys of the whole command in `request`.
+/// `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`. `request` is the command to inspect, with its arguments.
 fn getkeys(renames: &Renames, request: &[&[u8]], with_flags: bool, reply: &mut Reply<'_>) -> CommandResult {
     const INVALID_COMMAND: CommandError = CommandError::Static("ERR Invalid command specified");
     const NO_KEYS: CommandError = CommandError::Static("ERR The command has no key arguments");
@@ -122,7 +122,7 @@ fn getkeys(renames: &Renames, request: &[&[u8]], with_flags: bool, reply: &mut R
     Ok(())
 }
 
-/// `COMMAND LIST`: names of commands and subcommands, all or those that a filter lets through.
+/// `COMMAND LIST`: replies with the names of all commands and subcommands, optionally filtered.
 fn list(renames: &Renames, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     enum Filter {
         All,

@@ -1,4 +1,4 @@
-//! DUMP and RESTORE: values as RDB payloads.
+//! DUMP and RESTORE, which serialize values as RDB payloads.
 
 use super::context::{ReadContext, WriteContext};
 use super::cursor::Cursor;
@@ -10,7 +10,6 @@ use crate::resp::Reply;
 use crate::storage::rdb::{self, Dialect, RestoreError, SaveOptions};
 use crate::types::UnixMs;
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "DUMP",
@@ -82,7 +81,6 @@ fn dump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Command
     Ok(())
 }
 
-/// What RESTORE is told besides the value.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct RestoreOptions {
     replace: bool,
@@ -143,7 +141,7 @@ fn restore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
         ctx.check_string_length(object.longest_string_bytes() as u64)?;
     }
     if expires_at.is_some_and(|at| at < now) {
-        // It has expired already: only what it would have replaced goes.
+        // The new value has already expired, so only delete the key that it would have replaced.
         ctx.remove(at.key)?;
         reply.ok();
         return Ok(());
@@ -151,7 +149,7 @@ fn restore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) ->
     ctx.engine_mut(at).put_object(at, object, expires_at)?;
     let idle_seconds = options.idle_seconds.map_or(0, i64::unsigned_abs);
     ctx.store.hash_engine().restore_accesses(at, now, idle_seconds, options.frequency);
-    // In Redis the key is new also where it replaces one.
+    // Redis emits `new` even if RESTORE replaces an existing key.
     ctx.notify(EventClass::New, "new", at.key);
     ctx.changed(1, EventClass::Generic, "restore", at.key);
     reply.ok();

@@ -1,7 +1,7 @@
-//! Effects: the requests that change a Redis replica as a write has changed the store.
+//! Effects: the requests that reproduce a write on a Redis replica.
 //!
-//! A Redis replica has neither the time nor the seed of a log entry. So an effect depends on neither a clock nor randomness, and never
-//! waits.
+//! A Redis replica has neither the time nor the random seed of the log entry, so an effect must not depend on a clock
+//! or on randomness. It must not block either.
 
 use std::collections::BTreeSet;
 
@@ -17,31 +17,30 @@ use crate::types::{Db, UnixMs};
 pub struct Effects {
     requests: Vec<(Db, Vec<u8>)>,
     bytes: usize,
-    /// Some are missing, so the others are of no use.
+    /// Set if a request was dropped, which makes the others useless.
     is_incomplete: bool,
     /// Descriptions of the written keys that a Redis replica could not load.
     skipped: BTreeSet<String>,
 }
 
-/// Encodes a request.
+/// Encodes a request as a RESP array.
 pub fn request(args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     Reply::new(&mut bytes, Protocol::Resp2).strings(args);
     bytes
 }
 
-/// A number or an id as an argument.
+/// Formats a number or an ID as a request argument.
 pub fn word(value: impl std::fmt::Display) -> Vec<u8> {
     value.to_string().into_bytes()
 }
 
 impl Effects {
-    /// Adds a request.
     pub fn push(&mut self, db: Db, args: &[&[u8]]) {
         self.push_encoded(db, || request(args));
     }
 
-    /// Adds an encoded request. Gives up if there are too many bytes already.
+    /// Adds an encoded request. If the buffer is already over its size limit, marks the effects incomplete instead.
     pub fn push_encoded(&mut self, db: Db, request: impl FnOnce() -> Vec<u8>) {
         if self.is_incomplete || self.bytes > EFFECTS_MAX_BYTES {
             return self.give_up();
@@ -51,26 +50,27 @@ impl Effects {
         self.requests.push((db, request));
     }
 
-    /// Notes that a change has no request.
+    /// Discards all requests and marks the effects incomplete, for a change that could not be recorded.
     pub fn give_up(&mut self) {
         *self = Self { is_incomplete: true, ..Self::default() };
     }
 
-    /// Takes all requests; `None` if some are missing.
+    /// Takes all requests. Returns `None` if they are incomplete.
     pub fn take(&mut self) -> Option<Vec<(Db, Vec<u8>)>> {
         let Self { requests, is_incomplete, .. } = std::mem::take(self);
         (!is_incomplete).then_some(requests)
     }
 
-    /// Takes what [`skip_unportable`](Self::skip_unportable) has noted.
+    /// Takes the key descriptions recorded by [`skip_unportable`](Self::skip_unportable).
     pub fn take_skipped(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.skipped)
     }
 
-    /// Notes a key and returns true if only kvorum can load its value. Such a key must not exist on a Redis replica.
+    /// Records the key and returns true if only kvorum can load its value. Such a key must not exist on a Redis
+    /// replica.
     ///
     /// # Errors
-    /// When the key cannot be read.
+    /// Fails if the key cannot be read.
     pub fn skip_unportable(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<bool> {
         match store.engine(at.db, at.key).meta(at, now)?.map(|meta| meta.kind) {
             Some(Kind::Extension(id)) if !id.identity().is_portable() => {
@@ -81,10 +81,10 @@ impl Effects {
         }
     }
 
-    /// Adds the request that replaces a key with its whole value, or removes it.
+    /// Adds a RESTORE of the key's whole value, or a DEL if the key is absent or Redis cannot load the value.
     ///
     /// # Errors
-    /// When the value cannot be read.
+    /// Fails if the value cannot be read.
     pub fn push_value(&mut self, store: &Store, at: Address<'_>, now: UnixMs) -> StorageResult<()> {
         if self.skip_unportable(store, at, now)? {
             self.push(at.db, &[b"DEL", at.key]);

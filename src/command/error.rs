@@ -1,81 +1,72 @@
-//! Errors of commands, with the texts that clients see.
+//! Command errors and the messages that clients see.
 
 use super::spec::CommandSpec;
 use crate::storage::StorageError;
 
-/// Why a command did not do what was asked. `Display` is the text of the RESP error, code first.
+/// A command error. `Display` yields the text of the RESP error, starting with its code.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// An error with a fixed text, its code (`ERR`, `WRONGTYPE`, …) included.
+    /// A fixed message, including its code (`ERR`, `WRONGTYPE`, …).
     #[error("{0}")]
     Static(&'static str),
-    /// An error with a made-up text, its code included.
+    /// A message built at run time, including its code.
     #[error("{0}")]
     Text(String),
-    /// The store's own.
     #[error("{0}")]
     Storage(#[from] StorageError),
-    /// A script has left the slots of its declared keys. Its request is undone and handed back to the client's node.
+    /// A script accessed a key outside the slots of its declared keys. Its request is undone and handed back to the
+    /// client's node.
     #[error("TRYAGAIN the script needs keys that it has not declared; the command was not executed")]
     Left,
 }
 
-/// The answer to a command whose keys are in different slots.
 pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
-/// What handlers return; the reply itself is in the reply buffer.
+/// The result of a handler. On success, the reply is in the reply buffer.
 pub type CommandResult = Result<(), CommandError>;
 
-/// What became of a command that was executed; its reply is in the reply buffer.
+/// The outcome of an executed command. Its reply is in the reply buffer.
 #[derive(Debug, Default)]
 pub enum CommandOutcome {
-    /// It did what it does.
+    /// The command succeeded.
     #[default]
     Done,
-    /// It found nothing to pop or to read, or a watched key had changed. The reply is nil. A client that may wait goes on
-    /// waiting.
+    /// The command found nothing to pop or read, or a watched key had changed. The reply is nil. A blocking client
+    /// stays blocked.
     Nothing,
-    /// The reply is this error.
+    /// The command failed, and the reply is this error.
     Failed(CommandError),
 }
 
 impl CommandOutcome {
-    /// The error, if it is one.
     #[inline]
     pub fn error(&self) -> Option<&CommandError> {
         if let Self::Failed(error) = self { Some(error) } else { None }
     }
 
-    /// Whether a script has left the slots of its declared keys.
+    /// Returns whether a script accessed a key outside the slots of its declared keys.
     #[inline]
     pub fn has_left(&self) -> bool {
         matches!(self, Self::Failed(CommandError::Left))
     }
 
-    /// Whether the value was of another kind than the command is for.
     pub fn is_wrong_type(&self) -> bool {
         matches!(self, Self::Failed(CommandError::Storage(StorageError::WrongType)))
     }
 }
 
-/// `ERR syntax error`
 pub const SYNTAX: CommandError = CommandError::Static("ERR syntax error");
-/// The answer to commands that may need memory when there is too little.
+/// The error for commands that may allocate while memory usage is above `maxmemory`.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-/// `ERR value is not an integer or out of range`
 pub const NOT_INTEGER: CommandError = CommandError::Static("ERR value is not an integer or out of range");
-/// `ERR value is not a valid float`
 pub const NOT_FLOAT: CommandError = CommandError::Static("ERR value is not a valid float");
-/// The error of a count below zero.
 pub const NEGATIVE_COUNT: CommandError = CommandError::Static("ERR value is out of range, must be positive");
-/// The error of a string beyond `proto-max-bulk-len`.
 pub const STRING_TOO_LONG: CommandError =
     CommandError::Static("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
-/// `ERR no such key`
 pub const NO_SUCH_KEY: CommandError = CommandError::Static("ERR no such key");
 
 impl CommandError {
-    /// Whether every replica meets the same error; if not, the shard must stop.
+    /// Returns whether every replica gets the same error. If not, the shard must stop.
     pub fn is_deterministic(&self) -> bool {
         match self {
             Self::Static(_) | Self::Text(_) | Self::Left => true,
@@ -84,21 +75,20 @@ impl CommandError {
     }
 }
 
-/// The error of a request with too few or too many arguments; `name` is in lower case, that of a
-/// subcommand after its container's and `|`.
+/// Returns the error for a wrong number of arguments. `name` is in lower case, such as `get` or `config|set`.
 pub fn arity_error(name: &str) -> CommandError {
     CommandError::Text(format!("ERR wrong number of arguments for '{name}' command"))
 }
 
-/// The error of a number outside its bounds. The grammar is Redis's.
+/// Returns the error for a number out of range. The ungrammatical message is copied from Redis.
 pub fn not_between(min: i64, max: i64) -> CommandError {
     CommandError::Text(format!("ERR value is out of range, value must between {min} and {max}"))
 }
 
-/// Most bytes of a client's words that an error repeats (Redis's own bound).
+/// The maximum number of bytes of client input that an error message quotes, as in Redis.
 const QUOTED_MAX_BYTES: usize = 128;
 
-/// The error of a request whose command does not exist. Repeats some of its arguments, as Redis does.
+/// Returns the error for an unknown command. As in Redis, it quotes the first arguments.
 pub fn unknown_command(args: &[&[u8]]) -> CommandError {
     let mut beginning = Vec::new();
     for arg in args.iter().skip(1) {
@@ -119,7 +109,7 @@ pub fn unknown_command(args: &[&[u8]]) -> CommandError {
     )))
 }
 
-/// The error of a request whose command not all nodes of the cluster know.
+/// Returns the error for a command whose feature level is not active yet.
 #[cold]
 pub fn unavailable_command(spec: &CommandSpec) -> CommandError {
     CommandError::Text(format!(
@@ -128,7 +118,6 @@ pub fn unavailable_command(spec: &CommandSpec) -> CommandError {
     ))
 }
 
-/// The error of a request to a container command whose subcommand does not exist.
 pub fn unknown_subcommand(spec: &CommandSpec, name: &[u8]) -> CommandError {
     CommandError::Text(one_line(format!(
         "ERR unknown subcommand '{}'. Try {} HELP.",
@@ -137,18 +126,18 @@ pub fn unknown_subcommand(spec: &CommandSpec, name: &[u8]) -> CommandError {
     )))
 }
 
-/// The first bytes of a client's word, up to a zero byte as in Redis.
+/// Truncates an argument to `limit` bytes and, as in Redis, at its first NUL byte.
 fn quoted(word: &[u8], limit: usize) -> &[u8] {
     let word = &word[..word.len().min(limit)];
     word.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
-/// Errors are lines: a line break in what a client sent becomes a space.
+/// Replaces line breaks with spaces, because a RESP error must be a single line.
 fn one_line(text: String) -> String {
     text.replace(['\r', '\n'], " ")
 }
 
-/// The error of a subcommand whose arguments are not as they should be.
+/// Returns the error for a subcommand that is unknown or has the wrong number of arguments.
 pub fn wrong_subcommand(args: &[&[u8]]) -> CommandError {
     let name = args[1];
     let shown = String::from_utf8_lossy(&name[..name.len().min(QUOTED_MAX_BYTES)]);

@@ -1,11 +1,11 @@
-//! Keyspace notifications as handlers note them, and the setting that chooses among them.
+//! Keyspace notifications, and the `notify-keyspace-events` filter.
 //!
-//! A handler names its events with [`WriteContext::notify`](super::WriteContext::notify), in the order of Redis. The shard adds
-//! the events that follow from the command's declaration, and publishes all.
+//! A handler records its events with [`WriteContext::notify`](super::WriteContext::notify), in the order in which Redis
+//! emits them. The shard adds the events implied by the command's declaration, and publishes them all.
 
 use crate::types::Db;
 
-/// A class of events. Its value is its letter in `notify-keyspace-events`.
+/// An event class. The discriminant is its letter in `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 #[expect(missing_docs, reason = "Redis's own names")]
@@ -26,7 +26,7 @@ pub enum EventClass {
     TypeChanged = b'c',
 }
 
-/// A kind of channel. Its value is its letter in `notify-keyspace-events`.
+/// A kind of notification channel. The discriminant is its letter in `notify-keyspace-events`.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 #[expect(missing_docs, reason = "Redis's own names")]
@@ -39,12 +39,11 @@ pub enum EventChannel {
     SubkeyspaceEvent = b'V',
 }
 
-/// The value of `notify-keyspace-events`: the classes of events that are published, and the kinds of channel.
+/// The parsed `notify-keyspace-events` setting: which event classes are published, and on which kinds of channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventFilter(u32);
 
 impl EventFilter {
-    /// Nothing is published.
     pub const OFF: Self = Self(0);
 
     #[inline]
@@ -57,65 +56,57 @@ impl EventFilter {
         Self::bit(b'S') | Self::bit(b'T') | Self::bit(b'I') | Self::bit(b'V')
     }
 
-    /// Reads the setting. Without a class or without a kind of channel, the filter is [off](Self::OFF).
+    /// Parses the setting. The filter is [off](Self::OFF) unless it has at least one class and one kind of channel.
     pub fn parse(letters: &str) -> Self {
         let bits = letters.replace('A', "g$lshztxed").bytes().fold(0, |bits, letter| bits | Self::bit(letter));
         let channels = Self::bit(b'K') | Self::bit(b'E') | Self::subkey_bits();
         if bits & channels == 0 || bits & !channels == 0 { Self::OFF } else { Self(bits) }
     }
 
-    /// The classes and the kinds of channel of both.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Is true if any event is published.
     #[inline]
     pub fn is_on(self) -> bool {
         self != Self::OFF
     }
 
-    /// Is true if the events of a class are published.
     #[inline]
     pub fn has(self, class: EventClass) -> bool {
         self.is_on() && self.0 & Self::bit(class as u8) != 0
     }
 
-    /// Is true if events go to a kind of channel.
     pub fn has_channel(self, channel: EventChannel) -> bool {
         self.0 & Self::bit(channel as u8) != 0
     }
 
-    /// Is true if the events of hashes must name their fields.
+    /// Returns whether hash events must list the affected fields.
     #[inline]
     pub fn names_fields(self) -> bool {
         self.has(EventClass::Hash) && self.0 & Self::subkey_bits() != 0
     }
 }
 
-/// An event of a key.
+/// A keyspace event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notification {
-    /// The class of the event.
     pub class: EventClass,
     /// The name of the event, such as `lpush`.
     pub name: &'static str,
-    /// The database of the key.
     pub db: Db,
-    /// The key.
     pub key: Vec<u8>,
-    /// The fields of a hash, if the filter [names them](EventFilter::names_fields).
+    /// The affected hash fields. Empty unless the filter [requires them](EventFilter::names_fields).
     pub fields: Vec<Vec<u8>>,
 }
 
 impl Notification {
-    /// An event of a key.
     pub fn new(class: EventClass, name: &'static str, db: Db, key: &[u8]) -> Self {
         Self { class, name, db, key: key.to_vec(), fields: Vec::new() }
     }
 
-    /// Appends an event of a hash's field. Consecutive ones of the same name and key become one.
+    /// Appends an event for a hash field. Consecutive events with the same name and key are merged.
     pub fn add_field(events: &mut Vec<Self>, filter: EventFilter, event: (&'static str, Db, &[u8]), field: &[u8]) {
         if events.last().is_none_or(|last| (last.name, last.db, &last.key[..]) != event) {
             events.push(Self::new(EventClass::Hash, event.0, event.1, event.2));

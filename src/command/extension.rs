@@ -12,11 +12,10 @@ use crate::types::extension::Extension;
 
 const SAME_TYPE: &str = "each id belongs to one type";
 
-/// A stored value. It dereferences to its head.
+/// A stored extension value. Dereferences to the value's head.
 pub struct View<'a, T>(Box<dyn ExtensionView + 'a>, PhantomData<T>);
 
 impl<T> View<'_, T> {
-    /// The pages of the value.
     pub fn pages(&self) -> &dyn Pages {
         &*self.0
     }
@@ -39,7 +38,6 @@ impl<'a> ReadContext<'a> {
 }
 
 impl WriteContext<'_> {
-    /// Looks up a value of an extension type.
     pub fn extension<T: Extension>(&self, key: &[u8]) -> StorageResult<Option<View<'_, T>>> {
         let at = self.at(key);
         Ok(self.engine(at).extension(at, T::IDENTITY.id, self.now)?.map(|view| View(view, PhantomData)))
@@ -51,9 +49,9 @@ impl WriteContext<'_> {
         self.engine_mut(at).put_extension(at, ExtensionObject::new(Box::new(head)), expiry, now)
     }
 
-    /// Edits a value in place; `None` if the key is absent. The caller counts the change.
+    /// Edits a value in place. Returns `None` if the key does not exist. The caller counts the change.
     ///
-    /// `edit` returns whether it has changed the value. Unless it returns true, it must leave the value as it was.
+    /// `edit` returns whether it changed the value. Unless it returns `Ok(true)`, it must leave the value unchanged.
     pub fn edit_extension<T: Extension>(
         &mut self,
         key: &[u8],

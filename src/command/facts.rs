@@ -1,6 +1,6 @@
-//! Facts that follow from a command's declaration. Other layers ask for these instead of comparing names.
+//! Properties derived from a command's declaration. Other layers use these instead of comparing command names.
 //!
-//! `tests/docs/command_facts.txt` lists the commands of each fact.
+//! `tests/docs/command_facts.txt` lists the commands that have each property.
 
 use super::spec::{Access, Combine, CommandSpec, Databases, Flags, Group, Growth, KeySpec, MultiKey, Shards};
 use crate::limits::FEW_ELEMENTS_MAX;
@@ -19,7 +19,7 @@ impl CommandSpec {
         self.group == Group::Stream && self.is_write() && !self.subcommands.is_empty()
     }
 
-    /// Whether the command removes members that its arguments do not determine.
+    /// Whether the command removes randomly chosen members.
     #[inline]
     pub fn pops_random_members(&self) -> bool {
         self.group == Group::Set && self.flags.has(Flags::POLLS)
@@ -56,7 +56,7 @@ impl CommandSpec {
         self.moves_value() || self.multi_key == MultiKey::Copy
     }
 
-    /// Whether options can lead the command to keys in another database, or to keys that a pattern names.
+    /// Whether the command's options can make it access keys in another database, or keys named by a pattern.
     #[inline]
     pub fn reaches_undeclared_keys(&self) -> bool {
         self.is_sort() || matches!(self.databases, Databases::Destination(_))
@@ -74,43 +74,39 @@ impl CommandSpec {
         self.shards == Shards::All(Combine::Concatenated)
     }
 
-    /// Whether the command visits some keys of a database without naming them.
+    /// Whether the command returns a subset of a database's keys without taking key arguments, like SCAN and RANDOMKEY.
     #[inline]
     pub fn samples_keys(&self) -> bool {
         matches!(self.shards, Shards::InTurn | Shards::AnyOne) && self.group == Group::Generic
     }
 
-    /// Whether the command empties only the selected database.
     #[inline]
     pub fn flushes_one_database(&self) -> bool {
         self.is_flush() && matches!(self.databases, Databases::Whole(_))
     }
 
-    /// Whether the command publishes to a shard channel.
     #[inline]
     pub fn is_sharded_message(&self) -> bool {
         self.flags.has(Flags::SHARDED_MESSAGE)
     }
 
-    /// Whether the command subscribes or unsubscribes.
     #[inline]
     pub fn changes_subscriptions(&self) -> bool {
         self.flags.has(Flags::PUBSUB.or(Flags::NOSCRIPT))
     }
 
-    /// Whether the command is served while Redis's files are loaded.
+    /// Whether the command is allowed while Redis's data files are being loaded.
     #[inline]
     pub fn is_served_while_loading(&self) -> bool {
         self.flags.has(Flags::PUBSUB) || self.flags.has(Flags::LOADING_FILES)
     }
 
-    /// Whether the command is a read of search indexes that a block or a script can include.
+    /// Whether the command reads search indexes and is allowed in a MULTI block or a script.
     #[inline]
     pub fn reads_indexes(&self) -> bool {
         self.group == Group::Search && !self.flags.has(Flags::NOSCRIPT)
     }
 
-    /// Whether the command reads only the names of search indexes.
     #[inline]
     pub fn lists_indexes(&self) -> bool {
         self.flags.has(Flags::LISTS_INDEXES)
@@ -137,12 +133,12 @@ impl CommandSpec {
             || self.name == "LREM"
     }
 
-    /// Whether a write keeps any number of stored elements, or a change for each, in memory until it ends. Trims do not: the disk
-    /// engines leave those to the sweep.
+    /// Whether a write holds an unbounded number of stored elements, or one change per element, in memory until it
+    /// finishes. Plain trims do not, because the disk engines leave the deletion to the background sweep.
     pub(crate) fn holds_many_elements(&self, args: &[&[u8]]) -> bool {
         let position = |word: &str| args.iter().skip(2).position(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         let has = |word| position(word).is_some();
-        // A count of 0 is no limit. Nor is a negative one, except for LREM.
+        // A count of 0 means no limit. So does a negative count, except for LREM.
         let is_few =
             |count: i64| (count > 0 || (count < 0 && self.name == "LREM")) && count.unsigned_abs() <= FEW_ELEMENTS_MAX;
         let is_many = |count: &&[u8]| parse_i64(count).is_some_and(|count| !is_few(count));
@@ -160,7 +156,7 @@ impl CommandSpec {
         }
     }
 
-    /// The most elements that a push adds, given the number of arguments after its key.
+    /// Returns the maximum number of elements that a push adds, given the number of arguments after its key.
     pub fn pushed_elements(&self, operands: usize) -> usize {
         match self.group {
             Group::SortedSet | Group::Geo => operands / 2,

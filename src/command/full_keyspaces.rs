@@ -1,4 +1,6 @@
-//! Which commands a keyspace at its `maxmemory` refuses, and the list of such keyspaces that a log entry gives its scripts.
+//! Decides which commands are rejected by a keyspace that has reached its `maxmemory`.
+//!
+//! A log entry carries the list of full keyspaces for its scripts, encoded as:
 //!
 //! ```text
 //! list = (db u16 | is_full u8 | length varint | prefix)*
@@ -11,8 +13,8 @@ use crate::types::Db;
 use crate::types::prefixes::PrefixIndex;
 
 impl CommandSpec {
-    /// The command whose flags decide whether a write is refused for lack of room. A subcommand that needs memory, such as
-    /// XGROUP CREATE, is judged as SET; its container has no such flag.
+    /// Returns the command whose flags decide whether this request is rejected for lack of space. A subcommand that
+    /// needs memory, such as XGROUP CREATE, is treated as SET, because its container command lacks the `DENYOOM` flag.
     #[inline]
     pub fn judged_as(&self, args: &[&[u8]]) -> &Self {
         match args.get(1).and_then(|name| find_subcommand(self, name)) {
@@ -22,10 +24,11 @@ impl CommandSpec {
     }
 }
 
-/// Whether a command may add data to a full keyspace. `full_keyspace_of` numbers the keyspace of a key if that is full.
+/// Returns whether a command may add data to a full keyspace. `full_keyspace_of` returns an ID for a key's keyspace if
+/// that keyspace is full.
 ///
-/// A command that moves a value is judged by its destination, so it can drain a full keyspace. RENAME, MOVE and SMOVE need no
-/// memory of the node, but they do need that of a keyspace which the value enters.
+/// For a command that moves a value, only the destination counts, so such a command can drain a full keyspace. RENAME,
+/// MOVE and SMOVE do not increase the node's memory usage, but they do increase that of the destination keyspace.
 pub fn adds_to_full_keyspace(
     (spec, db, args): (&CommandSpec, Db, &[&[u8]]),
     full_keyspace_of: impl Fn(Db, &[u8]) -> Option<usize>,
@@ -52,27 +55,25 @@ struct Keyspace {
     prefix: Vec<u8>,
 }
 
-/// The keyspaces that were full at one moment, and those with room whose prefixes lie inside them.
+/// The keyspaces that were full at some instant, plus the non-full keyspaces nested under their prefixes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FullKeyspaces(Vec<Keyspace>);
 
 impl FullKeyspaces {
-    /// No keyspace is full.
     pub const NONE: &'static Self = &Self(Vec::new());
 
-    /// Takes the database and prefix of all keyspaces, longest prefix first, and whether each is full.
+    /// Builds the list from `(db, prefix, is_full)` for every keyspace, ordered by descending prefix length.
     pub fn of<'k>(all: impl Iterator<Item = (Db, &'k [u8], bool)> + Clone) -> Self {
         let full = PrefixIndex::new(all.clone().filter_map(|(db, prefix, is_full)| is_full.then_some((db, prefix))));
         let relevant = all.filter(|&(db, prefix, _)| full.longest(db, prefix).is_some());
         Self(relevant.map(|(db, prefix, is_full)| Keyspace { db, is_full, prefix: prefix.to_vec() }).collect())
     }
 
-    /// Whether no keyspace is full.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether a command may add data to one of the full keyspaces.
+    /// Returns whether a command may add data to one of the full keyspaces.
     pub fn refuses(&self, command: (&CommandSpec, Db, &[&[u8]])) -> bool {
         adds_to_full_keyspace(command, |db, key| {
             let position = self.0.iter().position(|keyspace| keyspace.db == db && key.starts_with(&keyspace.prefix));
@@ -80,7 +81,7 @@ impl FullKeyspaces {
         })
     }
 
-    /// The bytes for a log entry.
+    /// Encodes the list for a log entry.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for Keyspace { db, is_full, prefix } in &self.0 {
@@ -91,10 +92,10 @@ impl FullKeyspaces {
         out
     }
 
-    /// Reads what [`Self::encode`] has written.
+    /// Decodes the output of [`Self::encode`].
     ///
     /// # Errors
-    /// When the bytes end inside a keyspace.
+    /// Fails if the input is truncated.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (mut reader, mut all) = (Reader::new(bytes, "list of full keyspaces"), Vec::new());
         while reader.remaining() > 0 {

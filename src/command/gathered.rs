@@ -1,10 +1,10 @@
-//! Members or fields that a command gathers.
+//! An insertion-ordered set in which commands collect members or fields.
 
 use hashbrown::HashTable;
 
 use crate::storage::keyed_hash::keyed_hash as hash_of;
 
-/// Different members in the order in which they were added, found by hash.
+/// Distinct members in insertion order, with a hash index.
 #[derive(Default)]
 pub(super) struct Gathered {
     /// `None` where a member was removed.
@@ -13,12 +13,10 @@ pub(super) struct Gathered {
 }
 
 impl Gathered {
-    /// Nothing, with room for `members` members.
     pub(super) fn with_capacity(members: usize) -> Self {
         Self { members: Vec::with_capacity(members), positions: HashTable::with_capacity(members) }
     }
 
-    /// Number of members.
     pub(super) fn len(&self) -> usize {
         self.positions.len()
     }
@@ -27,12 +25,11 @@ impl Gathered {
         self.positions.find(hash, |&position| self.members[position].as_deref() == Some(member)).copied()
     }
 
-    /// Whether a member was added.
     pub(super) fn contains(&self, member: &[u8]) -> bool {
         self.position(hash_of(member), member).is_some()
     }
 
-    /// Adds a member; returns whether it is new.
+    /// Adds a member. Returns false if it was already present.
     pub(super) fn add(&mut self, member: &[u8]) -> bool {
         let hash = hash_of(member);
         if self.position(hash, member).is_some() {
@@ -46,7 +43,6 @@ impl Gathered {
         true
     }
 
-    /// Removes a member, if it is there.
     pub(super) fn remove(&mut self, member: &[u8]) {
         let members = &mut self.members;
         let found =
@@ -57,7 +53,7 @@ impl Gathered {
         }
     }
 
-    /// The members in the order in which they were added.
+    /// Returns the members in insertion order.
     pub(super) fn into_members(self) -> Vec<Vec<u8>> {
         self.members.into_iter().flatten().collect()
     }

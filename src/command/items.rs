@@ -1,37 +1,36 @@
-//! Items of a collection as several commands treat them alike: the fields of hashes, the members of sets and sorted sets.
+//! A common interface to the items of a collection: hash fields, set members and sorted set members.
 
 use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::storage::{HashRead, ScanCursor, SetRead, StorageResult, ZsetRead};
 use crate::types::rng::Rng;
 
-/// What belongs to an item's name.
+/// The data that accompanies an item's name.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Companion<'c> {
-    /// A member of a set is alone.
+    /// A set member has no associated data.
     None,
-    /// The value of a field.
+    /// The value of a hash field.
     Value(&'c [u8]),
-    /// The score of a member.
+    /// The score of a sorted set member.
     Score(f64),
-    /// The score of a member of a small sorted set in a step of ZSCAN, which returns the text that Redis has in its listpack.
+    /// A score that ZSCAN read from a small sorted set. ZSCAN formats it the way Redis stores it in a listpack.
     Packed(f64),
 }
 
-/// Called with an item; returns whether to continue.
+/// Callback for each item. Returns whether to continue.
 pub(super) type VisitItem<'v> = dyn FnMut(&[u8], Companion<'_>) -> bool + 'v;
 
-/// A collection whose items have names, each another one.
+/// A collection of uniquely named items.
 pub(super) trait Items {
-    /// Number of items.
     fn count(&self) -> StorageResult<u64>;
     /// Visits every item, in an order that depends only on the history of writes.
     fn each(&self, visit: &mut VisitItem<'_>) -> StorageResult<()>;
-    /// Visits one item chosen uniformly at random (as nearly as the engine can); there must be one.
+    /// Visits one item, chosen at random as uniformly as the engine allows. The collection must not be empty.
     fn draw(&self, rng: &mut Rng, visit: &mut VisitItem<'_>) -> StorageResult<()>;
-    /// Whether to draw one item costs as much as to walk over many.
+    /// Returns whether drawing one random item costs as much as iterating over many.
     fn draws_slowly(&self) -> bool;
-    /// One step of HSCAN and its like.
+    /// Runs one iteration of HSCAN, SSCAN or ZSCAN, and returns the next cursor.
     fn step(&self, cursor: ScanCursor, count: usize, visit: &mut VisitItem<'_>) -> StorageResult<ScanCursor>;
 }
 
@@ -106,7 +105,7 @@ impl Items for ZsetRead<'_> {
     }
 }
 
-/// Replies with names, or with names and what belongs to them: in RESP3 pair by pair, in RESP2 flat.
+/// Writes item names to a reply, optionally with their values or scores: as nested pairs in RESP3, flat in RESP2.
 pub(super) struct Pairs<'r, 'b> {
     pub(super) reply: &'r mut Reply<'b>,
     pub(super) with_companions: bool,
@@ -114,13 +113,12 @@ pub(super) struct Pairs<'r, 'b> {
 }
 
 impl Pairs<'_, '_> {
-    /// Announces so many items.
+    /// Writes the array header for `count` items.
     pub(super) fn begin(&mut self, count: usize) {
         let flat = self.with_companions && self.reply.protocol() == Protocol::Resp2;
         self.reply.array(if flat { count * 2 } else { count });
     }
 
-    /// The next item.
     pub(super) fn push(&mut self, name: &[u8], companion: Companion<'_>) {
         if self.with_companions && self.reply.protocol() == Protocol::Resp3 {
             self.reply.array(2);

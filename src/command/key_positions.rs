@@ -1,4 +1,4 @@
-//! Finding the keys among the arguments of a request.
+//! Finds the keys among a request's arguments.
 
 use smallvec::SmallVec;
 
@@ -7,13 +7,13 @@ use super::spec::{Access, CommandSpec, KeySpec, find_subcommand};
 use crate::types::Slot;
 use crate::types::slot::slot_of;
 
-/// Indexes of keys among arguments, with what is done with each.
+/// The argument index of each key, and how the command accesses it.
 pub type KeyPositions = SmallVec<[(usize, Access); 4]>;
 
-/// Where the keys of a request are. `args[0]` is the command's name; the arity has been checked.
+/// Returns the positions of a request's keys. `args[0]` is the command name. The caller must have checked the arity.
 ///
 /// # Errors
-/// When a count among the arguments that says how many keys there are is not one.
+/// Fails if a key count such as `numkeys` is invalid, or a required keyword such as `STREAMS` is missing.
 pub fn keys_of(spec: &CommandSpec, args: &[&[u8]]) -> Result<KeyPositions, CommandError> {
     let specs = match args.get(1).and_then(|name| find_subcommand(spec, name)) {
         Some(subcommand) => subcommand.keys,
@@ -26,7 +26,7 @@ pub fn keys_of(spec: &CommandSpec, args: &[&[u8]]) -> Result<KeyPositions, Comma
     Ok(positions)
 }
 
-/// The slot of a request whose command takes one key, as its first argument. Most do.
+/// Returns the request's slot if its only key is the first argument, as for most commands.
 #[inline]
 pub fn slot_of_only_key(spec: &CommandSpec, args: &[&[u8]]) -> Option<Slot> {
     matches!(spec.keys, [KeySpec::Range { first: 1, last: 1, .. }]).then(|| slot_of(args[1]))
@@ -42,19 +42,20 @@ fn add_positions(spec: &KeySpec, args: &[&[u8]], positions: &mut KeyPositions) -
             (index(first), end, index(step), access)
         }
         KeySpec::Keyword { word, from: ..0, access, .. } => {
-            // MIGRATE's keys behind the word stand in the place of its one key.
+            // In MIGRATE, the keys after `KEYS` replace the single key argument.
             const FIRST_OPTION: usize = 6;
             let Some(at) = keyword(word, args, FIRST_OPTION, false) else { return Ok(()) };
             positions.clear();
             (at + 1, args.len(), 1, access)
         }
         KeySpec::Keyword { word, from, limit: 0, access } => {
-            // An option: the last one counts, and there need be none.
+            // An optional keyword. Its last occurrence wins.
             let first = keyword(word, args, index(from), true).map_or(args.len(), |at| at + 1);
             (first, first + 1, 1, access)
         }
         KeySpec::Keyword { word, limit, access, .. } => {
-            // Other options stand before it, also where Redis tells clients to begin their search behind them.
+            // Search from the start, to parse the preceding options correctly, although the key spec tells clients to
+            // start later.
             let first = keyword(word, args, 1, false).ok_or(INVALID)? + 1;
             (first, first + (args.len() - first) / index(limit), 1, access)
         }
@@ -74,11 +75,11 @@ fn add_positions(spec: &KeySpec, args: &[&[u8]], positions: &mut KeyPositions) -
     Ok(())
 }
 
-/// Where a word stands among the options from `from` on, the last time or the first. What belongs to another option is
-/// not looked at: in `SORT key GET store STORE to` and in `SORT key STORE store` one of two such words is a pattern or a
-/// key.
+/// Returns the index of the first or `last` occurrence of `word` among the options that start at `from`. Skips option
+/// values: in `SORT key GET store STORE to` the first `store` is a pattern, and in `SORT key STORE store` the second is
+/// a key.
 fn keyword(word: &str, args: &[&[u8]], from: usize, last: bool) -> Option<usize> {
-    /// Options of the commands that have keys behind words, and how many arguments belong to each.
+    /// The options of commands with keyword key specs, and the number of arguments that each takes.
     const OPTIONS: &[(&str, usize)] = &[
         ("AUTH", 1),
         ("AUTH2", 2),
@@ -106,7 +107,8 @@ fn keyword(word: &str, args: &[&[u8]], from: usize, last: bool) -> Option<usize>
     found
 }
 
-/// What SET does with its key: with GET or a comparison it also reads it. And BITFIELD: with nothing but GETs it only reads.
+/// Resolves `Access::Variable`. SET also reads its key if it has GET or a comparison. BITFIELD is read-only if it has
+/// neither SET nor INCRBY.
 fn variable_access(args: &[&[u8]]) -> Access {
     if args[0].eq_ignore_ascii_case(b"bitfield") {
         let writes = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"set") || arg.eq_ignore_ascii_case(b"incrby");

@@ -1,4 +1,4 @@
-//! What a request will look up, as far as the command's declaration tells.
+//! Predicts from a command's declaration which data a request will read, for prefetching.
 
 use super::bitmaps::first_field_byte;
 use super::key_positions::keys_of;
@@ -29,7 +29,7 @@ pub fn for_each_look_up<'a>(spec: &CommandSpec, args: &[&'a [u8]], mut visit: im
     }
 }
 
-/// The offset of the first byte of a string that a command reads or writes, if it concerns only a part.
+/// Returns the offset of the first byte accessed, for commands that access only part of a string.
 #[inline]
 fn named_byte(spec: &CommandSpec, args: &[&[u8]]) -> Option<usize> {
     let offset = || usize::try_from(parse_i64(args.get(2)?)?).ok();
@@ -42,7 +42,7 @@ fn named_byte(spec: &CommandSpec, args: &[&[u8]]) -> Option<usize> {
     }
 }
 
-/// The arguments that are declared as `field`, `member` or `item`. Some options may be taken for such too.
+/// Returns the arguments declared as `field`, `member` or `item`. The result may wrongly include some options.
 fn named_members<'a>(spec: &CommandSpec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let mut rest = args.get(1..).unwrap_or_default();
     for arg in spec.args {

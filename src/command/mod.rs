@@ -1,14 +1,36 @@
-//! The table of all commands, and their handlers over the typed store.
+//! The table of all commands, and their handlers.
 //!
-//! Each family of commands is one file with a `const COMMANDS: &[CommandSpec]`; [`table`] gathers
-//! them. Everything that needs to know a command reads the table: dispatch, arity checks, routing by
-//! key, `COMMAND INFO|DOCS|GETKEYS`, the generated reference.
+//! # Declarations
+//! Each command is declared once, as a `CommandSpec`: its arity, flags, key positions, multi-shard behavior,
+//! documentation and handler. Commands are grouped into families, such as `strings` and `streams`. Each family has a
+//! `COMMANDS` array next to its handlers, and [`table`] combines the arrays.
+//!
+//! Dispatch, arity checks, routing by key, ACL categories, `COMMAND INFO|DOCS|GETKEYS` and the generated reference all
+//! read this table. Facts about a command belong in its entry, and other layers query them (see `facts`) instead of
+//! comparing names.
+//!
+//! # Handlers
+//! A handler takes a context, the request's arguments and a reply buffer. There are three kinds:
+//!
+//! - A read gets a [`ReadContext`] and runs under the shard's read lock.
+//! - A write gets a `WriteContext` and runs on every replica when its log entry is applied. It also records its number
+//!   of changes, its keyspace events (`events`) and, if Redis replicas need them, its effects (`effects`).
+//! - A server command needs the session, the settings or the process. It is only declared here, and the server layer
+//!   implements it.
+//!
+//! Handlers never block. A command such as BLPOP makes one attempt and sets `found_nothing`, and the layers above do
+//! the waiting (`docs/internals/blocking.md`).
 //!
 //! # Invariants
-//! - Handlers are synchronous and touch neither clock nor network nor ambient randomness.
-//! - A handler parses, then checks, then changes: a command that returns an error has changed
-//!   nothing.
-//! - Reads cannot change the store: [`ReadContext`] has no mutators.
+//! - A handler parses, then checks, then changes. A command that returns an error has changed nothing.
+//! - A read cannot change the store, because [`ReadContext`] only has a shared reference to it.
+//! - Handlers are synchronous and deterministic. They use no clock, network or source of randomness: the time and the
+//!   random generator come from the context.
+//!
+//! # Compatibility
+//! Replies, error messages and the order of checks follow Redis. Old log entries must replay to the same state, and a
+//! script can store any reply, so a change in behavior needs a new feature level. That is why handlers branch on
+//! `ctx.level` and keep the old behavior.
 
 mod blocking;
 pub mod categories;

@@ -1,4 +1,4 @@
-//! What LMPOP, ZMPOP and their blocking forms ask for.
+//! Argument parsing for LMPOP, ZMPOP and their blocking forms.
 
 use super::cursor::Cursor;
 use super::error::{CommandError, SYNTAX};
@@ -6,16 +6,15 @@ use crate::types::number::parse_i64;
 
 /// `numkeys key [key ...] end [COUNT count]`
 pub(super) struct MultiPop<'a, E> {
-    /// Keys, of which the first that is there is popped from.
+    /// The command pops from the first of these keys that exists.
     pub(super) keys: &'a [&'a [u8]],
-    /// Which end is popped from.
     pub(super) end: E,
-    /// Most elements to pop, at least one.
+    /// The maximum number of elements to pop. At least 1.
     pub(super) count: u64,
 }
 
 impl<'a, E> MultiPop<'a, E> {
-    /// Reads the arguments from the number of keys on; `end` knows the words for the ends.
+    /// Parses the arguments from `numkeys` on. `end` parses the keyword that selects the end to pop from.
     pub(super) fn parse(
         args: &'a [&'a [u8]],
         numkeys_at: usize,

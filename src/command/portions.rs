@@ -1,16 +1,16 @@
-//! Items that are tested together.
+//! Batches lookups across several collections.
 //!
-//! Commands on several collections have one open, walk it, and look each item up in the others. An open collection of a
-//! row engine holds a view of the engine's files, of which there are not arbitrarily many: LMDB has a table of readers,
-//! and a command that finds it full stops the shard. So no more than two are open at a time, however many keys a command
-//! names: items are gathered in portions, and each of the other collections is opened once for each portion.
+//! Commands such as SINTER iterate over one collection and look up each item in the others. On a disk engine, each open
+//! collection holds a read view, and views are limited: LMDB has a fixed reader table, and a command that finds it full
+//! stops the shard. So at most two collections are open at a time, however many keys the command names. Items are
+//! collected in portions, and each of the other collections is opened once per portion.
 
 use crate::storage::StorageResult;
 
-/// Items of a portion: of the first one, so that a low limit is reached soon, and of the largest.
+/// The sizes of the first and the largest portion. Starting small lets a command with a low limit finish early.
 const PORTION_ITEMS: std::ops::RangeInclusive<usize> = 16..=1024;
 
-/// Gives what `walk` visits to `test`, portion by portion, until `test` wants no more.
+/// Passes the items that `walk` yields to `test`, one portion at a time, until `test` returns false.
 pub(super) fn in_portions<T>(
     walk: impl FnOnce(&mut dyn FnMut(T) -> bool) -> StorageResult<()>,
     mut test: impl FnMut(Vec<T>) -> StorageResult<bool>,

@@ -1,4 +1,4 @@
-//! Drawing items at random: HRANDFIELD, SRANDMEMBER, ZRANDMEMBER, and the choice of SPOP.
+//! Random selection for HRANDFIELD, SRANDMEMBER, ZRANDMEMBER and SPOP.
 
 use std::ops::Range;
 
@@ -11,21 +11,21 @@ use crate::storage::StorageResult;
 use crate::types::number::parse_i64;
 use crate::types::rng::Rng;
 
-/// Drawing items one by one and dropping repetitions is cheaper than a walk over the whole collection while that has at
-/// least this many times the items wanted.
+/// If the collection has at least this many times the requested items, drawing one at a time and discarding duplicates
+/// is cheaper than a full scan.
 const DRAW_MIN_RATIO: u64 = 3;
-/// A collection of up to this many items is always walked.
+/// Distinct items are always selected by a full scan in collections up to this size.
 const WALK_MAX_ITEMS: u64 = 128;
-/// So many draws for each item wanted are enough by far, even where an engine does not draw quite evenly. An engine that
-/// finds items by hashes of 32 bits never draws some of many that share one.
+/// Limits the draws per requested item before falling back to a scan. This is ample even for slightly biased draws, but
+/// an engine that indexes items by a 32-bit hash never draws some of the items if many of them collide.
 const DRAWS_PER_ITEM_MAX: u64 = 64;
 
-/// Draws that are done together in one walk, at most.
+/// The maximum number of draws that one scan serves.
 const DRAWS_TOGETHER_MAX: u64 = 1 << 21;
-/// Where items are drawn slowly, so many steps of a walk cost less than a draw.
+/// If `draws_slowly` is true, scanning this many items is cheaper than one draw.
 const STEPS_PER_DRAW: u64 = 16;
 
-/// How many items are asked for: as many different ones, or, negative, so many with repetitions.
+/// The count argument. A positive count requests distinct items, and a negative count allows repeats.
 #[derive(Clone, Copy)]
 pub(super) struct Count {
     items: i64,
@@ -33,7 +33,7 @@ pub(super) struct Count {
 }
 
 impl Count {
-    /// Reads `[count [word]]`, which stands behind the key; `None` for one item, not in an array.
+    /// Parses the `[count [word]]` that follows the key. `None` means that the reply is a single item, not an array.
     pub(super) fn parse(args: &[&[u8]], word: Option<&str>) -> Result<Option<Self>, CommandError> {
         const RANGE: CommandError = CommandError::Static("ERR value is out of range");
         let Some((count, rest)) = args.split_first() else { return Ok(None) };
@@ -98,11 +98,11 @@ pub(super) fn reply_random(
     Ok(())
 }
 
-/// So many draws, with repetitions. The reply is bounded like any string: a client could otherwise ask for more than
-/// fits memory.
+/// Replies with `count` draws, allowing repeats. The reply is limited to `proto-max-bulk-len`, because a client could
+/// otherwise request more than fits in memory.
 fn repeated(ctx: &ReadContext<'_>, items: &dyn Items, count: u64, out: &mut Pairs<'_, '_>) -> CommandResult {
     const TOO_LONG: CommandError = CommandError::Static("ERR reply exceeds maximum allowed size (proto-max-bulk-len)");
-    /// Those of an empty string.
+    /// The size of an empty bulk string in RESP.
     const ITEM_MIN_BYTES: u64 = 6;
     let room = ctx.shared.bulk_max_bytes.unsigned_abs();
     if count > room / ITEM_MIN_BYTES {
@@ -141,17 +141,17 @@ fn repeated(ctx: &ReadContext<'_>, items: &dyn Items, count: u64, out: &mut Pair
     if out.reply.len() > end { Err(TOO_LONG) } else { Ok(()) }
 }
 
-/// Items that were drawn, some of them several times.
+/// The results of a series of draws, which may repeat items.
 #[derive(Default)]
 struct Drawn {
-    /// Names and values of all items, each once.
+    /// The names and values of the drawn items, each stored once.
     texts: Vec<u8>,
     items: Vec<DrawnItem>,
-    /// Which item each draw gave.
+    /// For each draw, its index in `items`.
     draws: Vec<u32>,
 }
 
-/// Where an item's name and value are in the texts.
+/// The ranges of an item's name and value in `Drawn::texts`.
 struct DrawnItem {
     name: Range<usize>,
     value: Option<Range<usize>>,
@@ -165,7 +165,7 @@ impl Drawn {
         start..self.texts.len()
     }
 
-    /// Visits what each draw gave; returns whether all were visited.
+    /// Visits the item of each draw. Returns false if `visit` stopped early.
     fn each(&self, visit: &mut VisitItem<'_>) -> bool {
         self.draws.iter().all(|&index| {
             let DrawnItem { name, value, score } = &self.items[index as usize];
@@ -179,8 +179,8 @@ impl Drawn {
     }
 }
 
-/// Draws so many items with repetitions in one walk over the collection, which must have some; `None` if their texts take more
-/// than `room` bytes. Values and scores are left out unless they are wanted.
+/// Makes `draws` draws, allowing repeats, in one scan of a non-empty collection. Returns `None` if the drawn names and
+/// values exceed `room` bytes. Values are copied only if `with_companions` is set.
 fn draw_walking(
     items: &dyn Items,
     draws: usize,
@@ -189,7 +189,7 @@ fn draw_walking(
     rng: &mut Rng,
 ) -> StorageResult<Option<Drawn>> {
     let count = items.count()?;
-    // The place of the item that each draw gives, in the order of the walk.
+    // Pick an item position for each draw, and sort the draws into scan order.
     let mut places: Vec<(u64, u32)> = (0..draws as u32).map(|draw| (rng.below(count), draw)).collect();
     places.sort_unstable_by_key(|&(place, _)| place);
     let mut drawn = Drawn { draws: vec![0; draws], ..Drawn::default() };
@@ -217,7 +217,7 @@ fn draw_walking(
     Ok((drawn.texts.len() as u64 <= room).then_some(drawn))
 }
 
-/// Visits so many different items; there must be as many.
+/// Visits `wanted` distinct random items. The collection must have at least that many.
 pub(super) fn distinct(items: &dyn Items, wanted: u64, rng: &mut Rng, visit: &mut VisitItem<'_>) -> StorageResult<()> {
     if wanted == 0 {
         return Ok(());
@@ -261,7 +261,7 @@ mod tests {
     use crate::storage::ScanCursor;
     use std::collections::BTreeSet;
 
-    /// Numbers, of which only the first `drawn` are ever drawn.
+    /// A collection of `count` numbers whose `draw` only returns the first `drawn` of them.
     struct Uneven {
         count: u64,
         drawn: u64,
@@ -306,7 +306,7 @@ mod tests {
             let times = seen.iter().filter(|&&item| item == number).count();
             assert!((1700..2300).contains(&times), "{number} was drawn {times} times");
         }
-        // Draws do not come in the order of the collection.
+        // The draws must not be in collection order.
         let rises = seen.windows(2).filter(|pair| pair[0] < pair[1]).count();
         assert!((8000..10_000).contains(&rises), "{rises}");
         assert!(draw_walking(&items, draws, false, 40, &mut Rng::new(3)).unwrap().is_none());

@@ -1,7 +1,7 @@
-//! Keys in order: KEYRANGE and KEYCOUNT, which Redis does not have.
+//! KEYRANGE and KEYCOUNT, kvorum's commands for ordered key ranges.
 //!
-//! They need every engine that can hold a key of the range to be ordered by key. Which those are follows
-//! from the keyspace rules: a range inside the prefix of one keyspace concerns that keyspace alone.
+//! Every engine that can hold a key of the range must be ordered by key. The keyspace rules determine which engines
+//! those are: a range within the prefix of one keyspace involves only that keyspace and those nested in it.
 
 use std::ops::Bound;
 
@@ -14,7 +14,6 @@ use crate::resp::{Protocol, Reply};
 use crate::storage::{EngineKind, KeyspaceRule, KeyspaceRules, Kind, Object, StorageResult};
 use crate::types::Db;
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "KEYCOUNT",
@@ -53,16 +52,16 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 ];
 
 impl CommandSpec {
-    /// Whether it is KEYRANGE or KEYCOUNT.
     pub fn is_key_range(&self) -> bool {
         matches!(self.name, "KEYRANGE" | "KEYCOUNT")
     }
 }
 
-/// Visits the keys of a KEYRANGE or KEYCOUNT in order. Only those for which `visit` returns true count towards LIMIT.
+/// Visits the keys of a KEYRANGE or KEYCOUNT, in order within each engine. Only keys for which `visit` returns true
+/// count towards LIMIT, which applies per engine.
 ///
 /// # Errors
-/// Those of the command.
+/// Returns the command's errors, such as invalid arguments or an unordered engine.
 pub fn visit_key_range(
     ctx: &ReadContext<'_>,
     (command, args): (&str, &[&[u8]]),
@@ -102,7 +101,7 @@ fn keyrange(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Com
         true
     })?;
     let options = Options::parse(args)?;
-    // Each engine has added its keys in order.
+    // The keys are only sorted within each engine so far.
     keys.sort_unstable_by(|(a, _), (b, _)| if options.reverse { b.cmp(a) } else { a.cmp(b) });
     keys.truncate(options.limit);
     let nested = options.with_values && reply.protocol() == Protocol::Resp3;
@@ -172,7 +171,6 @@ fn reply_value(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, reply: &mut Reply<
     Ok(())
 }
 
-/// The options of KEYRANGE.
 #[derive(Default)]
 pub(crate) struct Options {
     pub(crate) limit: usize,
@@ -200,7 +198,7 @@ impl Options {
     }
 }
 
-/// One end of a range, as ZRANGEBYLEX writes it.
+/// One end of a range, in ZRANGEBYLEX syntax.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Limit<'a> {
     /// `-`: before all keys.
@@ -223,7 +221,7 @@ fn bound(arg: &[u8]) -> Result<Limit<'_>, CommandError> {
     }
 }
 
-/// Start and end as the engines take them.
+/// The start and end of a range, as passed to an engine.
 type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 struct Range<'a> {
@@ -231,11 +229,10 @@ struct Range<'a> {
     end: Limit<'a>,
 }
 
-/// A keyspace rule, or none for the keys that no rule takes.
+/// A keyspace rule, or `None` for the default keyspace.
 type Keyspace<'a> = Option<&'a KeyspaceRule>;
 
 impl Range<'_> {
-    /// Whether the end lies before the start.
     fn is_backwards(&self) -> bool {
         use Limit::{Excluding, Highest, Including, Lowest};
         match (self.start, self.end) {
@@ -246,7 +243,7 @@ impl Range<'_> {
         }
     }
 
-    /// The bounds, unless no key can lie between them.
+    /// Returns the bounds, or `None` if the range is empty.
     fn bounds(&self) -> Option<Bounds<'_>> {
         let start = match self.start {
             Limit::Lowest => Bound::Unbounded,
@@ -268,8 +265,8 @@ impl Range<'_> {
         (!empty).then_some((start, end))
     }
 
-    /// Whether every key of the range starts with the prefix; of an empty range, whether both bounds
-    /// lie among such keys.
+    /// Returns whether every key in the range starts with the prefix. For an empty range, returns whether both bounds
+    /// lie within the prefix.
     fn lies_inside(&self, prefix: &[u8]) -> bool {
         let next = successor(prefix);
         let below_next = |key: &[u8]| next.as_ref().is_none_or(|next| key < next.as_slice());
@@ -287,7 +284,7 @@ impl Range<'_> {
         start_inside && end_inside
     }
 
-    /// Whether some key that starts with the prefix may lie in the range.
+    /// Returns whether the range may contain a key that starts with the prefix.
     fn touches(&self, prefix: &[u8]) -> bool {
         let Some((start, end)) = self.bounds() else { return false };
         let reaches_end = match end {
@@ -302,20 +299,21 @@ impl Range<'_> {
         reaches_end && reaches_start
     }
 
-    /// The keyspaces that can hold keys of the range, the one around all of it first.
+    /// Returns the keyspaces that can hold keys of the range, starting with the one that encloses the whole range.
     fn keyspaces<'c>(&self, db: Db, rules: &'c KeyspaceRules) -> Vec<Keyspace<'c>> {
         let rules = || rules.rules().iter().filter(|rule| rule.db == db);
-        // The rules come longest prefix first.
+        // The rules are sorted by descending prefix length.
         let around = rules().find(|rule| self.lies_inside(&rule.prefix));
         let longer = around.map_or(0, |rule| rule.prefix.len() + 1);
         let inside = rules().filter(|rule| rule.prefix.len() >= longer && !rule.prefix.is_empty());
         std::iter::once(around).chain(inside.filter(|rule| self.touches(&rule.prefix)).map(Some)).collect()
     }
 
-    /// The engines to ask. All are ordered by key.
+    /// Returns the engines that can hold keys of the range. Fails if any of them is not ordered by key.
     fn engines(&self, ctx: &ReadContext<'_>, command: &str) -> Result<Vec<EngineKind>, CommandError> {
         let mut engines = Vec::new();
-        // While a list of keyspaces takes the place of another, a key may be where either says.
+        // While the keyspace rules are being changed, a key may be in the engine given by either the old or the new
+        // rules.
         let lists = ctx.store.placement().lists();
         let keyspaces = lists.flat_map(|rules| self.keyspaces(ctx.db, rules).into_iter().map(move |one| (rules, one)));
         for (rules, keyspace) in keyspaces {
@@ -359,7 +357,7 @@ fn not_ordered(command: &str, db: u16, keyspace: Keyspace<'_>, engine: EngineKin
     ))
 }
 
-/// The lowest key above all that start with the prefix; `None` when there is no such key.
+/// Returns the smallest key greater than all keys with this prefix, or `None` if there is none.
 fn successor(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|&byte| byte < u8::MAX)?;
     let mut next = prefix[..=last].to_vec();

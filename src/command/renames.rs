@@ -1,8 +1,8 @@
-//! `rename-command`: the names under which clients and their scripts know the commands.
+//! `rename-command`: the command names that clients and their scripts use.
 //!
-//! Each node has its own renames. The dispatcher restores a command's declared name before anything else sees the request, so
-//! the log, the bus and Redis replicas never meet a new name. A script names commands while it runs, on every replica; so its
-//! invocation carries the renames of the client's node.
+//! Renames are configured per node. The dispatcher restores a command's declared name first, so a new name never
+//! reaches the log, the bus or a Redis replica. A script resolves command names at run time on every replica, so its
+//! invocation carries the renames of the client's node:
 //!
 //! ```text
 //! renames = (declared name | new name)*, each as length varint | bytes; an empty new name disables the command
@@ -12,23 +12,20 @@ use super::spec::CommandSpec;
 use super::table;
 use crate::codec::{Reader, push_sized};
 
-/// Why a command cannot be renamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RenameError {
-    /// No command has the old name.
     #[error("no such command")]
     Unknown,
-    /// Another command has the new name.
     #[error("the new name is already that of a command")]
     Taken,
 }
 
-/// The commands that do not have their declared name, each with the name that it has.
+/// The renamed commands with their new names. An empty name means that the command is disabled.
 #[derive(Debug, Default)]
 pub struct Renames(Vec<(&'static CommandSpec, Vec<u8>)>);
 
 impl Renames {
-    /// Gives a command a new name, or none if `to` is empty. `from` is the name that it has now.
+    /// Renames the command that is currently called `from`, or disables it if `to` is empty.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), RenameError> {
         let spec = self.find(from).ok_or(RenameError::Unknown)?;
         if self.find(to).is_some_and(|other| !std::ptr::eq(other, spec)) {
@@ -39,7 +36,7 @@ impl Renames {
         Ok(())
     }
 
-    /// The command that has a name, in any case.
+    /// Looks up a command by its current name, ignoring case.
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<&'static CommandSpec> {
         match self.0.iter().find(|(_, new)| new.eq_ignore_ascii_case(name) && !name.is_empty()) {
@@ -48,28 +45,27 @@ impl Renames {
         }
     }
 
-    /// The new name of a command, if it was renamed or disabled.
+    /// Returns the command's new name if it was renamed, or an empty name if it is disabled.
     #[inline]
     pub fn name_of(&self, spec: &CommandSpec) -> Option<&[u8]> {
         self.0.iter().find(|(other, _)| std::ptr::eq(*other, spec)).map(|(_, name)| name.as_slice())
     }
 
-    /// Whether every command has its declared name.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// All commands that are not disabled.
     pub fn enabled(&self) -> impl Iterator<Item = &'static CommandSpec> {
         table::all().filter(|spec| !self.name_of(spec).is_some_and(<[u8]>::is_empty))
     }
 
-    /// Whether a command has the declared name of another, so that a script's text does not tell what it calls.
+    /// Returns whether a new name is also a declared name. If so, a script's source does not reveal which commands it
+    /// calls.
     pub fn reuses_names(&self) -> bool {
         self.0.iter().any(|(_, name)| table::find(name).is_some())
     }
 
-    /// Its bytes in an invocation.
+    /// Encodes the renames for a script invocation.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         for (spec, name) in &self.0 {
@@ -79,7 +75,8 @@ impl Renames {
         out
     }
 
-    /// Reads what [`Self::encode`] wrote. A command of a newer build is left out; no script can call it here.
+    /// Decodes the output of [`Self::encode`]. Skips commands that exist only in a newer build, since no script can
+    /// call them here.
     pub fn decode(bytes: &[u8]) -> Self {
         let mut reader = Reader::new(bytes, "renames");
         let pairs = std::iter::from_fn(|| Some((reader.sized().ok()?, reader.sized().ok()?)));

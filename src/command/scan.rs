@@ -1,4 +1,4 @@
-//! What SCAN, HSCAN, SSCAN and ZSCAN have in common: cursors, options, and the steps of the last three.
+//! Cursors and options of SCAN, HSCAN, SSCAN and ZSCAN, and the shared implementation of the last three.
 
 use super::cursor::Cursor;
 use super::error::{CommandError, CommandResult, SYNTAX};
@@ -9,10 +9,9 @@ use crate::storage::{Kind, ScanCursor};
 use crate::types::glob;
 use crate::types::number::{format_f64_17_digits, format_f64_at, parse_u64};
 
-/// Elements of a step when the client does not say.
 const COUNT_DEFAULT: usize = 10;
 
-/// Reads the cursor a client sends back. Before level 5, nothing at all is zero, and a negative number counts down from 2^64.
+/// Parses a cursor. Below feature level 5, an empty string means 0 and a negative number wraps around 2^64.
 pub(super) fn parse_cursor(arg: &[u8], level: Level) -> Result<ScanCursor, CommandError> {
     const INVALID: CommandError = CommandError::Static("ERR invalid cursor");
     if level >= Level::REDIS_8 {
@@ -33,7 +32,6 @@ pub(super) fn parse_cursor(arg: &[u8], level: Level) -> Result<ScanCursor, Comma
     Ok(ScanCursor(if negative { number.wrapping_neg() } else { number }))
 }
 
-/// What a command iterates over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scanned {
     Keys,
@@ -44,22 +42,21 @@ pub(super) enum Scanned {
 
 /// `[MATCH pattern] [COUNT count]`, and one of `[TYPE type]`, `[NOVALUES]` and `[NOSCORES]`.
 pub(crate) struct Options<'a> {
-    /// The pattern, unless it matches everything.
+    /// `None` if all names match.
     pub(super) pattern: Option<glob::Pattern>,
     /// The argument of MATCH.
     pub(crate) pattern_text: Option<&'a [u8]>,
-    /// The prefix of all names that match.
+    /// The literal prefix that all matching names share.
     pub(crate) prefix: Vec<u8>,
-    /// About how many elements to visit.
+    /// A hint for the number of elements to visit.
     pub(super) count: usize,
-    /// Name of a type; only SCAN takes it.
+    /// The argument of TYPE, which only SCAN accepts.
     pub(crate) kind: Option<&'a [u8]>,
-    /// Leave values or scores out.
+    /// Set by NOVALUES or NOSCORES.
     pub(super) no_values: bool,
 }
 
 impl<'a> Options<'a> {
-    /// Options of SCAN.
     pub(super) fn of_scan(args: &'a [&'a [u8]], level: Level) -> Result<Self, CommandError> {
         Self::parse(Cursor::new(args, 2), Scanned::Keys, level)
     }
@@ -113,24 +110,24 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Whether SCAN returns a key.
+    /// Returns whether a key passes the MATCH and TYPE filters.
     pub(crate) fn passes(&self, key: &[u8], kind: Kind) -> bool {
         self.matches(key) && self.kind.is_none_or(|name| name.eq_ignore_ascii_case(kind.name().as_bytes()))
     }
 
-    /// Whether an element's name matches.
     pub(super) fn matches(&self, name: &[u8]) -> bool {
         self.pattern.as_ref().is_none_or(|pattern| pattern.matches(name))
     }
 }
 
-/// The integer that Redis's listpacks have for a score.
+/// Returns the score as an integer if Redis would store it as one in a listpack.
 fn listpack_integer(score: f64) -> Option<i64> {
     const MAX: f64 = (1u64 << 62) as f64;
     (score.abs() <= MAX && score.trunc() == score).then_some(score as i64)
 }
 
-/// Replies with the items of one step of HSCAN and its like. The options are read when there is a collection.
+/// Runs one iteration of HSCAN, SSCAN or ZSCAN and writes the reply. The options are parsed only if the collection
+/// exists.
 pub(super) fn reply_step(
     items: Option<&dyn Items>,
     cursor: ScanCursor,
@@ -157,7 +154,8 @@ pub(super) fn reply_step(
                 _ if options.no_values => return true,
                 Companion::None => return true,
                 Companion::Value(value) => out.bulk(value),
-                // Scores are strings in both versions of the protocol. Those of a large set have 17 digits in Redis 8 too.
+                // Scores are bulk strings in both RESP2 and RESP3. For a large sorted set, even Redis 8 formats them
+                // with 17 digits.
                 Companion::Score(score) => out.bulk(format_f64_17_digits(score).as_bytes()),
                 Companion::Packed(score) => match listpack_integer(score) {
                     Some(whole) => out.bulk(itoa::Buffer::new().format(whole).as_bytes()),

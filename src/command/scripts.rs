@@ -5,7 +5,8 @@ use super::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpe
 use crate::level::Level;
 use crate::types::number::parse_i64;
 
-/// A shard runs a command with [`Flags::SCRIPT`] itself. The handler only says whether it goes through the log.
+/// The shard executes commands with [`Flags::SCRIPT`] itself. Their handler variant only determines whether they go
+/// through the log.
 const NO_HANDLER: CommandError = CommandError::Static("ERR a script cannot run here");
 
 const CALLS: Flags = Flags::SCRIPT
@@ -39,7 +40,7 @@ const fn call_args(first: &'static str) -> [Arg; 4] {
     [Arg::string(first), Arg::integer("numkeys"), keys, values]
 }
 
-/// The commands that run a script. The log has their positions here.
+/// The commands that run a script. The log stores indexes into this array, so its order must not change.
 pub static SCRIPT_CALLS: [CommandSpec; 6] = [
     CommandSpec { name: "EVAL", since: "2.6.0", summary: "Runs a Lua script.", args: &call_args("script"), ..CALL },
     CommandSpec {
@@ -86,7 +87,7 @@ const ALL_SHARDS: &[&str] = &["request_policy:all_shards", "response_policy:all_
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 const CONTAINER: CommandSpec = CommandSpec {
-    // Clients pile up behind a script that has to be killed.
+    // The command must be able to kill a script while blocked clients use up `maxclients`.
     flags: Flags::BEYOND_MAXCLIENTS,
     level: Level::PROGRAMS,
     group: Group::Scripting,
@@ -185,10 +186,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-/// The keys and the other arguments of a request that runs a script.
+/// Splits the arguments of EVAL or a similar command into keys and other arguments.
 ///
 /// # Errors
-/// When the number of keys is wrong.
+/// Fails if `numkeys` is invalid.
 pub fn split_keys<T: AsRef<[u8]>>(args: &[T]) -> Result<(&[T], &[T]), CommandError> {
     let count = parse_i64(args[2].as_ref()).ok_or(NOT_INTEGER)?;
     let count = usize::try_from(count).or(Err(CommandError::Static("ERR Number of keys can't be negative")))?;

@@ -1,4 +1,4 @@
-//! How a command is declared.
+//! The types with which commands are declared.
 
 use smallvec::SmallVec;
 
@@ -14,52 +14,42 @@ use crate::types::Db;
 use crate::types::extension::ExtensionId;
 use crate::types::number::parse_i64;
 
-/// One command, declared once.
+/// The declaration of a command.
 #[derive(Debug)]
 pub struct CommandSpec {
-    /// Its name in upper case.
+    /// In upper case.
     pub name: &'static str,
-    /// The version of Redis that first had it, or that of Valkey or kvorum.
+    /// The version of Redis, Valkey or kvorum that introduced the command.
     pub since: &'static str,
-    /// The feature level that it came with. In a cluster it is refused until all nodes know that.
+    /// The feature level that introduced the command. A cluster rejects the command until all nodes support that level.
     pub level: Level,
-    /// The family it is documented under.
     pub group: Group,
-    /// How many arguments it takes, its name included.
     pub arity: Arity,
-    /// What it does and may not do.
     pub flags: Flags,
-    /// Where its keys are.
     pub keys: &'static [KeySpec],
-    /// How it is executed when it concerns several shards.
     pub shards: Shards,
-    /// How it combines its keys.
     pub multi_key: MultiKey,
-    /// What it changes outside the selected database.
     pub databases: Databases,
-    /// What it waits for, if it may wait.
+    /// How the command blocks, if it is a blocking command.
     pub waits: Option<Waits>,
-    /// The memory that it may add.
     pub growth: Growth,
-    /// One sentence.
+    /// A one-sentence description.
     pub summary: &'static str,
-    /// Big-O, as Redis's documentation puts it.
+    /// Time complexity in big-O notation, as in Redis's documentation.
     pub complexity: &'static str,
-    /// Its arguments after the name, for `COMMAND DOCS`.
+    /// The arguments after the name, for `COMMAND DOCS`.
     pub args: &'static [Arg],
     /// Redis's hints to proxies and clients, such as `nondeterministic_output`.
     pub tips: &'static [&'static str],
-    /// What to use in its place, if new programs should not use it.
+    /// Set if the command is deprecated.
     pub deprecated: Option<Deprecation>,
-    /// Its subcommands, if it is a container such as `CONFIG`.
+    /// Non-empty for a container command such as `CONFIG`.
     pub subcommands: &'static [Subcommand],
-    /// What runs it.
     pub handler: Handler,
 }
 
 impl CommandSpec {
-    /// What most commands have in common. It is not a command: each entry of the table names at least its name,
-    /// arity, summary and handler.
+    /// Default field values for table entries. Each entry must set at least its name, arity, summary and handler.
     pub const BASE: Self = Self {
         name: "",
         since: "",
@@ -82,60 +72,61 @@ impl CommandSpec {
         handler: Handler::Server(ServerCommand::Command),
     };
 
-    /// Whether it may change keys. A script has no flag that says so.
+    /// Returns whether the command may change keys. This includes EVAL and FCALL, which lack the `WRITE` flag.
     #[inline]
     pub fn is_write(&self) -> bool {
         self.flags.has(Flags::WRITE) || matches!(self.handler, Handler::Write(_))
     }
 
-    /// Whether it concerns all keys, and so every slot.
+    /// Returns whether the command operates on all keys, and therefore on every slot.
     #[inline]
     pub fn is_about_all_keys(&self) -> bool {
         matches!(self.shards, Shards::All(_) | Shards::InTurn | Shards::AnyOne)
     }
 
-    /// Whether it can be divided by key, but a key lacks its value, as in `MSET a 1 b`. Any shard can say so.
+    /// Returns whether the command can be split by key but its last key lacks a value, as in `MSET a 1 b`. Any shard
+    /// can produce the error for such a request.
     #[inline]
     pub fn lacks_a_value(&self, arg_count: usize) -> bool {
         matches!(self.shards, Shards::ByKey { width, .. } if !(arg_count - 1).is_multiple_of(width))
     }
 
-    /// Whether it takes about as long whatever its keys hold.
+    /// Returns whether the command's run time is roughly independent of the stored values.
     #[inline]
     pub fn is_short(&self) -> bool {
         self.flags.has(Flags::FAST) || self.complexity == "O(1)"
     }
 
-    /// Whether it is [short](Self::is_short) with these arguments.
+    /// Returns whether the command is [short](Self::is_short) with these arguments.
     pub fn is_short_with(&self, args: &[&[u8]]) -> bool {
         self.is_short()
             && !(args.len() > 2 && self.pops_a_count())
             && self.growth.bytes(args) <= SHORT_WRITE_MAX_BYTES as u64
     }
 
-    /// Whether it takes as many elements out of its key as an argument says, such as LPOP.
+    /// Returns whether the command takes a count of elements to pop, like LPOP.
     fn pops_a_count(&self) -> bool {
         self.flags.has(Flags::ANSWERS_VALUE) && self.args.iter().any(|arg| arg.name == "count")
     }
 }
 
-/// How a command is executed when it concerns several shards.
+/// How a command is distributed if it involves several shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shards {
-    /// It is refused: its keys must be in one slot.
+    /// The command cannot be split. Keys on different shards need a cross-shard transaction, or else the request is
+    /// rejected.
     One,
-    /// Each shard executes it with its own keys.
+    /// The command can be split so that each shard executes it on its own keys.
     ByKey {
-        /// Arguments for each key, the key included.
+        /// The number of arguments per key, including the key.
         width: usize,
-        /// What is done with the replies.
         combine: Combine,
     },
-    /// Every shard executes it as it is.
+    /// Every shard executes the whole command.
     All(Combine),
-    /// One shard after the other, as its cursor says.
+    /// The shards execute the command one after another, as its cursor indicates.
     InTurn,
-    /// One of them, chosen at random.
+    /// One randomly chosen shard executes the command.
     AnyOne,
 }
 
@@ -148,7 +139,7 @@ pub enum MultiKey {
     Strings,
     /// Gets one path from each JSON document.
     GetDocuments,
-    /// Sets a path in each JSON document, or in none.
+    /// Sets a path in each JSON document, all or nothing.
     SetDocuments,
     /// Reads each stream from its own ID.
     ReadStreams,
@@ -166,7 +157,7 @@ pub enum MultiKey {
     IntersectionSize,
     /// Returns or stores a difference.
     Difference,
-    /// May store a range or an area of a sorted set.
+    /// May store a range or a geographic area of a sorted set.
     StoreRange,
     /// Sorts a collection. Patterns may name further keys.
     Sort,
@@ -180,58 +171,57 @@ pub enum MultiKey {
     Copy,
 }
 
-/// How the replies of several shards become one.
+/// How the replies of several shards are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Combine {
-    /// All are `+OK`.
+    /// All replies are `+OK`.
     Ok,
-    /// Numbers are added up.
+    /// The integer replies are summed.
     Sum,
-    /// Each has the values of some keys: they are put in the order of the request's keys.
+    /// Each reply has the values of some of the keys. The values are reordered to match the request's keys.
     Values,
-    /// Arrays, one behind the other.
+    /// The arrays are concatenated.
     Concatenated,
-    /// Arrays in the order of keys become one in that order.
+    /// The arrays are sorted by key, and are merged in that order.
     Ordered,
 }
 
-/// Finds the database that a request names besides the selected one.
+/// Returns a request's destination database, given the selected database, the number of databases and the arguments.
 pub type DestinationOf = fn(Db, u16, &[&[u8]]) -> Result<Db, CommandError>;
-/// Finds the databases that a request changes as a whole.
+/// Returns the databases that a request changes as a whole, given the selected database and the arguments.
 pub type DatabasesOf = fn(Db, &[&[u8]]) -> SmallVec<[Db; 2]>;
 
 /// Which databases a write changes.
 #[derive(Clone, Copy, Debug)]
 pub enum Databases {
-    /// The selected one.
+    /// Only the selected database.
     Selected,
-    /// Its last key is in a database that its arguments name, or its only key is afterwards: from the selected database, how many there
-    /// are, and the arguments.
+    /// The destination key is in a database named by the arguments, as in COPY and MOVE.
     Destination(DestinationOf),
-    /// It changes all keys of these, by the selected database and the arguments.
+    /// All keys of the returned databases, as in FLUSHDB and SWAPDB.
     Whole(DatabasesOf),
-    /// It changes all keys.
+    /// All keys of all databases.
     All,
 }
 
-/// The memory that a write may add.
+/// How much memory a write may add.
 #[derive(Clone, Copy, Debug)]
 pub enum Growth {
-    /// About as much as its arguments take.
+    /// Roughly the size of its arguments.
     Arguments,
-    /// It extends a string up to an offset among its arguments. So many units of the offset are a byte.
+    /// The write extends a string up to an offset argument. The field is the number of offset units per byte.
     Offset(u8),
-    /// It stores a copy of other values.
+    /// The write stores a copy of other values.
     Copy,
-    /// A command of an extension type estimates it from its arguments.
+    /// An estimate computed from the arguments, for commands of extension types.
     Estimated(fn(&[&[u8]]) -> u64),
 }
 
 impl Growth {
-    /// An upper estimate of the bytes beyond those of the arguments. That of a copy has no bound.
+    /// Returns an upper estimate of the bytes added beyond the size of the arguments, or `u64::MAX` for `Copy`.
     pub fn bytes(self, args: &[&[u8]]) -> u64 {
         let number = |text: &[u8]| parse_i64(text).and_then(|number| u64::try_from(number).ok());
-        // BITFIELD counts `#N` in fields, of 64 bits at most.
+        // In BITFIELD, `#N` means N fields of at most 64 bits each.
         let offset = |arg: &&[u8]| match arg {
             [b'#', fields @ ..] => number(fields).map(|fields| fields.saturating_mul(64)),
             units => number(units),
@@ -249,62 +239,56 @@ impl Growth {
     }
 }
 
-/// What a request waits for when there is nothing to answer it with.
+/// How a blocking command waits when no data is available.
 #[derive(Clone, Copy, Debug)]
 pub struct Waits {
-    /// Where it says how long.
     pub timeout: TimeoutArg,
-    /// Values of this kind can answer it.
+    /// The type of value that can unblock the request.
     pub kind: Kind,
-    /// Most of its keys that matter, from the first on.
+    /// The request blocks on at most this many of its keys, starting with the first.
     pub keys_max: usize,
 }
 
-/// Which argument is a time-out.
+/// Which argument holds the timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeoutArg {
-    /// The last one, in seconds.
+    /// The last argument, in seconds.
     Last,
-    /// The one at this index, in seconds.
+    /// The argument at this index, in seconds.
     At(usize),
-    /// The one behind `BLOCK`, in milliseconds; without it the request does not wait.
+    /// The argument after `BLOCK`, in milliseconds. Without `BLOCK`, the request does not block.
     Block,
 }
 
-/// Since when a command is deprecated, and for what.
 #[derive(Clone, Copy, Debug)]
 pub struct Deprecation {
-    /// The Redis version that deprecated it.
+    /// The Redis version that deprecated the command.
     pub since: &'static str,
-    /// What to use in its place.
     pub replaced_by: &'static str,
 }
 
-/// A subcommand of a container command; documented and checked like a command.
+/// A subcommand of a container command. It is documented and validated like a command.
 #[derive(Debug)]
 pub struct Subcommand {
-    /// Its name in upper case, without the container's.
+    /// In upper case, without the container's name.
     pub name: &'static str,
-    /// The Redis version that first had it.
+    /// The Redis version that introduced the subcommand.
     pub since: &'static str,
-    /// How many arguments it takes, container and subcommand names included.
+    /// Counts the container and subcommand names too.
     pub arity: Arity,
-    /// What it does and may not do.
     pub flags: Flags,
-    /// Where its keys are.
     pub keys: &'static [KeySpec],
-    /// One sentence.
+    /// A one-sentence description.
     pub summary: &'static str,
-    /// Big-O.
     pub complexity: &'static str,
-    /// Its arguments after both names.
+    /// The arguments after the subcommand name.
     pub args: &'static [Arg],
     /// Redis's hints to proxies and clients.
     pub tips: &'static [&'static str],
 }
 
 impl Subcommand {
-    /// What most subcommands have in common; see [`CommandSpec::BASE`].
+    /// Default field values, like [`CommandSpec::BASE`].
     pub const BASE: Self = Self {
         name: "",
         since: "",
@@ -318,19 +302,19 @@ impl Subcommand {
     };
 }
 
-/// Runs a write; `args[0]` is the command's name as the client wrote it.
+/// A write handler. `args[0]` is the command name as the client sent it.
 pub type WriteFn = fn(&mut WriteContext<'_>, &[&[u8]], &mut Reply<'_>) -> CommandResult;
-/// Runs a read; `args[0]` is the command's name as the client wrote it.
+/// A read handler. `args[0]` is the command name as the client sent it.
 pub type ReadFn = fn(&ReadContext<'_>, &[&[u8]], &mut Reply<'_>) -> CommandResult;
 
-/// What runs a command.
+/// Where and how a command is executed.
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
-    /// Reads the store; runs under the shard's read lock.
+    /// Reads the store under the shard's read lock.
     Read(ReadFn),
-    /// Changes the store; runs at apply, on every replica.
+    /// Changes the store. Runs on every replica when the log entry is applied.
     Write(WriteFn),
-    /// Concerns the session or the process; the server runs it.
+    /// Operates on the session or the process. The server layer executes it.
     Server(ServerCommand),
 }
 
@@ -404,29 +388,27 @@ pub enum ServerCommand {
     Watch,
 }
 
-/// How many arguments a command takes, its name included.
+/// The number of arguments, including the command name. As in Redis, a negative value -N means at least N.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Arity(pub i16);
 
 impl Arity {
-    /// So many, no more and no less.
     pub const fn exactly(count: i16) -> Self {
         Self(count)
     }
 
-    /// So many or more.
     pub const fn at_least(count: i16) -> Self {
         Self(-count)
     }
 
-    /// Whether a request with `count` arguments, its name included, fits.
+    /// Returns whether `count` arguments, including the command name, are valid.
     pub fn accepts(self, count: usize) -> bool {
         let wanted = usize::from(self.0.unsigned_abs());
         if self.0 >= 0 { count == wanted } else { count >= wanted }
     }
 }
 
-/// Families of commands.
+/// Command groups, as in Redis's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the families' own names")]
 pub enum Group {
@@ -451,7 +433,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// The name of the Redis module that has these commands.
+    /// Returns the name of the Redis module that provides these commands, if any.
     pub fn module(self) -> Option<&'static str> {
         if let Self::Extension(id) = self {
             Some(id.identity().module.0)
@@ -460,7 +442,7 @@ impl Group {
         }
     }
 
-    /// The name that `COMMAND DOCS` gives.
+    /// Returns the group name shown by `COMMAND DOCS`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Bitmap => "bitmap",
@@ -484,7 +466,7 @@ impl Group {
     }
 }
 
-/// What a command does with a key; Redis's key-spec flags.
+/// How a command accesses a key, in terms of Redis's key spec flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// `RO ACCESS`
@@ -507,62 +489,52 @@ pub enum Access {
     Remove,
     /// `OW INSERT`
     Create,
-    /// `RW ACCESS`: reads the value, and may note something in it that changes nothing about what it stands for.
+    /// `RW ACCESS`: reads the value and may change its internal representation, as PFDEBUG does.
     Note,
     /// `RW ACCESS INSERT`
     ReadInsert,
     /// `RW ACCESS UPDATE VARIABLE_FLAGS`: the arguments decide between [`Self::ReadWrite`] and
     /// [`Self::Overwrite`], as in SET with and without GET.
     Variable,
-    /// `NOT_KEY`: a shard channel. Clients choose a node by it, and [`keys_of`](super::keys_of) leaves it out.
+    /// `NOT_KEY`: a shard channel. Clients route by it, but [`keys_of`](super::keys_of) omits it.
     Channel,
 }
 
-/// Where keys are among a command's arguments; index 0 is the command's name.
+/// The positions of keys among a command's arguments. Index 0 is the command name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeySpec {
-    /// Keys from `first` to `last` (negative counts from the end: -1 is the last argument),
-    /// every `step`-th argument.
+    /// Every `step`-th argument from `first` to `last`, inclusive.
     Range {
-        /// Index of the first key.
         first: i16,
-        /// Index of the last key, or negative from the end.
+        /// A negative index counts from the end: -1 is the last argument.
         last: i16,
-        /// Distance between keys.
         step: i16,
-        /// What is done with them.
         access: Access,
     },
-    /// A literal word at index `from` or behind it, and after it keys up to a share of the arguments that are left.
+    /// Keys that follow a keyword.
     Keyword {
-        /// The word, in upper case.
+        /// In upper case.
         word: &'static str,
-        /// Index where the search for it begins; negative from the end, as for MIGRATE only.
+        /// The index at which the keyword search starts. A negative index, used only by MIGRATE, counts from the end.
         from: i16,
-        /// Keys are the first of so many equal parts of what is left; 0 for one key behind the last such word, if there
-        /// is any.
+        /// The keys are the first 1/`limit` of the arguments after the keyword. 0 means an optional keyword with a
+        /// single key, where the last occurrence wins.
         limit: i16,
-        /// What is done with them.
         access: Access,
     },
-    /// A count at index `count_at`, and that many keys after it, each followed by a value.
+    /// A count at index `count_at`, followed by that many key-value pairs.
     CountedPairs {
-        /// Index of the count.
         count_at: i16,
-        /// What is done with them.
         access: Access,
     },
-    /// A count at index `count_at`, and that many keys after it.
+    /// A count at index `count_at`, followed by that many keys.
     Counted {
-        /// Index of the count.
         count_at: i16,
-        /// What is done with them.
         access: Access,
     },
 }
 
 impl KeySpec {
-    /// One key at `index`.
     pub const fn one(index: i16, access: Access) -> Self {
         Self::Range { first: index, last: index, step: 1, access }
     }
@@ -573,7 +545,7 @@ impl KeySpec {
     }
 }
 
-/// The subcommand of a name, in any case.
+/// Looks up a subcommand by name, ignoring case.
 pub fn find_subcommand(spec: &CommandSpec, name: &[u8]) -> Option<&'static Subcommand> {
     spec.subcommands.iter().find(|subcommand| subcommand.name.as_bytes().eq_ignore_ascii_case(name))
 }

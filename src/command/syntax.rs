@@ -1,21 +1,18 @@
-//! The syntax of a command's arguments, as clients are told it.
+//! Argument syntax, as reported to clients by `COMMAND DOCS`.
 
 /// One argument of a command, for `COMMAND DOCS` and the completion hints of redis-cli.
 #[derive(Clone, Copy, Debug)]
 pub struct Arg {
-    /// Its name.
     pub name: &'static str,
-    /// How it is shown to people; empty for its name.
+    /// The display name. If empty, `name` is shown.
     pub display: &'static str,
-    /// What it is.
     pub kind: ArgKind,
-    /// The literal word before it or, for [`ArgKind::Token`], the word itself; empty for none.
+    /// The keyword that precedes the argument or, for [`ArgKind::Token`], the keyword itself. Empty if there is none.
     pub token: &'static str,
-    /// May be left out.
     pub optional: bool,
-    /// May stand several times.
+    /// The argument may be repeated.
     pub multiple: bool,
-    /// Its token repeats with it.
+    /// The token is repeated with each occurrence of the argument.
     pub multiple_token: bool,
 }
 
@@ -50,7 +47,6 @@ impl Arg {
     /// `MIN|MAX`, the ends of a sorted set.
     pub const MIN_OR_MAX: Self = Self::one_of("where", &[Self::word("min", "MIN"), Self::word("max", "MAX")]);
 
-    /// A key covered by the first key spec.
     pub const fn key(name: &'static str) -> Self {
         Self::new(name, ArgKind::Key(0))
     }
@@ -58,61 +54,53 @@ impl Arg {
     pub const fn key_at(name: &'static str, index: u8) -> Self {
         Self::new(name, ArgKind::Key(index))
     }
-    /// A string.
     pub const fn string(name: &'static str) -> Self {
         Self::new(name, ArgKind::String)
     }
-    /// An integer.
     pub const fn integer(name: &'static str) -> Self {
         Self::new(name, ArgKind::Integer)
     }
-    /// A floating-point number.
     pub const fn double(name: &'static str) -> Self {
         Self::new(name, ArgKind::Double)
     }
-    /// A glob pattern.
     pub const fn pattern(name: &'static str) -> Self {
         Self::new(name, ArgKind::Pattern)
     }
-    /// A Unix time.
     pub const fn unix_time(name: &'static str) -> Self {
         Self::new(name, ArgKind::UnixTime)
     }
-    /// A literal word.
+    /// A keyword without a value.
     pub const fn word(name: &'static str, token: &'static str) -> Self {
         let mut arg = Self::new(name, ArgKind::Token);
         arg.token = token;
         arg
     }
-    /// One of several.
+    /// Exactly one of `choices`.
     pub const fn one_of(name: &'static str, choices: &'static [Arg]) -> Self {
         Self::new(name, ArgKind::OneOf(choices))
     }
-    /// Several in a row.
+    /// A sequence of arguments.
     pub const fn block(name: &'static str, parts: &'static [Arg]) -> Self {
         Self::new(name, ArgKind::Block(parts))
     }
-    /// The same argument, after a literal word.
+    /// Sets the keyword that precedes the argument.
     pub const fn after(mut self, token: &'static str) -> Self {
         self.token = token;
         self
     }
-    /// The same argument, which may be left out.
     pub const fn optional(mut self) -> Self {
         self.optional = true;
         self
     }
-    /// The same argument, which may stand several times.
     pub const fn multiple(mut self) -> Self {
         self.multiple = true;
         self
     }
-    /// The same argument, whose token is repeated with it.
     pub const fn repeated_token(mut self) -> Self {
         self.multiple_token = true;
         self
     }
-    /// The same argument, shown to people by another name.
+    /// Sets the display name.
     pub const fn shown_as(mut self, display: &'static str) -> Self {
         self.display = display;
         self

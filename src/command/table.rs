@@ -1,7 +1,7 @@
-//! Finding commands by name.
+//! The command table, and lookup by name.
 //!
-//! Every request looks its command up here, so the lookup neither allocates nor copies: an
-//! open-addressing table, built once, over a hash of the name's upper-cased bytes.
+//! Every request looks up its command here, so a lookup neither allocates nor copies. It uses an open-addressing hash
+//! table, built once and keyed by the upper-cased name.
 
 use std::sync::LazyLock;
 
@@ -11,7 +11,7 @@ use super::{
     sort, streams, strings, zsets,
 };
 
-/// The families, in the order of [`all`] and of [`index_of`].
+/// The command families. Their order determines that of [`all`] and [`index_of`].
 static FAMILIES: &[&[CommandSpec]] = &[
     strings::COMMANDS,
     hashes::COMMANDS,
@@ -49,16 +49,15 @@ static FAMILIES: &[&[CommandSpec]] = &[
     server::SEARCH_COMMANDS,
 ];
 
-/// Slots of the table; a power of two several times the number of commands, so that most names are
-/// found at the first probe.
+/// The hash table's capacity: a power of two well above the number of commands, so that most lookups need one probe.
 const TABLE_SLOTS: usize = 1024;
 
-/// A name and the command it is of.
+/// A hash table entry.
 #[derive(Clone, Copy)]
 struct Named {
     start: Start,
     spec: &'static CommandSpec,
-    /// The name is longer than its start, or has other bytes than letters: the start alone does not identify it.
+    /// `start` alone does not identify the name, because the name is longer than 8 bytes or contains non-letters.
     is_ambiguous: bool,
 }
 
@@ -77,11 +76,10 @@ static TABLE: LazyLock<Box<[Option<Named>; TABLE_SLOTS]>> = LazyLock::new(|| {
     table
 });
 
-/// The first bytes of a name and its length, in a form in which comparing ignores case.
+/// A name's length and first 8 bytes, normalized for case-insensitive comparison.
 ///
-/// Clearing one bit turns a lower-case letter into its upper case, and nothing else into a letter. So for
-/// short names of letters alone, as those of most commands are, this form is the same exactly when the name is,
-/// but for case.
+/// Clearing bit 5 upper-cases a letter and never turns a non-letter into a letter. So for short, purely alphabetic
+/// names, which most commands have, two values are equal exactly when the names are equal ignoring case.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Start {
     word: u64,
@@ -97,16 +95,16 @@ impl Start {
         Self { word: word(&name[..name.len().min(Self::BYTES)]) & UPPER, len: name.len() }
     }
 
-    /// The slot where the search for the name begins.
+    /// Returns the first hash table slot to probe.
     #[inline]
     fn slot(self) -> usize {
-        /// The golden ratio's fraction: spreads the input over the high bits.
+        /// The Fibonacci hashing multiplier, which spreads the input over the high bits.
         const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
         ((self.word ^ self.len as u64).wrapping_mul(SPREAD) >> (u64::BITS - TABLE_SLOTS.ilog2())) as usize
     }
 }
 
-/// Up to eight bytes as a number, without a copy of varying length.
+/// Loads up to 8 bytes as a little-endian integer, avoiding a variable-length copy.
 #[inline]
 fn word(bytes: &[u8]) -> u64 {
     let len = bytes.len();
@@ -122,7 +120,7 @@ fn word(bytes: &[u8]) -> u64 {
     }
 }
 
-/// The command of a name, in any case.
+/// Looks up a command by name, ignoring case.
 #[inline]
 pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     let asked = Start::of(name);
@@ -142,9 +140,10 @@ fn is_named(spec: &CommandSpec, name: &[u8]) -> bool {
     spec.name.as_bytes().eq_ignore_ascii_case(name)
 }
 
-/// The likely positions of a request's key, and of its field or member. For reading ahead: a wrong guess costs a vain look.
+/// Guesses the argument indexes of a request's key and of its field or member, for prefetching. A wrong guess only
+/// wastes a prefetch.
 ///
-/// It compares names itself: asking the table would cost every pipelined GET and SET a second lookup.
+/// Compares names directly, because using the table would add a second lookup to every pipelined GET and SET.
 #[inline]
 pub fn looked_up_arguments(name: &[u8]) -> (usize, usize) {
     const LOWER: u32 = 0x2020_2020;
@@ -156,15 +155,14 @@ pub fn looked_up_arguments(name: &[u8]) -> (usize, usize) {
     }
 }
 
-/// All commands, family by family.
 pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
     FAMILIES.iter().flat_map(|family| family.iter())
 }
 
-/// The position of a command in [`all`], for tables of statistics.
+/// Returns a command's position in [`all`], which indexes the statistics tables.
 ///
 /// # Panics
-/// When the table has no command of this name.
+/// Panics if the table has no command of this name.
 #[inline]
 pub fn index_of(spec: &CommandSpec) -> usize {
     let address = std::ptr::from_ref(spec).addr();
@@ -176,7 +174,7 @@ pub fn index_of(spec: &CommandSpec) -> usize {
         }
         first += family.len();
     }
-    // The variant of a command for one subcommand, such as MEMORY USAGE, counts as the command.
+    // A spec that stands for one subcommand, such as MEMORY USAGE, is not in the table and counts as its container.
     all().position(|other| other.name == spec.name).expect("the command is in the table")
 }
 

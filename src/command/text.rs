@@ -1,9 +1,8 @@
-//! Strings as replies, without allocation.
+//! Allocation-free helpers that write strings and lengths to replies.
 
 use crate::resp::Reply;
 use crate::storage::StringValue;
 
-/// Replies with a string from the store.
 #[inline]
 pub(super) fn reply_string(value: &StringValue<'_>, reply: &mut Reply<'_>) {
     match value {
@@ -12,7 +11,6 @@ pub(super) fn reply_string(value: &StringValue<'_>, reply: &mut Reply<'_>) {
     }
 }
 
-/// The length in bytes of a string from the store.
 pub(super) fn string_len(value: &StringValue<'_>) -> usize {
     match value {
         StringValue::Bytes(bytes) => bytes.len(),
@@ -20,7 +18,6 @@ pub(super) fn string_len(value: &StringValue<'_>) -> usize {
     }
 }
 
-/// A length or count as a reply's integer.
 pub(super) fn reply_len(len: usize, reply: &mut Reply<'_>) {
     reply.integer(i64::try_from(len).expect("lengths in memory fit an i64"));
 }

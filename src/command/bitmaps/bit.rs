@@ -1,4 +1,4 @@
-//! One bit: SETBIT and GETBIT.
+//! SETBIT and GETBIT.
 
 use super::bit_offset;
 use crate::command::context::{ReadContext, WriteContext};

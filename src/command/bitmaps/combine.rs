@@ -1,4 +1,4 @@
-//! Several strings bit by bit: BITOP.
+//! BITOP.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::resp::Reply;
 use crate::storage::{Expiry, StorageResult};
 use crate::types::bits::{Combination, combine};
 
-/// The keys of a request, each with the number of times that it is named: a string is read once.
+/// Counts how often each source key occurs, so that each string is read only once.
 fn mentions<'k>(sources: &[&'k [u8]]) -> BTreeMap<&'k [u8], usize> {
     let mut mentions = BTreeMap::new();
     for &source in sources {
@@ -20,7 +20,7 @@ fn mentions<'k>(sources: &[&'k [u8]]) -> BTreeMap<&'k [u8], usize> {
     mentions
 }
 
-/// Combines all strings in one way.
+/// Folds all source strings with one operator.
 fn fold(ctx: &WriteContext<'_>, how: Combination, sources: &[&[u8]]) -> StorageResult<Vec<u8>> {
     let mut result = None;
     for (source, mentions) in mentions(sources) {
@@ -33,7 +33,7 @@ fn fold(ctx: &WriteContext<'_>, how: Combination, sources: &[&[u8]]) -> StorageR
             Some(result) => combine(how, result, &string),
             None => result = Some(string.to_vec()),
         }
-        // What stands there an even number of times leaves no trace but its length.
+        // A string that is XORed an even number of times cancels out, and affects only the length.
         if how == Combination::Xor && mentions.is_multiple_of(2) {
             combine(how, result.get_or_insert_default(), &string);
         }
@@ -41,7 +41,7 @@ fn fold(ctx: &WriteContext<'_>, how: Combination, sources: &[&[u8]]) -> StorageR
     Ok(result.unwrap_or_default())
 }
 
-/// Combines each byte of the first string with that of the union of the others.
+/// Applies `operator` to each byte of the first string and the bitwise OR of the others.
 fn first_against_others(
     ctx: &WriteContext<'_>,
     name: &str,
@@ -60,7 +60,7 @@ fn first_against_others(
     Ok(result)
 }
 
-/// The bits that exactly one string has.
+/// Returns the bits that are set in exactly one source.
 fn only_once(ctx: &WriteContext<'_>, sources: &[&[u8]]) -> StorageResult<Vec<u8>> {
     let (mut once, mut seen) = (Vec::<u8>::new(), Vec::<u8>::new());
     for (source, mentions) in mentions(sources) {
@@ -97,7 +97,7 @@ pub(super) fn bitop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
     if result.is_empty() {
         ctx.remove(destination)?;
     } else {
-        // What bits were combined into stays bytes, also where they could be a number.
+        // Write the result as raw bytes, so that it is not integer-encoded even if it looks like a number.
         let (at, now) = (ctx.at(destination), ctx.now);
         let engine = ctx.engine_mut(at);
         engine.set_string(at, b"", Expiry::Clear, now)?;

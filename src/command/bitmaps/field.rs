@@ -1,4 +1,4 @@
-//! Integers at any bit: BITFIELD and BITFIELD_RO.
+//! BITFIELD and BITFIELD_RO: integers at arbitrary bit offsets.
 
 use std::ops::Range;
 
@@ -16,7 +16,6 @@ use crate::storage::strings::{Patch, StringRead};
 use crate::types::bits::field::{FieldType, Overflow};
 use crate::types::number::parse_i64;
 
-/// One operation on one field.
 struct Operation {
     field: FieldType,
     offset: u64,
@@ -30,14 +29,13 @@ enum Action {
 }
 
 impl Operation {
-    /// All operations of a request, in order.
     fn parse_all(args: &[&[u8]], bulk_max_bytes: i64) -> Result<Vec<Self>, CommandError> {
         const OVERFLOW: CommandError = CommandError::Static("ERR Invalid OVERFLOW type specified");
         let mut operations = Vec::new();
         let mut cursor = Cursor::new(args, 2);
         let mut overflow = Overflow::Wrap;
         while cursor.remaining() > 0 {
-            // A word with too few arguments behind it is as good as unknown.
+            // A keyword with too few arguments is treated like an unknown one.
             let behind = cursor.remaining() - 1;
             if behind >= 1 && cursor.accept("OVERFLOW") {
                 overflow = match () {
@@ -70,13 +68,14 @@ impl Operation {
         !matches!(self.action, Action::Get)
     }
 
-    /// The bytes of the string that the field touches.
+    /// Returns the range of bytes that the field overlaps.
     fn bytes(&self) -> Range<usize> {
         let end = (self.offset + self.field.bits()).div_ceil(8);
         (self.offset / 8) as usize..usize::try_from(end).expect("offsets are below the longest string")
     }
 
-    /// Executes it on the [bytes](Self::bytes) of its field. Returns the reply, and whether a value changed.
+    /// Executes the operation on the [bytes](Self::bytes) of its field. Returns the reply value, which is `None` on
+    /// overflow with FAIL, and whether the field changed.
     fn execute(&self, bytes: &mut [u8]) -> (Option<i64>, bool) {
         let old = self.field.get(bytes, self.offset % 8);
         let (new, answer) = match self.action {
@@ -93,7 +92,7 @@ impl Operation {
     }
 }
 
-/// Copies of the parts of a string that some operations touch, by their offsets. They are sorted and do not overlap.
+/// Copies of the parts of a string that the operations access, each with its offset. Sorted and non-overlapping.
 struct Windows(SmallVec<[(usize, SmallVec<[u8; 16]>); 4]>);
 
 impl Windows {
@@ -111,7 +110,7 @@ impl Windows {
         Ok(windows)
     }
 
-    /// The window that contains a range of the string, and the range within the window.
+    /// Returns the index of the window that contains `range`, and the range relative to that window.
     fn find(&self, range: Range<usize>) -> (usize, Range<usize>) {
         let index = self.0.partition_point(|(start, _)| *start <= range.start) - 1;
         let start = self.0[index].0;
@@ -159,7 +158,7 @@ pub(super) fn bitfield(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
     let mut changes = 0;
     for operation in &operations {
         let (answer, changed) = operation.execute(windows.get_mut(operation.bytes()));
-        // In a string that grew, whatever was written counts.
+        // If the string grew, every successful write counts as a change.
         changes += u64::from(changed || (grows && operation.writes() && answer.is_some()));
         answers.push(answer);
     }
@@ -167,7 +166,8 @@ pub(super) fn bitfield(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
     ctx.write_string(args[1], &patches)?;
     ctx.changed(changes, EventClass::String, "setbit", args[1]);
     if changes == 0 && grows {
-        // A string that grew is another one, also where all writes were refused. Redis has no event for that.
+        // Growing the string is a change even if every write failed with an overflow. Redis emits no `setbit` event
+        // then.
         ctx.dirty += 1;
         if is_new {
             ctx.notify(EventClass::New, "new", args[1]);

@@ -1,7 +1,7 @@
-//! Strings as rows of bits, and as rows of small integers.
+//! Bitmap commands, which treat a string as an array of bits or of small integers.
 //!
-//! [`bit`] reads and writes one bit, [`range`] counts and searches, [`combine`] makes a string of several, and [`field`]
-//! has the integers.
+//! [`bit`] reads and writes single bits, [`range`] counts and searches, [`combine`] implements BITOP, and [`field`]
+//! implements BITFIELD.
 
 mod bit;
 mod combine;
@@ -29,7 +29,6 @@ const INCRBY: Arg =
     Arg::block("increment-block", &[Arg::string("encoding"), Arg::integer("offset"), Arg::integer("increment")])
         .after("INCRBY");
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "BITCOUNT",
@@ -159,8 +158,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-/// The offset of a bit in a string that may be as long as a client may send one. With `field_bits`, `#n` is the
-/// offset of the n-th field of so many bits.
+/// Parses a bit offset, which must lie within `bulk_max_bytes`. If `field_bits` is given, `#n` means `n * field_bits`.
 fn bit_offset(arg: &[u8], bulk_max_bytes: i64, field_bits: Option<u64>) -> Result<u64, CommandError> {
     const OFFSET: CommandError = CommandError::Static("ERR bit offset is not an integer or out of range");
     let offset = match (arg, field_bits) {
@@ -173,7 +171,7 @@ fn bit_offset(arg: &[u8], bulk_max_bytes: i64, field_bits: Option<u64>) -> Resul
     offset.filter(|&offset| offset / 8 < bulk_max_bytes).and_then(|offset| u64::try_from(offset).ok()).ok_or(OFFSET)
 }
 
-/// Whether the next argument says that a range is of bits; that it is of bytes is what it says otherwise.
+/// Parses the unit of a range. Returns true for `BIT` and false for `BYTE`.
 fn unit_is_bit(cursor: &mut Cursor<'_>) -> Result<bool, CommandError> {
     if cursor.accept("BIT") {
         return Ok(true);

@@ -1,6 +1,7 @@
-//! Counting and searching: BITCOUNT and BITPOS.
+//! BITCOUNT and BITPOS.
 //!
-//! Arguments are checked before the key is looked up, as since Redis 7.2: before, a missing key hid mistakes in them.
+//! Arguments are validated before the key is looked up, as in Redis 7.2 and later, so a missing key does not hide
+//! invalid arguments.
 
 use super::unit_is_bit;
 use crate::command::context::ReadContext;
@@ -11,19 +12,19 @@ use crate::storage::StorageResult;
 use crate::storage::strings::StringRead;
 use crate::types::bits;
 
-/// A part of a string, as the client wrote it.
+/// A range of a string, as given in the request.
 struct Range {
     start: i64,
-    /// Up to the end of the string if it is not given.
+    /// `None` means the end of the string.
     end: Option<i64>,
-    /// Whether positions are of bits; else they are of bytes.
+    /// Whether `start` and `end` count bits rather than bytes.
     of_bits: bool,
 }
 
 impl Range {
     const WHOLE: Self = Self { start: 0, end: None, of_bits: false };
 
-    /// The first and last bit of the range in a string of so many bytes; `None` if it is empty.
+    /// Returns the first and last bit of the range in a string of length `bytes`, or `None` if the range is empty.
     fn bits(&self, bytes: usize) -> Option<(u64, u64)> {
         let width = if self.of_bits { 1 } else { 8 };
         let len = i64::try_from(bytes).expect("lengths in memory fit an i64") * 8 / width;
@@ -38,7 +39,8 @@ impl Range {
     }
 }
 
-/// Called with the bit offset of a piece of a string, the piece, and the first and last wanted bit within the piece.
+/// Callback for each piece of a string. Receives the piece's bit offset, its bytes, and the first and last requested
+/// bit within the piece. Returns whether to continue.
 type VisitBits<'v> = dyn FnMut(u64, &[u8], u64, u64) -> bool + 'v;
 
 fn visit_bits(string: &StringRead<'_>, (first, last): (u64, u64), visit: &mut VisitBits<'_>) -> StorageResult<()> {
@@ -61,7 +63,7 @@ pub(super) fn bitcount(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<
         range.of_bits = cursor.remaining() > 0 && unit_is_bit(&mut cursor)?;
     }
     let string = ctx.read_string(args[1])?.unwrap_or_default();
-    // Two positions from the end in the wrong order are empty whatever the length, also where both are before the start.
+    // Two negative indexes in reverse order give an empty range, even if both would be clamped to the start.
     let backwards = matches!(range.end, Some(end) if range.start < 0 && end < 0 && range.start > end);
     let mut count = 0;
     if let Some(stretch) = range.bits(string.len()).filter(|_| !backwards) {
@@ -89,14 +91,14 @@ pub(super) fn bitpos(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
     let mut range = Range::WHOLE;
     if cursor.remaining() > 0 {
         range.start = cursor.integer()?;
-        // The unit is checked before the end is.
+        // The unit is validated before the end index.
         range.of_bits = args.len() == 6 && unit_is_bit(&mut Cursor::new(args, 5))?;
         if cursor.remaining() > 0 {
             range.end = Some(cursor.integer()?);
         }
     }
     let string = ctx.read_string(args[1])?;
-    // A missing key is an endless row of clear bits.
+    // A missing key is treated as an infinite string of zero bits.
     let mut position = (string.is_none() && !on).then_some(0);
     let string = string.unwrap_or_default();
     if let Some(stretch @ (_, last)) = range.bits(string.len()) {
@@ -104,7 +106,7 @@ pub(super) fn bitpos(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
             position = bits::position(piece, on, first, last).map(|bit| start + bit);
             position.is_none()
         })?;
-        // The bits beyond the end are clear, if the client gave no end.
+        // Without an explicit end, the string is treated as padded with zero bits.
         position = position.or_else(|| (!on && range.end.is_none()).then_some(last + 1));
     }
     reply.integer(position.map_or(-1, |bit| i64::try_from(bit).expect("strings in memory have fewer bits")));

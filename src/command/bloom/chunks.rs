@@ -1,9 +1,9 @@
-//! A filter in chunks: BF.SCANDUMP and BF.LOADCHUNK.
+//! BF.SCANDUMP and BF.LOADCHUNK, which transfer a filter in chunks.
 //!
 //! ```text
 //! chunk := "kvbf" | body | CRC-32 of the body: u32                  little-endian
-//! body  := the head                                                 with the iterator 1
-//!          (number: u32 | length: varint | page)*                   with the iterator 1 + the number of the next page
+//! body  := the head                                                 if the iterator is 1
+//!          (number: u32 | length: varint | page)*                   the iterator is 1 + the number of the next page
 //! ```
 
 use super::read::NOT_FOUND;
@@ -21,7 +21,7 @@ use crate::types::number::parse_i64;
 
 const MAGIC: &[u8] = b"kvbf";
 const HEAD_ITERATOR: i64 = 1;
-/// A chunk stays below 1 MiB, the lowest `proto-max-bulk-len`.
+/// Pages per chunk. Keeps a chunk below 1 MiB, the minimum `proto-max-bulk-len`.
 const CHUNK_PAGES: u32 = 2048;
 
 const BAD_DATA: CommandError = CommandError::Static("ERR received bad data");
@@ -54,7 +54,8 @@ pub(super) fn scandump(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<
     Ok(())
 }
 
-/// The iterators and chunks with which BF.LOADCHUNK rebuilds a value; `None` if it is not a filter.
+/// Returns the `(iterator, chunk)` pairs from which BF.LOADCHUNK rebuilds the value, or `None` if it is not a Bloom
+/// filter.
 pub fn filter_chunks(object: &ExtensionObject) -> Option<impl Iterator<Item = (i64, Vec<u8>)>> {
     let pages = object.pages.chunks(CHUNK_PAGES as usize).map(|pages| {
         let (mut body, mut end) = (Vec::new(), 0);
@@ -99,7 +100,7 @@ pub(super) fn loadchunk(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut 
     let (key, chunk) = (args[1], args[3]);
     let iterator = parse_i64(args[2]).ok_or(CommandError::Static("ERR Second argument must be numeric"))?;
     if iterator == HEAD_ITERATOR {
-        // Only a filter may be replaced.
+        // Fail with WRONGTYPE rather than replace a key of another type.
         ctx.extension::<Filter>(key)?;
         let is_known = |filter: &Filter| !filter.has_valkey_layout() || ctx.level >= Level::VALKEY_FILTERS;
         let filter = Filter::decode(body_of(chunk)?).ok().filter(is_known).ok_or(BAD_DATA)?;

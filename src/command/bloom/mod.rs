@@ -1,4 +1,4 @@
-//! Bloom filters.
+//! The `BF.*` commands for Bloom filters.
 
 mod chunks;
 mod options;
@@ -38,7 +38,6 @@ const WRITE: CommandSpec = CommandSpec {
     ..READ
 };
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "BF.ADD",

@@ -1,4 +1,4 @@
-//! The arguments of BF.RESERVE and BF.INSERT. Redis words the same errors differently for each.
+//! Argument parsing for BF.RESERVE and BF.INSERT. As in Redis, the two commands word the same errors differently.
 
 use std::ops::RangeInclusive;
 
@@ -54,7 +54,8 @@ pub(super) fn of_reserve(args: &[&[u8]]) -> Result<Parameters, CommandError> {
     Ok(Parameters { error_rate, capacity, expansion, valkey: None })
 }
 
-/// The parameters of BF.INSERT, unless it has NOCREATE, and the position of its first item.
+/// Parses BF.INSERT. Returns the parameters for creating the filter, or `None` with NOCREATE, and the index of the
+/// first item.
 pub(super) fn of_insert(args: &[&[u8]], level: Level) -> Result<(Option<Parameters>, usize), CommandError> {
     let (mut parameters, mut creates, mut scales) = (Parameters::DEFAULT, true, true);
     let mut cursor = Cursor::new(args, 2);

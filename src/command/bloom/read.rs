@@ -9,7 +9,7 @@ use crate::types::bloom::{Filter, ItemHash};
 
 pub(super) const NOT_FOUND: CommandError = CommandError::Static("ERR not found");
 
-/// Whether any sub-filter has all bits of an item.
+/// Returns whether any sub-filter has all of the item's bits set.
 pub(super) fn contains(filter: &Filter, pages: &dyn Pages, item: ItemHash) -> StorageResult<bool> {
     'sub_filters: for probes in filter.probes(item) {
         for probe in probes {
@@ -24,10 +24,10 @@ pub(super) fn contains(filter: &Filter, pages: &dyn Pages, item: ItemHash) -> St
     Ok(false)
 }
 
-/// `BF.EXISTS key item`, and the elements of the reply of BF.MEXISTS.
+/// `BF.EXISTS key item`. Also writes the array elements for BF.MEXISTS.
 pub(super) fn exists(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let filter = match ctx.extension::<Filter>(args[1]) {
-        // As in Redis, a key of another type contains nothing.
+        // As in Redis, a key of another type is treated as an empty filter.
         Err(StorageError::WrongType) => None,
         found => found?,
     };

@@ -18,7 +18,7 @@ impl From<BloomError> for CommandError {
     }
 }
 
-/// The outcome of adding items. As in Redis, those after a refused one are not looked at.
+/// The outcome of adding items. As in Redis, processing stops at the first rejected item.
 #[derive(Default)]
 struct Added {
     are_new: SmallVec<[bool; 16]>,
@@ -55,7 +55,7 @@ fn create(ctx: &mut WriteContext<'_>, key: &[u8], parameters: Parameters) -> Com
     Ok(())
 }
 
-/// Adds items to a filter. An absent one is created if there are parameters.
+/// Adds items to a filter. A missing filter is created from `parameters`, or is an error if that is `None`.
 fn add_all(
     ctx: &mut WriteContext<'_>,
     key: &[u8],
@@ -103,7 +103,7 @@ pub(super) fn madd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
 pub(super) fn insert(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (parameters, first_item) = options::of_insert(args, ctx.level)?;
     let added = add_all(ctx, args[1], parameters, &args[first_item..])?;
-    // Valkey has taken the item, so an import must notice.
+    // Valkey would have accepted the item, so fail the whole command to make an import from Valkey notice.
     if added.refusal == Some(BloomError::TooLargeForValkey) {
         return Err(BloomError::TooLargeForValkey.into());
     }

@@ -1,12 +1,11 @@
-//! A command or a subcommand, seen alike.
+//! A uniform view of commands and subcommands.
 
 use crate::command::categories::CATEGORIES;
 use crate::command::renames::Renames;
 use crate::command::spec::{Arg, Arity, CommandSpec, Deprecation, Flags, Group, KeySpec, Subcommand};
 
-/// What the table says of a command or a subcommand.
 pub(super) struct Entry {
-    /// Lower-case name; a subcommand's is `container|subcommand`.
+    /// In lower case. For a subcommand, `container|subcommand`.
     pub(super) name: String,
     pub(super) since: &'static str,
     pub(super) group: Group,
@@ -23,7 +22,6 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// A command with its subcommands.
     pub(super) fn of(spec: &'static CommandSpec) -> Self {
         Self {
             name: spec.name.to_ascii_lowercase(),
@@ -42,7 +40,6 @@ impl Entry {
         }
     }
 
-    /// A subcommand of a container.
     pub(super) fn of_subcommand(container: &'static CommandSpec, subcommand: &'static Subcommand) -> Self {
         Self {
             name: format!("{}|{}", container.name, subcommand.name).to_ascii_lowercase(),
@@ -61,7 +58,7 @@ impl Entry {
         }
     }
 
-    /// The entry of a name such as `get` or `config|get`, in any case.
+    /// Looks up a name such as `get` or `config|get`, ignoring case.
     pub(super) fn find(renames: &Renames, name: &[u8]) -> Option<Self> {
         let mut parts = name.split(|&byte| byte == b'|');
         let spec = renames.find(parts.next()?)?;
@@ -72,7 +69,7 @@ impl Entry {
         crate::command::find_subcommand(spec, subcommand).map(|subcommand| Self::of_subcommand(spec, subcommand))
     }
 
-    /// The ACL categories, in Redis's order.
+    /// Returns the entry's ACL categories, in Redis's order.
     pub(super) fn categories(&self) -> Vec<&'static str> {
         let (spec, subcommand) = self.declaration;
         CATEGORIES.iter().filter(|category| category.contains(spec, subcommand)).map(|category| category.name).collect()

@@ -1,13 +1,12 @@
-//! What the `HELP` subcommands answer, made from the table.
+//! Generates the replies of the `HELP` subcommands from the command table.
 
 use crate::command::spec::{Arg, ArgKind};
 use crate::resp::Reply;
 
-/// Replies with the usage and purpose of each subcommand of a container, in Redis's form: an array of
-/// simple strings.
+/// Replies with the syntax and summary of each subcommand of `container`, as an array of simple strings like Redis's.
 ///
 /// # Panics
-/// When there is no such command.
+/// Panics if there is no such command.
 pub fn help(container: &str, reply: &mut Reply<'_>) {
     let spec = crate::command::find(container.as_bytes()).expect("containers ask for their own help");
     let mut lines = vec![format!("{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", spec.name)];
@@ -23,7 +22,7 @@ pub fn help(container: &str, reply: &mut Reply<'_>) {
     }
 }
 
-/// The arguments as people write them, each after a space: ` <key> [COUNT <count>]`.
+/// Formats arguments as a usage string, each with a leading space: ` <key> [COUNT <count>]`.
 pub(super) fn usage(args: &[Arg]) -> String {
     args.iter().map(|arg| format!(" {}", one(arg))).collect()
 }

@@ -4,7 +4,7 @@ use super::entry::Entry;
 use crate::command::spec::{Access, Flags, KeySpec};
 use crate::resp::Reply;
 
-/// Flags as clients see them, in Redis's order.
+/// The flags that clients see, in Redis's order.
 const FLAG_NAMES: &[(Flags, &str)] = &[
     (Flags::WRITE, "write"),
     (Flags::READONLY, "readonly"),
@@ -26,14 +26,14 @@ const FLAG_NAMES: &[(Flags, &str)] = &[
     (Flags::ALLOW_BUSY, "allow_busy"),
 ];
 
-/// The ten fields of a command: name, arity, flags, first key, last key, step, categories, tips, key
-/// specifications, subcommands.
+/// Writes the ten fields of a command: name, arity, flags, first key, last key, step, categories, tips, key
+/// specifications and subcommands.
 pub(super) fn info(entry: &Entry, reply: &mut Reply<'_>) {
     let (first, last, step) = legacy_range(entry.keys);
     reply.array(10);
     reply.bulk(entry.name.as_bytes());
     reply.integer(i64::from(entry.arity.0));
-    // The flags of a container such as XGROUP only route it. Clients are told those of its subcommands.
+    // The flags of a container such as XGROUP are only used for routing. Clients see those of its subcommands.
     let only_contains = !entry.subcommands.is_empty() && !entry.arity.accepts(1);
     let flags = FLAG_NAMES.iter().filter(|(flag, _)| entry.flags.has(*flag) && !only_contains).map(|&(_, name)| name);
     flag_set(&flags.collect::<Vec<_>>(), reply);
@@ -49,7 +49,7 @@ pub(super) fn info(entry: &Entry, reply: &mut Reply<'_>) {
     for spec in entry.keys {
         key_spec(spec, reply);
     }
-    // Redis's own asymmetry: none are an empty set, some are an array.
+    // Redis replies with a set if there are no subcommands, and with an array otherwise.
     if entry.subcommands.is_empty() {
         reply.set(0);
     } else {
@@ -60,7 +60,6 @@ pub(super) fn info(entry: &Entry, reply: &mut Reply<'_>) {
     }
 }
 
-/// A set of simple strings.
 pub(super) fn flag_set(names: &[&str], reply: &mut Reply<'_>) {
     reply.set(names.len());
     for name in names {
@@ -68,7 +67,7 @@ pub(super) fn flag_set(names: &[&str], reply: &mut Reply<'_>) {
     }
 }
 
-/// What is done with a key, in Redis's words.
+/// Returns Redis's key spec flags for an access type.
 pub(super) fn access_flags(access: Access) -> &'static [&'static str] {
     match access {
         Access::Read => &["RO", "access"],
@@ -88,8 +87,7 @@ pub(super) fn access_flags(access: Access) -> &'static [&'static str] {
     }
 }
 
-/// First key, last key and step, as clients older than key specifications know them: one range that
-/// covers all adjacent ranges.
+/// Returns the first key, last key and step for clients that predate key specifications. Adjacent ranges are merged.
 fn legacy_range(specs: &[KeySpec]) -> (i64, i64, i64) {
     let mut covered: Option<(i16, i16, i16)> = None;
     for spec in specs {

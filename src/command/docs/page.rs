@@ -33,15 +33,16 @@ A write is logged as the command itself, however much data it changes.
 
 const ENGINES: [&str; 3] = ["hash", "lsm", "btree"];
 
-/// Costs that differ from the declared one, in the order of [`ENGINES`]. An empty text repeats the previous engine's cost
-/// or, for the first engine, the declared cost.
+/// Costs that differ from the declared complexity, in the order of [`ENGINES`]. An empty string repeats the previous
+/// engine's cost or, for the first engine, the declared complexity.
 const EXCEPTIONS: &[(&str, [&str; 3])] = &[
-    // Row engines copy values whole, and move them by one row. What is left behind there is swept later.
+    // The disk engines copy a value in full, but move it by rewriting one row. The rows of a deleted value are swept
+    // later.
     ("COPY", ["O(n)", "", ""]),
     ("RENAME", ["O(1), plus DEL of the overwritten value", "O(1)", ""]),
     ("DEL", ["O(N+n)", "O(N)", ""]),
     ("UNLINK", ["O(N+n)", "O(N)", ""]),
-    // One path through a counted tree.
+    // On disk, these follow one root-to-leaf path in a counted tree.
     ("LINDEX", ["O(n), one step per 8 KiB", "O(log(n))", ""]),
     ("LSET", ["O(n), one step per 8 KiB", "O(log(n))", ""]),
     ("LPUSH", ["O(N)", "O(N+log(n))", ""]),
@@ -49,7 +50,7 @@ const EXCEPTIONS: &[(&str, [&str; 3])] = &[
     ("LPOP", ["O(N)", "O(N+log(n))", ""]),
     ("RPOP", ["O(N)", "O(N+log(n))", ""]),
     ("LRANGE", ["O(N), plus LINDEX to find the first", "O(N+log(n))", ""]),
-    // Only one engine has keys in order.
+    // Only `btree` keeps keys in order.
     ("KEYS", ["O(N) for all keys", "", "O(N) for the keys with the pattern's prefix"]),
     (
         "SCAN",
@@ -63,7 +64,7 @@ const EXCEPTIONS: &[(&str, [&str; 3])] = &[
     ("KEYRANGE", ["not supported", "not supported", "O(N) for the keys returned"]),
 ];
 
-/// The text of `docs/reference/commands.md`: every command and subcommand, by group.
+/// Returns the text of `docs/reference/commands.md`: every command and subcommand, by group.
 pub fn commands_page() -> String {
     let mut specs: Vec<&CommandSpec> = table::all().collect();
     specs.cold_sort_by_key(|spec| (heading(spec.group), spec.name));
@@ -102,10 +103,10 @@ fn heading(group: Group) -> &'static str {
     }
 }
 
-/// The row of a command, followed by those of its subcommands.
+/// Returns the table row of a command, followed by those of its subcommands.
 fn rows(spec: &CommandSpec) -> Vec<String> {
     let summary = match spec.deprecated {
-        // Redis's texts mark a word that is not a command name with `!`.
+        // Redis's deprecation notes prefix a code span with `!` if it is not a command name.
         Some(deprecated) => {
             format!("{} Deprecated in favor of {}.", spec.summary, deprecated.replaced_by.replace("`!", "`"))
         }
@@ -128,11 +129,11 @@ fn rows(spec: &CommandSpec) -> Vec<String> {
 }
 
 fn row(syntax: &str, summary: &str, cost: &str) -> String {
-    // A bar would end the cell, even in a code span, and an asterisk would begin emphasis.
+    // Escape `|`, which ends a cell even in a code span, and `*`, which starts emphasis.
     format!("| `{}` | {summary} | {} |\n", syntax.replace('|', "\\|"), cost.replace('*', "\\*"))
 }
 
-/// The declared cost or, where the engines differ, one line for each cost.
+/// Returns the declared complexity or, if the engines differ, one line per distinct cost.
 fn cost(name: &str, declared: &str) -> String {
     let Some((_, costs)) = EXCEPTIONS.iter().find(|(other, _)| *other == name) else { return declared.to_owned() };
     let mut lines: Vec<(Vec<&str>, &str)> = Vec::new();

@@ -1,4 +1,4 @@
-//! The replies of `COMMAND`; the golden script `command.txt` has more of them.
+//! Tests of the replies of `COMMAND`. The golden script `command.txt` covers more of them.
 
 use super::*;
 use crate::command::table::all;

@@ -1,4 +1,4 @@
-//! Points on the earth: sorted sets whose scores are geohashes of 52 bits.
+//! Geospatial commands. A geo set is a sorted set whose scores are 52-bit geohashes.
 
 mod points;
 mod search;
@@ -52,7 +52,7 @@ const MEMBER_STORE_KEYS: &[KeySpec] = &[
 ];
 
 const RADIUS_COMPLEXITY: &str = "O(N+log(M))";
-/// What the commands that only read have in common.
+/// Defaults for the read-only commands, which the writes partly override.
 const READS: CommandSpec = CommandSpec {
     since: "3.2.0",
     group: Group::Geo,
@@ -61,7 +61,6 @@ const READS: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "GEOADD",

@@ -1,4 +1,4 @@
-//! Adding points, and reading what is known of them.
+//! GEOADD, GEODIST, GEOHASH and GEOPOS.
 
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::cursor::Cursor;
@@ -10,7 +10,7 @@ use crate::types::decimal::LongDouble;
 use crate::types::geo::{self, Functions, LATITUDE_MAX, LONGITUDE_MAX, Point};
 use crate::types::number::parse_f64;
 
-/// Longitude and latitude, within the bounds of scores.
+/// Parses a longitude and a latitude, which must be in the range that a geohash score can represent.
 pub(super) fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<Point, CommandError> {
     let longitude = parse_f64(longitude).ok_or(NOT_FLOAT)?;
     let latitude = parse_f64(latitude).ok_or(NOT_FLOAT)?;
@@ -21,21 +21,21 @@ pub(super) fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Co
     Ok(Point { longitude, latitude })
 }
 
-/// Meters in a unit.
+/// Parses a distance unit and returns its length in meters.
 pub(super) fn parse_unit(unit: &[u8]) -> Result<f64, CommandError> {
     const UNKNOWN: CommandError = CommandError::Static("ERR unsupported unit provided. please use M, KM, FT, MI");
     let units: [(&[u8], f64); 4] = [(b"m", 1.0), (b"km", 1000.0), (b"ft", 0.3048), (b"mi", 1609.34)];
     units.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name)).map(|&(_, meters)| meters).ok_or(UNKNOWN)
 }
 
-/// A distance with four digits behind the point.
+/// Replies with a distance rounded to four decimal places.
 pub(super) fn reply_distance(distance: f64, reply: &mut Reply<'_>) {
-    // Beyond this a double has no digits behind the point.
+    // The cap keeps the scaled distance within 64 bits. A double this large cannot hold four decimals anyway.
     let scaled = (distance * 10_000.0).round_ties_even().min(9e18) as u64;
     reply.bulk_display(format_args!("{}.{:04}", scaled / 10_000, scaled % 10_000));
 }
 
-/// Longitude and latitude, to the last digit.
+/// Replies with the longitude and latitude at full precision.
 pub(super) fn reply_point(point: Point, level: Level, reply: &mut Reply<'_>) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {

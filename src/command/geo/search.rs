@@ -1,4 +1,4 @@
-//! Finding the points within a circle, a rectangle or a polygon.
+//! GEOSEARCH, GEORADIUS and their variants: searches within a circle, a rectangle or a polygon.
 
 use super::points::{parse_point, parse_unit, reply_distance, reply_point};
 use crate::command::context::{ReadContext, WriteContext};
@@ -11,7 +11,7 @@ use crate::storage::{StorageResult, ZsetEdge, ZsetRead};
 use crate::types::geo::{self, Functions, Point, Polygon, Shape};
 use crate::types::number::{parse_f64, parse_i64};
 
-/// Which of the commands it is.
+/// The syntax of a search command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     /// `GEORADIUS key longitude latitude radius unit …`
@@ -30,20 +30,19 @@ impl Form {
     }
 }
 
-/// What is asked for.
 struct Query<'a> {
     center: Point,
     shape: Shape,
-    /// It takes the place of the shape.
+    /// If set, it is used instead of `shape`.
     polygon: Option<Polygon>,
-    /// Meters in the unit of distances.
+    /// The length of the request's distance unit, in meters.
     unit: f64,
     with_dist: bool,
     with_hash: bool,
     with_coord: bool,
-    /// Most members wanted; 0 is no limit.
+    /// The maximum number of results. 0 means no limit.
     count: usize,
-    /// Any members will do, not only the nearest.
+    /// `ANY`: stop at the first `count` matches instead of finding the nearest.
     any: bool,
     order: Option<Order>,
     store: Option<(&'a [u8], Stored)>,
@@ -55,14 +54,13 @@ enum Order {
     Farthest,
 }
 
-/// What the scores of a stored result are.
+/// The kind of score with which results are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stored {
     Geohashes,
     Distances,
 }
 
-/// A member that was found.
 struct Found {
     member: Vec<u8>,
     score: f64,
@@ -70,13 +68,12 @@ struct Found {
     meters: f64,
 }
 
-/// The point of a member.
 fn point_of(zset: &ZsetRead<'_>, member: &[u8]) -> Result<Point, CommandError> {
     const NO_MEMBER: CommandError = CommandError::Static("ERR could not decode requested zset member");
     Ok(geo::point_of(zset.score(member)?.ok_or(NO_MEMBER)?))
 }
 
-/// A radius and its unit, in meters.
+/// Parses a radius and its unit. Returns the shape in meters, and the meters per unit.
 fn parse_radius(radius: &[u8], unit: &[u8]) -> Result<(Shape, f64), CommandError> {
     const NOT_NUMBER: CommandError = CommandError::Static("ERR need numeric radius");
     const NEGATIVE: CommandError = CommandError::Static("ERR radius cannot be negative");
@@ -88,7 +85,7 @@ fn parse_radius(radius: &[u8], unit: &[u8]) -> Result<(Shape, f64), CommandError
     Ok((Shape::Circle(radius * unit), unit))
 }
 
-/// Width and height and their unit, in meters.
+/// Parses a width, a height and their unit. Returns the shape in meters, and the meters per unit.
 fn parse_box(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Shape, f64), CommandError> {
     const NO_WIDTH: CommandError = CommandError::Static("ERR need numeric width");
     const NO_HEIGHT: CommandError = CommandError::Static("ERR need numeric height");
@@ -102,7 +99,7 @@ fn parse_box(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Shape, f64), C
     Ok((Shape::Rectangle { width: width * unit, height: height * unit }, unit))
 }
 
-/// A number of vertices, and their longitudes and latitudes.
+/// Parses a vertex count followed by the longitude and latitude of each vertex.
 fn parse_polygon(cursor: &mut Cursor<'_>) -> Result<Polygon, CommandError> {
     const NO_COUNT: CommandError = CommandError::Static("ERR invalid number of vertices");
     const TOO_FEW: CommandError = CommandError::Static("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
@@ -114,7 +111,8 @@ fn parse_polygon(cursor: &mut Cursor<'_>) -> Result<Polygon, CommandError> {
 }
 
 impl<'a> Query<'a> {
-    /// Reads a command. Without a set at the key the point of a member, and what follows from it, is left open.
+    /// Parses a request. If the key does not exist (`zset` is `None`), a center given as a member is left unresolved,
+    /// and the radius of GEORADIUSBYMEMBER is not validated.
     fn parse(
         args: &'a [&'a [u8]],
         form: Form,
@@ -235,7 +233,7 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// The members that are wanted, in the order that is wanted.
+    /// Returns the matching members, sorted and truncated as requested.
     fn find(&self, zset: &ZsetRead<'_>, functions: Functions) -> StorageResult<Vec<Found>> {
         let limit = if self.any { self.count } else { usize::MAX };
         let mut found: Vec<Found> = Vec::new();
@@ -257,7 +255,7 @@ impl<'a> Query<'a> {
                 found.len() < limit
             })?;
         }
-        // The nearest of all must be known before there can be so many of them.
+        // COUNT without ANY returns the nearest members, so it implies ascending order.
         let order = self.order.or((self.count > 0 && !self.any).then_some(Order::Nearest));
         match order {
             Some(Order::Nearest) => found.sort_by(|a, b| a.meters.total_cmp(&b.meters)),

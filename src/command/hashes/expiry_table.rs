@@ -1,20 +1,18 @@
-//! The commands about fields that expire.
+//! Declarations of the commands for hash field expiry.
 
 use super::field_expiry::{hexpire, hexpireat, hexpiretime, hpersist, hpexpire, hpexpireat, hpexpiretime, hpttl, httl};
 use super::getset::{hgetdel, hgetex, hsetex};
 use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec};
 
-/// The fields a command names.
 const FIELDS: Arg = Arg::block("fields", &[Arg::integer("numfields"), Arg::string("field").multiple()]).after("FIELDS");
 
-/// When an expiry is set.
 const CONDITION: Arg = Arg::one_of(
     "condition",
     &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
 )
 .optional();
 
-/// What the commands that tell expiries have in common.
+/// Defaults for the commands that read field expiries.
 const TELLS: CommandSpec = CommandSpec {
     since: "7.4.0",
     group: Group::Hash,
@@ -26,7 +24,7 @@ const TELLS: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// What the commands that set expiries have in common.
+/// Defaults for the commands that set field expiries.
 const SETS: CommandSpec = CommandSpec {
     since: "7.4.0",
     group: Group::Hash,
@@ -37,7 +35,6 @@ const SETS: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// The commands of this part of the family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "HEXPIRE",

@@ -1,4 +1,4 @@
-//! The arguments of HEXPIRE and its like, HGETEX and HSETEX: `FIELDS count …`, with options on either side of it.
+//! Argument parsing for the HEXPIRE family, HGETEX and HSETEX. Options may precede or follow `FIELDS count …`.
 
 use super::field_args_level_4 as level_4;
 use super::field_expiry::{Condition, SECOND_MS, parse_expiry};
@@ -20,10 +20,10 @@ const GET_EXPIRIES: CommandError =
 const FIELDS_TWICE: CommandError = CommandError::Static("ERR FIELDS keyword specified multiple times");
 const NO_FIELDS: CommandError = CommandError::Static("ERR missing FIELDS argument");
 
-/// Fields, or fields and values in turn.
+/// A list of fields, or of alternating fields and values.
 pub(super) type Fields<'a> = &'a [&'a [u8]];
 
-/// What becomes of the expiries of fields.
+/// How a command changes the expiry of its fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FieldExpiry {
     Clear,
@@ -36,13 +36,14 @@ pub(super) enum FieldExpiry {
 pub(super) struct ValueArgs<'a> {
     pub(super) fields: Fields<'a>,
     pub(super) expiry: Option<FieldExpiry>,
-    /// `FXX` or `FNX`: whether all fields must exist, or none.
+    /// `Some(true)` for `FXX` (all fields must exist), `Some(false)` for `FNX` (none may exist).
     pub(super) fields_exist: Option<bool>,
-    /// `XX` or `NX`: whether the key must exist, or must not.
+    /// `Some(true)` for `XX` (the key must exist), `Some(false)` for `NX` (it must not).
     pub(super) key_exists: Option<bool>,
 }
 
-/// The unit and the origin of the time behind `EX` and its like. `None` when the word is another one.
+/// Parses `EX`, `PX`, `EXAT` or `PXAT` into the unit, in ms, and the base time of its argument. Returns `None` for any
+/// other word.
 pub(super) fn expiry_word(word: &[u8], now: UnixMs) -> Option<(i64, UnixMs)> {
     Some(match word.to_ascii_uppercase().as_slice() {
         b"EX" => (SECOND_MS, now),
@@ -69,7 +70,7 @@ fn take_fields<'a>(
     rest.split_off(..count as usize * width).ok_or(TOO_FEW)
 }
 
-/// The condition and the fields of HEXPIRE and its like.
+/// Parses the condition and the fields of a command of the HEXPIRE family.
 pub(super) fn of_hexpire<'a>(args: Fields<'a>, level: Level) -> Result<(Condition, Fields<'a>), CommandError> {
     const TOO_SHORT: CommandError =
         CommandError::Static("ERR FIELDS requires at least numfields and one field argument");

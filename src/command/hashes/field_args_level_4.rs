@@ -1,4 +1,4 @@
-//! The arguments of HEXPIRE and its like, HGETEX and HSETEX up to feature level 4, where the fields must come last.
+//! Argument parsing for the HEXPIRE family, HGETEX and HSETEX up to feature level 4, where the fields must come last.
 
 use super::field_args::{
     FIELD_CONDITIONS, FieldExpiry, Fields, NO_COUNT, NO_COUNT_TO_EXPIRE, NO_TIME, SET_EXPIRIES, ValueArgs, expiry_word,

@@ -1,4 +1,4 @@
-//! Expiries of fields: `HEXPIRE`, `HTTL`, `HPERSIST` and their like.
+//! Hash field expiry: HEXPIRE, HTTL, HPERSIST and their variants.
 
 use super::field_args;
 use crate::command::context::{ReadContext, WriteContext};
@@ -8,9 +8,8 @@ use crate::storage::{HashRead, StorageResult};
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
-/// Milliseconds of a second.
 pub(super) const SECOND_MS: i64 = 1000;
-/// The latest expiry that Redis gives a field: it keeps 46 bits.
+/// The latest field expiry that Redis supports, since it stores the time in 46 bits.
 const EXPIRY_MAX_MS: i64 = (1 << 46) - 1;
 
 const NO_FIELD: i64 = -2;
@@ -19,10 +18,10 @@ const NOT_MET: i64 = 0;
 const DONE: i64 = 1;
 const DELETED: i64 = 2;
 
-/// The refusal of a count of fields; which one depends on the command.
+/// The error for an invalid `numfields`. Some commands use a different message.
 pub(super) const NOT_POSITIVE: CommandError = CommandError::Static("ERR Number of fields must be a positive integer");
 
-/// Reads a time to live or a point in time: `base` and so many units later.
+/// Parses a TTL or a timestamp, and returns `base + arg * unit_ms`.
 pub(super) fn parse_expiry(arg: &[u8], unit_ms: i64, base: UnixMs, name: &str) -> Result<UnixMs, CommandError> {
     const NEGATIVE: CommandError = CommandError::Static("ERR invalid expire time, must be >= 0");
     let number = parse_i64(arg).ok_or(NOT_INTEGER)?;
@@ -36,7 +35,7 @@ pub(super) fn parse_expiry(arg: &[u8], unit_ms: i64, base: UnixMs, name: &str) -
     }
 }
 
-/// The fields behind `FIELDS numfields`, where FIELDS must stand at `at` and the fields must be all that is left.
+/// Parses `FIELDS numfields field …`, which must start at index `at` and extend to the last argument.
 pub(super) fn parse_fields<'a>(
     args: &'a [&'a [u8]],
     at: usize,
@@ -56,7 +55,7 @@ pub(super) fn parse_fields<'a>(
     if usize::try_from(count).is_ok_and(|count| count == fields.len()) { Ok(fields) } else { Err(COUNT) }
 }
 
-/// Under which condition an expiry is set.
+/// The `NX`, `XX`, `GT` or `LT` condition for setting an expiry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     None,
@@ -77,7 +76,7 @@ impl Condition {
         })
     }
 
-    /// A field without an expiry counts as one that expires infinitely late.
+    /// Returns whether the expiry may change from `before` to `after`. No expiry compares as infinitely late.
     fn allows(self, before: Option<UnixMs>, after: UnixMs) -> bool {
         match self {
             Self::None => true,
@@ -121,7 +120,7 @@ fn expire(
     let time = parse_expiry(args[2], unit_ms, base, name)?;
     let (condition, fields) = field_args::of_hexpire(args, ctx.level)?;
     reply.array(fields.len());
-    // A field may be named twice: what was done for the first one counts for the second.
+    // Process the fields in order: if a field is named twice, the second occurrence sees the effect of the first.
     for field in fields {
         let done = match field_expiry(ctx, args[1], field)? {
             None => NO_FIELD,
@@ -136,7 +135,7 @@ fn expire(
     Ok(())
 }
 
-/// The expiry of a field, if the field is there.
+/// Returns `None` if the field does not exist, and `Some(None)` if it has no expiry.
 pub(super) fn field_expiry(ctx: &WriteContext<'_>, key: &[u8], field: &[u8]) -> StorageResult<Option<Option<UnixMs>>> {
     match ctx.hash(key)? {
         Some(hash) => hash.field_expiry(field),
@@ -144,8 +143,8 @@ pub(super) fn field_expiry(ctx: &WriteContext<'_>, key: &[u8], field: &[u8]) -> 
     }
 }
 
-/// Gives a field that is there an expiry or takes it away; removes the field if its time has come already. Counts the
-/// change, and names its event unless that is `hpersist`.
+/// Sets or clears the expiry of an existing field, or deletes the field if the time has already passed. Counts the
+/// change and records `hexpire` or `hdel`. The caller records `hpersist`.
 pub(super) fn set_or_remove(
     ctx: &mut WriteContext<'_>,
     key: &[u8],
@@ -209,7 +208,7 @@ pub(super) fn hpexpiretime(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Re
     tell(ctx, args, reply, |time, _now| time.0)
 }
 
-/// Seconds, rounded up; keys' are rounded half up.
+/// Converts to seconds, rounding up. Key TTLs round to the nearest second instead.
 fn seconds(ms: i64) -> i64 {
     (ms + SECOND_MS - 1) / SECOND_MS
 }

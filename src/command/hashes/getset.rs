@@ -1,4 +1,4 @@
-//! `HGETDEL`, `HGETEX` and `HSETEX`: values and their expiries in one command.
+//! HGETDEL, HGETEX and HSETEX, which combine access to field values with deletion or expiry.
 
 use super::field_args::{FieldExpiry, ValueArgs};
 use super::field_expiry::{NOT_POSITIVE, field_expiry, parse_fields, set_or_remove};
@@ -9,10 +9,10 @@ use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::StorageResult;
 
-/// The value of a field, as a reply; returns whether the field is there.
+/// Replies with a field's value. Returns whether the field exists.
 fn reply_value(ctx: &mut WriteContext<'_>, key: &[u8], field: &[u8], reply: &mut Reply<'_>) -> StorageResult<bool> {
     if reply.check_limit() {
-        // Nobody will read it, and a command may name one long value a million times.
+        // The reply will be discarded, so skip reading the value: a request may name one large field a million times.
         return Ok(field_expiry(ctx, key, field)?.is_some());
     }
     let value = match ctx.hash(key)? {
@@ -51,7 +51,7 @@ pub(super) fn hgetdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
 pub(super) fn hgetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let found = ctx.hash(args[1])?.is_some();
     let ValueArgs { fields, expiry, .. } = ValueArgs::of_hgetex(args, ctx.now, ctx.level)?;
-    // `Some(None)` takes the expiry away.
+    // `Some(None)` clears the expiry.
     let change = expiry.map(|expiry| if let FieldExpiry::At(time) = expiry { Some(time) } else { None });
     ctx.count(found);
     reply.array(fields.len());

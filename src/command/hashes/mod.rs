@@ -1,4 +1,4 @@
-//! Hashes: maps of fields to byte strings under one key.
+//! Hash commands.
 
 mod expiry_table;
 mod field_args;
@@ -16,7 +16,6 @@ use write::{hdel, hmset, hset, hsetnx};
 
 pub(super) use expiry_table::COMMANDS as EXPIRY_COMMANDS;
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "HDEL",

@@ -1,4 +1,4 @@
-//! Fields that are numbers.
+//! HINCRBY and HINCRBYFLOAT.
 
 use super::write::update_field;
 use crate::command::context::WriteContext;
@@ -40,7 +40,7 @@ pub(super) fn hincrbyfloat(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &m
     Ok(())
 }
 
-/// The number in a field, or `absent` when there is none.
+/// Parses a field's value, or returns `absent` if the field does not exist.
 fn field<N>(
     ctx: &WriteContext<'_>,
     key: &[u8],

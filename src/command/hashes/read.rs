@@ -1,4 +1,4 @@
-//! Reading hashes.
+//! Commands that read hashes.
 
 use crate::command::context::ReadContext;
 use crate::command::error::CommandResult;
@@ -66,12 +66,12 @@ pub(super) fn hlen(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
     Ok(())
 }
 
-/// Number of fields, those included that have expired and were not yet removed.
+/// Returns the number of fields, including expired fields that are not yet removed.
 fn len(hash: &HashRead<'_>) -> usize {
     usize::try_from(hash.len()).expect("counts fit the address space")
 }
 
-/// Number of fields that have not expired.
+/// Returns the number of fields that have not expired.
 fn live_len(hash: &HashRead<'_>) -> StorageResult<usize> {
     Ok(usize::try_from(hash.live_len()?).expect("counts fit the address space"))
 }

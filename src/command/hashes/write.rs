@@ -1,4 +1,4 @@
-//! Setting and removing fields.
+//! Commands that set and delete hash fields.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +40,8 @@ fn set_pairs(ctx: &mut WriteContext<'_>, args: &[&[u8]], name: &str) -> Result<u
     Ok(added)
 }
 
-/// Follows a write of `pairs` pairs. Redis chooses the encoding by their number, even if they repeat fields.
+/// Converts the hash to the hash table encoding after a write with more pairs than a listpack may hold. Redis decides
+/// by the number of pairs, even if they repeat fields.
 pub(super) fn encode_for_pairs(ctx: &mut WriteContext<'_>, key: &[u8], pairs: usize) -> StorageResult<()> {
     if pairs > ctx.store.encoding().hash_max_listpack_entries && ctx.level >= Level::REDIS_8 {
         let (at, now) = (ctx.at(key), ctx.now);
@@ -58,7 +59,7 @@ pub(super) fn set_field(ctx: &mut WriteContext<'_>, key: &[u8], field: &[u8], va
     Ok(())
 }
 
-/// Sets one field, lets it keep its expiry, and counts the change.
+/// Sets one field, preserving its expiry, and counts the change.
 pub(super) fn update_field(ctx: &mut WriteContext<'_>, key: &[u8], field: &[u8], value: &[u8]) -> StorageResult<()> {
     let (at, now) = (ctx.at(key), ctx.now);
     ctx.engine_mut(at).hash_update(at, &[(field, value)], now)?;
@@ -92,7 +93,8 @@ pub(super) fn hdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     Ok(())
 }
 
-/// Those of some fields that exist, each once. Only the leader asks, so an error must not fail the command.
+/// Returns those of `fields` that exist, without duplicates. Only the leader calls this, so an error must not fail the
+/// command.
 #[cold]
 fn present_fields(ctx: &WriteContext<'_>, key: &[u8], fields: &[&[u8]]) -> Vec<Vec<u8>> {
     let Ok(Some(hash)) = ctx.hash(key) else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! `PFDEBUG`.
+//! PFDEBUG, which inspects and converts the encoding of a HyperLogLog.
 
 use super::{load, store};
 use crate::command::context::WriteContext;
@@ -29,7 +29,7 @@ pub(super) fn pfdebug(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
             reply.bulk(hll::describe_sparse(&bytes)?.as_bytes());
         }
         b"ENCODING" => reply.simple(encoding.name()),
-        // It makes the value dense, as in Redis.
+        // As in Redis, GETREG converts the value to the dense encoding.
         b"GETREG" => {
             let mut registers = Registers::default();
             registers.merge(&bytes)?;

@@ -1,8 +1,8 @@
-//! HyperLogLog: strings that count different elements.
+//! HyperLogLog commands, which estimate the number of distinct elements.
 //!
-//! The values are Redis's own, byte for byte ([`crate::types::hll`]): what an application exports with GET or DUMP works
-//! in either server. One thing Redis does is left out: PFCOUNT does not note in the value what it counted. A count that is
-//! there is used, but a read that writes would go through the log, and counting takes microseconds.
+//! The values are strings in Redis's exact format ([`crate::types::hll`]), so a value exported with GET or DUMP works
+//! in either server. Unlike in Redis, PFCOUNT does not cache its result in the value, although it uses an existing
+//! cached count. Caching would turn the read into a logged write, and counting only takes microseconds.
 
 mod debug;
 
@@ -17,7 +17,6 @@ use crate::storage::StringValue;
 use crate::types::hll::{self, Corrupt, Encoding, Registers};
 use debug::pfdebug;
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "PFADD",
@@ -37,7 +36,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         since: "2.8.9",
         group: Group::Hyperloglog,
         arity: Arity::at_least(2),
-        // It writes nothing here, but clients expect a pause to hold it up as Redis does.
+        // PFCOUNT never writes in kvorum, but clients expect `CLIENT PAUSE WRITE` to delay it as in Redis.
         flags: Flags::READONLY.or(Flags::MAY_REPLICATE),
         keys: &[KeySpec::rest(1, Access::Read)],
         summary: "Estimates the number of distinct elements in one or more HyperLogLogs.",
@@ -93,12 +92,12 @@ impl From<Corrupt> for CommandError {
     }
 }
 
-/// A copy of the HyperLogLog at a key, or Redis's error if there is something else.
+/// Returns a copy of the HyperLogLog at a key. Fails with WRONGTYPE if the key holds any other value.
 fn load(ctx: &WriteContext<'_>, key: &[u8]) -> Result<Option<(Vec<u8>, Encoding)>, CommandError> {
     look(ctx.string(key)?, |bytes, encoding| (bytes.to_vec(), encoding))
 }
 
-/// Looks at the HyperLogLog that was found at a key.
+/// Checks that a string is a HyperLogLog and passes it to `look`. Returns `None` if the key was not found.
 fn look<T>(found: Option<StringValue<'_>>, look: impl FnOnce(&[u8], Encoding) -> T) -> Result<Option<T>, CommandError> {
     const NONE: CommandError = CommandError::Static("WRONGTYPE Key is not a valid HyperLogLog string value.");
     let Some(value) = found else { return Ok(None) };
@@ -107,7 +106,7 @@ fn look<T>(found: Option<StringValue<'_>>, look: impl FnOnce(&[u8], Encoding) ->
     Ok(Some(look(&bytes, encoding)))
 }
 
-/// Puts a HyperLogLog in the place of what is at a key; it keeps its expiry.
+/// Replaces the value of a key with a HyperLogLog, preserving the key's expiry.
 fn store(ctx: &mut WriteContext<'_>, key: &[u8], value: Vec<u8>) -> CommandResult {
     let (at, now) = (ctx.at(key), ctx.now);
     let mut value = Some(value);
@@ -117,7 +116,7 @@ fn store(ctx: &mut WriteContext<'_>, key: &[u8], value: Vec<u8>) -> CommandResul
     Ok(())
 }
 
-/// Bytes up to which a HyperLogLog at a key stays sparse.
+/// Returns the size up to which a HyperLogLog keeps the sparse encoding.
 fn sparse_max_bytes(ctx: &WriteContext<'_>, key: &[u8]) -> usize {
     ctx.engine(ctx.at(key)).encoding_settings().hll_sparse_max_bytes
 }
@@ -126,7 +125,7 @@ fn sparse_max_bytes(ctx: &WriteContext<'_>, key: &[u8]) -> usize {
 fn pfadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (key, elements) = (args[1], &args[2..]);
     let places = elements.iter().map(|element| hll::place_of(element));
-    // What is dense is neither copied nor, if nothing changes, touched.
+    // A dense value is updated in place, and is not written at all if no register changes.
     let changes = look(ctx.string(key)?, |bytes, encoding| match encoding {
         Encoding::Dense => Some(places.clone().any(|place| hll::would_change_dense(bytes, place))),
         Encoding::Sparse => None,
@@ -162,7 +161,7 @@ fn pfadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> C
     Ok(())
 }
 
-/// `PFCOUNT key [key ...]`: of several keys, the count of their union.
+/// `PFCOUNT key [key ...]`. With several keys, estimates the cardinality of their union.
 fn pfcount(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let count = if let [key] = args[1..] {
         let count = look(ctx.string(key)?, |bytes, _| hll::cached(bytes).map_or_else(|| hll::count(bytes), Ok))?;
@@ -178,7 +177,7 @@ fn pfcount(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Comm
         }
         registers.count()
     };
-    // Bytes that no server wrote may say more than any server counts.
+    // A crafted value can yield a count above `i64::MAX`, which wraps around.
     reply.integer(count.cast_signed());
     Ok(())
 }

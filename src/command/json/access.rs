@@ -1,4 +1,4 @@
-//! Finds the matches of a path in a key, and replies in the form that the path's syntax asks for.
+//! Reads or edits the matches of a path, and replies in the form that the path's syntax requires.
 
 use smallvec::SmallVec;
 
@@ -12,7 +12,6 @@ use crate::types::json::limits::{Work, check_size};
 use crate::types::json::path::{Budget, Path, PathError};
 use crate::types::json::{Document, Node, Value};
 
-/// A key and a path in it.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) key: &'a [u8],
@@ -20,7 +19,7 @@ pub(super) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// From `COMMAND key [path]`. The default is the legacy root in both protocols.
+    /// Parses `COMMAND key [path]`. The default path is the legacy root, in both RESP2 and RESP3.
     pub(super) fn of(args: &[&'a [u8]]) -> Self {
         Self { key: args[1], path: args.get(2).copied().unwrap_or(b".") }
     }
@@ -30,7 +29,7 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Whether a path, which may be invalid, has the legacy syntax.
+/// Returns whether a path, which may be invalid, uses the legacy syntax.
 pub(super) fn is_legacy(path: &[u8]) -> bool {
     Path::parse(path).map_or(!matches!(path, [b'$', b'.' | b'[', ..]), |path| path.is_legacy())
 }
@@ -39,7 +38,7 @@ pub(super) fn document<'a>(ctx: &ReadContext<'a>, key: &[u8]) -> Result<Option<V
     ctx.extension(key).map_err(key_error)
 }
 
-/// Edits a document, and emits `event` if `edit` returns true. `None` if the key is absent.
+/// Edits a document, and emits `event` if `edit` returns true. Returns `None` if the key does not exist.
 pub(super) fn edit_document(
     ctx: &mut WriteContext<'_>,
     key: &[u8],
@@ -56,12 +55,12 @@ pub(super) struct Edit {
     pub(super) event: &'static str,
     /// Whether a match has the type that the command edits.
     pub(super) accepts: fn(&Value) -> bool,
-    /// The least that each accepted match grows by, for refusing an edit before it allocates.
+    /// A lower bound on the growth of each accepted match, used to reject an oversized edit before it allocates.
     pub(super) growth_bytes: usize,
 }
 
 impl Edit {
-    /// Calls `edit` for the accepted matches. It returns `None` for one that it leaves unchanged.
+    /// Calls `edit` for each accepted match. `edit` returns `None` if it leaves the match unchanged.
     pub(super) fn run<T: Clone>(
         self,
         ctx: &mut WriteContext<'_>,
@@ -93,7 +92,7 @@ pub(super) struct Edited<T> {
 }
 
 impl<T> Edited<T> {
-    /// Replies with the results. `unmatched` is the error of a legacy path at which nothing was edited.
+    /// Replies with the results. Fails with `unmatched` if the path is a legacy path and nothing was edited.
     pub(super) fn reply(
         self,
         reply: &mut Reply<'_>,
@@ -130,7 +129,7 @@ pub(super) fn reply_count(reply: &mut Reply<'_>, count: usize) {
     reply.integer(count as i64);
 }
 
-/// A read of every match of a path. Where an error is `None`, the reply is nil.
+/// A read of every match of a path. Each field is the error for one case, or `None` to reply with nil.
 pub(super) struct Query {
     pub(super) no_key: Option<CommandError>,
     pub(super) legacy_no_key: Option<CommandError>,
@@ -142,7 +141,7 @@ impl Query {
     pub(super) const NIL: Self =
         Self { no_key: None, legacy_no_key: None, legacy_no_match: None, legacy_wrong_type: None };
 
-    /// Calls `read` for the matches, and then replies. It returns `None` for a match of the wrong type.
+    /// Calls `read` for the matches and writes the reply. `read` returns `None` for a match of the wrong type.
     pub(super) fn run<T>(
         self,
         ctx: &ReadContext<'_>,

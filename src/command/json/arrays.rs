@@ -1,4 +1,4 @@
-//! Edits and searches arrays.
+//! The `JSON.ARR*` commands that edit or search arrays.
 
 use super::access::{Edit, Query, Target, is_legacy, reply_count};
 use super::errors::{EXPECTED_ARRAY, NO_ARRAY, NO_PATH, invalid_operand, wrong_arity};
@@ -21,17 +21,17 @@ fn index(arg: &[u8]) -> Result<i64, CommandError> {
     parse_i64(arg).ok_or(CommandError::Static("Couldn't parse as integer"))
 }
 
-/// A negative index counts from the end. The result may be out of bounds.
+/// Resolves a negative index, which counts from the end. The result may be out of bounds.
 fn from_start(index: i64, len: usize) -> i64 {
     if index < 0 { index + len as i64 } else { index }
 }
 
-/// The position of the element that is nearest to an index; 0 in an empty array.
+/// Resolves an index and clamps it to the array's bounds. Returns 0 for an empty array.
 fn nearest(index: i64, len: usize) -> usize {
     from_start(index, len).min(len as i64 - 1).max(0) as usize
 }
 
-/// Parses values, and adds up their sizes.
+/// Parses JSON values, and returns them with their total size in bytes.
 fn new_elements(texts: &[&[u8]]) -> Result<(Vec<Value>, usize), CommandError> {
     let (mut values, mut size_bytes) = (Vec::with_capacity(texts.len()), 0);
     for text in texts {
@@ -73,7 +73,7 @@ pub(super) fn arrpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     let target = Target::of(args);
     // Redis ignores an index that is not an integer.
     let index = args.get(3).and_then(|arg| parse_i64(arg)).unwrap_or(-1);
-    // With a legacy path, an empty array counts as edited and gives nil.
+    // With a legacy path, an empty array counts as edited and yields nil.
     let result_if_empty = is_legacy(target.path).then_some(None);
     let mut room_bytes = REPLY_MAX_BYTES;
     let edited = edit("json.arrpop", 0).run(ctx, target, |node| {

@@ -1,4 +1,4 @@
-//! Error replies. The texts are Redis's, including those without an error code.
+//! JSON error replies. The messages are Redis's, including those that lack an error code.
 
 use crate::command::error::{CommandError, arity_error};
 use crate::storage::StorageError;
@@ -35,19 +35,19 @@ impl From<PathError> for CommandError {
     }
 }
 
-/// The error for a value that was to be stored.
+/// Used when a value to be stored is invalid JSON.
 impl From<ParseError> for CommandError {
     fn from(error: ParseError) -> Self {
         Self::Text(error.to_string())
     }
 }
 
-/// The error for a value that was to be added, appended to a string or searched for.
+/// Returns the error for an invalid operand of an arithmetic command, JSON.STRAPPEND or JSON.ARRINDEX.
 pub(super) fn invalid_operand(error: &ParseError) -> CommandError {
     CommandError::Text(format!("ERR {error}"))
 }
 
-/// Gives the error for a key of another type the text that JSON commands use.
+/// Replaces a WRONGTYPE error with the message that JSON commands use.
 pub(super) fn key_error(error: impl Into<CommandError>) -> CommandError {
     match error.into() {
         CommandError::Storage(StorageError::WrongType) => WRONG_KEY_TYPE,

@@ -1,4 +1,4 @@
-//! Reads values as JSON text.
+//! JSON.GET and JSON.MGET, which return values as JSON text.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -52,12 +52,12 @@ pub(super) fn get(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) 
     Ok(())
 }
 
-/// Before any other word, `format` is the path of a member.
+/// Returns whether `word` is a value of the FORMAT option. Followed by any other word, `format` is a path.
 fn is_format(word: &[u8]) -> bool {
     ["STRING", "STRINGS", "EXPAND", "EXPAND1"].iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// `None` if a legacy path has no match.
+/// Serializes the matches of a path. Returns `None` if a legacy path has no match.
 fn text_at(
     root: &Value,
     path: &Path<'_>,
@@ -76,12 +76,13 @@ fn text_at(
     }
 }
 
-/// Subtracts the sizes of matches, which can repeat and overlap. That refuses a huge reply much sooner than printing it.
+/// Subtracts the sizes of the matches, which may repeat and overlap, from `room_bytes`. This rejects an oversized reply
+/// much sooner than serializing it would.
 fn room_after(matches: &[Cow<'_, Value>], room_bytes: usize) -> Result<usize, LimitError> {
     matches.iter().try_fold(room_bytes, |room, value| room.checked_sub(value.size_bytes())).ok_or(LimitError::Reply)
 }
 
-/// An object with a member for each path. As in Redis, a path with a syntax error is left out.
+/// Builds an object that maps each path to its matches. As in Redis, a path with a syntax error is omitted.
 fn matches_by_path(ctx: &ReadContext<'_>, root: &Value, paths: &[&[u8]]) -> Result<Value, CommandError> {
     let are_legacy = paths.iter().all(|path| is_legacy(path));
     let (mut budget, mut room_bytes) = (Budget::at(ctx.level), REPLY_MAX_BYTES);
@@ -109,7 +110,7 @@ pub(super) fn mget(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
         parsed => Some(parsed?),
     };
     let (mut budget, mut room_bytes) = (Budget::at(ctx.level), REPLY_MAX_BYTES);
-    // The disk engines would decode a repeated key's document each time.
+    // Cache the text per key, because the disk engines would decode a repeated key's document each time.
     let mut texts = BTreeMap::new();
     for key in keys {
         if !texts.contains_key(key) {

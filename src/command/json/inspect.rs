@@ -1,4 +1,4 @@
-//! Reads the types, lengths, member names and sizes of values, and their RESP form.
+//! Commands that return the type, length, member names, size or RESP form of JSON values.
 
 use super::access::{Query, Target, is_legacy, reply_count};
 use super::errors::{EXPECTED_OBJECT, EXPECTED_STRING, NO_ARRAY, NO_KEY, NO_OBJECT, NO_PATH};
@@ -9,7 +9,7 @@ use crate::resp::{Protocol, Reply};
 use crate::types::json::Value;
 use crate::types::json::limits::{LimitError, REPLY_MAX_BYTES, Work};
 
-/// The most that RESP adds to a string.
+/// An upper bound on the RESP overhead of a string.
 const FRAMING_BYTES: usize = 16;
 
 const LENGTH: Query =
@@ -101,7 +101,7 @@ pub(super) fn reply_value(reply: &mut Reply<'_>, value: &Value) {
 /// `JSON.DEBUG MEMORY key [path]` and `JSON.DEBUG HELP`
 pub(super) fn debug(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     if args[1].eq_ignore_ascii_case(b"HELP") {
-        // Unlike the HELP of other commands, this is one bulk string for each subcommand.
+        // Unlike other HELP replies, this one has one bulk string per subcommand.
         reply.array(2);
         reply.bulk(b"MEMORY <key> [path] - estimates the memory of values");
         reply.bulk(b"HELP                - describes the subcommands");

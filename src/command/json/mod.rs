@@ -1,9 +1,9 @@
 //! The `JSON.*` commands.
 //!
-//! With a JSONPath, a command replies with one result for each match. With a legacy path it replies with a single
-//! result: that of the first match for a read, and that of the last edited match for a write.
+//! With a JSONPath, a command replies with one result per match. With a legacy path, it replies with a single result:
+//! that of the first match for a read, and that of the last edited match for a write.
 //!
-//! Replies and error texts are those of Redis 8.8, which differ from command to command. As there, a path is parsed
+//! Replies and error messages follow Redis 8.8, where they vary from command to command. As in Redis, a path is parsed
 //! only if the key exists.
 
 mod access;

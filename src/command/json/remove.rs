@@ -1,4 +1,4 @@
-//! Deletes and clears values.
+//! JSON.DEL and JSON.CLEAR.
 
 use super::access::{Edit, Target, edit_document, reply_count};
 use super::errors::wrong_arity;
@@ -10,7 +10,8 @@ use crate::resp::Reply;
 use crate::types::json::path::{Budget, Path};
 use crate::types::json::{Array, Object, Value};
 
-/// `JSON.DEL key [path [KEEPEMPTY]]`, and JSON.FORGET. Without the option, a key whose root becomes empty is deleted.
+/// `JSON.DEL key [path [KEEPEMPTY]]` and its alias JSON.FORGET. Without `KEEPEMPTY`, the key is deleted if its root
+/// becomes empty.
 pub(super) fn del(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let target = Target::of(args);
     let keeps_empty = args.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"KEEPEMPTY"));

@@ -1,4 +1,4 @@
-//! Edits numbers, strings and booleans.
+//! Commands that edit JSON numbers, strings and booleans.
 
 use super::access::{Edit, Target, reply_count, reply_each};
 use super::errors::{EXPECTED_STRING, NO_BOOL, NO_NUMBER, NO_STRING, invalid_operand};
@@ -56,7 +56,8 @@ impl Arithmetic {
         } else {
             Value::Array(results.map(Option::unwrap_or_default).collect())
         };
-        // The write is done, so this must not fail. The limit on matches bounds the text.
+        // The document has already changed, so print without a size limit to avoid failing. The limit on matches bounds
+        // the text.
         reply.bulk(&Style::default().print(&value, usize::MAX)?);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Creates, replaces and merges values.
+//! JSON.SET, JSON.MSET and JSON.MERGE.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,7 +22,6 @@ const NOT_ROOT: CommandError = CommandError::Static("ERR new objects must be cre
 const PRECISIONS: [(&str, Precision); 4] =
     [("FP16", Precision::F16), ("BF16", Precision::Bf16), ("FP32", Precision::F32), ("FP64", Precision::F64)];
 
-/// What is done with a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Set,
@@ -31,7 +30,7 @@ enum Mode {
     Merge,
 }
 
-/// Stores the values of one command, which share its limits.
+/// Stores the values of one command. All of them count against the same budgets.
 struct Setter {
     mode: Mode,
     budget: Budget,
@@ -43,7 +42,8 @@ impl Setter {
         Self { mode, budget: Budget::at(level), work: Work::default() }
     }
 
-    /// Updates the matches of a path, or else adds the member that it names. Returns whether it did either.
+    /// Updates the matches of a path or, if there are none, adds the member that the path names. Returns whether it did
+    /// either.
     fn store(&mut self, document: &mut Document, path: &[u8], value: &Value) -> Result<bool, CommandError> {
         let path = Path::parse(path)?;
         let locations = path.locate(document.root(), &mut self.budget)?;
@@ -118,7 +118,7 @@ fn set_options(args: &[&[u8]]) -> Result<(Mode, Option<Precision>), CommandError
     Ok((mode, precision))
 }
 
-/// Whether a document exists, without decoding it.
+/// Returns whether a document exists, without decoding it.
 pub(super) fn exists(ctx: &WriteContext<'_>, key: &[u8]) -> Result<bool, CommandError> {
     match ctx.meta(key)? {
         Some(meta) if meta.kind != Kind::Extension(Document::IDENTITY.id) => Err(WRONG_KEY_TYPE),
@@ -150,7 +150,8 @@ pub(super) fn merge(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
     Ok(())
 }
 
-/// `JSON.MSET key path value [key path value ...]`. It edits clones, and stores them once no triple can fail.
+/// `JSON.MSET key path value [key path value ...]`. Edits copies of the documents, and stores them only after every
+/// triple has succeeded.
 pub(super) fn mset(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (triples, []) = args[1..].as_chunks() else { return Err(wrong_arity(args)) };
     let mut setter = Setter::new(Mode::Set, ctx.level);

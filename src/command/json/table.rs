@@ -1,4 +1,4 @@
-//! The declarations of the `JSON.*` commands.
+//! Declarations of the `JSON.*` commands.
 
 use super::{arrays, get, inspect, remove, scalars, set};
 use crate::command::spec::{
@@ -37,7 +37,8 @@ const WRITE: CommandSpec = CommandSpec { flags: Flags::WRITE, keys: &[KeySpec::o
 const GROWING_WRITE: CommandSpec =
     CommandSpec { flags: Flags::WRITE.or(Flags::DENYOOM), growth: Growth::Estimated(growth_bytes), ..WRITE };
 
-/// A path with several matches can fill a document. Otherwise a write adds the nodes of its values.
+/// Estimates a write's growth. A path that can have several matches may grow the document to its maximum size.
+/// Otherwise the estimate is proportional to the number of JSON nodes in the arguments.
 fn growth_bytes(args: &[&[u8]]) -> u64 {
     let operands = args.get(2..).unwrap_or_default();
     // JSON.MSET has a path in each triple.
@@ -48,7 +49,6 @@ fn growth_bytes(args: &[&[u8]]) -> u64 {
     operands.iter().map(|text| memchr::memchr3_iter(b',', b'[', b'{', text).count() as u64 * NODE_BYTES).sum()
 }
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "JSON.ARRAPPEND",
@@ -275,7 +275,6 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
 ];
 
 impl CommandSpec {
-    /// Whether the command works on JSON documents.
     #[inline]
     pub fn is_json(&self) -> bool {
         self.group == READ.group

@@ -1,4 +1,4 @@
-//! Removing, counting and naming keys.
+//! DEL, UNLINK, EXISTS, TOUCH and TYPE.
 
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::CommandResult;
@@ -20,7 +20,7 @@ pub(super) fn del(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<
     Ok(())
 }
 
-/// `EXISTS key [key ...]`: a key named twice counts twice.
+/// `EXISTS key [key ...]`. A key that is named twice counts twice.
 pub(super) fn exists(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let mut found = 0;
     for keys in args[1..].chunks(LOOK_AHEAD_COMMANDS_MAX) {
@@ -40,7 +40,7 @@ pub(super) fn touch(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>
     let mut found = 0;
     for key in &args[1..] {
         if ctx.probe(key)?.is_some() {
-            // Also under CLIENT NO-TOUCH.
+            // TOUCH updates the access time even under CLIENT NO-TOUCH.
             let at = ctx.at(key);
             ctx.engine(at).touch(at, ctx.now);
             found += 1;

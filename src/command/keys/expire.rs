@@ -1,4 +1,4 @@
-//! Expiries: when a key ceases to be.
+//! Key expiry: EXPIRE, TTL, PERSIST and their variants.
 
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER};
@@ -7,7 +7,6 @@ use crate::resp::Reply;
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
-/// Milliseconds of a second.
 const SECOND_MS: i64 = 1000;
 
 /// `EXPIRE key seconds [NX|XX|GT|LT]`
@@ -30,7 +29,7 @@ pub(super) fn pexpireat(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut 
     set(ctx, args, UnixMs(0), 1, "pexpireat", reply)
 }
 
-/// Under which conditions an expiry is set.
+/// The `NX`, `XX`, `GT` and `LT` options, in this order.
 #[derive(Default)]
 struct Conditions {
     none_before: bool,
@@ -67,8 +66,7 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// Whether the expiry may change from `before` to `after`. A key without an expiry counts as one that
-    /// expires infinitely late.
+    /// Returns whether the expiry may change from `before` to `after`. No expiry compares as infinitely late.
     fn allow(&self, before: Option<UnixMs>, after: UnixMs) -> bool {
         let refused = (self.none_before && before.is_some())
             || (self.some_before && before.is_none())
@@ -143,7 +141,7 @@ pub(super) fn pexpiretime(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Rep
     tell(ctx, args[1], reply, |time, _now| time.0)
 }
 
-/// Replies -2 for no key, -1 for no expiry, else what `form` makes of the expiry.
+/// Replies with -2 if the key does not exist, -1 if it has no expiry, and otherwise `form(expiry, now)`.
 fn tell(ctx: &ReadContext<'_>, key: &[u8], reply: &mut Reply<'_>, form: fn(UnixMs, UnixMs) -> i64) -> CommandResult {
     reply.integer(match ctx.probe(key)? {
         None => -2,
@@ -156,7 +154,7 @@ fn left_ms(time: UnixMs, now: UnixMs) -> i64 {
     time.0.saturating_sub(now.0).max(0)
 }
 
-/// Seconds, rounded half up as Redis does.
+/// Converts to seconds, rounding half up as Redis does.
 fn rounded_seconds(ms: i64) -> i64 {
     ms.saturating_add(SECOND_MS / 2) / SECOND_MS
 }

@@ -1,12 +1,12 @@
 //! SCAN over several engines.
 //!
-//! A key may leave one engine for another while a client walks (`storage::placement`), so engines are not walked one
-//! after the other. All are walked together in the order of positions, which belong to keys and not to engines: a key that
-//! is there during the whole walk is met, wherever it is meanwhile.
+//! A key may move between engines during a scan (`storage::placement`), so the engines cannot be scanned one after
+//! another. Instead, they are merged in order of *position*, a hash of the key that does not depend on the engine. A
+//! key that exists during the whole scan is therefore returned even if it moves.
 //!
-//! Row engines are in that order. The hash engine is ordered by slots only, so a slot is gathered and sorted for each step in it. In
-//! a slot with very many keys a step therefore answers more than it was asked for, or the walk would take the square of
-//! their number.
+//! The disk engines iterate in position order. The hash engine is only ordered by slot, so each step collects and sorts
+//! a whole slot. In a slot with very many keys, a step therefore returns more keys than requested, or else the scan
+//! would take quadratic time.
 
 use std::ops::Range;
 
@@ -15,18 +15,18 @@ use crate::command::context::ReadContext;
 use crate::storage::placement::{Position, position, slot_at};
 use crate::storage::{Engine, EngineKind, Kind, StorageResult};
 
-/// A step answers this part of the keys that it had to gather, at least.
+/// A step returns at least 1/`GATHERED_SHARE` of the keys that it had to collect.
 const GATHERED_SHARE: usize = 16;
 
-/// A key at its position.
+/// A collected key and its position.
 struct Met {
     position: Position,
     key: Vec<u8>,
     kind: Kind,
 }
 
-/// Visits at least `count` keys of a span of positions, where there are as many; returns the position to resume from, if
-/// there is more.
+/// Visits at least `count` keys in a range of positions, if there are that many. Returns the position to resume from,
+/// or `None` at the end of the range.
 pub(super) fn step(
     ctx: &ReadContext<'_>,
     span: Range<Position>,
@@ -34,7 +34,8 @@ pub(super) fn step(
     visit: &mut dyn FnMut(&[u8], Kind),
 ) -> StorageResult<Option<Position>> {
     let (mut met, mut until, mut wanted) = (Vec::new(), None, count.max(1));
-    // The hash engine is the first: what it had to gather says how much the others are asked for.
+    // The hash engine comes first. The number of keys that it had to collect determines how many to request from the
+    // others.
     for (kind, engine) in ctx.store.engines_of(ctx.db) {
         let end = gather(ctx, kind, engine, &span, wanted, &mut met)?;
         wanted = wanted.max(met.len() / GATHERED_SHARE);
@@ -54,7 +55,8 @@ pub(super) fn step(
     Ok(until)
 }
 
-/// Gathers at least `count` keys of an engine; returns the position up to which it has all, if there is more.
+/// Collects at least `count` keys from one engine, if there are that many. Returns the position below which all of its
+/// keys were collected, or `None` at the end of the range.
 fn gather(
     ctx: &ReadContext<'_>,
     kind: EngineKind,
@@ -73,7 +75,8 @@ fn gather(
         if position >= end {
             return false;
         }
-        // Within this the engine's order is not that of positions.
+        // Stop only between units: a whole slot in the hash engine, which is not in position order within a slot, and
+        // otherwise the positions that share a `step_start`.
         let unit = if kind == EngineKind::Hash { position >> 32 << 32 } else { step_start(position, ctx.level) };
         if met.len() - before >= count && last != Some(unit) {
             until = Some(unit);

@@ -1,7 +1,7 @@
-//! Keys, whatever they hold.
+//! Generic commands, which work on keys of any type.
 //!
-//! [`basic`] removes and counts, [`expire`] sets and tells expiries, [`transfer`] copies and renames,
-//! [`walk`] finds keys by pattern or at random, and [`object`] looks at how values are kept.
+//! [`basic`] deletes and checks keys, [`expire`] sets and reads expiries, [`transfer`] copies and renames, [`walk`]
+//! finds keys by pattern or at random, and [`object`] reports how values are stored.
 
 mod basic;
 mod expire;
@@ -24,14 +24,12 @@ use object::object;
 use transfer::{CopyOptions, copy, move_destination, move_key, rename, renamenx};
 use walk::{keys, randomkey, scan};
 
-/// When EXPIRE and its kin set the new expiry.
 const EXPIRY_CONDITION: Arg = Arg::one_of(
     "condition",
     &[Arg::word("nx", "NX"), Arg::word("xx", "XX"), Arg::word("gt", "GT"), Arg::word("lt", "LT")],
 )
 .optional();
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "COPY",

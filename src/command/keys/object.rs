@@ -1,4 +1,4 @@
-//! `OBJECT`.
+//! The OBJECT command.
 
 use crate::command::context::ReadContext;
 use crate::command::docs::help;
@@ -11,11 +11,11 @@ use crate::storage::hash::counts_accesses;
 use crate::storage::streams::weight::element_bytes;
 use crate::storage::{Kind, ListRead, StorageResult, StringValue};
 
-/// Integers below this are one shared object in Redis 7.0.
+/// Redis 7.0 uses shared objects for the non-negative integers below this.
 const SHARED_INTEGERS: i64 = 10_000;
-/// What Redis returns as the reference count of a shared object.
+/// The reference count that Redis reports for a shared object.
 const SHARED_REFERENCES: i64 = i32::MAX as i64;
-/// Redis 8 embeds a string if it has at most so many bytes together with its key.
+/// Redis 8 reports `embstr` if the key and the value together have at most this many bytes.
 const EMBEDDED_MAX_BYTES: usize = 41;
 
 /// `OBJECT ENCODING|FREQ|HELP|IDLETIME|REFCOUNT`
@@ -74,9 +74,10 @@ pub(super) fn object(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_
     Ok(())
 }
 
-/// `listpack` for a list that fits one node under this `list-max-listpack-size`. Only the elements of one node are looked at.
+/// Returns `listpack` if the list fits in one node with `list-max-listpack-size` set to `size`, and otherwise
+/// `quicklist`. Reads at most one node's worth of elements.
 fn list_encoding(list: &ListRead<'_>, size: i64) -> StorageResult<&'static str> {
-    /// The header and the end of a listpack.
+    /// The size of a listpack's header and terminator.
     const EMPTY_BYTES: u64 = 7;
     let (count_max, bytes_max) = match u64::try_from(size) {
         Ok(count) => (count.max(1), 8192),

@@ -1,12 +1,14 @@
-//! SCAN in key order, where the B+ tree has all keys with the pattern's prefix. Such a walk costs only those keys.
-//! It descends, because new keys are often named by time or sequence, and an ascending walk might never catch up with them.
+//! SCAN in key order, used if only the B+ tree can hold keys with the pattern's prefix. It visits only those keys. The
+//! order is descending, because new keys are often named by time or sequence number, so an ascending scan might never
+//! catch up.
 //!
-//! A cursor is too short for a key, so it is the position of the next key, and the slot index turns that back into the key. No
-//! state is needed, so the cursor is valid on every replica and after a restart or a migration. If the key has been deleted
-//! meanwhile, the walk restarts in the order of positions, which always ends.
+//! A cursor is too short to hold a key, so it holds the next key's position, which the slot index maps back to the key.
+//! No server state is needed, so the cursor is valid on every replica and after a restart or a migration. If that key
+//! has been deleted in the meantime, the scan restarts in position order, which always terminates.
 //!
-//! Across shards, the client's node first asks the owner of the cursor's slot for the key, and then all shards for a step from there.
-//! Those requests and their replies have a *bound*, which is [`BOUND`] and the key, in the place of the cursor.
+//! Across shards, the client's node first asks the owner of the cursor's slot for the key, and then asks all shards for
+//! a step from that key. These internal requests and replies carry a *bound*, which is [`BOUND`] followed by the key,
+//! instead of a cursor.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -18,7 +20,7 @@ use crate::storage::placement::{Position, position, slot_at};
 use crate::storage::{Engine, EngineKind, Kind, StorageResult, VisitKey};
 use crate::types::{Slot, UnixMs};
 
-/// The first step is the whole walk if at most so many keys have the prefix, whatever the client's COUNT.
+/// If at most this many keys have the prefix, the first step returns them all, regardless of COUNT.
 const WHOLE_MAX_KEYS: usize = 1000;
 /// Cursors have at most 14 digits, which leaves no room for the lowest bits of a position.
 const DROPPED_BITS: u32 = 2;
@@ -32,7 +34,7 @@ fn position_at(cursor: u64) -> Option<Position> {
     cursor.checked_sub(END).filter(|&rest| rest < END >> DROPPED_BITS).map(|rest| rest << DROPPED_BITS)
 }
 
-/// The slot of a cursor's key; `None` for the cursors of other walks.
+/// Returns the slot of a cursor's key, or `None` if the cursor is not from a prefix scan.
 pub(crate) fn slot_of_cursor(cursor: u64) -> Option<Slot> {
     position_at(cursor).map(slot_at)
 }
@@ -44,7 +46,7 @@ pub(super) struct PrefixWalk<'a> {
 }
 
 impl<'a> PrefixWalk<'a> {
-    /// `None` without a prefix, or if another engine may have keys with it.
+    /// Returns `None` if the pattern has no prefix, or if another engine may hold keys with that prefix.
     pub(super) fn new(ctx: &'a ReadContext<'a>, options: &'a Options<'a>) -> Option<Self> {
         let may_hold = |kind| ctx.store.placement().may_hold(ctx.db, &options.prefix, kind);
         if options.prefix.is_empty() || may_hold(EngineKind::Hash) || may_hold(EngineKind::Lsm) {
@@ -53,7 +55,8 @@ impl<'a> PrefixWalk<'a> {
         Some(Self { ctx, engine: ctx.store.engine_of_kind(EngineKind::BTree)?, options })
     }
 
-    /// The key with the prefix that has this cursor, expired or not; `None` unless there is exactly one.
+    /// Returns the key, expired or not, that has the prefix and this cursor. Returns `None` unless there is exactly
+    /// one.
     pub(super) fn key_at(&self, cursor: u64) -> StorageResult<Option<Vec<u8>>> {
         let Some(start) = position_at(cursor) else { return Ok(None) };
         let (from, mut keys) = (EngineKind::BTree.cursor_at_position(start), Vec::new());
@@ -65,7 +68,8 @@ impl<'a> PrefixWalk<'a> {
         Ok(keys.pop().filter(|_| keys.is_empty()))
     }
 
-    /// Takes the whole walk in one step, in ascending order, if few keys have the prefix. Otherwise adds nothing.
+    /// If few keys have the prefix, adds all matching keys in ascending order and returns true. Otherwise adds nothing
+    /// and returns false.
     pub(super) fn take_whole(&self, found: &mut Found) -> StorageResult<bool> {
         let (limit, mut visited, empty) = (self.options.count.max(WHOLE_MAX_KEYS), 0, found.mark());
         self.walk(None, false, &mut |key, kind| {
@@ -79,13 +83,14 @@ impl<'a> PrefixWalk<'a> {
         Ok(visited <= limit)
     }
 
-    /// Takes a step down from a key, or from the last one. Returns the key at which the next step begins.
+    /// Scans one step in descending order, starting at `from` or else at the greatest key. Returns the key at which the
+    /// next step starts.
     pub(super) fn step(&self, from: Option<&[u8]>, found: &mut Found) -> StorageResult<Option<Vec<u8>>> {
         let (mut visited, mut next) = (0, Ok(None));
         self.walk(from, true, &mut |key, kind| {
             visited += 1;
             if visited > self.options.count {
-                // A key that shares its cursor with another cannot begin a step.
+                // The next step cannot start at a key that shares its cursor with another key.
                 next = self.key_at(cursor_at(key));
             }
             let continues = matches!(next, Ok(None));
@@ -103,7 +108,7 @@ impl<'a> PrefixWalk<'a> {
         }
     }
 
-    /// Visits the keys with the prefix, up to `last`.
+    /// Visits the keys with the prefix, up to and including `last`.
     fn walk(&self, last: Option<&[u8]>, reverse: bool, visit: &mut VisitKey<'_>) -> StorageResult<()> {
         let prefix = &self.options.prefix[..];
         let behind =

@@ -1,13 +1,15 @@
-//! Cursors of a SCAN over several shards.
+//! Cursors for SCAN across several shards.
 //!
-//! The walk goes through the slots in order, so a cursor names a slot and a place in it. The place is a position (`merged`),
-//! which belongs to the key alone. Where the hash engine has all keys it is that engine's own, which costs less. A migration
-//! keeps both: the target loads a slot in the source's order, and then redoes the same changes.
+//! The scan visits the slots in order, so a cursor encodes a slot and an offset within it. The offset is a position
+//! (see `merged`), which depends only on the key. If the hash engine holds all keys, the offset is that engine's own
+//! cursor, which is cheaper. Both kinds survive a migration, because the target loads a slot in the source's order and
+//! then replays the same changes.
 //!
-//! A shard that cannot use a cursor's kind of place restarts the slot.
+//! A shard that cannot use a cursor's kind of offset restarts at the beginning of the slot.
 //!
-//! Lua's `tostring` keeps 14 digits, so from level 6 on clients get *short* cursors, which are below 2^46. They use numbers
-//! that the hash engine reaches only with 2^30 keys in one slot. Nodes send each other the long form.
+//! Lua's `tostring` preserves only 14 digits, so from feature level 6 on, clients get *short* cursors, which are below
+//! 2^46. They use numbers that the hash engine would reach only with 2^30 keys in one slot. Nodes exchange the long
+//! form.
 
 use super::merged;
 use super::walk::{ENGINE_CURSOR_BITS, POSITIONS};
@@ -20,37 +22,36 @@ use crate::storage::{EngineKind, Kind, ScanCursor, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{SLOT_COUNT, Slot, SlotSet};
 
-/// The position behind all keys.
+/// The position after all keys.
 pub(super) const END: Position = 1 << ENGINE_CURSOR_BITS;
 const SLOT_POSITIONS: Position = END / SLOT_COUNT as Position;
-/// What the upper bits of a cursor say where the lower ones are a cursor of the hash engine, in a walk by slots.
+/// The tag in a cursor's upper bits for a slot-ordered scan whose lower bits are a hash engine cursor.
 const IN_HASH_ENGINE: u64 = POSITIONS + 1;
-/// A short cursor is this plus half of an even position.
+/// The short form of an even position is this base plus half the position.
 const SHORT_POSITIONS: u64 = END / 2;
-/// Or it is this plus a cursor of the hash engine.
+/// The short form of a hash engine cursor is this base plus the cursor.
 const SHORT_HASH: u64 = END / 4;
 
-/// The positions that a step visits together have the same start, at which a walk can resume.
+/// Rounds a position down to one at which a scan can resume. Positions with the same result are visited in the same
+/// step.
 pub fn step_start(position: Position, level: Level) -> Position {
     if level >= Level::SCAN_CURSORS { position & !1 } else { position }
 }
 
-/// The point at which a walk goes on.
+/// The point at which a scan resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// At a position.
     Position(Position),
-    /// At a cursor of the hash engine.
     Hash(ScanCursor),
 }
 
 impl Place {
-    /// The beginning of a slot.
+    /// Returns the beginning of a slot.
     pub fn before(slot: Slot) -> Self {
         Self::Position(beginning_of(slot))
     }
 
-    /// The place that a cursor names, unless it is of another kind of walk.
+    /// Decodes a long or short cursor. Returns `None` if it belongs to another kind of scan.
     pub fn of(cursor: u64) -> Option<Self> {
         match cursor >> ENGINE_CURSOR_BITS {
             POSITIONS => Some(Self::Position(cursor % END)),
@@ -61,7 +62,7 @@ impl Place {
         }
     }
 
-    /// Its long cursor, which is never 0.
+    /// Returns the long cursor, which is never 0.
     pub fn cursor(self) -> u64 {
         match self {
             Self::Position(position) => POSITIONS << ENGINE_CURSOR_BITS | position,
@@ -69,7 +70,7 @@ impl Place {
         }
     }
 
-    /// Its cursor for a client: the short one, if it has one at that level.
+    /// Returns the cursor to send to a client: the short form if there is one at this feature level.
     pub fn client_cursor(self, level: Level) -> u64 {
         match self {
             _ if level < Level::SCAN_CURSORS => self.cursor(),
@@ -79,7 +80,6 @@ impl Place {
         }
     }
 
-    /// Its slot.
     pub fn slot(self) -> Slot {
         match self {
             Self::Position(position) => slot_at(position),
@@ -87,7 +87,7 @@ impl Place {
         }
     }
 
-    /// The first place from this one on that is in one of the slots.
+    /// Returns the first place at or after this one that lies in `slots`.
     pub fn within(self, slots: &SlotSet) -> Option<Self> {
         let slot = (self.slot().0..SLOT_COUNT).map(Slot).find(|&slot| slots.contains(slot))?;
         Some(if slot == self.slot() { self } else { Self::before(slot) })
@@ -98,7 +98,8 @@ fn beginning_of(slot: Slot) -> Position {
     Position::from(slot.0) * SLOT_POSITIONS
 }
 
-/// Visits the keys of a scope from a cursor on, about `count` of them. Returns the place to resume from, if the scope has more.
+/// Visits about `count` keys in `scope`, starting at the cursor. Returns the place to resume from, or `None` at the end
+/// of the scope.
 pub(super) fn step(
     ctx: &ReadContext<'_>,
     scope: &SlotSet,
@@ -127,22 +128,23 @@ pub(super) fn step(
     Ok(next.and_then(|next| next.within(scope)))
 }
 
-/// A client's request for a step.
+/// A parsed SCAN request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Step {
-    /// The place at which it begins; `None` for what is no cursor.
+    /// Where the step starts. `None` if the number is not a valid cursor, which ends the scan.
     pub from: Option<Place>,
-    /// About how many keys it visits.
+    /// The COUNT hint.
     pub count: usize,
-    /// It is the first step, and its pattern has a prefix. An engine that is ordered by key may answer the whole walk in one step.
+    /// This is the first step and the pattern has a literal prefix, so an ordered engine may complete the scan in one
+    /// step.
     pub may_use_prefix: bool,
 }
 
 impl Step {
-    /// Reads the arguments of SCAN. A cursor of one engine, from a time when slots could not migrate, restarts the scan.
+    /// Parses the arguments of SCAN. A single-engine cursor, issued before slots could migrate, restarts the scan.
     ///
     /// # Errors
-    /// Those that a shard would answer.
+    /// Returns the same errors as a shard would.
     pub fn parse(args: &[&[u8]]) -> Result<Self, CommandError> {
         let cursor = parse_cursor(args[1], Level::REDIS_8)?.0;
         let options = Options::of_scan(args, Level::REDIS_8)?;

@@ -1,4 +1,4 @@
-//! Carrying values from one key to another, if need be from one engine to another.
+//! RENAME, COPY and MOVE, which transfer a value to another key, across engines if necessary.
 
 use crate::command::context::WriteContext;
 use crate::command::cursor::Cursor;
@@ -13,13 +13,13 @@ use crate::types::number::parse_i64;
 
 const SAME: CommandError = CommandError::Static("ERR source and destination objects are the same");
 
-/// The database of a number, if there is one.
+/// Validates a database index.
 pub fn database(number: i64, databases: u16) -> Result<Db, CommandError> {
     const NO_SUCH_DATABASE: CommandError = CommandError::Static("ERR DB index is out of range");
     u16::try_from(number).ok().filter(|&number| number < databases).map(Db).ok_or(NO_SUCH_DATABASE)
 }
 
-/// A number that must fit 32 bits, as Redis reads the numbers of databases.
+/// Parses an integer that must fit in 32 bits, as Redis does for database indexes.
 fn int(arg: &[u8]) -> Result<i64, CommandError> {
     let number = parse_i64(arg).ok_or(NOT_INTEGER)?;
     if i32::try_from(number).is_err() {
@@ -38,13 +38,14 @@ fn is_hash_table(ctx: &WriteContext<'_>, at: Address<'_>) -> StorageResult<bool>
         && engine.encoding(at, ctx.now)? == Some("hashtable"))
 }
 
-/// Puts the value at `from` also at `to`, or with `take` there instead; returns whether there was a value.
+/// Copies the value at `from` to `to`, or moves it if `take` is set. Returns false if `from` does not exist.
 fn transfer(ctx: &mut WriteContext<'_>, from: Address<'_>, to: Address<'_>, take: bool) -> StorageResult<bool> {
     let now = ctx.now;
     if ctx.store.in_one_engine(from, to) {
         ctx.store.note_write(from.db, from.key);
         let transferred = ctx.engine_mut(to).transfer(from, to, take, now)?;
-        // The copy of a hash with expiring fields is rebuilt, which may give it the small encoding.
+        // Copying rebuilds a hash with expiring fields, possibly in the compact encoding, so restore the source's
+        // encoding.
         if transferred && !take && ctx.level >= Level::REDIS_8 && is_hash_table(ctx, from)? {
             ctx.engine_mut(to).hash_make_table(to, now)?;
         }
@@ -60,7 +61,7 @@ fn transfer(ctx: &mut WriteContext<'_>, from: Address<'_>, to: Address<'_>, take
     Ok(true)
 }
 
-/// Names the events of a transfer. In Redis the destination is new also where it replaces a key.
+/// Records the events of a transfer. Redis emits `new` for the destination even if it replaces an existing key.
 fn notify(
     ctx: &mut WriteContext<'_>,
     from: Option<(&'static str, Address<'_>)>,
@@ -87,7 +88,7 @@ pub(super) fn renamenx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut R
     Ok(())
 }
 
-/// Moves a value to another key of the database; returns whether it was moved.
+/// Renames a key within the selected database. Returns false if the destination exists and `replace` is not set.
 fn move_value(ctx: &mut WriteContext<'_>, from: &[u8], to: &[u8], replace: bool) -> Result<bool, CommandError> {
     let (from, to) = (ctx.at(from), ctx.at(to));
     if from.key == to.key {
@@ -103,17 +104,17 @@ fn move_value(ctx: &mut WriteContext<'_>, from: &[u8], to: &[u8], replace: bool)
     Ok(true)
 }
 
-/// What COPY is told to do.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CopyOptions {
-    /// The database of the copy.
+    /// The destination database.
     pub(crate) db: Db,
-    /// Whether a key that is there already makes room.
+    /// Whether to overwrite an existing destination.
     pub(crate) replace: bool,
 }
 
 impl CopyOptions {
-    /// Reads the options of a COPY in database `db` of `databases`, and refuses a copy of a key to itself.
+    /// Parses the options of COPY, given the selected database and the number of databases. Rejects copying a key to
+    /// itself.
     pub(super) fn parse(db: Db, databases: u16, args: &[&[u8]]) -> Result<Self, CommandError> {
         let mut options = Self { db, replace: false };
         let mut cursor = Cursor::new(args, 3);
@@ -131,7 +132,7 @@ impl CopyOptions {
 }
 
 impl CommandSpec {
-    /// Whether a request to move or copy a value does nothing if its destination exists.
+    /// Returns whether a request to move or copy a value is a no-op if its destination exists.
     pub fn keeps_destination(&self, db: Db, databases: u16, args: &[&[u8]]) -> bool {
         match self.multi_key {
             MultiKey::Copy => CopyOptions::parse(db, databases, args).is_ok_and(|options| !options.replace),
@@ -140,7 +141,7 @@ impl CommandSpec {
     }
 }
 
-/// The database that a MOVE in database `db` of `databases` names.
+/// Parses the destination database of MOVE, given the selected database and the number of databases.
 pub(super) fn move_destination(db: Db, databases: u16, args: &[&[u8]]) -> Result<Db, CommandError> {
     let destination = database(int(args[2])?, databases)?;
     if destination == db { Err(SAME) } else { Ok(destination) }

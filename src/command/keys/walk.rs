@@ -1,10 +1,12 @@
-//! Finding keys: by pattern, incrementally, or at random.
+//! KEYS, SCAN and RANDOMKEY.
 //!
-//! A cursor of SCAN has 46 bits of its own, and says in two more what they are: a cursor of one of the engines, by its
-//! number in [`EngineKind::ALL`], or a position (`merged`), by which all engines are walked where a database has keys in
-//! several. A cursor of 0 begins and ends. One of an engine that does not have all keys of the database any more restarts the scan.
-//! A step that names its slots has the cursors of `slot_walk`, which also has the short form of a position. A walk in key
-//! order has those of `prefix_walk`.
+//! A SCAN cursor has a 46-bit payload and, above it, a tag. The tag is either an index into [`EngineKind::ALL`], if the
+//! payload is that engine's cursor, or `POSITIONS`, if the payload is a position. Positions are used to scan a database
+//! that spans several engines (see `merged`). Cursor 0 starts and ends a scan. An engine's cursor restarts the scan if
+//! that engine no longer holds all keys of the database.
+//!
+//! `slot_walk` defines the cursors of a scan that is restricted to certain slots, and the short form of a position.
+//! `prefix_walk` defines those of a scan in key order.
 
 use super::merged;
 use super::prefix_walk::{self, BOUND, PrefixWalk};
@@ -17,9 +19,9 @@ use crate::resp::{Reply, ReplyBuffer};
 use crate::storage::{Engine, EngineKind, ScanCursor, StorageResult};
 use crate::types::glob;
 
-/// Bits of a cursor that belong to the engine.
+/// The width of a cursor's payload.
 pub(super) const ENGINE_CURSOR_BITS: u32 = 46;
-/// What the bits above say where those below are a position: the number behind those of the engines.
+/// The tag of a cursor whose payload is a position. It follows the engines' tags.
 pub(super) const POSITIONS: u64 = EngineKind::ALL.len() as u64;
 
 /// `KEYS pattern`
@@ -42,7 +44,7 @@ pub(super) fn keys(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>)
     Ok(())
 }
 
-/// Keys as a reply whose header comes later, when their number is known.
+/// Buffers the keys of a reply until their number, which the array header needs, is known.
 pub(super) struct Found {
     keys: ReplyBuffer,
     count: usize,
@@ -59,7 +61,7 @@ impl Found {
         self.count += 1;
     }
 
-    /// The current size, for [`truncate`](Self::truncate).
+    /// Returns the current size, for [`truncate`](Self::truncate).
     pub(super) fn mark(&self) -> (usize, usize) {
         (self.keys.len(), self.count)
     }
@@ -72,7 +74,7 @@ impl Found {
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) fn scan(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    // Only the parts of a SCAN across shards have a scope, so no client sends or sees a bound.
+    // Only the per-shard parts of a SCAN have a scope, so clients never send or receive a bound.
     let is_part = ctx.scope.is_some();
     let bound = args[1].strip_prefix(BOUND).filter(|_| is_part);
     let cursor = if bound.is_some() { 0 } else { parse_cursor(args[1], ctx.level)?.0 };
@@ -111,7 +113,7 @@ enum Next {
     Key(Vec<u8>),
 }
 
-/// A step in the order of positions, or of one engine.
+/// Runs one step of a scan in position order or in a single engine's order.
 fn step(
     ctx: &ReadContext<'_>,
     cursor: u64,
@@ -123,7 +125,7 @@ fn step(
     let walk = cursor >> ENGINE_CURSOR_BITS;
     let inner = cursor & ((1 << ENGINE_CURSOR_BITS) - 1);
     let mut engines = ctx.store.engines_of(ctx.db);
-    // The cursors of a disk engine have no short form, so only a walk that began with them goes on with them.
+    // A disk engine's cursors have no short form, so they are only used to continue a scan that started with them.
     let has_own_cursors = |kind| !is_short || kind == EngineKind::Hash || walk == index(kind) as u64;
     let own = match (engines.next(), engines.next()) {
         (Some((kind, engine)), None) if walk != POSITIONS && ctx.scope.is_none() && has_own_cursors(kind) => {
@@ -167,7 +169,7 @@ fn joined(kind: EngineKind, inner: ScanCursor) -> ScanCursor {
     ScanCursor((index(kind) as u64) << ENGINE_CURSOR_BITS | inner.0)
 }
 
-/// `RANDOMKEY`: an engine is chosen by its share of the keys, then one of its keys.
+/// `RANDOMKEY`. Picks an engine weighted by its number of keys, and then a random key in that engine.
 pub(super) fn randomkey(ctx: &ReadContext<'_>, _args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let engines: Vec<&dyn Engine> = ctx.store.engines_of(ctx.db).map(|(_, engine)| engine).collect();
     let total: u64 = engines.iter().map(|engine| engine.len(ctx.db)).sum();

@@ -1,4 +1,4 @@
-//! Changing lists elsewhere than at their ends.
+//! LSET, LINSERT, LREM and LTRIM.
 
 use std::ops::Range;
 
@@ -103,7 +103,7 @@ pub(super) fn ltrim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
         let mut ranges = vec![0..kept.start, kept.end..len];
         ranges.retain(|range| !range.is_empty());
         remove(ctx, args[1], &ranges)?;
-        // In Redis it fails a WATCH even if it removes nothing.
+        // In Redis, LTRIM invalidates a WATCH even if it removes nothing.
         ctx.dirty += u64::from(ranges.is_empty() && ctx.level >= Level::NO_OP_WRITES);
         ctx.notify_removal(EventClass::List, "ltrim", args[1]);
     }

@@ -1,4 +1,4 @@
-//! Looking for elements by their value.
+//! LPOS, and the search for list elements by value.
 
 use crate::command::context::ReadContext;
 use crate::command::cursor::Cursor;
@@ -14,8 +14,8 @@ const RANK_ZERO: CommandError = CommandError::Static(
 const COUNT_NEGATIVE: CommandError = CommandError::Static("ERR COUNT can't be negative");
 const MAXLEN_NEGATIVE: CommandError = CommandError::Static("ERR MAXLEN can't be negative");
 
-/// Visits the indexes of the elements that equal `wanted`, from the head or from the tail, among the first `max` that
-/// are compared, until `visit` wants no more.
+/// Visits the indexes of the elements equal to `wanted`, starting at the tail if `reverse` is set. Stops after
+/// comparing `max` elements, or when `visit` returns false.
 pub(super) fn matches(
     list: &ListRead<'_>,
     wanted: &[u8],
@@ -32,14 +32,14 @@ pub(super) fn matches(
     })
 }
 
-/// What LPOS asks for.
+/// The options of LPOS.
 struct Options {
-    /// Which match is the first that counts, from 1 on.
+    /// The 1-based number of the first match to return.
     rank: u64,
     reverse: bool,
-    /// Most matches to answer with; `None` for the first, not in an array.
+    /// The maximum number of matches. `None` returns a single match instead of an array.
     count: Option<u64>,
-    /// Most elements to compare.
+    /// The maximum number of elements to compare.
     max: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Lists: sequences of byte strings under one key.
+//! List commands.
 
 mod edit;
 mod find;
@@ -18,7 +18,7 @@ use read::{lindex, llen, lrange};
 pub(super) use transfer::lmove;
 pub(crate) use transfer::move_ends;
 
-/// The end that `LEFT` or `RIGHT` names.
+/// Parses `LEFT` or `RIGHT`.
 fn end_of(word: &[u8]) -> Option<ListEnd> {
     if word.eq_ignore_ascii_case(b"left") {
         Some(ListEnd::Head)
@@ -27,7 +27,6 @@ fn end_of(word: &[u8]) -> Option<ListEnd> {
     }
 }
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "LINDEX",

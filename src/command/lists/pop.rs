@@ -1,4 +1,4 @@
-//! Taking elements from the ends of lists.
+//! LPOP, RPOP and LMPOP.
 
 use super::end_of;
 use crate::command::context::WriteContext;
@@ -47,18 +47,16 @@ fn pop_command(
     Ok(())
 }
 
-/// The length of a list, if there is one.
 pub(super) fn list_len(ctx: &WriteContext<'_>, key: &[u8]) -> StorageResult<Option<u64>> {
     Ok(ctx.list(key)?.map(|list| list.len()))
 }
 
-/// The name of the event of a pop.
 pub(super) fn pop_event(end: ListEnd) -> &'static str {
     if end == ListEnd::Head { "lpop" } else { "rpop" }
 }
 
-/// Takes up to `count` elements from an end of a list, passing each to `popped`, and counts the changes; returns how many
-/// there were: none if there is no list.
+/// Pops up to `count` elements, passes each to `popped`, and counts the changes. Returns the number popped, which is 0
+/// if the list does not exist.
 fn pop(
     ctx: &mut WriteContext<'_>,
     key: &[u8],
@@ -75,7 +73,7 @@ fn pop(
     Ok(taken)
 }
 
-/// Takes so many elements, which the list has, and replies with them.
+/// Pops `count` elements and replies with them. The list must have at least that many.
 fn pop_some(
     ctx: &mut WriteContext<'_>,
     key: &[u8],
@@ -100,7 +98,7 @@ pub(in crate::command) fn lmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], repl
     Ok(())
 }
 
-/// What LMPOP asks for, from the number of keys on.
+/// Parses the arguments of LMPOP from `numkeys` on.
 pub(in crate::command) fn parse_lmpop<'a>(
     args: &'a [&'a [u8]],
     numkeys_at: usize,
@@ -108,7 +106,7 @@ pub(in crate::command) fn parse_lmpop<'a>(
     MultiPop::parse(args, numkeys_at, end_of)
 }
 
-/// Takes elements from the first list that is there and replies with its key and them; returns whether there was one.
+/// Pops from the first list that exists, and replies with its key and the elements. Returns false if none exists.
 fn multi_pop(
     ctx: &mut WriteContext<'_>,
     keys: &[&[u8]],

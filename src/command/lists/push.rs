@@ -1,4 +1,4 @@
-//! Adding elements to the ends of lists.
+//! LPUSH, RPUSH, LPUSHX and RPUSHX.
 
 use crate::command::context::WriteContext;
 use crate::command::error::CommandResult;
@@ -26,12 +26,11 @@ pub(super) fn rpushx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     push_if_there(ctx, args, ListEnd::Tail, reply)
 }
 
-/// The name of the event of a push.
 pub(super) fn push_event(end: ListEnd) -> &'static str {
     if end == ListEnd::Head { "lpush" } else { "rpush" }
 }
 
-/// Pushes elements in order, creating the list, and counts the changes; returns the length.
+/// Pushes elements in order, creating the list if needed, and counts the changes. Returns the new length.
 fn push(ctx: &mut WriteContext<'_>, key: &[u8], end: ListEnd, elements: &[&[u8]]) -> StorageResult<u64> {
     let (at, now) = (ctx.at(key), ctx.now);
     let len = ctx.engine_mut(at).list_push(at, end, elements, now)?;

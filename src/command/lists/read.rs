@@ -1,16 +1,16 @@
-//! Reading lists by index.
+//! LLEN, LINDEX and LRANGE.
 
 use crate::command::context::ReadContext;
 use crate::command::error::{CommandResult, NOT_INTEGER};
 use crate::resp::Reply;
 use crate::types::number::parse_i64;
 
-/// The index from the head that a number stands for: negative ones count from the tail. `None` before the head.
+/// Resolves an index, which counts from the tail if negative. Returns `None` if it lies before the head.
 pub(super) fn absolute(index: i64, len: u64) -> Option<u64> {
     if index >= 0 { Some(index.unsigned_abs()) } else { len.checked_sub(index.unsigned_abs()) }
 }
 
-/// The half-open range of indexes that `start` and `stop`, both included, stand for in a list of this length.
+/// Converts the inclusive `start` and `stop` to a half-open range, clamped to a list of length `len`.
 pub(super) fn clamp(start: i64, stop: i64, len: u64) -> std::ops::Range<u64> {
     let start = absolute(start, len).unwrap_or(0);
     let end = absolute(stop, len).map_or(0, |stop| stop.saturating_add(1)).min(len);

@@ -1,4 +1,4 @@
-//! Moving an element from list to list.
+//! LMOVE and RPOPLPUSH.
 
 use super::end_of;
 use super::pop::pop_event;
@@ -9,7 +9,7 @@ use crate::command::events::EventClass;
 use crate::resp::Reply;
 use crate::storage::{ListEnd, StorageResult};
 
-/// The ends that LMOVE, RPOPLPUSH or their blocking forms pop from and push to.
+/// Returns the ends that LMOVE, RPOPLPUSH or their blocking forms pop from and push to.
 pub(crate) fn move_ends(args: &[&[u8]]) -> Result<(ListEnd, ListEnd), CommandError> {
     match args {
         [_, _, _, from, to, ..] => end_of(from).zip(end_of(to)).ok_or(SYNTAX),
@@ -23,7 +23,7 @@ pub(in crate::command) fn lmove(ctx: &mut WriteContext<'_>, args: &[&[u8]], repl
     let (source, destination) = ((args[1], from), (args[2], to));
     match move_element(ctx, source, destination)? {
         Some(element) => {
-            // Redis counts a move once, and names the push first.
+            // Redis counts a move as one change, and emits the push event first.
             ctx.changed(1, EventClass::List, push_event(destination.1), destination.0);
             ctx.notify_removal(EventClass::List, pop_event(source.1), source.0);
             reply.bulk(&element);
@@ -36,8 +36,8 @@ pub(in crate::command) fn lmove(ctx: &mut WriteContext<'_>, args: &[&[u8]], repl
     Ok(())
 }
 
-/// Moves an element from an end of a list to an end of another, which may be the same and is created if it is not there;
-/// returns the element, `None` if there is no source.
+/// Moves an element between lists, which may be the same list. Creates the destination if needed. Returns the element,
+/// or `None` if the source does not exist.
 fn move_element(
     ctx: &mut WriteContext<'_>,
     (source, from): (&[u8], ListEnd),
@@ -46,11 +46,11 @@ fn move_element(
     if ctx.list(source)?.is_none() {
         return Ok(None);
     }
-    // A destination of another kind is refused before anything is taken.
+    // Check the destination's type before popping.
     ctx.list(destination)?;
     let mut element = None;
     if source == destination {
-        // The key stays, with its expiry, also when it has one element only.
+        // Rotating a single-element list must not delete the key and lose its expiry.
         let Some(list) = ctx.list(source)? else { return Ok(None) };
         let (len, index) = (list.len(), if from == ListEnd::Head { 0 } else { list.len() - 1 });
         element = list.get(index)?.map(std::borrow::Cow::into_owned);

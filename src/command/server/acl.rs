@@ -7,7 +7,6 @@ const ADMIN: Flags = HARMLESS.or(Flags::ADMIN);
 
 const ON_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
     name: "ACL",
     since: "6.0.0",

@@ -5,7 +5,6 @@ use crate::level::Level;
 
 const CHANGE: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI);
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
     name: "BACKUP",
     since: "0.1.0",

@@ -1,10 +1,10 @@
-//! Declarations of the commands about the cluster.
+//! Declarations of the cluster commands.
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
 
-/// What is only looked at.
+/// Flags of the read-only subcommands.
 const LOOK: Flags = Flags::LOADING.or(Flags::STALE);
-/// What changes the cluster.
+/// Flags of the subcommands that change the cluster.
 const CHANGE: Flags = Flags::NO_ASYNC_LOADING.or(Flags::ADMIN).or(Flags::STALE);
 /// The handler checks the number of arguments.
 const ANY_ARGS: Arity = Arity::at_least(2);
@@ -14,7 +14,7 @@ const fn look(name: &'static str, since: &'static str, summary: &'static str, ar
     Subcommand { name, since, arity, flags: LOOK, summary, complexity: "O(N)", args, ..Subcommand::BASE }
 }
 
-/// Redis counts these among the commands of administrators.
+/// Declares a read-only subcommand that Redis classifies as `@admin`.
 const fn admin_look(
     name: &'static str,
     since: &'static str,
@@ -40,19 +40,19 @@ const fn with_flags(flags: Flags, subcommand: Subcommand) -> Subcommand {
     Subcommand { flags, ..subcommand }
 }
 
-/// The same subcommand with the hint that its reply varies.
+/// Adds the `nondeterministic_output` tip.
 const fn varying(subcommand: Subcommand) -> Subcommand {
     Subcommand { tips: &["nondeterministic_output"], ..subcommand }
 }
 
-/// A text that all nodes are asked for.
+/// Declares a cluster-wide report, returned as text or JSON.
 const fn report(name: &'static str, summary: &'static str) -> Subcommand {
     const JSON: &[Arg] = &[Arg::word("json", "JSON").optional()];
     Subcommand { arity: Arity::at_least(2), ..look(name, "7.0.0", summary, JSON) }
 }
 
 const DRY_RUN: Arg = Arg::word("dry-run", "DRY-RUN").optional();
-/// A dry run can be told the zone of each new node.
+/// A dry run accepts the zone of each new node.
 const DRY_RUN_WITH_ZONES: Arg = Arg::block("dry-run", &[ZONES]).after("DRY-RUN").optional();
 const ZONES: Arg = Arg::string("zone").after("ZONE").optional().multiple().repeated_token();
 const SHARD_COUNT: Arg = Arg::one_of("shards", &[Arg::integer("count").shown_as("shards"), Arg::word("auto", "AUTO")]);
@@ -77,7 +77,6 @@ const SLOT_FILTER: Arg = Arg::one_of(
     ],
 );
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ASKING",

@@ -1,4 +1,4 @@
-//! Declarations of the commands about the connection itself.
+//! Declarations of the connection commands.
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, ServerCommand, Subcommand};
 
@@ -42,7 +42,6 @@ const CLIENT_FILTERS: &[Arg] = &[
     Arg::integer("not-db").after("NOT-DB").optional(),
 ];
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "AUTH",

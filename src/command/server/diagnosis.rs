@@ -1,4 +1,4 @@
-//! Declarations of the commands that help to find out what is wrong.
+//! Declarations of the diagnostic commands: LATENCY, MEMORY, MONITOR and SLOWLOG.
 
 mod memory_usage;
 
@@ -6,7 +6,6 @@ use crate::command::spec::{
     Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand, Subcommand,
 };
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "LATENCY",

@@ -1,5 +1,5 @@
-//! Declarations of the commands that the server runs, because they need the session, the settings or
-//! the process. What runs them is not here: [`Handler::Server`](super::Handler::Server) names it.
+//! Declarations of the commands that need the session, the settings or the process. The server layer implements them;
+//! [`Handler::Server`](super::Handler::Server) identifies the implementation.
 
 mod acl;
 mod backup;

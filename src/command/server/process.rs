@@ -1,9 +1,8 @@
-//! Declarations of the commands about the process: its settings, its state, its snapshots.
+//! Declarations of the commands for the server's settings, state and snapshots.
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
 use crate::level::Level;
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "BGREWRITEAOF",

@@ -1,4 +1,4 @@
-//! Declarations of the commands that subscribe and publish.
+//! Declarations of the pub/sub commands.
 
 use crate::command::spec::{
     Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand, Subcommand,
@@ -9,7 +9,8 @@ const LOOKS: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE);
 const SUBSCRIBES: Flags = LOOKS.or(Flags::NOSCRIPT);
 const PUBLISHES: Flags = LOOKS.or(Flags::FAST).or(Flags::MAY_REPLICATE);
 
-/// As a read, a message goes with its block to the leader, and is not logged. The handler's reply says that nobody has sent it.
+/// PUBLISH or SPUBLISH inside a MULTI block. It is declared as a read, so it travels with its block to the leader
+/// without being logged. The handler's reply of -1 tells the client's node that the message has not been sent.
 const IN_BLOCK: CommandSpec = CommandSpec {
     group: Group::Pubsub,
     arity: Arity::exactly(3),
@@ -26,20 +27,20 @@ static IN_BLOCKS: [CommandSpec; 2] = [
 ];
 
 impl CommandSpec {
-    /// Whether it is PUBLISH or SPUBLISH.
+    /// Returns whether this is PUBLISH or SPUBLISH.
     #[inline]
     pub fn is_message(&self) -> bool {
         self.group == Group::Pubsub && self.flags.has(Flags::MAY_REPLICATE)
     }
 
-    /// The variant of a message that a block can include, since level 6; otherwise the command itself.
+    /// Returns the variant of PUBLISH or SPUBLISH for MULTI blocks, used from feature level 6 on. Returns any other
+    /// command unchanged.
     #[inline]
     pub fn in_block(&'static self) -> &'static Self {
         if self.is_message() { &IN_BLOCKS[usize::from(self.is_sharded_message())] } else { self }
     }
 }
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "SUBSCRIBE",

@@ -1,4 +1,4 @@
-//! Declaration of the command with which `kvorum restore` closes and opens its target.
+//! Declaration of RESTORING, with which `kvorum restore` closes its target to other clients and reopens it.
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
 use crate::level::Level;
@@ -11,7 +11,6 @@ const RESTORING: Subcommand = Subcommand {
     ..Subcommand::BASE
 };
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[CommandSpec {
     name: "RESTORING",
     since: "0.1.0",

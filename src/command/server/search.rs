@@ -1,4 +1,4 @@
-//! The declarations of the `FT.*` commands. `docs/reference/search.md` has their options.
+//! Declarations of the `FT.*` commands. `docs/reference/search.md` describes their options.
 
 use std::sync::LazyLock;
 
@@ -29,7 +29,6 @@ const SEARCH: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "FT._LIST",
@@ -188,7 +187,8 @@ pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-/// Graphs differ between replicas, so only the driver of transactions executes these.
+/// Variants of the index reads for MULTI blocks and scripts. Vector graphs differ between replicas, so only the
+/// transaction driver executes these, never a shard.
 static IN_TRANSACTION: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
     let handler = Handler::Read(|_, _, _| Err(CommandError::Static("ERR a shard cannot execute a search")));
     let reads = COMMANDS.iter().filter(|spec| spec.reads_indexes());
@@ -196,7 +196,8 @@ static IN_TRANSACTION: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
 });
 
 impl CommandSpec {
-    /// The variant for blocks and scripts, a read of all keys, if it reads an index; otherwise the command itself.
+    /// Returns the variant of an index read for MULTI blocks and scripts, which is declared as a read of all keys.
+    /// Returns any other command unchanged.
     #[inline]
     pub fn in_transaction(&'static self) -> &'static Self {
         if self.group != Group::Search {
@@ -205,7 +206,7 @@ impl CommandSpec {
         IN_TRANSACTION.iter().find(|variant| variant.name == self.name).unwrap_or(self)
     }
 
-    /// Whether it is such a variant.
+    /// Returns whether this is one of the variants that `in_transaction` substitutes.
     #[inline]
     pub fn is_driven_search(&self) -> bool {
         self.group == Group::Search && matches!(self.handler, Handler::Read(_))

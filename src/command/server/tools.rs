@@ -1,4 +1,4 @@
-//! Declarations of the commands that tools use to move data between servers and to look at one.
+//! Declarations of the commands that tools use to inspect a server or to move data between servers.
 
 use crate::command::spec::{
     Access, Arg, Arity, CommandSpec, Deprecation, Flags, Group, Handler, KeySpec, ServerCommand, Subcommand,
@@ -30,7 +30,6 @@ const REPLICAOF: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "LOLWUT",

@@ -1,4 +1,4 @@
-//! Declarations of the commands that show which requests and keys cost most.
+//! Declarations of COMMANDLOG and HOTKEYS, which report the most expensive requests and keys.
 
 use crate::command::spec::{Arg, Arity, CommandSpec, Flags, Group, Handler, ServerCommand, Subcommand};
 
@@ -34,7 +34,6 @@ const HOTKEYS: Subcommand = Subcommand {
     ..Subcommand::BASE
 };
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "COMMANDLOG",

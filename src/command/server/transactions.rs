@@ -1,11 +1,10 @@
-//! Declarations of the commands that make transactions.
+//! Declarations of MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
 use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand};
 
 const AT_ANY_TIME: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
 const QUICK: Flags = AT_ANY_TIME.or(Flags::FAST).or(Flags::ALLOW_BUSY);
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "DISCARD",

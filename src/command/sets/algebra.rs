@@ -1,6 +1,6 @@
-//! Intersections, unions and differences.
+//! Set intersection, union and difference.
 //!
-//! Only one or two sets are open at a time, however many the command names; [`portions`](crate::command::portions) says
+//! At most two sets are open at a time, however many the command names. [`portions`](crate::command::portions) explains
 //! why.
 
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ use crate::storage::sets::SetEncoding;
 use crate::storage::{Kind, SetRead, StorageResult};
 use crate::types::number::parse_i64;
 
-/// Where sets are looked up.
+/// Opens sets through either a read or a write context.
 trait Sets {
     fn open(&self, key: &[u8]) -> StorageResult<Option<SetRead<'_>>>;
 }
@@ -38,14 +38,14 @@ impl Sets for WriteContext<'_> {
     }
 }
 
-/// A set that a command names, and its size, 0 when it is not there.
+/// An input set and its size, which is 0 if the key does not exist.
 #[derive(Clone, Copy)]
 struct Named<'k> {
     key: &'k [u8],
     members: usize,
 }
 
-/// Looks every set up once, so that a key of another kind is refused before anything else.
+/// Looks up every input once, so that a key of the wrong type fails the command before any work is done.
 fn name_all<'k>(
     keys: &[&'k [u8]],
     mut look_up: impl FnMut(&[u8]) -> StorageResult<usize>,
@@ -61,14 +61,14 @@ fn name_written<'k>(ctx: &WriteContext<'_>, keys: &[&'k [u8]]) -> StorageResult<
     name_all(keys, |key| Ok(ctx.members(key)?.as_ref().map_or(0, len)))
 }
 
-/// The sets without those that were named before.
+/// Returns the inputs without duplicate keys.
 fn different<'k>(named: &[Named<'k>]) -> Vec<Named<'k>> {
     let mut seen = BTreeSet::new();
     named.iter().copied().filter(|set| seen.insert(set.key)).collect()
 }
 
-/// The members of the set `first` that all of `others` have, or, if not `wanted`, that none of them has; at most
-/// `limit`.
+/// Returns up to `limit` members of `first` that are in all of `others` if `wanted` is true, or in none of them if it
+/// is false.
 fn filter(
     sets: &dyn Sets,
     first: Named<'_>,
@@ -102,7 +102,8 @@ fn filter(
     Ok(found)
 }
 
-/// At most `limit` of the members that all sets have. Costs the size of the smallest set, times the number of sets.
+/// Returns up to `limit` members of the intersection. The cost is the size of the smallest set times the number of
+/// sets.
 fn intersection(sets: &dyn Sets, mut named: Vec<Named<'_>>, limit: usize) -> StorageResult<Vec<Vec<u8>>> {
     named = different(&named);
     named.cold_sort_by_key(|set| set.members);
@@ -112,7 +113,6 @@ fn intersection(sets: &dyn Sets, mut named: Vec<Named<'_>>, limit: usize) -> Sto
     }
 }
 
-/// The members that any set has.
 fn union(sets: &dyn Sets, named: &[Named<'_>]) -> StorageResult<Gathered> {
     let mut all = Gathered::with_capacity(named.iter().map(|set| set.members).max().unwrap_or(0));
     for set in different(named) {
@@ -126,10 +126,10 @@ fn union(sets: &dyn Sets, named: &[Named<'_>]) -> StorageResult<Gathered> {
     Ok(all)
 }
 
-/// The members of the first set that no other has.
+/// Returns the members of the first set that are in no other set.
 ///
-/// Either every member of the first set is looked for in the others, or the members of the others are taken out of the
-/// first; as in Redis, whichever reads less, where the former counts half because it may end early.
+/// As in Redis, it uses the cheaper of two algorithms: look up each member of the first set in the others, or remove
+/// the others' members from a copy of the first. The cost of the lookups is halved, because they can stop early.
 fn difference(sets: &dyn Sets, named: &[Named<'_>]) -> StorageResult<Vec<Vec<u8>>> {
     let Some((first, others)) = named.split_first() else { return Ok(Vec::new()) };
     if first.members == 0 || others.iter().any(|other| other.key == first.key) {
@@ -140,7 +140,7 @@ fn difference(sets: &dyn Sets, named: &[Named<'_>]) -> StorageResult<Vec<Vec<u8>
     let lookups = first.members.saturating_mul(others.len() + 1) / 2;
     let removals: usize = first.members + others.iter().map(|other| other.members).sum::<usize>();
     if lookups <= removals {
-        // Members are most likely found in the largest sets.
+        // Check the largest sets first, since they are the most likely to contain a member.
         others.cold_sort_by_key(|other| std::cmp::Reverse(other.members));
         return filter(sets, *first, &others, false, usize::MAX);
     }
@@ -161,7 +161,8 @@ fn reply_members(members: &[Vec<u8>], reply: &mut Reply<'_>) {
     members.iter().for_each(|member| reply.bulk(member));
 }
 
-/// Has a walk of a set go on in the one that takes its place.
+/// Orders the members of a set that will replace the one at `key`, so that an SSCAN in progress still visits the
+/// members that remain.
 pub(super) fn arrange(ctx: &WriteContext<'_>, key: &[u8], members: &mut [Vec<u8>]) -> CommandResult {
     let at = ctx.at(key);
     if ctx.level >= Level::VALUE_CONDITIONS
@@ -173,8 +174,8 @@ pub(super) fn arrange(ctx: &WriteContext<'_>, key: &[u8], members: &mut [Vec<u8>
     Ok(())
 }
 
-/// Puts a set into the place of whatever was at the destination, and replies with its size. From level 5 on, it begins in the
-/// encoding `least`.
+/// Replaces the destination with a set, or deletes it if the set is empty, and replies with the size. From feature
+/// level 5 on, `least` is the set's initial encoding.
 fn store(
     ctx: &mut WriteContext<'_>,
     key: &[u8],
@@ -258,7 +259,7 @@ pub(super) fn sdiff(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>
 pub(super) fn sdiffstore(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let named = name_written(ctx, &args[2..])?;
     let members = difference(ctx, &named)?;
-    // Where Redis takes the other sets out of a copy of the first, the result keeps the encoding of that copy.
+    // If Redis would remove the other sets from a copy of the first, the result keeps the encoding of that copy.
     let lookups = named[0].members.saturating_mul(named.iter().filter(|set| set.members > 0).count()) / 2;
     let least = if !members.is_empty() && lookups > named.iter().map(|set| set.members).sum::<usize>() {
         SetEncoding::of_members(&union(ctx, &named[..1])?.into_members(), ctx.store.encoding())

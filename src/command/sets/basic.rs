@@ -1,4 +1,4 @@
-//! Members one by one, and walks over them.
+//! Set commands that add, remove, test or list members.
 
 use crate::command::context::{ReadContext, WriteContext};
 use crate::command::error::CommandResult;
@@ -37,7 +37,7 @@ pub(super) fn smove(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
             return Ok(());
         }
     };
-    // A destination of another kind is refused even if there is nothing to move.
+    // A destination of the wrong type is an error even if there is nothing to move.
     ctx.members(destination)?;
     if there && source != destination {
         let now = ctx.now;
@@ -60,7 +60,6 @@ pub(super) fn scard(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>
     Ok(())
 }
 
-/// Number of members.
 pub(super) fn len(set: &SetRead<'_>) -> usize {
     usize::try_from(set.len()).expect("counts fit the address space")
 }

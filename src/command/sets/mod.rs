@@ -1,4 +1,4 @@
-//! Sets: byte strings without order or repetition under one key.
+//! Set commands.
 
 mod algebra;
 mod basic;
@@ -9,7 +9,6 @@ use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunion
 use basic::{sadd, scard, sismember, smembers, smismember, smove, srem, sscan};
 use random::{spop, srandmember};
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "SADD",

@@ -14,7 +14,8 @@ use crate::storage::StorageResult;
 use crate::storage::sets::SetEncoding;
 use crate::types::number::parse_i64;
 
-/// When SPOP takes more than this many times what stays, it makes a new set of what stays. As in Redis.
+/// As in Redis, if SPOP pops more than this many times the number of remaining members, it builds a new set from the
+/// remaining ones.
 const MOVE_MIN_RATIO: usize = 5;
 
 /// `SRANDMEMBER key [count]`

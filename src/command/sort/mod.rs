@@ -1,12 +1,11 @@
-//! SORT and SORT_RO: the elements of a list, a set or a sorted set in another order, or what they are the names of.
+//! SORT and SORT_RO.
 //!
-//! [`options`] reads the arguments, [`pattern`] finds the keys that elements name, [`order`] compares.
+//! [`options`] parses the arguments, [`pattern`] resolves `BY` and `GET` patterns, and [`order`] compares elements.
 //!
-//! # What is the same on all replicas
-//! What is stored depends on the elements alone. Equal elements with equal weights are interchangeable; different ones
-//! with equal numbers are in order of their bytes; different ones whose texts under `BY` are equal stay in the order they
-//! have in the list or sorted set. A set has no order of its own that others would agree on, so `BY nosort` with
-//! `STORE` sorts it by bytes, as in Redis.
+//! # Determinism
+//! A stored result must be the same on all replicas, so ties are broken deterministically. Elements with equal numeric
+//! weights are ordered by their bytes. Elements with equal `BY` strings keep their order in the source collection. A
+//! set has no inherent order, so `BY nosort` sorts it by bytes, as Redis does with `STORE`.
 
 pub(super) mod options;
 mod order;
@@ -35,7 +34,6 @@ const LIMIT: Arg = Arg::block("limit", &[Arg::integer("offset"), Arg::integer("c
 const GET: Arg = Arg::pattern("get-pattern").after("GET").optional().multiple().repeated_token();
 const ALPHA: Arg = Arg::word("sorting", "ALPHA").optional();
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "SORT",
@@ -85,26 +83,26 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
 ];
 
 impl Shared {
-    /// Whether a store has all keys of its server or cluster, so that a command may use keys that it does not name.
+    /// Returns whether the store holds all keys of its server or cluster, so that a command may access undeclared keys.
     pub fn has_all_keys(&self, store: &Store, level: Level) -> bool {
         store.owns_all() && (self.one_shard || (level >= Level::TRANSACTIONS && store.is_in_cluster()))
     }
 }
 
 impl CommandSpec {
-    /// The patterns with which a request names further keys. Only SORT has any.
+    /// Returns the patterns through which a request accesses undeclared keys. Only SORT and SORT_RO have any.
     pub fn key_patterns<'a>(&self, args: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
         SortOption::all(if self.is_sort() { args } else { &[] }).filter_map(|(option, _)| option.key_pattern())
     }
 
-    /// Whether the request is a SORT whose patterns may name keys of any slot.
+    /// Returns whether the request is a SORT whose patterns may name keys in other slots.
     #[inline]
     pub fn sorts_across_slots(&self, args: &[&[u8]]) -> bool {
         self.is_sort() && Options::leave_slot(args, self.is_write())
     }
 }
 
-/// Where elements and what they name are looked up.
+/// The context in which the sorted key and the keys named by patterns are looked up.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     store: &'a Store,
@@ -149,7 +147,7 @@ fn sort_ro(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Comm
 const TOO_LONG_TEXTS: CommandError =
     CommandError::Static("ERR the texts to sort by would take more than 4 GiB of memory");
 
-/// What elements name, to be stored.
+/// Resolves the `GET` patterns for each element, and returns the list to store.
 fn named(
     source: Source<'_>,
     rows: &[Vec<u8>],
@@ -162,7 +160,7 @@ fn named(
     for row in rows {
         for pattern in &options.get {
             let value = pattern.look_up(source, row)?.unwrap_or_default();
-            // A string of gigabytes may be named by every element.
+            // Bound the total size: every element may refer to the same huge string.
             bytes += size_of::<Vec<u8>>() + value.len();
             if bytes > bytes_max {
                 return Err(TOO_LONG);
@@ -195,7 +193,7 @@ fn answer(source: Source<'_>, rows: &[Vec<u8>], options: &Options<'_>, reply: &m
     Ok(())
 }
 
-/// The elements that are asked for, in the order that is asked for.
+/// Returns the elements in the requested order, with `LIMIT` applied.
 fn sorted(
     source: Source<'_>,
     key: &[u8],
@@ -217,7 +215,7 @@ fn sorted(
         _ => Vec::new(),
     };
     match &options.by {
-        // A set has no order of its own.
+        // Only sets reach this arm. They have no inherent order, so sort them by bytes.
         By::Nothing => {
             elements.sort_unstable();
             if options.descending {
@@ -229,7 +227,7 @@ fn sorted(
             let mut copied = 0;
             let look_up = |element: &[u8]| {
                 let text = pattern.look_up(source, element)?;
-                // The row engines give out copies, and their files may hold more than there is memory.
+                // The disk engines return copies, and may hold more data than fits in memory.
                 copied += if let Some(Cow::Owned(text)) = &text { text.len() } else { 0 };
                 if copied > bytes_max { Err(TOO_LONG_TEXTS) } else { Ok(text.map(Rc::new)) }
             };
@@ -248,7 +246,7 @@ fn sorted(
     Ok(elements)
 }
 
-/// What `look_up` finds for every element. It is asked once for those that are equal, which only a list can have.
+/// Returns the result of `look_up` for each element. Duplicates, which only lists can have, are looked up once.
 fn for_each<T: Clone>(
     elements: &[Vec<u8>],
     kind: Kind,
@@ -268,7 +266,7 @@ fn for_each<T: Clone>(
     Ok(all)
 }
 
-/// Reads only the requested range of a list or a sorted set.
+/// Reads only the requested range of a list or a sorted set, in its stored order.
 fn in_own_order(source: Source<'_>, key: &[u8], kind: Kind, options: &Options<'_>) -> StorageResult<Vec<Vec<u8>>> {
     let (at, engine, mut elements) = (Address::new(source.db, key), source.store.engine(source.db, key), Vec::new());
     let ranks_among = |len: u64| {

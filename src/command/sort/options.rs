@@ -1,4 +1,4 @@
-//! The arguments of SORT.
+//! Argument parsing for SORT.
 
 use std::ops::Range;
 
@@ -22,12 +22,12 @@ pub enum SortOption<'a> {
     Store(&'a [u8]),
     By(&'a [u8]),
     Get(&'a [u8]),
-    /// A word that begins no valid option.
+    /// An argument that does not start a valid option.
     Invalid(CommandError),
 }
 
 impl<'a> SortOption<'a> {
-    /// The options of a request, each with its arguments. Parsing continues after an invalid word.
+    /// Iterates over a request's options, each with its raw arguments. Parsing continues after an invalid argument.
     pub fn all<'r>(args: &'r [&'a [u8]]) -> impl Iterator<Item = (Self, &'r [&'a [u8]])> {
         let mut rest = args.get(2..).unwrap_or_default();
         std::iter::from_fn(move || {
@@ -50,7 +50,7 @@ impl<'a> SortOption<'a> {
         })
     }
 
-    /// The pattern of BY or GET, if it names keys. A pattern without `*` names none.
+    /// Returns the pattern of BY or GET if it names keys. A pattern without `*` names none.
     pub fn key_pattern(&self) -> Option<&'a [u8]> {
         match *self {
             Self::By(pattern) | Self::Get(pattern) if pattern.contains(&b'*') => Some(pattern),
@@ -69,13 +69,12 @@ pub(super) enum By<'a> {
     Nothing,
 }
 
-/// The options of one SORT.
 pub(super) struct Options<'a> {
     pub(super) by: By<'a>,
     /// The patterns whose values replace each element in the result.
     pub(super) get: Vec<Pattern<'a>>,
     pub(super) descending: bool,
-    /// Whether texts are compared; else they are numbers.
+    /// Compare as strings rather than as numbers.
     pub(super) alpha: bool,
     pub(super) store: Option<&'a [u8]>,
     offset: i64,
@@ -84,8 +83,8 @@ pub(super) struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Reads the options of a SORT. `one_shard` says that every key is at hand; if not, patterns may only name keys of
-    /// the slot of the key to be sorted.
+    /// Parses the options. `one_shard` means that the store holds all keys. Otherwise, patterns may only name keys in
+    /// the slot of the sorted key.
     pub(super) fn parse(args: &'a [&'a [u8]], may_store: bool, one_shard: bool) -> Result<Self, CommandError> {
         let mut options = Self {
             by: By::Elements,
@@ -118,12 +117,12 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Whether a pattern may name keys outside the slot of the key to be sorted.
+    /// Returns whether a pattern may name keys outside the slot of the sorted key.
     pub(super) fn leave_slot(args: &'a [&'a [u8]], may_store: bool) -> bool {
         matches!(Self::parse(args, may_store, false), Err(CommandError::Static(BY_DENIED | GET_DENIED)))
     }
 
-    /// Which of so many elements are asked for.
+    /// Returns the range that `LIMIT` selects from `len` elements.
     pub(super) fn range(&self, len: usize) -> Range<usize> {
         let start = usize::try_from(self.offset.max(0)).unwrap_or(usize::MAX).min(len);
         let count = usize::try_from(self.count).unwrap_or(usize::MAX);

@@ -1,4 +1,4 @@
-//! What comes before what.
+//! Element ordering for SORT.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -9,7 +9,7 @@ use crate::command::error::CommandError;
 use crate::level::Level;
 use crate::types::number::{is_c_space, parse_f64};
 
-/// Sorts elements by what they are.
+/// Sorts elements by their own value.
 pub(super) fn by_elements(
     elements: &mut Vec<Vec<u8>>,
     options: &Options<'_>,
@@ -25,7 +25,7 @@ pub(super) fn by_elements(
     Ok(())
 }
 
-/// Sorts elements by the texts that they name. Those that name nothing come first.
+/// Sorts elements by their `BY` strings. A missing string compares lowest.
 pub(super) fn by_texts(
     texts: Vec<Option<Rc<Cow<'_, [u8]>>>>,
     elements: Vec<Vec<u8>>,
@@ -37,7 +37,7 @@ pub(super) fn by_texts(
         if let (Some(a), Some(b)) = (a, b)
             && Rc::ptr_eq(a, b)
         {
-            // Equal elements name the same text, which may be long.
+            // Duplicate elements share one string, which may be long, so skip the comparison.
             return Ordering::Equal;
         }
         direct(match (a, b) {
@@ -48,16 +48,16 @@ pub(super) fn by_texts(
     weighed.into_iter().map(|(_, element)| element).collect()
 }
 
-/// The number by which an element is sorted that names a text. It is 0 for one that names nothing.
+/// Parses a numeric sort key. A missing value counts as 0.
 pub(super) fn weight(text: Option<&[u8]>, level: Level) -> Result<f64, CommandError> {
     const NOT_NUMBER: CommandError = CommandError::Static("ERR One or more scores can't be converted into double");
     text.map_or(Some(0.0), if level >= Level::REDIS_8 { parse_f64 } else { number }).ok_or(NOT_NUMBER)
 }
 
-/// Sorts elements by their numbers.
+/// Sorts elements by the corresponding `numbers`.
 pub(super) fn by_numbers(numbers: Vec<f64>, elements: Vec<Vec<u8>>, options: &Options<'_>) -> Vec<Vec<u8>> {
     let mut numbered: Vec<_> = numbers.into_iter().zip(elements).collect();
-    // The two zeros are equal, and no number is a NaN. Equal ones are told apart by the elements.
+    // `partial_cmp` treats 0.0 and -0.0 as equal, and there are no NaNs. Ties are broken by the elements' bytes.
     numbered.sort_unstable_by(|(a, one), (b, other)| {
         let ordering = a.partial_cmp(b).unwrap_or(Ordering::Equal).then_with(|| one.cmp(other));
         if options.descending { ordering.reverse() } else { ordering }
@@ -65,7 +65,7 @@ pub(super) fn by_numbers(numbers: Vec<f64>, elements: Vec<Vec<u8>>, options: &Op
     numbered.into_iter().map(|(_, element)| element).collect()
 }
 
-/// A number up to level 4, as `strtod` reads it: white space may stand before it, and nothing at all is 0.
+/// Parses a number like `strtod`, as up to feature level 4: leading whitespace is skipped, and an empty string is 0.
 fn number(text: &[u8]) -> Option<f64> {
     let text = c_string(text);
     if text.is_empty() {
@@ -74,13 +74,13 @@ fn number(text: &[u8]) -> Option<f64> {
     parse_f64(&text[text.iter().take_while(|byte| is_c_space(**byte)).count()..])
 }
 
-/// Compares two texts. What is only answered is compared as Redis does it in the C locale, up to a zero byte; what is
-/// stored byte by byte.
+/// Compares two strings. With `STORE`, all bytes count. Otherwise the comparison stops at a NUL byte, like Redis's in
+/// the C locale.
 fn compare(a: &[u8], b: &[u8], options: &Options<'_>) -> Ordering {
     if options.store.is_some() { a.cmp(b) } else { compare_c_strings(a, b) }
 }
 
-/// Reads no further than to the first difference: texts may be long.
+/// Compares like `strcmp`. Stops at the first difference, because the strings may be long.
 fn compare_c_strings(a: &[u8], b: &[u8]) -> Ordering {
     let common = a.iter().zip(b).take_while(|(a, b)| a == b).count();
     if a[..common].contains(&0) {

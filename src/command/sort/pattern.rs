@@ -1,4 +1,4 @@
-//! Patterns that make the name of a key, or of a field of a hash, from an element.
+//! The `BY` and `GET` patterns of SORT, which map an element to a key or a hash field.
 
 use std::borrow::Cow;
 
@@ -6,8 +6,9 @@ use super::Source;
 use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::slot::slot_of;
 
-/// A pattern after `BY` or `GET`. `prefix*suffix` is the string at the key that has the element in the star's place, `…->field`
-/// a field of the hash there, `#` the element itself. Without a star it is nothing.
+/// A `BY` or `GET` pattern. `prefix*suffix` names the string at the key formed by substituting the element for `*`.
+/// With `->field` appended, it names a field of the hash at that key. `#` is the element itself, and any other pattern
+/// without `*` names nothing.
 pub(super) struct Pattern<'a>(Parts<'a>);
 
 enum Parts<'a> {
@@ -16,7 +17,7 @@ enum Parts<'a> {
     Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
 }
 
-/// The field of a hash that a pattern of SORT names, if any.
+/// Returns the hash field that a SORT pattern names, if any.
 pub fn field_of_pattern(text: &[u8]) -> Option<&[u8]> {
     if let Parts::Key { field, .. } = Pattern::new(text).0 { field } else { None }
 }
@@ -28,7 +29,7 @@ impl<'a> Pattern<'a> {
         }
         let Some(star) = text.iter().position(|&byte| byte == b'*') else { return Self(Parts::Nothing) };
         let (prefix, rest) = (&text[..star], &text[star + 1..]);
-        // An arrow with nothing behind it is a part of the name.
+        // A trailing `->` is part of the key name.
         let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|arrow| arrow + 2 < rest.len());
         let (suffix, field) = match arrow {
             Some(arrow) => (&rest[..arrow], Some(&rest[arrow + 2..])),
@@ -37,7 +38,7 @@ impl<'a> Pattern<'a> {
         Self(Parts::Key { prefix, suffix, field })
     }
 
-    /// What the pattern stands for with an element in its place.
+    /// Returns the value that the pattern names for `element`, or `None` if it is missing or of the wrong type.
     pub(super) fn look_up<'s>(&self, source: Source<'s>, element: &[u8]) -> StorageResult<Option<Cow<'s, [u8]>>> {
         let (prefix, suffix, field) = match self.0 {
             Parts::Element => return Ok(Some(Cow::Owned(element.to_vec()))),
@@ -59,7 +60,8 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Whether all keys that the pattern can name are in the slot of a key: they have its hash tag.
+    /// Returns whether every key that the pattern can name is in the slot of `key`, which requires a hash tag before
+    /// the `*`.
     pub(super) fn stays_in_slot_of(&self, key: &[u8]) -> bool {
         let Parts::Key { prefix, .. } = self.0 else { return true };
         let open = prefix.iter().position(|&byte| byte == b'{');

@@ -1,4 +1,4 @@
-//! XADD, XTRIM, XDEL, XSETID: entries.
+//! XADD, XTRIM, XDEL and XSETID.
 
 use super::args::{AddOptions, edit, id_time, reply_id, strict_id};
 use super::claimable::recall_after;
@@ -79,7 +79,8 @@ pub(super) fn xadd(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     if let Some(trimmed) = added {
         ctx.effect(|| request(&[&[args[0], args[1], &word(id)], fields].concat()));
         if let Some((producer, key)) = &message {
-            // With IDMP, a replica whose clock is behind could take the entry for a duplicate.
+            // Use XIDMPRECORD instead of XADD with IDMP: a Redis replica whose clock is behind could reject the entry
+            // as a duplicate.
             ctx.effect(|| request(&[b"XIDMPRECORD", args[1], producer, key, &word(id)]));
         }
         ctx.changed(1, EventClass::Stream, "xadd", args[1]);
@@ -124,7 +125,7 @@ pub(super) fn xdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     Ok(())
 }
 
-/// Replies with a number of changes, and counts them with their event.
+/// Replies with a number of changes, counts them and records their event.
 pub(super) fn reply_count(
     ctx: &mut WriteContext<'_>,
     count: u64,

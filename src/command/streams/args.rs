@@ -1,4 +1,4 @@
-//! What the commands of streams have in common: ids, options, replies.
+//! Helpers shared by the stream commands: ID parsing, options and replies.
 
 use super::idempotence::Origin;
 use super::references::References;
@@ -12,16 +12,15 @@ use crate::types::number::parse_i64;
 use crate::types::stream_id::NewId;
 use crate::types::{StreamId, UnixMs};
 
-/// The error of an id that is none.
 pub(super) const INVALID_ID: CommandError =
     CommandError::Static("ERR Invalid stream ID specified as stream command argument");
 
-/// Reads an id where `-` and `+` have no meaning.
+/// Parses an ID, rejecting `-` and `+`. `missing_seq` is the default sequence number.
 pub(super) fn strict_id(arg: &[u8], missing_seq: u64) -> Result<StreamId, CommandError> {
     StreamId::parse(arg, missing_seq).ok_or(INVALID_ID)
 }
 
-/// Reads an id, `-` for the smallest or `+` for the largest.
+/// Parses an ID, accepting `-` for the smallest and `+` for the largest.
 pub(super) fn lenient_id(arg: &[u8], missing_seq: u64) -> Result<StreamId, CommandError> {
     match arg {
         b"-" => Ok(StreamId::MIN),
@@ -30,7 +29,7 @@ pub(super) fn lenient_id(arg: &[u8], missing_seq: u64) -> Result<StreamId, Comma
     }
 }
 
-/// The beginning of a range; `(` before it leaves the id itself out.
+/// Parses the start of a range. A `(` prefix makes it exclusive.
 pub(super) fn range_start(arg: &[u8]) -> Result<StreamId, CommandError> {
     const INVALID: CommandError = CommandError::Static("ERR invalid start ID for the interval");
     match arg {
@@ -39,7 +38,7 @@ pub(super) fn range_start(arg: &[u8]) -> Result<StreamId, CommandError> {
     }
 }
 
-/// The end of a range; `(` before it leaves the id itself out.
+/// Parses the end of a range. A `(` prefix makes it exclusive.
 pub(super) fn range_end(arg: &[u8]) -> Result<StreamId, CommandError> {
     const INVALID: CommandError = CommandError::Static("ERR invalid end ID for the interval");
     match arg {
@@ -48,30 +47,30 @@ pub(super) fn range_end(arg: &[u8]) -> Result<StreamId, CommandError> {
     }
 }
 
-/// Reads an integer, with an error of its own.
+/// Parses an integer, failing with the given error message.
 pub(super) fn integer_or(arg: &[u8], error: &'static str) -> Result<i64, CommandError> {
     parse_i64(arg).ok_or(CommandError::Static(error))
 }
 
-/// The error of a key or a group that is not there.
+/// Returns the error for a missing key or group.
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     CommandError::Text(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
 }
 
-/// The error of a group that the stream does not have.
+/// Returns the error for a missing group in an existing stream.
 pub(super) fn no_group_of(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     CommandError::Text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 
-/// The time as ids have it.
+/// Converts a time to the millisecond part of a stream ID.
 pub(super) fn id_time(now: UnixMs) -> u64 {
     u64::try_from(now.0).unwrap_or(0)
 }
 
-/// Edits the stream at a key. The edit returns a result and whether it changed anything; if it fails, it must not have.
-/// `None` when there is no stream and none is to be created.
+/// Edits the stream at a key. The callback returns a result and whether it changed the stream. If it fails, it must not
+/// have changed anything. Returns `None` if the stream does not exist and `create` is false.
 pub(super) fn edit<T>(
     ctx: &mut WriteContext<'_>,
     key: &[u8],
@@ -93,29 +92,28 @@ pub(super) fn edit<T>(
     outcome.transpose()
 }
 
-// ---- options of XADD and XTRIM ----
 
-/// What stands between the key and the fields of XADD, or behind the key of XTRIM.
+/// The options of XADD, between its key and its fields, or of XTRIM.
 #[derive(Default)]
 pub(super) struct AddOptions<'a> {
-    /// Do not make a stream.
+    /// `NOMKSTREAM`.
     pub(super) no_stream: bool,
-    /// How to trim.
     pub(super) trim: Option<Trim>,
-    /// The treatment of references to trimmed entries.
+    /// How to handle consumer groups' references to trimmed entries.
     pub(super) references: Option<References>,
     /// The idempotent producer.
     pub(super) origin: Option<Origin<'a>>,
-    /// `REPLICATED`, which imports add: the source has looked for a duplicate, and names an id unless it found one.
+    /// `REPLICATED`, which imports add. The source has already checked for a duplicate, and supplies an explicit ID
+    /// unless it found one.
     pub(super) is_replicated: bool,
-    /// The id of XADD, `None` for XTRIM.
+    /// The ID argument of XADD. `None` for XTRIM.
     pub(super) id: Option<NewId>,
-    /// Where the fields of XADD begin.
+    /// The argument index of XADD's first field.
     pub(super) fields_at: usize,
 }
 
 impl<'a> AddOptions<'a> {
-    /// Reads the options, checked in Redis's order.
+    /// Parses the options of XADD, if `adds` is set, or of XTRIM. Errors are detected in the same order as in Redis.
     pub(super) fn parse(args: &[&'a [u8]], adds: bool, level: Level) -> Result<Self, CommandError> {
         const TWO_STRATEGIES: CommandError =
             CommandError::Static("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
@@ -200,26 +198,23 @@ fn max_len(arg: &[u8]) -> Result<Threshold, CommandError> {
     Ok(Threshold::MaxLen(len))
 }
 
-/// The `COUNT` of XRANGE and XREAD: negative is none, and what none means is the caller's.
+/// Parses the `COUNT` of XRANGE or XREAD. A negative count becomes 0, whose meaning depends on the command.
 pub(super) fn count_option(cursor: &mut Cursor<'_>) -> Result<u64, CommandError> {
     Ok(u64::try_from(cursor.integer()?).unwrap_or(0))
 }
 
-// ---- replies ----
 
-/// Replies with an id.
 pub(super) fn reply_id(id: StreamId, reply: &mut Reply<'_>) {
     reply.bulk_display(id);
 }
 
-/// Replies with an entry: its id, and its fields with their values.
+/// Replies with an entry's ID and its fields and values.
 pub(super) fn reply_entry(id: StreamId, fields: &Fields<'_>, reply: &mut Reply<'_>) {
     reply.array(2);
     reply_id(id, reply);
     reply_fields(fields, reply);
 }
 
-/// Replies with fields and their values.
 pub(super) fn reply_fields(fields: &Fields<'_>, reply: &mut Reply<'_>) {
     reply.array(fields.len() * 2);
     for (field, value) in fields {
@@ -228,7 +223,6 @@ pub(super) fn reply_fields(fields: &Fields<'_>, reply: &mut Reply<'_>) {
     }
 }
 
-/// Replies with all entries.
 pub(in crate::command) fn reply_whole(view: &dyn StreamView, reply: &mut Reply<'_>) -> Result<(), CommandError> {
     reply.array(usize::try_from(view.head().len).expect("counts fit the address space"));
     view.entries(IdRange::ALL, false, &mut |id, fields| {
@@ -238,10 +232,11 @@ pub(in crate::command) fn reply_whole(view: &dyn StreamView, reply: &mut Reply<'
     Ok(())
 }
 
-/// Replies with the entry of an id, if there is one; returns whether there is.
+/// Replies with the entry that has this ID, if it exists. Returns whether it does.
 pub(super) fn reply_one(view: &dyn StreamView, id: StreamId, reply: &mut Reply<'_>) -> Result<bool, CommandError> {
     if reply.check_limit() {
-        // Nobody will read it, and a command may name one long entry thousands of times.
+        // The reply will be discarded, so skip reading the entry: a request may name one large entry thousands of
+        // times.
         return Ok(view.contains(id)?);
     }
     let mut found = false;
@@ -253,19 +248,18 @@ pub(super) fn reply_one(view: &dyn StreamView, id: StreamId, reply: &mut Reply<'
     Ok(found)
 }
 
-/// Replies of which the number is known only at their end.
+/// Buffers the elements of an array reply until their number is known.
 pub(super) struct Gathered {
     buffer: ReplyBuffer,
     count: usize,
 }
 
 impl Gathered {
-    /// None so far.
     pub(super) fn new() -> Self {
         Self { buffer: ReplyBuffer::default(), count: 0 }
     }
 
-    /// Where the next one goes, which is counted.
+    /// Starts the next element and returns the reply to write it to. `like` supplies the protocol and the size limit.
     pub(super) fn next(&mut self, like: &Reply<'_>) -> Reply<'_> {
         if self.count == 0 {
             self.buffer = ReplyBuffer::beside(like);
@@ -274,23 +268,22 @@ impl Gathered {
         self.buffer.reply(like.protocol())
     }
 
-    /// How many there are.
     pub(super) fn count(&self) -> usize {
         self.count
     }
 
-    /// Whether they are too long to be answered.
+    /// Returns whether the buffer has exceeded the reply size limit.
     pub(super) fn is_cut(&self) -> bool {
         self.buffer.is_cut()
     }
 
-    /// Replies with them as an array.
+    /// Writes the buffered elements as an array.
     pub(super) fn finish(mut self, reply: &mut Reply<'_>) {
         reply.array(self.count);
         reply.append(&mut self.buffer);
     }
 
-    /// Replies with them without a header.
+    /// Writes the buffered elements without an array header.
     pub(super) fn finish_bare(mut self, reply: &mut Reply<'_>) {
         reply.append(&mut self.buffer);
     }

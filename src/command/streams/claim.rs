@@ -1,4 +1,4 @@
-//! XCLAIM and XAUTOCLAIM: pending entries change hands.
+//! XCLAIM and XAUTOCLAIM, which transfer pending entries to another consumer.
 
 use super::args::{Gathered, edit, integer_or, no_group, range_start, reply_id, reply_one, strict_id};
 use super::group_read::{consumer_of, note_new_consumer};
@@ -12,20 +12,20 @@ use crate::storage::streams::{ConsumerId, GroupId, IdRange, Owner, Pending, Stre
 use crate::types::number::parse_i64;
 use crate::types::{StreamId, UnixMs};
 
-/// Pending entries that XAUTOCLAIM looks at together.
+/// The number of pending entries that XAUTOCLAIM reads at a time.
 const BATCH_ENTRIES: usize = 256;
-/// XAUTOCLAIM looks at so many times as many entries as it is to claim.
+/// XAUTOCLAIM examines at most this many times COUNT entries.
 const ATTEMPTS_FACTOR: u64 = 10;
 
-/// The number of deliveries at which counting stops. `XNACK … FATAL` sets it.
+/// The delivery count saturates at this value. `XNACK … FATAL` sets it.
 pub(super) const DELIVERIES_MAX: u64 = i64::MAX.unsigned_abs();
 
-/// The number of deliveries after another one.
+/// Increments a delivery count.
 pub(super) fn one_more(deliveries: u64, level: Level) -> u64 {
     if level >= Level::REDIS_8 && deliveries >= DELIVERIES_MAX { deliveries } else { deliveries.saturating_add(1) }
 }
 
-/// Fails unless key and group are there.
+/// Fails with NOGROUP unless the key and the group exist.
 pub(super) fn check_group(ctx: &WriteContext<'_>, key: &[u8], group: &[u8]) -> Result<(), CommandError> {
     let at = ctx.at(key);
     let found = match ctx.engine(at).stream(at, ctx.now)? {
@@ -35,7 +35,7 @@ pub(super) fn check_group(ctx: &WriteContext<'_>, key: &[u8], group: &[u8]) -> R
     if found { Ok(()) } else { Err(no_group(key, group)) }
 }
 
-/// How entries are claimed.
+/// The options of a claim.
 struct Claim {
     level: Level,
     min_idle_ms: i64,
@@ -47,7 +47,7 @@ struct Claim {
 }
 
 impl Claim {
-    /// The options behind the ids.
+    /// Parses the options that follow the IDs, starting at index `first`.
     fn parse(args: &[&[u8]], first: usize, min_idle_ms: i64, now: UnixMs, level: Level) -> Result<Self, CommandError> {
         let mut claim = Self {
             level,
@@ -81,14 +81,15 @@ impl Claim {
                 return Err(CommandError::Text(format!("ERR Unrecognized XCLAIM option '{option}'")));
             }
         }
-        // A time that cannot be is not refused: it may be a client's clock that is ahead.
+        // An invalid time falls back to now instead of failing, because the client's clock may be ahead.
         if (0..=now.0).contains(&delivered_at) {
             claim.delivered_at = UnixMs(delivered_at);
         }
         Ok(claim)
     }
 
-    /// The XCLAIM that changes these entries whatever the time. `args` name key, group and consumer.
+    /// Returns an XCLAIM request that makes the same change to these entries regardless of the current time. `args`
+    /// supplies the key, group and consumer.
     fn effect(&self, args: &[&[u8]], ids: &[StreamId]) -> Vec<u8> {
         let mut words: Vec<_> = ids.iter().map(word).collect();
         words.extend([word("TIME"), word(self.delivered_at.0), word("LASTID"), word(self.last_id)]);
@@ -117,7 +118,7 @@ impl Claim {
                 return Ok((false, false));
             }
             Some(old) => old.deliveries,
-            // As if it had been delivered to nobody just now.
+            // FORCE creates the pending entry as if it had been delivered once.
             None if self.force => 1,
             None => return Ok((false, false)),
         };
@@ -189,7 +190,7 @@ pub(super) fn xclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub(super) fn xautoclaim(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
-    /// Redis bounds what it sets aside for ids that are gone, at 16 bytes each.
+    /// Redis's upper bound, which keeps its array of deleted IDs, at 16 bytes each, from overflowing.
     const COUNT_MAX: i64 = i64::MAX / 16;
     const COUNT_RANGE: CommandError = CommandError::Static("ERR COUNT must be > 0");
     let (key, group, consumer) = (args[1], args[2], args[3]);
@@ -264,23 +265,23 @@ fn first_pending(stream: &dyn StreamView, group: GroupId, start: StreamId) -> Re
     Ok(first)
 }
 
-/// How far XAUTOCLAIM has come.
+/// The progress of an XAUTOCLAIM.
 struct Auto {
-    /// Where it goes on; none is beyond the largest id.
+    /// The next ID to examine. `None` after the largest possible ID.
     next: Option<StreamId>,
-    /// Entries it may yet answer.
+    /// How many more entries may be claimed or reported as deleted.
     left: u64,
-    /// Entries it may yet look at.
+    /// How many more entries may be examined.
     attempts: u64,
     claimed: Gathered,
-    /// Ids of entries that are no longer there.
+    /// The pending IDs whose entries were deleted from the stream.
     gone: Vec<StreamId>,
-    /// Those, and the ids of claimed entries.
+    /// The IDs in `gone`, plus those of the claimed entries.
     changed: Vec<StreamId>,
 }
 
 impl Auto {
-    /// Looks at some pending entries; returns whether to continue.
+    /// Processes one batch of pending entries. Returns whether to continue.
     fn step(
         &mut self,
         stream: &mut dyn StreamEdit,

@@ -1,22 +1,23 @@
-//! The pending entries that `XREADGROUP` with `CLAIM` takes.
+//! Finds the pending entries that `XREADGROUP … CLAIM` claims.
 //!
-//! An entry that is gone from the stream stays pending, but leaves the group's index when a write meets it, so that it is passed
-//! over once. Replicas may differ in what their indexes omit; what is claimed does not depend on it.
+//! An entry that was deleted from the stream stays pending, but the first write that encounters it removes it from the
+//! group's claim index, so it is skipped only once. Replicas may differ in which deleted entries their indexes omit.
+//! This does not affect which entries are claimed.
 
 use crate::storage::StorageResult;
 use crate::storage::streams::{GroupId, IdRange, Owner, Pending, StreamEdit, StreamView};
 use crate::types::{StreamId, UnixMs};
 
-/// Pending entries that are idle for long enough.
+/// Pending entries that have reached the minimum idle time.
 #[derive(Default)]
 pub(super) struct Idle {
-    /// In the order of claiming, each with its idle time and its number of deliveries.
+    /// `(id, idle time in ms, delivery count)`, in claim order.
     pub(super) found: Vec<(StreamId, i64, u64)>,
-    /// Those passed over whose ids cannot be added again.
+    /// Deleted entries that were skipped, and whose IDs cannot be added to the stream again.
     pub(super) gone: Vec<StreamId>,
 }
 
-/// A released entry is idle since 1970.
+/// Returns an entry's idle time. An entry released by XNACK counts as idle since the Unix epoch.
 fn idle_time_ms(pending: &Pending, now: UnixMs) -> i64 {
     now.0.saturating_sub(pending.delivered_at().0).max(0)
 }
@@ -46,7 +47,8 @@ pub(super) fn claimable(
     is_there.map(|_| idle)
 }
 
-/// Whether [`claimable`] would meet an entry, be it there or gone. This may differ between replicas.
+/// Returns whether [`claimable`] would encounter any entry, including a deleted one. The result may differ between
+/// replicas.
 pub(super) fn has_idle(stream: &dyn StreamView, group: GroupId, min_idle_ms: i64, now: UnixMs) -> StorageResult<bool> {
     let (mut found, last) = (false, stream.head().last);
     stream.pending_by_rank(group, &mut |id, pending| {
@@ -57,12 +59,13 @@ pub(super) fn has_idle(stream: &dyn StreamView, group: GroupId, min_idle_ms: i64
     Ok(found)
 }
 
-/// Takes entries that are gone out of a group's index.
+/// Removes deleted entries from a group's claim index.
 pub(super) fn forget_gone(stream: &mut dyn StreamEdit, group: GroupId, gone: &[StreamId]) -> StorageResult<()> {
     gone.iter().try_for_each(|&id| stream.unindex_pending(group, id))
 }
 
-/// Returns the pending entries after `last` to the indexes. When the last id goes back there, their ids can be added again.
+/// Restores the pending entries after `last` to the claim indexes. Needed when the stream's last ID is lowered to
+/// `last`, because their IDs can then be added again.
 pub(super) fn recall_after(stream: &mut dyn StreamEdit, last: StreamId) -> StorageResult<()> {
     let Some(start) = last.next().filter(|_| last < stream.head().last) else { return Ok(()) };
     let mut groups = Vec::new();

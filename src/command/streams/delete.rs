@@ -55,7 +55,7 @@ pub(super) fn xackdel(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Re
     delete(ctx, args[1], Some(args[2]), &args[3..], reply)
 }
 
-/// Deletes entries. With a group, it acknowledges them first and deletes only those that were pending there.
+/// Deletes entries. If `group` is given, only entries pending in that group are deleted, after being acknowledged.
 fn delete(
     ctx: &mut WriteContext<'_>,
     key: &[u8],

@@ -14,10 +14,10 @@ use crate::storage::StorageResult;
 use crate::storage::streams::{ConsumerId, Fields, GroupHead, GroupId, IdRange, Owner, Pending, StreamEdit};
 use crate::types::{StreamId, UnixMs};
 
-/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...]
-/// id [id ...]`
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key
+/// ...] id [id ...]`
 ///
-/// With nothing to read it replies as when the time has run out; waiting is not its affair.
+/// The handler never blocks. If there is nothing to read, it replies as on a timeout.
 pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (now, level) = (ctx.now, ctx.level);
     let read = ReadArgs::parse(args, now, level)?;
@@ -52,7 +52,7 @@ pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
         if is_new && delivery.pending.is_empty() {
             note_new_consumer(ctx, key, group, consumer);
         } else {
-            // A replica makes the consumer with its first entry.
+            // No effect is needed: a Redis replica creates the consumer with its first pending entry.
             ctx.changed(is_new.into(), EventClass::Stream, "xgroup-createconsumer", key);
         }
         delivery.name_effects(ctx, [*key, group, consumer], last_before);
@@ -66,13 +66,13 @@ pub(super) fn xreadgroup(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut
     Ok(())
 }
 
-/// Counts a consumer that [`consumer_of`] has made.
+/// Records the change, the event and the effect for a consumer that [`consumer_of`] created.
 pub(super) fn note_new_consumer(ctx: &mut WriteContext<'_>, key: &[u8], group: &[u8], consumer: &[u8]) {
     ctx.changed(1, EventClass::Stream, "xgroup-createconsumer", key);
     ctx.effect(|| request(&[b"XGROUP", b"CREATECONSUMER", key, group, consumer]));
 }
 
-/// A consumer that asks for something, made if it is not there; returns whether it was made.
+/// Looks up a consumer and updates its seen time, or creates it. Also returns whether it was created.
 pub(super) fn consumer_of(
     stream: &mut dyn StreamEdit,
     group: GroupId,
@@ -88,7 +88,7 @@ pub(super) fn consumer_of(
     }
 }
 
-/// Replies with an entry as `CLAIM` has it: with its idle time and the number of its earlier deliveries.
+/// Replies with an entry in the format of `CLAIM`, which adds its idle time and its previous delivery count.
 fn reply_with_history(id: StreamId, fields: &Fields<'_>, (idle_ms, deliveries): (i64, u64), reply: &mut Reply<'_>) {
     reply.array(4);
     reply_id(id, reply);
@@ -97,17 +97,18 @@ fn reply_with_history(id: StreamId, fields: &Fields<'_>, (idle_ms, deliveries): 
     reply.integer(i64::try_from(deliveries).unwrap_or(i64::MAX));
 }
 
-/// What a consumer gets from one stream.
+/// The entries delivered to a consumer from one stream.
 struct Delivery {
     group: GroupId,
     head: GroupHead,
     consumer: ConsumerId,
     now: UnixMs,
     level: Level,
-    /// The reply is too long already: the same stream may be named thousands of times.
+    /// The reply is already over its size limit, so avoid reading entries: a request may name one stream thousands of
+    /// times.
     is_unread: bool,
     entries: Gathered,
-    /// The entries that are now pending with the consumer, each with its number of deliveries.
+    /// The entries now pending for the consumer, with their delivery counts.
     pending: Vec<(StreamId, u64)>,
 }
 
@@ -117,7 +118,7 @@ impl Delivery {
         stream.put_pending(self.group, id, Pending::delivered(self.consumer, self.now, deliveries))
     }
 
-    /// Delivers idle entries if they are asked for, and then what the group has not delivered.
+    /// Delivers idle pending entries if `CLAIM` is given, followed by entries that the group has not delivered yet.
     fn add_news(&mut self, stream: &mut dyn StreamEdit, read: &ReadArgs<'_>, like: &Reply<'_>) -> CommandResult {
         if let Some(min_idle_ms) = read.claim_ms {
             stream.index_pending(self.group)?;
@@ -158,7 +159,7 @@ impl Delivery {
         Ok(())
     }
 
-    /// Delivers once more what is pending with the consumer after an id. Entries that are gone have no fields.
+    /// Redelivers the consumer's pending entries after an ID. Deleted entries are returned with nil fields.
     fn add_history(
         &mut self,
         stream: &mut dyn StreamEdit,
@@ -187,7 +188,8 @@ impl Delivery {
         Ok(())
     }
 
-    /// Names the requests that bring a replica to the same state, whatever its time and its rules for counting.
+    /// Records effects that bring a Redis replica to the same state, regardless of its clock and of how it counts
+    /// deliveries and reads.
     fn name_effects(&self, ctx: &mut WriteContext<'_>, [key, group, consumer]: [&[u8]; 3], last_before: StreamId) {
         for (id, deliveries) in &self.pending {
             ctx.effect(|| {

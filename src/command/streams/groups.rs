@@ -60,7 +60,7 @@ impl Options {
         Ok(options)
     }
 
-    /// How many entries the group counts as read.
+    /// Returns the `ENTRIESREAD` value, capped from feature level 5 on at the number of entries ever added.
     fn entries_read(&self, stream: &dyn StreamView, level: Level) -> Option<u64> {
         self.entries_read.map(|read| if level >= Level::REDIS_8 { read.min(stream.head().added) } else { read })
     }

@@ -1,4 +1,4 @@
-//! Idempotent producers: the options `IDMP` and `IDMPAUTO` of XADD, XCFGSET and XIDMPRECORD.
+//! Idempotent producers: XADD's `IDMP` and `IDMPAUTO` options, XCFGSET and XIDMPRECORD.
 
 use std::ops::RangeInclusive;
 
@@ -13,16 +13,16 @@ use crate::resp::Reply;
 use crate::storage::StorageResult;
 use crate::storage::streams::{Message, ProducerLimits, ProducerTable, StreamEdit};
 
-/// Who sends a message, and what tells it from the producer's others.
+/// A message's producer and idempotent ID.
 #[derive(Clone, Copy)]
 pub(super) struct Origin<'a> {
     pub(super) producer: &'a [u8],
-    /// The idempotent ID; `None` if it follows from the fields.
+    /// The idempotent ID, or `None` to derive it from the fields.
     key: Option<&'a [u8]>,
 }
 
 impl<'a> Origin<'a> {
-    /// The option that the words begin with, if it is `IDMP producer key` or `IDMPAUTO producer`.
+    /// Parses `IDMP producer key` or `IDMPAUTO producer` at the start of `words`.
     pub(super) fn parse(words: &[&'a [u8]]) -> Option<Self> {
         match *words {
             [word, producer, ..] if word.eq_ignore_ascii_case(b"IDMPAUTO") => Some(Self { producer, key: None }),
@@ -31,7 +31,7 @@ impl<'a> Origin<'a> {
         }
     }
 
-    /// Refuses empty names. Returns how many words follow the option's first.
+    /// Rejects an empty producer or idempotent ID. Returns the number of arguments that the option takes.
     pub(super) fn check(self) -> Result<usize, CommandError> {
         let problem = match (self.producer, self.key) {
             ([], None) => "ERR syntax error, IDMPAUTO requires a non-empty producer ID",
@@ -42,13 +42,14 @@ impl<'a> Origin<'a> {
         Err(CommandError::Static(problem))
     }
 
-    /// The idempotent ID of a message with these fields and values.
+    /// Returns the idempotent ID of a message with these fields and values.
     pub(super) fn key(self, fields: &[&[u8]]) -> Vec<u8> {
         self.key.map_or_else(|| content_key(fields), <[u8]>::to_vec)
     }
 }
 
-/// The idempotent ID of `IDMPAUTO`. The order of the pairs does not count. Streams store it, so a change needs a feature level.
+/// Derives the idempotent ID for `IDMPAUTO`, independent of the order of the pairs. Streams store the ID, so changing
+/// this function needs a new feature level.
 fn content_key(fields: &[&[u8]]) -> Vec<u8> {
     let (mut sums, mut xors) = ([0u64; 2], [0u64; 2]);
     for pair in fields.chunks_exact(2) {
@@ -60,11 +61,12 @@ fn content_key(fields: &[&[u8]]) -> Vec<u8> {
     [0, 1].map(|at| (sums[at] ^ xors[1 - at].rotate_left(1)).to_le_bytes()).concat()
 }
 
-/// The limits that a stream gets from the settings when a command creates it.
+/// The idempotency limits that a newly created stream takes from the settings.
 pub(super) struct InitialLimits(Option<ProducerLimits>);
 
 impl InitialLimits {
-    /// Those for a key; none if it exists.
+    /// Returns the limits to store for a key. There are none if the key already exists or the settings have their
+    /// defaults.
     pub(super) fn of(ctx: &WriteContext<'_>, key: &[u8]) -> StorageResult<Self> {
         let settings = ctx.store.encoding();
         let limits = ProducerLimits {
@@ -80,7 +82,7 @@ impl InitialLimits {
     }
 }
 
-/// `[IDMP-DURATION duration] [IDMP-MAXSIZE maxsize]`: the limits with these changes.
+/// Parses `[IDMP-DURATION duration] [IDMP-MAXSIZE maxsize]` and applies it to `old`.
 fn changed_limits(args: &[&[u8]], old: ProducerLimits) -> Result<ProducerLimits, CommandError> {
     const OPTIONS: [(&str, RangeInclusive<u64>, &str); 2] =
         [("IDMP-DURATION", ProducerLimits::DURATIONS_S, "seconds"), ("IDMP-MAXSIZE", ProducerLimits::SIZES, "entries")];

@@ -13,9 +13,9 @@ use crate::storage::streams::{
 use crate::types::number::parse_i64;
 use crate::types::{StreamId, UnixMs};
 
-/// Entries of each list in the full form, if the client does not say.
+/// The default COUNT of `XINFO STREAM … FULL`.
 const FULL_COUNT: usize = 10;
-/// Nodes up to which those of Redis's radix tree are counted; the number of more is estimated.
+/// For a stream with up to this many nodes, `radix-tree-nodes` is computed exactly. Beyond that, it is estimated.
 const COUNTED_NODES_MAX: u64 = 1000;
 
 /// `XINFO CONSUMERS|GROUPS|HELP|STREAM`
@@ -38,7 +38,7 @@ pub(super) fn xinfo(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>
     }
 }
 
-/// `[FULL [COUNT count]]`: entries of each list, `None` for the short form.
+/// Parses `[FULL [COUNT count]]`. Returns the maximum length of each list, or `None` for the short form.
 fn full_count(args: &[&[u8]]) -> Result<Option<usize>, CommandError> {
     let is = |index: usize, word: &str| args[index].eq_ignore_ascii_case(word.as_bytes());
     match args.len() {
@@ -73,7 +73,7 @@ fn optional(value: Option<i64>, reply: &mut Reply<'_>) {
     }
 }
 
-/// What both forms of XINFO STREAM begin with: a map that has room for `more` fields.
+/// Writes the fields common to both forms of XINFO STREAM, in a map sized for `more` additional fields.
 fn beginning(ctx: &ReadContext<'_>, stream: &dyn StreamView, more: usize, reply: &mut Reply<'_>) -> CommandResult {
     let has_producers = ctx.level >= Level::REDIS_8;
     reply.map(more + if has_producers { 13 } else { 7 });
@@ -98,11 +98,12 @@ fn beginning(ctx: &ReadContext<'_>, stream: &dyn StreamView, more: usize, reply:
     Ok(())
 }
 
-/// Nodes of the radix tree in which Redis would keep the nodes of entries, by 16 bytes each.
+/// Returns the number of nodes that Redis's radix tree would have. Its keys are the 16-byte master IDs of the stream's
+/// nodes.
 fn radix_nodes(stream: &dyn StreamView) -> Result<u64, CommandError> {
     let nodes = stream.head().nodes;
     if nodes > COUNTED_NODES_MAX {
-        // A leaf and the run of bytes before it for each.
+        // Estimate one leaf and one compressed node per key.
         return Ok(nodes * 2);
     }
     let mut keys = Vec::new();
@@ -110,8 +111,8 @@ fn radix_nodes(stream: &dyn StreamView) -> Result<u64, CommandError> {
     Ok(radix_nodes_below(&keys, 0))
 }
 
-/// Nodes below the first `depth` bytes, which all keys share: one for each run of bytes without a choice, one for each
-/// choice, one for each end.
+/// Counts the radix tree nodes for sorted keys that share their first `depth` bytes: one per compressed run of bytes,
+/// one per branch and one per leaf.
 fn radix_nodes_below(keys: &[[u8; 16]], depth: usize) -> u64 {
     let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return 1 };
     let shared = first[depth..].iter().zip(&last[depth..]).take_while(|(one, other)| one == other).count();
@@ -181,7 +182,7 @@ fn full(ctx: &ReadContext<'_>, stream: &dyn StreamView, count: usize, reply: &mu
     Ok(())
 }
 
-/// How far a group has come.
+/// Writes a group's `last-delivered-id`, `entries-read` and `lag`.
 fn progress(stream: &dyn StreamView, head: &GroupHead, level: Level, reply: &mut Reply<'_>) {
     id("last-delivered-id", head.last, reply);
     name("entries-read", reply);
@@ -190,7 +191,7 @@ fn progress(stream: &dyn StreamView, head: &GroupHead, level: Level, reply: &mut
     optional(head.lag(&stream.head(), level), reply);
 }
 
-/// Pending entries of a group, with the consumer of each, or of a consumer.
+/// Writes the pending entries of a consumer or of a group. A group's entries include their consumer's name.
 fn full_pending(stream: &dyn StreamView, owner: Owner, count: usize, reply: &mut Reply<'_>) -> CommandResult {
     let mut found = Vec::new();
     stream.pending(owner, IdRange::ALL, &mut |id, pending| {
@@ -284,9 +285,9 @@ mod tests {
         let key = |ms, seq| StreamId::new(ms, seq).to_bytes();
         assert_eq!(radix_nodes_below(&[], 0), 1);
         assert_eq!(radix_nodes_below(&[key(1, 1)], 0), 2);
-        // A run of seven bytes, a choice of two, two runs of eight, two ends.
+        // A run of seven bytes, a branch, two runs of eight bytes and two leaves.
         assert_eq!(radix_nodes_below(&[key(1, 1), key(2, 1)], 0), 6);
-        // A run of fifteen bytes, a choice of two, two ends.
+        // A run of fifteen bytes, a branch and two leaves.
         assert_eq!(radix_nodes_below(&[key(1, 1), key(1, 2)], 0), 4);
     }
 }

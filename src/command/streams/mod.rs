@@ -1,8 +1,9 @@
-//! Streams: logs of entries under one key, and the groups of consumers that read them.
+//! Stream commands, including consumer groups.
 //!
-//! `add` changes entries, `range` and `read` read them, and `idempotence` keeps duplicates out. `groups`, `group_read`,
-//! `pending`, `claim` and `release` are about groups. `info` tells about all of it, and `wait` says what a read that blocks
-//! waits for. `delete` and `references` remove entries with regard to the groups.
+//! `add` adds and trims entries, `range` and `read` read them, and `idempotence` deduplicates them. `groups`,
+//! `group_read`, `pending`, `claim` and `release` implement consumer groups. `delete` and `references` remove entries
+//! that groups may still refer to. `wait` decides when a blocking read blocks and wakes up, and `info` implements
+//! XINFO.
 
 mod add;
 mod args;

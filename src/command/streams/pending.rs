@@ -17,7 +17,7 @@ struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// Reads the filter; `None` when there is none. The order of checks is Redis's.
+    /// Parses the filter, if there is one. Errors are detected in the same order as in Redis.
     fn parse(args: &'a [&'a [u8]]) -> Result<Option<Self>, CommandError> {
         match args.len() {
             3 => return Ok(None),
@@ -114,7 +114,7 @@ fn list(
     Ok(())
 }
 
-/// Names of consumers, looked up when they change from one entry to the next.
+/// Looks up consumer names, caching the most recent one.
 pub(super) struct Names<'s> {
     stream: &'s dyn StreamView,
     group: GroupId,
@@ -126,7 +126,7 @@ impl<'s> Names<'s> {
         Self { stream, group, last: None }
     }
 
-    /// The name of a consumer; empty for nobody.
+    /// Returns a consumer's name, or an empty name for an entry without a consumer.
     pub(super) fn of(&mut self, consumer: Option<ConsumerId>) -> Result<&[u8], CommandError> {
         let Some(consumer) = consumer else { return Ok(&[]) };
         let is_last = self.last.as_ref().is_some_and(|(last, _)| *last == consumer);

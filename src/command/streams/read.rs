@@ -1,4 +1,4 @@
-//! XREAD, and the arguments and the reply that it shares with XREADGROUP.
+//! XREAD, and the argument parsing and reply format that it shares with XREADGROUP.
 
 use super::args::{Gathered, INVALID_ID, count_option, integer_or, reply_entry};
 use crate::command::context::ReadContext;
@@ -10,16 +10,15 @@ use crate::storage::streams::IdRange;
 use crate::types::number::parse_i64;
 use crate::types::{StreamId, UnixMs};
 
-/// From where on a stream is read.
+/// The position from which a stream is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum From {
-    /// After an id.
     After(StreamId),
-    /// After what is there (`$`).
+    /// After the current last entry (`$`).
     Now,
     /// At the last entry (`+`).
     Last,
-    /// After what the group has delivered (`>`).
+    /// After the group's last delivered entry (`>`).
     Undelivered,
 }
 
@@ -27,16 +26,16 @@ pub(super) enum From {
 #[derive(Default)]
 pub(super) struct ReadArgs<'a> {
     level: Level,
-    /// `BLOCK`, in milliseconds; 0 is forever.
+    /// The `BLOCK` timeout. 0 means no timeout.
     pub(super) block_ms: Option<u64>,
-    /// Most entries of each stream; 0 is no limit.
+    /// The maximum number of entries per stream. 0 means no limit.
     count: u64,
-    /// `CLAIM`: pending entries that are idle for so many milliseconds are read too.
+    /// `CLAIM`: also read pending entries that have been idle for at least this long.
     pub(super) claim_ms: Option<i64>,
     /// Group and consumer.
     pub(super) group: Option<(&'a [u8], &'a [u8])>,
     pub(super) no_ack: bool,
-    /// Where the keys begin among the arguments.
+    /// The argument index of the first key.
     pub(super) keys_at: usize,
     pub(super) keys: &'a [&'a [u8]],
     pub(super) ids: &'a [&'a [u8]],
@@ -100,7 +99,7 @@ impl<'a> ReadArgs<'a> {
         Ok(parsed)
     }
 
-    /// From where on the stream at a position among the keys is read.
+    /// Parses the ID argument for the key at index `position`.
     pub(super) fn from(&self, position: usize) -> Result<From, CommandError> {
         const MEANINGLESS: CommandError = CommandError::Static(
             "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
@@ -121,7 +120,7 @@ impl<'a> ReadArgs<'a> {
             (b">", None) => Err(ONLY_GROUPS),
             (b">", Some(_)) => Ok(From::Undelivered),
             (id, group) => match StreamId::parse(id, 0).ok_or(INVALID_ID)? {
-                // Redis uses this id for `>`.
+                // Redis represents `>` by this ID internally.
                 StreamId::MAX if group.is_some() => Ok(From::Undelivered),
                 id => Ok(From::After(id)),
             },
@@ -133,28 +132,30 @@ impl<'a> ReadArgs<'a> {
     }
 }
 
-/// How long an XREAD or XREADGROUP is to wait, in milliseconds, 0 forever; `None` when it does not wait, or is refused.
+/// Returns the `BLOCK` timeout of an XREAD or XREADGROUP, where 0 means no timeout. Returns `None` if the request is
+/// non-blocking or invalid.
 pub(in crate::command) fn block_ms(args: &[&[u8]]) -> Option<u64> {
-    // What the time or the level refuses is found when the request is executed.
+    // Errors that depend on the time or the feature level are reported when the request is executed.
     ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).ok()?.block_ms
 }
 
-/// Whether an XREAD or XREADGROUP asks to wait, as a level reads it.
+/// Returns whether an XREAD or XREADGROUP has `BLOCK` and is valid at this feature level.
 pub fn asks_to_wait(args: &[&[u8]], level: Level) -> bool {
     ReadArgs::parse(args, UnixMs(0), level).is_ok_and(|read| read.block_ms.is_some())
 }
 
-/// Whether a command is a valid XREADGROUP with `CLAIM`.
+/// Returns whether a request is a valid XREADGROUP with `CLAIM`.
 pub fn asks_to_claim(args: &[&[u8]]) -> bool {
     ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).is_ok_and(|read| read.claim_ms.is_some())
 }
 
-/// The group of a valid XREADGROUP; `None` for any other command.
+/// Returns the group of a valid XREADGROUP, or `None` for any other request.
 pub fn consumer_group(args: &[&[u8]]) -> Option<Vec<u8>> {
     Some(ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).ok()?.group?.0.to_vec())
 }
 
-/// A blocking read up to its keys, with only the options that all competing clients share.
+/// Returns the arguments of a blocking read up to `STREAMS`, reduced to the options that all clients competing for the
+/// same entries have in common.
 pub fn shared_options(args: &[&[u8]]) -> Vec<Vec<u8>> {
     let parsed = ReadArgs::parse(args, UnixMs(0), Level::REDIS_8).unwrap_or_default();
     let mut options = vec![args[0].to_ascii_uppercase(), b"BLOCK".to_vec(), b"0".to_vec()];
@@ -168,7 +169,7 @@ pub fn shared_options(args: &[&[u8]]) -> Vec<Vec<u8>> {
     options
 }
 
-/// The error of more keys than ids.
+/// Returns the error for unequal numbers of keys and IDs.
 fn unbalanced(groups: bool, level: Level) -> CommandError {
     let (name, ids) = match (level >= Level::REDIS_8, groups) {
         (false, _) => ("XREAD", "ID or '$'"),
@@ -180,7 +181,6 @@ fn unbalanced(groups: bool, level: Level) -> CommandError {
     ))
 }
 
-/// Reads the timeout of `BLOCK`.
 fn timeout(arg: &[u8], now: UnixMs, level: Level) -> Result<u64, CommandError> {
     const NO_NUMBER: CommandError = CommandError::Static("ERR timeout is not an integer or out of range");
     const NEGATIVE: CommandError = CommandError::Static("ERR timeout is negative");
@@ -191,7 +191,7 @@ fn timeout(arg: &[u8], now: UnixMs, level: Level) -> Result<u64, CommandError> {
     u64::try_from(timeout_ms).map_err(|_negative| NEGATIVE)
 }
 
-/// The error of a key or group that XREADGROUP does not find.
+/// Returns XREADGROUP's error for a missing key or group.
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     CommandError::Text(format!(
@@ -199,7 +199,7 @@ pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     ))
 }
 
-/// The streams of which something was read, as one reply: in RESP3 a map, in RESP2 an array of pairs.
+/// Collects the entries read from each stream into one reply: a map in RESP3, an array of pairs in RESP2.
 pub(super) struct Streams {
     gathered: Gathered,
 }
@@ -209,7 +209,7 @@ impl Streams {
         Self { gathered: Gathered::new() }
     }
 
-    /// Whether they are too long to be answered.
+    /// Returns whether the buffer has exceeded the reply size limit.
     pub(super) fn is_cut(&self) -> bool {
         self.gathered.is_cut()
     }
@@ -223,7 +223,7 @@ impl Streams {
         entries.finish(&mut reply);
     }
 
-    /// Replies with them; returns how many there are.
+    /// Writes the reply, and returns the number of streams in it.
     pub(super) fn finish(self, reply: &mut Reply<'_>) -> usize {
         let count = self.gathered.count();
         match (count, reply.protocol()) {
@@ -240,11 +240,11 @@ impl Streams {
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
 ///
-/// With nothing to read it replies as when the time has run out; waiting is not its affair.
+/// The handler never blocks. If there is nothing to read, it replies as on a timeout.
 pub(super) fn xread(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let read = ReadArgs::parse(args, ctx.now, ctx.level)?;
     let mut streams = Streams::new();
-    // One stream is open at a time: an open one of a row engine holds a view of the engine's files.
+    // Open one stream at a time, because on a disk engine each open stream holds a read view.
     for (position, key) in read.keys.iter().enumerate() {
         if streams.is_cut() {
             break;

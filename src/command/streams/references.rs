@@ -1,4 +1,4 @@
-//! Removing entries that groups may refer to: KEEPREF, DELREF and ACKED.
+//! Removal of entries that consumer groups may still refer to: KEEPREF, DELREF and ACKED.
 
 use crate::command::effects::{request, word};
 use crate::level::Level;
@@ -6,25 +6,24 @@ use crate::storage::StorageResult;
 use crate::storage::streams::{GroupId, IdRange, StreamEdit, StreamView, Threshold, Trim};
 use crate::types::StreamId;
 
-/// Below feature level 5, a trim reads at most so many ids at a time.
+/// Below feature level 5, a trim reads at most this many IDs at a time.
 const TRIM_STEP_ENTRIES: u64 = 256;
 
-/// The treatment of the groups' references to an entry that is to be removed.
+/// How to handle consumer groups' references to an entry that is being removed.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum References {
-    /// The entry goes and stays pending.
+    /// Remove the entry, but leave it in the pending lists.
     #[default]
     Keep,
-    /// The entry goes, also from all pending lists.
+    /// Remove the entry from the stream and from all pending lists.
     Delete,
-    /// The entry goes only if all groups have read and acknowledged it.
+    /// Remove the entry only if all groups have read and acknowledged it.
     Acknowledged,
 }
 
 impl References {
     const WORDS: [(&str, Self); 3] = [("KEEPREF", Self::Keep), ("DELREF", Self::Delete), ("ACKED", Self::Acknowledged)];
 
-    /// The treatment that a word asks for.
     pub(super) fn parse(word: &[u8]) -> Option<Self> {
         Self::WORDS.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())).map(|(_, found)| found)
     }
@@ -34,11 +33,11 @@ impl References {
 pub(super) struct Remover {
     references: References,
     groups: Vec<GroupId>,
-    /// No entry behind this one may go.
+    /// Entries with a greater ID must not be removed.
     last_removable: StreamId,
-    /// Entries that it has removed.
+    /// The number of entries removed from the stream.
     pub(super) removed: u64,
-    /// Pending entries that it has removed.
+    /// The number of entries removed from pending lists.
     pub(super) released: u64,
 }
 
@@ -57,7 +56,7 @@ impl Remover {
         Ok(Self { references, groups, last_removable, removed: 0, released: 0 })
     }
 
-    /// Removes an entry and returns whether it was there; `None` if a group still needs it.
+    /// Removes an entry and returns whether it existed. Returns `None` if a group still needs it.
     pub(super) fn remove(&mut self, stream: &mut dyn StreamEdit, id: StreamId) -> StorageResult<Option<bool>> {
         if id > self.last_removable {
             return Ok(None);
@@ -75,26 +74,24 @@ impl Remover {
     }
 }
 
-/// What a trim has done.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Trimmed {
-    /// Entries that it has removed.
     pub(super) removed: u64,
-    /// Entries that it has left.
+    /// The number of entries remaining.
     left: u64,
-    /// The last entry that it has removed, if others may be left before that.
+    /// The last removed ID. Set only if entries before it may remain.
     last: Option<StreamId>,
 }
 
 impl Trimmed {
-    /// The request that removes the same entries, however a replica's nodes are cut.
+    /// Returns an XTRIM request that removes the same entries on a Redis replica, regardless of its node boundaries.
     pub(super) fn effect(&self, key: &[u8], references: References) -> Vec<u8> {
         let (strategy, threshold): (&[u8], _) = match self.last.and_then(StreamId::next) {
             Some(end) => (b"MINID", word(end)),
             None => (b"MAXLEN", word(self.left)),
         };
         let mut args = vec![b"XTRIM", key, strategy, &threshold];
-        // Redis 7 does not know the word for the default.
+        // Omit the default, KEEPREF, which Redis 7 does not support.
         let words = References::WORDS.iter().filter(|(_, it)| *it == references && references != References::Keep);
         args.extend(words.map(|(name, _)| name.as_bytes()));
         request(&args)
@@ -124,7 +121,8 @@ pub(super) fn trim(
     while let Some(start) = next.filter(|_| remover.removed < wanted) {
         let (mut step, mut is_final) = (TRIM_STEP_ENTRIES.min(wanted - remover.removed), false);
         if level >= Level::REDIS_8 {
-            // Redis goes node by node. It begins none that would exceed the limit, and ends with the first that may not go whole.
+            // Redis trims node by node. It does not start a node that would exceed the limit, and stops after the first
+            // node that cannot be removed entirely.
             let Some(&first) = ids(&*stream, IdRange { start, end }, 1)?.first() else { break };
             step = stream.node(first)?.map_or(1, |node| node.live.into());
             if remover.removed + step > limit {
@@ -141,13 +139,13 @@ pub(super) fn trim(
         }
     }
     if remover.removed > 0 {
-        // Trimmed entries do not count as deleted.
+        // Restore the counters, because trimming must not raise `max-deleted-entry-id`.
         stream.set_counters(head.last, head.added, head.max_deleted)?;
     }
     Ok(Trimmed { removed: remover.removed, left: stream.head().len, last })
 }
 
-/// The first ids of a range; `count` is not zero.
+/// Returns the first `count` IDs of a range. `count` must not be zero.
 fn ids(stream: &dyn StreamView, range: IdRange, count: u64) -> StorageResult<Vec<StreamId>> {
     let mut ids = Vec::new();
     stream.entries(range, false, &mut |id, _| {

@@ -1,4 +1,4 @@
-//! XNACK: a consumer gives pending entries back to its group.
+//! XNACK, which releases pending entries back to their group.
 
 use super::args::{edit, no_group, strict_id};
 use super::claim::{DELIVERIES_MAX, check_group};
@@ -9,7 +9,7 @@ use crate::storage::streams::{Holder, Pending};
 use crate::types::StreamId;
 use crate::types::number::parse_i64;
 
-/// What becomes of an entry's number of deliveries.
+/// How a released entry's delivery count changes.
 #[derive(Clone, Copy)]
 enum Deliveries {
     OneLess,
@@ -17,7 +17,8 @@ enum Deliveries {
     Exactly(u64),
 }
 
-/// `SILENT|FAIL|FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]`, all but the first in any order.
+/// `SILENT|FAIL|FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]`. The options after the mode may be in any
+/// order.
 struct Release {
     deliveries: Deliveries,
     ids: Vec<StreamId>,

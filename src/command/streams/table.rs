@@ -1,4 +1,4 @@
-//! The commands of streams, declared.
+//! Declarations of the stream commands.
 
 use super::add::{xadd, xdel, xsetid, xtrim};
 use super::claim::{xautoclaim, xclaim};
@@ -36,7 +36,6 @@ const REFERENCES: Arg = Arg::one_of(
 )
 .optional();
 
-/// The commands of this family.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "XACK",

@@ -1,4 +1,5 @@
-//! What a client of XREAD or XREADGROUP with `BLOCK` waits for. The waiting itself is the server's affair.
+//! Decides when an XREAD or XREADGROUP with `BLOCK` blocks and wakes up. The blocking itself is implemented by the
+//! layers above.
 
 use super::claimable::{claimable, has_idle};
 use super::read::{From, ReadArgs, no_group};
@@ -8,27 +9,27 @@ use crate::storage::StorageError;
 use crate::storage::streams::IdRange;
 use crate::types::StreamId;
 
-/// A read of streams that found nothing and is to wait.
+/// A stream read that found nothing and must block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamWait {
-    /// The request to be executed when there may be something, with the ids that `$` stands for now.
+    /// The request to execute on wake-up, with each `$` replaced by the stream's last ID at the time of blocking.
     pub args: Vec<Vec<u8>>,
 }
 
-/// Why streams are looked at.
+/// The purpose of checking the streams for data.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Look {
-    /// The client does not wait yet.
+    /// The client is not blocked yet.
     First,
     ForNews,
     ForWork,
 }
 
-/// Whether a read of streams is to wait, and how. `None` when it is to be executed without blocking: because there is something
-/// to read, because it does not want to wait, or because executing it returns an error. Counts no hit and no miss.
+/// Returns how a stream read must block. Returns `None` if it should execute immediately, because data is available, it
+/// has no `BLOCK`, or it will fail. Does not count hits or misses.
 ///
 /// # Errors
-/// When an engine cannot be read.
+/// Fails if an engine cannot be read.
 pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<StreamWait>, CommandError> {
     let Ok(read @ ReadArgs { block_ms: Some(_), .. }) = ReadArgs::parse(args, ctx.now, ctx.level) else {
         return Ok(None);
@@ -50,11 +51,11 @@ pub fn stream_wait(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<Option<Strea
     Ok(Some(StreamWait { args: resolved }))
 }
 
-/// Whether a read of streams that waits is to be executed: because there is something to read or to claim, or because a
-/// group that it waits for is gone. A key that has come to hold something else does not end the wait of XREAD, as in Redis.
+/// Returns whether a blocked stream read should be executed: there are entries to read or claim, or its group no longer
+/// exists. As in Redis, XREAD stays blocked if its key changes to another type.
 ///
 /// # Errors
-/// When an engine cannot be read.
+/// Fails if an engine cannot be read.
 pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandError> {
     match find_news(ctx, args, Look::ForNews) {
         Err(error) if error.is_deterministic() => Ok(true),
@@ -62,13 +63,15 @@ pub fn has_news(ctx: &ReadContext<'_>, args: &[&[u8]]) -> Result<bool, CommandEr
     }
 }
 
-/// Like [`has_news`], but an idle entry that is gone counts too: executing the read keeps the next look from walking over it.
-/// Replicas may differ in this, so it is only for deciding what to propose. A failure counts as work, which then answers it.
+/// Like [`has_news`], but also true for an idle pending entry that was deleted, since executing the read saves later
+/// checks from skipping it again. Replicas may differ in this, so use it only to decide what to propose. An error
+/// yields true, so that executing the read reports it.
 pub fn has_work(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
     find_news(ctx, args, Look::ForWork).unwrap_or(true)
 }
 
-/// Whether an XREADGROUP without BLOCK would answer nil, and only reset an idle time that is still negligible.
+/// Returns whether a non-blocking XREADGROUP would reply with nil, and would only reset a consumer idle time that is
+/// still negligible.
 pub fn is_empty_poll(ctx: &ReadContext<'_>, args: &[&[u8]]) -> bool {
     const NEGLIGIBLE_MS: u64 = 50;
     let Ok(ReadArgs { block_ms: None, claim_ms: None, group: Some((group, consumer)), keys, .. }) =

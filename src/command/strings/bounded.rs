@@ -27,7 +27,7 @@ struct Options<'a> {
     saturate: bool,
     expire: Option<(Unit, &'a [u8])>,
     persist: bool,
-    /// `ENX`: a key that has an expiry keeps it.
+    /// `ENX`: set the expiry only if the key has none.
     only_first_expiry: bool,
 }
 
@@ -44,7 +44,7 @@ fn finite(number: LongDouble, error: &'static str) -> Result<LongDouble, Command
 }
 
 impl<'a> Options<'a> {
-    /// No option may stand twice.
+    /// Parses the options. Repeating an option is an error.
     fn parse(args: &'a [&'a [u8]]) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut cursor = Cursor::new(args, 2);
@@ -73,7 +73,6 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The expiry that is asked for.
     fn expiry(&self, now: UnixMs) -> Result<Expiry, CommandError> {
         const INVALID: CommandError = CommandError::Static("ERR invalid expire time in 'increx' command");
         match self.expire {
@@ -84,7 +83,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// Returns the value afterwards and the increment that was applied.
+    /// Returns the resulting value and the increment that was actually applied.
     fn add_integer(&self, ctx: &mut WriteContext<'_>, key: &[u8], by: i64) -> Result<[i64; 2], CommandError> {
         const OVERFLOW: CommandError = CommandError::Static("ERR applied increment would overflow");
         let lower = self.lower.map_or(Ok(i64::MIN), |text| integer("LBOUND", text))?;
@@ -103,7 +102,7 @@ impl<'a> Options<'a> {
         Ok([new, applied])
     }
 
-    /// Returns the value afterwards and the increment that was applied.
+    /// Returns the resulting value and the increment that was actually applied.
     fn add_float(
         &self,
         ctx: &mut WriteContext<'_>,

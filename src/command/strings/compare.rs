@@ -1,4 +1,4 @@
-//! Conditions on the value of a string, and the commands that only compare: DIGEST, DELEX and DELIFEQ.
+//! Conditions on a string's value or digest, and the commands DIGEST, DELEX and DELIFEQ.
 
 use twox_hash::XxHash3_64;
 
@@ -8,7 +8,7 @@ use crate::resp::Reply;
 use crate::storage::Kind;
 use crate::storage::strings::StringRead;
 
-/// A digest is written with so many hexadecimal digits.
+/// The length of a digest in hexadecimal digits.
 const DIGEST_DIGITS: usize = 16;
 
 /// A way to compare a stored string with an argument.
@@ -21,7 +21,6 @@ pub(super) enum Comparison {
 }
 
 impl Comparison {
-    /// Each comparison with the word that asks for it.
     pub(super) const WORDS: [(&str, Self); 4] = [
         ("IFEQ", Self::Equal),
         ("IFNE", Self::NotEqual),
@@ -29,7 +28,7 @@ impl Comparison {
         ("IFDNE", Self::DigestNotEqual),
     ];
 
-    /// Compares. An absent string differs from every argument.
+    /// Returns whether the condition holds. A missing key is unequal to every argument.
     pub(super) fn holds(self, stored: Option<StringRead<'_>>, argument: &[u8]) -> Result<bool, CommandError> {
         const NO_DIGEST: CommandError = CommandError::Static("ERR must be exactly 16 hexadecimal characters");
         let is_equal = match (self, stored) {

@@ -1,4 +1,4 @@
-//! Changing parts of strings.
+//! APPEND and SETRANGE.
 
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NOT_INTEGER};
@@ -25,7 +25,7 @@ pub(super) fn append(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     Ok(())
 }
 
-/// `SETRANGE key offset value`: zero bytes fill a gap.
+/// `SETRANGE key offset value`. Any gap is padded with zero bytes.
 pub(super) fn setrange(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     const OFFSET: CommandError = CommandError::Static("ERR offset is out of range");
     let (key, value) = (args[1], args[3]);

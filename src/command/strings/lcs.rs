@@ -1,8 +1,8 @@
 //! `LCS`: the longest common subsequence of two strings.
 //!
-//! The textbook dynamic programming table: cell (i, j) holds the length of the longest common subsequence
-//! of the first i bytes of one string and the first j of the other. Walking it backwards yields
-//! the subsequence and the ranges it consists of, in Redis's order: last range first.
+//! It uses the standard dynamic programming table: cell (i, j) holds the LCS length of the first i bytes of one string
+//! and the first j bytes of the other. Backtracking yields the subsequence and its ranges in Redis's order, last range
+//! first.
 
 use std::borrow::Cow;
 
@@ -90,7 +90,7 @@ fn operand<'a>(ctx: &ReadContext<'a>, key: &[u8]) -> Result<Cow<'a, [u8]>, Comma
     }
 }
 
-/// A stretch that both strings share.
+/// A run of bytes common to both strings.
 struct Range {
     start_a: usize,
     start_b: usize,
@@ -99,7 +99,7 @@ struct Range {
 
 struct Found {
     subsequence: Vec<u8>,
-    /// Last first.
+    /// Ordered from the end of the strings to their start.
     ranges: Vec<Range>,
 }
 
@@ -146,7 +146,7 @@ impl<'a> Table<'a> {
     fn trace(&self) -> Found {
         let mut subsequence = Vec::with_capacity(self.length());
         let mut ranges: Vec<Range> = Vec::new();
-        // Whether the last range may still grow at its start.
+        // Whether the most recent range can still be extended backwards.
         let mut open = false;
         let (mut i, mut j) = (self.a.len(), self.b.len());
         while i > 0 && j > 0 {

@@ -1,7 +1,7 @@
-//! Strings.
+//! String commands.
 //!
-//! [`set`] writes whole strings and expiries, [`read`] reads them, [`number`] counts, [`edit`] changes
-//! parts, and [`lcs`] compares two. [`compare`] has conditions on a value, and [`bounded`] a counter with bounds.
+//! [`set`] writes whole strings, [`read`] reads them, [`edit`] changes parts of them, and [`number`] increments them.
+//! [`compare`] implements conditions on a value, [`bounded`] implements INCREX, and [`lcs`] implements LCS.
 
 mod bounded;
 mod compare;
@@ -36,7 +36,6 @@ const PX: Arg = Arg::integer("milliseconds").after("PX");
 const EXAT: Arg = Arg::unix_time("unix-time-seconds").after("EXAT");
 const PXAT: Arg = Arg::unix_time("unix-time-milliseconds").after("PXAT");
 
-/// The commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "APPEND",

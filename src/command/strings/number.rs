@@ -1,4 +1,4 @@
-//! Strings that are numbers.
+//! INCR, DECR and their variants.
 
 use crate::command::context::WriteContext;
 use crate::command::error::{CommandError, CommandResult, NOT_FLOAT, NOT_INTEGER};
@@ -8,9 +8,7 @@ use crate::storage::{Address, Expiry, StringValue};
 use crate::types::decimal::LongDouble;
 use crate::types::number::parse_i64;
 
-/// What INCR and its like answer when the sum does not fit 64 bits.
 pub(in crate::command) const OVERFLOW: CommandError = CommandError::Static("ERR increment or decrement would overflow");
-/// What INCRBYFLOAT and its like answer when the sum is no number.
 pub(in crate::command) const NOT_FINITE: CommandError =
     CommandError::Static("ERR increment would produce NaN or Infinity");
 
@@ -72,7 +70,7 @@ pub(super) fn incrbyfloat(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mu
         return Err(NOT_FINITE);
     }
     let text = new.to_human_string();
-    // Redis keeps the sum as text, whole or not.
+    // Redis stores the result as text even if it is an integer.
     let (at, now) = (ctx.at(args[1]), ctx.now);
     ctx.engine_mut(at).set_text(at, text.as_bytes(), Expiry::Keep, now)?;
     ctx.changed(1, EventClass::String, "incrbyfloat", args[1]);

@@ -1,4 +1,4 @@
-//! Reading strings.
+//! Commands that read strings.
 
 use std::ops::Range;
 
@@ -19,7 +19,7 @@ pub(super) fn get(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) 
     Ok(())
 }
 
-/// `MGET key [key ...]`; a key that holds no string is as good as absent.
+/// `MGET key [key ...]`. A key of another type yields nil.
 pub(super) fn mget(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     reply.array(args.len() - 1);
     for keys in args[1..].chunks(LOOK_AHEAD_COMMANDS_MAX) {
@@ -56,7 +56,7 @@ fn integer(arg: &[u8]) -> Result<i64, CommandError> {
     parse_i64(arg).ok_or(NOT_INTEGER)
 }
 
-/// The bytes from `start` to `end`, both included; negative positions count from the end.
+/// Converts the inclusive `start` and `end` to a byte range. Negative indexes count from the end.
 fn range(len: usize, start: i64, end: i64) -> Range<usize> {
     if start < 0 && end < 0 && start > end {
         return 0..0;

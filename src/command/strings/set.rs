@@ -1,4 +1,4 @@
-//! Writing whole strings.
+//! SET and the other commands that write whole strings.
 
 use smallvec::SmallVec;
 
@@ -16,10 +16,9 @@ use crate::storage::{Expiry, LookUp, StorageResult};
 use crate::types::UnixMs;
 use crate::types::number::parse_i64;
 
-/// Milliseconds of a second.
 const SECOND_MS: i64 = 1000;
 
-/// How an expiry is written down.
+/// The unit of an expiry argument.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
     Seconds,
@@ -29,7 +28,7 @@ pub(super) enum Unit {
 }
 
 impl Unit {
-    /// The unit that a word names.
+    /// Parses `EX`, `PX`, `EXAT` or `PXAT`.
     pub(super) fn of(word: &[u8]) -> Option<Self> {
         const WORDS: [(&str, Unit); 4] = [
             ("EX", Unit::Seconds),
@@ -41,7 +40,7 @@ impl Unit {
         found.map(|(_, unit)| unit)
     }
 
-    /// The point in time that `arg` stands for in this unit.
+    /// Converts an expiry argument to an absolute time. Fails with `invalid` if it is not positive or overflows.
     pub(super) fn time(self, arg: &[u8], now: UnixMs, invalid: CommandError) -> Result<UnixMs, CommandError> {
         let number = parse_i64(arg).ok_or(NOT_INTEGER)?;
         let absolute = match self {
@@ -60,7 +59,7 @@ impl Unit {
 /// The options of SET, MSETEX and GETEX.
 #[derive(Default)]
 struct Options<'a> {
-    /// `XX` or `NX`: whether the key must exist, or must not.
+    /// `Some(true)` for `XX` (the key must exist), `Some(false)` for `NX` (it must not).
     exists: Option<bool>,
     comparison: Option<(Comparison, &'a [u8])>,
     get: bool,
@@ -70,12 +69,13 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Options of SET from argument `first` on. Each may be repeated; contradictions are errors.
+    /// Parses the options of SET, starting at index `first`. An option may be repeated, but conflicting options are an
+    /// error.
     fn of_set(args: &'a [&'a [u8]], first: usize, level: Level) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut cursor = Cursor::new(args, first);
         while cursor.remaining() > 0 {
-            // Redis 8 takes NX and XX after a comparison, but not before one.
+            // Redis 8 accepts NX and XX after a comparison, but not before one.
             let may_add = options.comparison.is_none() || level >= Level::REDIS_8;
             if may_add && options.exists != Some(true) && cursor.accept("NX") {
                 options.exists = Some(false);
@@ -100,7 +100,6 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Options of GETEX from argument `first` on.
     fn of_getex(args: &'a [&'a [u8]], first: usize) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut cursor = Cursor::new(args, first);
@@ -114,7 +113,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// The expiry of the strings that are set.
+    /// Returns the expiry to give the written keys.
     fn expiry(&self, now: UnixMs, invalid: CommandError) -> Result<Expiry, CommandError> {
         Ok(match self.expire {
             Some((unit, time)) => Expiry::At(unit.time(time, now, invalid)?),
@@ -134,14 +133,14 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Consumes the word of a comparison that the level knows.
+/// Consumes a comparison keyword, if it is supported at this feature level.
 fn accept_comparison(cursor: &mut Cursor<'_>, level: Level) -> Option<Comparison> {
     let since = |comparison| if comparison == Comparison::Equal { Level::VALUE_CONDITIONS } else { Level::PROGRAMS };
     let accepted = Comparison::WORDS.into_iter().find(|&(word, it)| level >= since(it) && cursor.accept(word));
     accepted.map(|(_, comparison)| comparison)
 }
 
-/// Sets a key to a string, with the events of SET.
+/// Sets a key to a string, and records the events of SET.
 #[inline]
 fn store(ctx: &mut WriteContext<'_>, key: &[u8], value: &[u8], expiry: Expiry) -> StorageResult<()> {
     ctx.set_string(key, value, expiry)?;
@@ -263,7 +262,7 @@ pub(super) fn getex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Repl
     Ok(())
 }
 
-/// Replies with the string at a key, or null; returns whether there is one.
+/// Replies with the string at a key, or nil. Returns whether the key exists.
 fn reply_old(ctx: &mut WriteContext<'_>, key: &[u8], reply: &mut Reply<'_>) -> Result<bool, CommandError> {
     let old = ctx.string(key)?;
     match &old {
@@ -288,7 +287,7 @@ pub(super) fn mset(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply
     Ok(())
 }
 
-/// `MSETNX key value [key value ...]`: all or none.
+/// `MSETNX key value [key value ...]`. Sets all keys or none.
 pub(super) fn msetnx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(arity_error("msetnx"));
@@ -304,7 +303,7 @@ pub(super) fn msetnx(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     Ok(())
 }
 
-/// `MSETEX numkeys key value [key value ...] [NX|XX] [EX|PX|EXAT|PXAT time|KEEPTTL]`: all or none.
+/// `MSETEX numkeys key value [key value ...] [NX|XX] [EX|PX|EXAT|PXAT time|KEEPTTL]`. Sets all keys or none.
 pub(super) fn msetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     const NO_COUNT: CommandError = CommandError::Static("ERR invalid numkeys value");
     const TOO_FEW: CommandError = CommandError::Static("ERR wrong number of key-value pairs");
@@ -326,7 +325,7 @@ pub(super) fn msetex(ctx: &mut WriteContext<'_>, args: &[&[u8]], reply: &mut Rep
     }
     for pair in pairs.chunks_exact(2) {
         ctx.set_string(pair[0], pair[1], expiry)?;
-        // Redis names the two events in another order than for SET.
+        // Redis emits these two events in the opposite order for SET.
         if let Expiry::At(_) = expiry {
             ctx.notify(EventClass::Generic, "expire", pair[0]);
         }

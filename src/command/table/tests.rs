@@ -1,4 +1,4 @@
-//! The table checked against itself.
+//! Consistency checks of the command table.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +53,7 @@ fn every_name_is_found_in_any_case() {
 fn names_are_upper_case_and_unique() {
     let mut seen = BTreeSet::new();
     for spec in all() {
-        // Looking names up relies on their having no other bytes than these.
+        // The lookup by name assumes that names contain only these bytes.
         assert!(spec.name.bytes().all(|byte| byte.is_ascii_uppercase() || b"_-.".contains(&byte)), "{}", spec.name);
         assert!(seen.insert(spec.name.to_owned()), "{} is there twice", spec.name);
         for subcommand in spec.subcommands {
@@ -97,10 +97,10 @@ fn indexes_are_positions() {
 #[test]
 fn writes_are_those_that_the_store_runs_as_writes() {
     for spec in all() {
-        // The server writes for MIGRATE, and changes the definitions of indexes.
+        // These writes are executed by the server layer: MIGRATE, and changes to index definitions.
         let defines = spec.name.starts_with("FT.") && !spec.flags.has(Flags::READONLY) && spec.name != "FT.CONFIG";
         let writes = matches!(spec.handler, Handler::Write(_)) || spec.name == "MIGRATE" || defines;
-        // A script may write, and is no write for Redis.
+        // Scripts may write, but Redis does not flag them as writes.
         assert_eq!(spec.flags.has(Flags::WRITE), writes && !spec.flags.has(Flags::SCRIPT), "{}", spec.name);
         assert!(!(writes && spec.flags.has(Flags::READONLY)), "{}", spec.name);
         let reads_keys = matches!(spec.handler, Handler::Read(_)) && spec.subcommands.is_empty();
@@ -145,14 +145,14 @@ fn check_keys(name: &str, specs: &[KeySpec], arity: usize) {
             }
             KeySpec::Counted { count_at, .. } => count_at + 1,
             KeySpec::CountedPairs { count_at, .. } => count_at + 1,
-            // It need not be there.
+            // An optional keyword may lie beyond the minimum arity.
             KeySpec::Keyword { from, limit: 0, .. } => {
                 assert!(from > 0, "{name}");
                 continue;
             }
             KeySpec::Keyword { from, .. } => from + 1,
         };
-        // The rest of the arguments may be none.
+        // A range that extends to the last argument may be empty.
         let may_lack = matches!(*spec, KeySpec::Range { last, .. } if last < 0);
         assert!(
             usize::from(first.unsigned_abs()) < arity + usize::from(may_lack),
@@ -161,7 +161,7 @@ fn check_keys(name: &str, specs: &[KeySpec], arity: usize) {
     }
 }
 
-/// Checks arguments and returns how many of them are keys.
+/// Validates argument declarations, and returns how many of them are keys.
 fn check_args(name: &str, args: &[Arg], key_specs: usize) -> usize {
     let mut keys = 0;
     for arg in args {
@@ -182,7 +182,7 @@ fn check_args(name: &str, args: &[Arg], key_specs: usize) -> usize {
     keys
 }
 
-/// One specification may cover several arguments that are keys, as in LCS; each covers one or more.
+/// Checks that every key spec has at least one documented key argument. It may have several, as in LCS.
 fn check_documented(name: &str, args: &[Arg], specs: &[KeySpec]) {
     let keys = check_args(name, args, specs.len());
     if let [KeySpec::Range { access: Access::Channel, .. }] = specs {
@@ -269,6 +269,6 @@ fn errors_repeat_no_more_than_redis_does() {
     let quoted = "x".repeat(128);
     assert_eq!(error, format!("ERR unknown command '{quoted}', with args beginning with: '{quoted}' "));
     let error = unknown_command(&[b"foo", &long.as_bytes()[..120], b"abcdefgh", b"more"]).to_string();
-    // 123 bytes are used up by the first argument and its quotes; 5 are left.
+    // The first argument uses 123 of the 128 bytes, with its quotes and a space, which leaves 5.
     assert_eq!(error, format!("ERR unknown command 'foo', with args beginning with: '{}' 'abcde' ", "x".repeat(120)));
 }

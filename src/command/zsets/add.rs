@@ -1,4 +1,4 @@
-//! Adding and removing members.
+//! ZADD, ZINCRBY and ZREM.
 
 use smallvec::SmallVec;
 
@@ -12,20 +12,18 @@ use crate::resp::Reply;
 use crate::storage::{ScoreRule, ZaddOutcome};
 use crate::types::number::parse_f64;
 
-/// Members with scores.
 type Pairs<'a> = SmallVec<[(&'a [u8], f64); 4]>;
 
 /// The options of ZADD.
 #[derive(Clone, Copy, Default)]
 pub(in crate::command) struct AddOptions {
-    /// Which scores are set.
     pub(in crate::command) rule: ScoreRule,
-    /// `CH`: reply with the number of changes.
+    /// `CH`: reply with the number of added or updated members.
     pub(in crate::command) changes: bool,
 }
 
 impl AddOptions {
-    /// Takes one more option; returns whether it was one.
+    /// Consumes one option. Returns false if the next argument is not an option.
     fn accept(&mut self, cursor: &mut Cursor<'_>) -> bool {
         let rule = &mut self.rule;
         for (word, option) in [
@@ -108,7 +106,7 @@ pub(in crate::command) fn add_all(
     Ok(outcome)
 }
 
-/// Replies as ZADD does.
+/// Writes the reply of ZADD.
 pub(in crate::command) fn reply_added(outcome: ZaddOutcome, options: AddOptions, level: Level, reply: &mut Reply<'_>) {
     if options.rule.increment {
         match outcome.score {

@@ -1,4 +1,5 @@
-//! Unions, intersections and differences of sorted sets, and of sets, whose members count as having the score 1.
+//! Union, intersection and difference of sorted sets. Plain sets are accepted as inputs, with a score of 1 for every
+//! member.
 
 use std::cell::Cell;
 
@@ -19,7 +20,7 @@ use crate::storage::{Address, SetRead, StorageError, StorageResult, ZsetRead};
 use crate::types::number::{parse_f64, parse_i64};
 use crate::types::{Db, UnixMs};
 
-/// Its order differs between replicas, and is never seen: results are sorted.
+/// The iteration order differs between replicas, but is never visible because results are sorted.
 type Scores = HashMap<Vec<u8>, f64>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,18 +30,18 @@ enum Operation {
     Difference,
 }
 
-/// What becomes of the scores of a member that several sets have.
+/// How the scores of a member that occurs in several inputs are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Aggregate {
     Sum,
     Min,
     Max,
-    /// The weights of the sets are added up, and the scores ignored.
+    /// Sums the weights of the inputs that contain the member, ignoring the scores.
     Count,
 }
 
 impl Aggregate {
-    /// As Redis does it: opposite infinities add up to 0.
+    /// Combines two scores. As in Redis, opposite infinities sum to 0.
     fn of(self, score: f64, other: f64) -> f64 {
         match self {
             Self::Sum | Self::Count => not_nan(score + other),
@@ -50,7 +51,7 @@ impl Aggregate {
         }
     }
 
-    /// What a set of this weight contributes for a member with this score.
+    /// Returns a member's contribution from an input with this weight.
     fn weighted(self, weight: f64, score: f64) -> f64 {
         if self == Self::Count { weight } else { weight * score }
     }
@@ -60,15 +61,15 @@ fn not_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// A set that the command names.
+/// An input set.
 struct Source<'k> {
     key: &'k [u8],
-    /// 0 when it is not there.
+    /// 0 if the key does not exist.
     len: u64,
     weight: f64,
 }
 
-/// A set that is open.
+/// An open input.
 enum Opened<'a> {
     Zset(ZsetRead<'a>),
     Set(SetRead<'a>),
@@ -97,14 +98,14 @@ impl Opened<'_> {
     }
 }
 
-/// Where sets are looked up.
+/// The context in which inputs are looked up.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     store: &'a Store,
     db: Db,
     now: UnixMs,
     level: Level,
-    /// Keys that were found and not found are counted here, if they are counted.
+    /// The hit and miss counters, or `None` if lookups are not counted.
     counters: Option<[&'a Cell<u64>; 2]>,
 }
 
@@ -122,7 +123,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Looks a set up, so that a key of another kind is refused before anything else.
+    /// Looks up an input, so that a key of the wrong type fails the command before any work is done.
     fn source(self, key: &[u8]) -> StorageResult<Source<'_>> {
         let len = self.open(key)?.map(|opened| opened.len());
         if let Some([hits, misses]) = self.counters {
@@ -133,31 +134,27 @@ impl<'a> Place<'a> {
     }
 }
 
-/// What is asked for, and of which sets. Only one or two of them are open at a time; [`portions`](crate::command::portions)
-/// says why.
+/// A parsed request. At most two of its inputs are open at a time; [`portions`](crate::command::portions) explains why.
 struct Query<'a, 'k> {
     place: Place<'a>,
     operation: Operation,
     sources: Vec<Source<'k>>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// Of ZINTERCARD: members to count at most; 0 is no limit.
+    /// The LIMIT of ZINTERCARD. 0 means no limit.
     limit: u64,
 }
 
-/// Which options a command takes.
+/// Whether a command returns, stores or counts its result, which determines the options that it accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
-    /// It replies with members.
     Members,
-    /// It stores them.
     Store,
-    /// It counts them.
     Card,
 }
 
 impl<'a, 'k> Query<'a, 'k> {
-    /// Reads what stands from the number of keys on, at `count_at`.
+    /// Parses the arguments from `numkeys`, which is at index `count_at`.
     fn parse(
         place: Place<'a>,
         args: &[&'k [u8]],
@@ -217,10 +214,10 @@ impl<'a, 'k> Query<'a, 'k> {
         Ok(())
     }
 
-    /// The members with their scores, in no order.
+    /// Returns the resulting members and scores, unsorted.
     fn evaluate(mut self) -> StorageResult<Vec<(Vec<u8>, f64)>> {
         if self.operation != Operation::Difference {
-            // Sums depend on the order: Redis adds up from the smallest set to the largest.
+            // Floating-point sums depend on the order, and Redis sums from the smallest set to the largest.
             self.sources.cold_sort_by_key(|source| source.len);
         }
         match self.operation {
@@ -255,7 +252,7 @@ impl<'a, 'k> Query<'a, 'k> {
         Ok(scores.into_iter().collect())
     }
 
-    /// Visits the members of an intersection. The sets are in order of their sizes.
+    /// Visits the members of the intersection. `sources` must be sorted by ascending size.
     fn intersect(&self, visit: &mut dyn FnMut(Vec<u8>, f64) -> bool) -> StorageResult<()> {
         let Some((smallest, others)) = self.sources.split_first() else { return Ok(()) };
         let Some(set) = self.place.open(smallest.key)? else { return Ok(()) };
@@ -383,7 +380,7 @@ fn store_result(
         Operation::Difference => "zdiffstore",
     };
     store(ctx, args[1], members, 1, event, reply)?;
-    // Replicas older than Redis 8.8 do not know COUNT, so they are sent the result.
+    // Redis replicas older than 8.8 do not support AGGREGATE COUNT, so send them the result instead.
     if counts && let Some(effects) = &mut ctx.effects {
         effects.push_value(ctx.store, Address::new(ctx.db, args[1]), ctx.now)?;
     }

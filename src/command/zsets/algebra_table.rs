@@ -1,4 +1,4 @@
-//! Commands on multiple sorted sets.
+//! Declarations of the commands that combine several sorted sets.
 
 use super::algebra::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
 use crate::command::spec::{Access, Arg, Arity, CommandSpec, Flags, Group, Growth, Handler, KeySpec, MultiKey};
@@ -12,7 +12,7 @@ const AGGREGATE: Arg = Arg::one_of(
 .optional();
 const WITH_SCORES: Arg = Arg::word("withscores", "WITHSCORES").optional();
 
-/// What the commands that reply with the result have in common.
+/// Defaults for the commands that return their result.
 const READS: CommandSpec = CommandSpec {
     since: "6.2.0",
     group: Group::SortedSet,
@@ -22,7 +22,7 @@ const READS: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// What the commands that store the result have in common.
+/// Defaults for the commands that store their result.
 const STORES: CommandSpec = CommandSpec {
     since: "2.0.0",
     group: Group::SortedSet,
@@ -33,7 +33,6 @@ const STORES: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// The commands of this family that are about several sets.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZDIFF",

@@ -1,13 +1,8 @@
-//! Sorted sets: members in the order of their scores.
+//! Sorted set commands.
 //!
-//! | file | what it has |
-//! |---|---|
-//! | `add` | ZADD, ZINCRBY, ZREM |
-//! | `read` | scores, ranks, counts, ZSCAN, ZRANDMEMBER |
-//! | `range` | ZRANGE in all its forms, ZRANGESTORE, ZREMRANGEBY… |
-//! | `pop` | ZPOPMIN, ZPOPMAX, ZMPOP |
-//! | `algebra` | unions, intersections and differences |
-//! | `out` | members and scores as replies |
+//! `add` adds and removes members, `read` looks them up, and `pop` pops them. `range` implements ZRANGE and its
+//! variants, and `algebra` unions, intersections and differences; their commands are declared in `range_table` and
+//! `algebra_table`. `out` writes results to a reply or to a key.
 
 mod add;
 mod algebra;
@@ -29,7 +24,7 @@ use add::{zadd, zincrby, zrem};
 use pop::{zpopmax, zpopmin};
 use read::{zcard, zcount, zlexcount, zmscore, zrandmember, zrank, zrevrank, zscan, zscore};
 
-/// The commands of this family that are not about ranges or about several sets.
+/// The sorted set commands that are not in `range_table` or `algebra_table`.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZADD",

@@ -1,4 +1,4 @@
-//! Members and scores as replies, and results as sorted sets.
+//! Writes members and scores to a reply, or stores them as a sorted set.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::level::Level;
 use crate::resp::Reply;
 use crate::storage::{StorageResult, ZsetRead};
 
-/// Replies with the members that have the ranks of a range, with or without their scores.
+/// Replies with the members in a range of ranks, optionally with their scores.
 pub(super) fn reply_ranks(
     zset: &ZsetRead<'_>,
     ranks: Range<u64>,
@@ -27,18 +27,16 @@ pub(super) fn reply_ranks(
     })
 }
 
-/// A number of members in memory.
 pub(super) fn length(count: u64) -> usize {
     usize::try_from(count).expect("counts fit the address space")
 }
 
-/// Replies with all members and scores.
 pub(in crate::command) fn reply_whole(zset: &ZsetRead<'_>, level: Level, reply: &mut Reply<'_>) -> StorageResult<()> {
     reply_ranks(zset, 0..zset.len(), false, true, level, reply)
 }
 
-/// Puts members in any order, none twice, in the place of whatever a key held; with none the key is gone. Replies
-/// with their number. `changes` is what counts for them.
+/// Replaces a key with a sorted set of `members`, which must be distinct but need not be sorted, and replies with their
+/// number. Deletes the key if there are none. Otherwise adds `changes` to the dirty count.
 pub(in crate::command) fn store(
     ctx: &mut WriteContext<'_>,
     key: &[u8],

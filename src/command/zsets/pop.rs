@@ -1,4 +1,4 @@
-//! Popping members with the lowest or the highest scores.
+//! ZPOPMIN, ZPOPMAX and ZMPOP.
 
 use super::out::length;
 use crate::command::context::WriteContext;
@@ -10,23 +10,21 @@ use crate::command::multi_pop::MultiPop;
 use crate::resp::{Protocol, Reply};
 use crate::types::number::parse_i64;
 
-/// Which end members are popped from.
+/// Whether to pop the lowest or the highest scores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::command) enum End {
-    /// Those with the lowest scores.
     Min,
-    /// Those with the highest scores.
     Max,
 }
 
-/// How popped members are told.
+/// The reply format of a pop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     /// ZPOPMIN without a count: member and score.
     Single,
     /// BZPOPMIN: key, member and score.
     WithKey,
-    /// ZPOPMIN with a count: as ZRANGE with scores.
+    /// ZPOPMIN with a count: like ZRANGE with WITHSCORES.
     Many,
     /// ZMPOP: the key, and pairs of member and score.
     Nested,
@@ -67,7 +65,7 @@ pub(in crate::command) fn zmpop(ctx: &mut WriteContext<'_>, args: &[&[u8]], repl
     Ok(())
 }
 
-/// What ZMPOP asks for, from the number of keys on.
+/// Parses the arguments of ZMPOP from `numkeys` on.
 pub(in crate::command) fn parse_zmpop<'a>(
     args: &'a [&'a [u8]],
     numkeys_at: usize,
@@ -81,8 +79,8 @@ pub(in crate::command) fn parse_zmpop<'a>(
     })
 }
 
-/// Pops up to `count` members from the first of several sorted sets that is there, and replies with them. Returns
-/// whether there was one; if not, nothing was replied.
+/// Pops up to `count` members from the first sorted set that exists, and replies with them. Returns false, without
+/// replying, if none exists.
 fn pop_first(
     ctx: &mut WriteContext<'_>,
     keys: &[&[u8]],

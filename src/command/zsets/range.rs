@@ -1,4 +1,4 @@
-//! Ranges by rank, by score and by member.
+//! ZRANGE and its variants, ZRANGESTORE, and the ZREMRANGEBY commands.
 
 use std::ops::Range;
 
@@ -13,7 +13,6 @@ use crate::storage::{StorageResult, ZsetEdge, ZsetRead};
 use crate::types::number::parse_i64;
 use crate::types::score::{LexBound, parse_score_bound};
 
-/// What a range is by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum By {
     Rank,
@@ -21,17 +20,17 @@ enum By {
     Lex,
 }
 
-/// Where a range begins and ends.
+/// The bounds of a range.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Limits<'a> {
-    /// The ranks of the first and the last member, counted from the end when negative.
+    /// The ranks of the first and the last member. Negative ranks count from the end.
     Ranks(i64, i64),
-    /// The places before the first and behind the last member.
+    /// The positions before the first and after the last member.
     Edges(ZsetEdge<'a>, ZsetEdge<'a>),
 }
 
 impl Limits<'_> {
-    /// The ranks of the members in between, lowest score first.
+    /// Returns the ranks of the members within the bounds, counted from the lowest score.
     pub(super) fn ranks(&self, zset: &ZsetRead<'_>) -> StorageResult<Range<u64>> {
         match *self {
             Self::Edges(from, to) => zset.ranks(from, to),
@@ -51,7 +50,7 @@ fn rank_limits<'a>(first: &[u8], last: &[u8]) -> Result<Limits<'a>, CommandError
     Ok(Limits::Ranks(rank(first)?, rank(last)?))
 }
 
-/// Limits by score, such as `(1 +inf`.
+/// Parses score bounds, such as `(1 +inf`.
 pub(super) fn score_limits<'a>(min: &[u8], max: &[u8]) -> Result<Limits<'a>, CommandError> {
     const NOT_FLOAT: CommandError = CommandError::Static("ERR min or max is not a float");
     let (min, min_excluded) = parse_score_bound(min).ok_or(NOT_FLOAT)?;
@@ -62,7 +61,7 @@ pub(super) fn score_limits<'a>(min: &[u8], max: &[u8]) -> Result<Limits<'a>, Com
     ))
 }
 
-/// Limits by member, such as `[a (b`.
+/// Parses lexicographical bounds, such as `[a (b`.
 pub(super) fn lex_limits<'a>(min: &'a [u8], max: &'a [u8]) -> Result<Limits<'a>, CommandError> {
     const NOT_RANGE: CommandError = CommandError::Static("ERR min or max not valid string range item");
     let bound = |text| LexBound::parse(text).ok_or(NOT_RANGE);
@@ -75,20 +74,20 @@ pub(super) fn lex_limits<'a>(min: &'a [u8], max: &'a [u8]) -> Result<Limits<'a>,
     Ok(Limits::Edges(edge(bound(min)?, false), edge(bound(max)?, true)))
 }
 
-/// What a command of this family says of itself in its name.
+/// The options that a command's name implies.
 #[derive(Clone, Copy)]
 struct Form {
-    /// What the range is by, unless options say it.
+    /// `None` if the options `BYSCORE` and `BYLEX` decide.
     by: Option<By>,
-    /// Whether it is backwards, unless an option says it.
+    /// `None` if the option `REV` decides.
     reverse: Option<bool>,
-    /// Whether the result is stored, with scores.
+    /// Whether the result is stored, in which case `WITHSCORES` is not accepted.
     stores: bool,
 }
 
 const ZRANGE: Form = Form { by: None, reverse: None, stores: false };
 
-/// A range as it was asked for.
+/// A parsed range request.
 struct Query<'a> {
     limits: Limits<'a>,
     reverse: bool,
@@ -98,7 +97,7 @@ struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// Reads what stands behind the key, whose index is `key_at`.
+    /// Parses the arguments after the key, which is at index `key_at`.
     fn parse(args: &'a [&'a [u8]], key_at: usize, form: Form) -> Result<Self, CommandError> {
         const LIMIT_BY_RANK: CommandError = CommandError::Static(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -143,13 +142,13 @@ impl<'a> Query<'a> {
         Ok(Self { limits, reverse, with_scores, offset, count })
     }
 
-    /// The ranks that the query is for, lowest score first.
+    /// Returns the ranks that the query selects, counted from the lowest score.
     fn ranks(&self, zset: &ZsetRead<'_>) -> StorageResult<Range<u64>> {
         let ranks = self.limits.ranks(zset)?;
         if let Limits::Ranks(..) = self.limits {
             return Ok(if self.reverse { zset.len() - ranks.end..zset.len() - ranks.start } else { ranks });
         }
-        // A negative offset is behind everything, a negative count is no limit.
+        // A negative offset selects nothing, and a negative count means no limit.
         let offset = u64::try_from(self.offset).unwrap_or(u64::MAX).min(ranks.end - ranks.start);
         let count = u64::try_from(self.count).unwrap_or(u64::MAX);
         Ok(if self.reverse {

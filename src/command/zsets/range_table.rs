@@ -1,4 +1,4 @@
-//! The commands about ranges of sorted sets.
+//! Declarations of the sorted set range commands.
 
 use super::range::{
     zrange, zrangebylex, zrangebyscore, zrangestore, zremrangebylex, zremrangebyrank, zremrangebyscore, zrevrange,
@@ -13,7 +13,7 @@ const REVERSED: Arg = Arg::word("rev", "REV").optional();
 const LIMIT: Arg = Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")]).after("LIMIT").optional();
 const WITH_SCORES: Arg = Arg::word("withscores", "WITHSCORES").optional();
 
-/// What the deprecated forms of ZRANGE have in common.
+/// Defaults for ZRANGE and its deprecated variants.
 const OLD: CommandSpec = CommandSpec {
     group: Group::SortedSet,
     arity: Arity::at_least(4),
@@ -23,7 +23,6 @@ const OLD: CommandSpec = CommandSpec {
     ..CommandSpec::BASE
 };
 
-/// The commands of this family that are about ranges.
 pub(in crate::command) static COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "ZRANGE",

@@ -1,4 +1,4 @@
-//! Reading scores, ranks and counts.
+//! Commands that read scores, ranks and counts.
 
 use super::out::length;
 use super::range::{Limits, lex_limits, score_limits};

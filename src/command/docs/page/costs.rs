@@ -1,4 +1,4 @@
-//! Checks the page's costs on the disk engines: each command runs on values of size N and 10 N.
+//! Verifies the documented costs on the disk engines by running each command on values of size N and 10 N.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
 const SMALL_ELEMENTS: usize = 600;
-/// With this, even the smaller string has pages.
+/// Large enough that even the smaller string is stored in pages.
 const STRING_BYTES_PER_ELEMENT: usize = 2000;
-/// A larger value has fuller nodes, and one more level of them.
+/// Allows for the fuller tree nodes and the extra tree level of the larger value.
 const SLACK_BYTES: usize = 24 << 10;
 const SHARED: Shared = Shared { databases: 16, bulk_max_bytes: 512 << 20, one_shard: true, events: EventFilter::OFF };
 
-/// Each runs once for every element, whose number replaces `#`.
+/// Requests that run once per element, with `#` replaced by the element's number.
 const FILL: &str = "HSET hash e# #; HPEXPIREAT hash 9000000 FIELDS 1 e#; RPUSH list e# an-element-that-makes-the-list-longer-than-the-slack; SADD set e#; ZADD zset # e#; ZADD words 0 e#; \
     GEOADD places 10.# 20.# e#; XADD stream #-1 field value; XREADGROUP GROUP group consumer STREAMS stream >; PFADD counter e#; \
     BF.ADD filter e#; JSON.ARRAPPEND json $.many #";
@@ -71,7 +71,7 @@ const BOUNDED: &str = "\
     BF.ADD filter new; BF.CARD filter; BF.EXISTS filter e5; BF.INFO filter; BF.INSERT filter ITEMS new; BF.MADD filter new; \
     BF.MEXISTS filter e5; BF.RESERVE new 0.01 100; BF.SCANDUMP filter 0";
 
-/// Requests whose cost may grow as the value does. The page must say so.
+/// Requests whose cost may grow linearly with the value. The reference page must say so.
 const LINEAR: &str = r#"
     BITCOUNT string; BITOP NOT new string; DIGEST string; LCS string number LEN; COPY @ new; SORT list ALPHA LIMIT 0 1;
     SORT_RO list ALPHA LIMIT 0 1; LREM list 0 e5; SUNIONSTORE new set few; ZUNIONSTORE new 2 zset pair; XTRIM stream MAXLEN 1;
@@ -83,10 +83,10 @@ const LINEAR: &str = r#"
     JSON.RESP json $.n; JSON.SET json $.n 2; JSON.STRAPPEND json $.s "s"; JSON.STRLEN json $.s; JSON.TOGGLE json $.b;
     JSON.TYPE json $.n"#;
 
-/// These take a value in a binary argument, so their cost is that of the request.
+/// These commands take the value as a binary argument, so their cost is proportional to the request.
 const UNMEASURED: [&str; 3] = ["BF.LOADCHUNK", "RESTORE", "RESTORE-ASKING"];
 
-/// The requests of a list. One with `@` is repeated for a key of each type.
+/// Splits a list into requests. A request with `@` is repeated with a key of each type.
 fn requests(list: &str) -> Vec<String> {
     let keys = ["string", "hash", "list", "set", "zset", "stream"];
     let repeat = |request: &str| {
@@ -118,7 +118,8 @@ fn execute(store: &mut Store, request: &str) -> usize {
     reply.len()
 }
 
-/// For each request: the bytes of the rows that it reads, the memory for those that it writes, and the bytes of its reply.
+/// Returns for each request the bytes of the rows read, the memory used by the rows written, and the bytes of the
+/// reply.
 fn measure(engine: EngineKind, elements: usize, measured: &[String]) -> Vec<[usize; 3]> {
     let (directory, rules) = (tempfile::tempdir().unwrap(), Arc::new(KeyspaceRules::new(engine, Vec::new())));
     let options = RowOptions { durable: false, overlay_rows: Some(1), ..RowOptions::default() };
@@ -142,7 +143,7 @@ fn measure(engine: EngineKind, elements: usize, measured: &[String]) -> Vec<[usi
     measured.iter().map(one).collect()
 }
 
-/// Whether the page's cost has a term that is neither constant nor logarithmic.
+/// Returns whether the documented cost on disk has a linear term.
 fn is_stated_as_linear(request: &str) -> bool {
     let mut words = request.split(' ');
     let (spec, second) = (table::find(words.next().unwrap().as_bytes()).unwrap(), words.next());

@@ -1,4 +1,5 @@
-//! MEMORY USAGE as a read of one key, for transactions and scripts. The server runs all other subcommands of MEMORY.
+//! MEMORY USAGE as a single-key read, for transactions and scripts. The server layer executes all other subcommands of
+//! MEMORY.
 
 use super::MEMORY;
 use crate::command::context::ReadContext;
@@ -9,9 +10,10 @@ use crate::storage::streams::IdRange;
 use crate::storage::{Kind, StorageResult};
 use crate::types::number::parse_i64;
 
-/// Elements of a collection that are judged by default, as in Redis.
+/// The default number of elements to sample, as in Redis.
 const SAMPLES_DEFAULT: usize = 5;
-/// What an estimate adds for a key and for each element. Scripts may store estimates, so these belong to level 5.
+/// The estimated overhead per key and per element. Scripts may store estimates, so these values are fixed by feature
+/// level 5.
 const KEY_OVERHEAD_BYTES: u64 = 48;
 const ELEMENT_OVERHEAD_BYTES: u64 = 8;
 
@@ -21,7 +23,8 @@ static MEASURED: CommandSpec = CommandSpec { handler: Handler::Read(measured), .
 static ESTIMATED: CommandSpec = CommandSpec { handler: Handler::Read(estimated), ..AS_READ };
 
 impl CommandSpec {
-    /// The variant that a shard executes, if the request is MEMORY USAGE; otherwise the command itself. Nodes know it from level 5.
+    /// Returns the variant that a shard executes if the request is MEMORY USAGE, and otherwise the command itself.
+    /// Nodes support the variant from feature level 5 on.
     #[inline]
     pub fn for_shard(&'static self, args: &[&[u8]]) -> &'static Self {
         let is_usage = matches!(self.handler, Handler::Server(ServerCommand::Memory))
@@ -29,15 +32,15 @@ impl CommandSpec {
         if is_usage { &MEASURED } else { self }
     }
 
-    /// The same, with a reply that all replicas agree on.
+    /// Like `for_shard`, but the variant's reply is the same on all replicas.
     pub fn for_all_replicas(&'static self, args: &[&[u8]]) -> &'static Self {
         if std::ptr::eq(self.for_shard(args), &MEASURED) { &ESTIMATED } else { self }
     }
 
-    /// The `SAMPLES` of a request for MEMORY USAGE; 0 stands for all elements.
+    /// Parses the `SAMPLES` option of MEMORY USAGE. 0 means all elements.
     ///
     /// # Errors
-    /// When the options are wrong.
+    /// Fails if the options are invalid.
     pub fn memory_samples(args: &[&[u8]]) -> Result<usize, CommandError> {
         args[3..].chunks(2).try_fold(SAMPLES_DEFAULT, |_, option| match option {
             [name, count] if name.eq_ignore_ascii_case(b"samples") => {
@@ -56,13 +59,13 @@ fn answer(bytes: Option<u64>, reply: &mut Reply<'_>) -> CommandResult {
     Ok(())
 }
 
-/// What this replica uses, which depends on how it came by the value.
+/// Replies with the memory actually used on this replica, which depends on how the replica obtained the value.
 fn measured(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (at, samples) = (ctx.at(args[2]), CommandSpec::memory_samples(args)?);
     answer(ctx.engine(at).memory_usage(at, samples, ctx.now)?.map(|bytes| bytes as u64), reply)
 }
 
-/// An estimate from the number of elements and the length of the first ones.
+/// Replies with a deterministic estimate, based on the number of elements and the lengths of the first few.
 fn estimated(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let (key, samples) = (args[2], CommandSpec::memory_samples(args)?);
     let Some(meta) = ctx.meta(key)? else { return answer(None, reply) };
@@ -75,7 +78,7 @@ fn estimated(ctx: &ReadContext<'_>, args: &[&[u8]], reply: &mut Reply<'_>) -> Co
     answer(Some(value_bytes.saturating_add(KEY_OVERHEAD_BYTES + key.len() as u64)), reply)
 }
 
-/// Visits the lengths of a value's elements while `visit` wants more, and returns the number of all.
+/// Passes the length of each element to `visit` until it returns false. Returns the total number of elements.
 fn sample(ctx: &ReadContext<'_>, key: &[u8], kind: Kind, visit: &mut dyn FnMut(usize) -> bool) -> StorageResult<u64> {
     let (at, now) = (ctx.at(key).touching(false), ctx.now);
     let engine = ctx.engine(at);
