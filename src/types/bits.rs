@@ -1,20 +1,17 @@
-//! Strings as rows of bits: counting, searching and combining them.
+//! Strings as bitmaps: counting, searching and combining bits.
 //!
-//! Bit 0 is the most significant bit of the first byte, as in Redis. A string is an infinite row whose bits past its
-//! end are clear. The work is done eight bytes at a time.
+//! Bit 0 is the most significant bit of the first byte, as in Redis. All bits past the end of a string read as 0.
 
 pub mod field;
 
-/// Bits of a byte.
 const BYTE: u64 = 8;
 
-/// The bit at an offset.
 pub fn get(bytes: &[u8], offset: u64) -> bool {
     let byte = usize::try_from(offset / BYTE).ok().and_then(|index| bytes.get(index));
     byte.is_some_and(|byte| byte & mask(offset) != 0)
 }
 
-/// Sets or clears the bit at an offset; zero bytes fill the gap if the string ends before it.
+/// Sets or clears the bit at `offset`, padding the string with zero bytes if it is too short.
 pub fn set(bytes: &mut Vec<u8>, offset: u64, on: bool) {
     let index = usize::try_from(offset / BYTE).expect("strings in memory are shorter than the address space");
     if bytes.len() <= index {
@@ -27,30 +24,31 @@ pub fn set(bytes: &mut Vec<u8>, offset: u64, on: bool) {
     }
 }
 
-/// The bit of its byte that an offset stands for.
+/// Returns the mask of bit `offset` within its byte.
 fn mask(offset: u64) -> u8 {
     0x80 >> (offset % BYTE)
 }
 
-/// A stretch of bits of a string, both ends included: whole bytes and what is before and after them.
+/// An inclusive range of bits: the bytes that it covers, with masks for the first and the last byte.
 struct Stretch<'a> {
-    /// Clears the bits before the stretch from the first byte.
+    /// Mask of the first byte's bits that are in the range.
     head: u8,
-    /// Clears the bits after it from the last byte.
+    /// Mask of the last byte's bits that are in the range.
     tail: u8,
     bytes: &'a [u8],
 }
 
 impl<'a> Stretch<'a> {
     /// # Panics
-    /// When the bits are not bits of the string.
+    /// If the range is reversed or out of bounds.
     fn new(bytes: &'a [u8], first: u64, last: u64) -> Self {
         assert!(first <= last && last / BYTE < bytes.len() as u64, "the stretch lies in the string");
         let bytes = &bytes[(first / BYTE) as usize..=(last / BYTE) as usize];
         Self { head: 0xff >> (first % BYTE), tail: 0xff << (BYTE - 1 - last % BYTE), bytes }
     }
 
-    /// Its first byte, those between, and its last, if that is another, without what does not belong to it.
+    /// Returns the masked first byte, the middle bytes, and the masked last byte, which is 0 if the range has only one
+    /// byte.
     fn parts(&self) -> (u8, &'a [u8], u8) {
         match self.bytes {
             [only] => (only & self.head & self.tail, &[], 0),
@@ -60,14 +58,14 @@ impl<'a> Stretch<'a> {
     }
 }
 
-/// How many bits are set from bit `first` to bit `last`, both of them included.
+/// Counts the set bits from `first` to `last`, inclusive.
 ///
 /// # Panics
-/// When they are not bits of the string.
+/// If the range is reversed or out of bounds.
 pub fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
     let (head, between, tail) = Stretch::new(bytes, first, last).parts();
     let ends = head.count_ones() + tail.count_ones();
-    // Independent sums let the processor count several words at a time.
+    // Independent sums let the CPU count several words in parallel.
     let mut sums = [0u64; 4];
     let mut blocks = between.chunks_exact(32);
     for block in &mut blocks {
@@ -79,12 +77,12 @@ pub fn count(bytes: &[u8], first: u64, last: u64) -> u64 {
     u64::from(ends) + sums.iter().sum::<u64>() + rest
 }
 
-/// The first bit that is set, or clear, from bit `first` to bit `last`, both of them included.
+/// Returns the offset of the first bit that equals `on`, from `first` to `last` inclusive.
 ///
 /// # Panics
-/// When they are not bits of the string.
+/// If the range is reversed or out of bounds.
 pub fn position(bytes: &[u8], on: bool, first: u64, last: u64) -> Option<u64> {
-    // A clear bit is a set bit of the complement.
+    // Searching for a clear bit is searching for a set bit in the complement.
     let flip = if on { 0 } else { 0xff };
     let stretch = Stretch::new(bytes, first, last);
     let start = first / BYTE * BYTE;
@@ -109,31 +107,27 @@ pub fn position(bytes: &[u8], on: bool, first: u64, last: u64) -> Option<u64> {
     (byte != 0).then(|| found(between.len() + 1, byte))
 }
 
-/// Eight bytes as a word; the order of bytes does not matter to those who ask.
+/// Reads eight bytes as a word. The byte order does not matter to the callers.
 fn word_of(bytes: &[u8]) -> u64 {
     u64::from_ne_bytes(bytes.try_into().expect("a word has eight bytes"))
 }
 
-/// How strings are combined bit by bit.
+/// A bitwise operation of BITOP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Combination {
-    /// Set where all are.
     And,
-    /// Set where any is.
     Or,
-    /// Set where an odd number of them are.
     Xor,
-    /// Set where the only one is not.
     Not,
 }
 
-/// Combines what was made of other strings with one more, bit by bit; [`Combination::Not`] has no other strings. The result is
-/// as long as the longest; shorter ones count as if zero bytes followed.
+/// Combines `string` into `result`. [`Combination::Not`] ignores the previous bits of `result`. The shorter operand is
+/// treated as padded with zero bytes.
 pub fn combine(how: Combination, result: &mut Vec<u8>, string: &[u8]) {
     if result.len() < string.len() {
         result.resize(string.len(), 0);
     }
-    // The compiler makes vectors of these loops.
+    // The compiler vectorizes these loops.
     let (both, beyond) = result.split_at_mut(string.len());
     let pairs = both.iter_mut().zip(string);
     match how {
@@ -152,7 +146,7 @@ mod tests {
     use super::*;
     use crate::types::rng::Rng;
 
-    /// Strings with long runs of equal bytes, as bitmaps have them.
+    /// Returns a string with long runs of equal bytes, like a typical bitmap.
     fn sample(rng: &mut Rng) -> Vec<u8> {
         let mut bytes = Vec::new();
         for _ in 0..1 + rng.below(4) {

@@ -1,10 +1,11 @@
-//! Moves allocations out of mostly free slabs, so that the allocator can release those.
+//! Memory defragmentation: moves allocations out of sparsely used slabs, so that the allocator can release them.
 //!
-//! A [`Compaction`] is one walk over nested collections, in steps of bounded work. Between two steps it keeps only a path of
-//! positions. The data may change meanwhile: then the walk skips or repeats some of it, which the next walk makes up for.
+//! A [`Compaction`] is one pass over nested collections, in steps of bounded work. Between steps it keeps only a path
+//! of positions, so the data may change meanwhile. The pass then skips or repeats some items, and the next pass covers
+//! the skipped ones.
 //!
-//! **It changes no value, no order and no reported size**, so each replica compacts on its own. Whatever a snapshot or a fork
-//! shares stays in place, because moving it would copy it.
+//! **Compaction changes no value, order or reported size**, so each replica compacts independently. Memory that is
+//! shared with a snapshot or a fork stays in place, because moving it would duplicate it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -12,30 +13,30 @@ use std::sync::Arc;
 
 use super::StreamId;
 
-/// The allocator gives larger allocations pages of their own.
+/// Larger allocations get their own pages from the allocator, and are never moved.
 pub const SLAB_OBJECT_MAX_BYTES: usize = 14 * 1024;
-/// Moving so many bytes takes as long as visiting one item.
+/// Moving this many bytes costs about as much as visiting one item.
 const BYTES_PER_VISIT: usize = 128;
-/// Entries of a tree that are moved together.
+/// Number of tree entries that are moved together.
 const TREE_BATCH_ENTRIES: usize = 1024;
-/// The nodes at the start of a batch stay in place, so it starts among those that the last batch has made.
+/// Overlap between batches. The nodes at the start of a batch stay in place, so a batch starts among the nodes that the
+/// previous one reallocated.
 const TREE_OVERLAP_ENTRIES: usize = 256;
 
-/// `Break` means that the step's work is used up.
+/// `Break` means that the step has used up its work budget.
 pub type Step<T = ()> = ControlFlow<(), T>;
-/// A value is compacted to its end.
+/// The value has been compacted completely.
 pub const DONE: Step = Step::Continue(());
 
-/// Whether a slab with so many free blocks of all is worth emptying.
+/// Returns whether a slab is worth emptying: more than a sixteenth of it is free.
 pub fn is_sparse(free_blocks: usize, blocks: usize) -> bool {
     free_blocks * 16 > blocks
 }
 
-/// A key of a tree that can stand in a path. The numbers have the order of the keys.
+/// A tree key that can be stored as a position in a compaction's path. The mapping must preserve order.
 pub trait TreeKey: Copy + Ord {
-    /// The key as a number.
     fn to_position(self) -> u128;
-    /// The inverse. It takes any number.
+    /// The inverse of `to_position`. Must accept any number.
     fn from_position(position: u128) -> Self;
 }
 
@@ -59,40 +60,39 @@ impl TreeKey for StreamId {
     }
 }
 
-/// One walk.
+/// The state and statistics of one compaction pass.
 pub struct Compaction {
     is_in_sparse_slab: fn(usize) -> bool,
     /// The position in each of the nested loops.
     path: Vec<u128>,
     depth: usize,
     visits_left: usize,
-    /// The allocations that it has moved.
+    /// Number of allocations moved.
     pub moved: u64,
-    /// Their bytes.
     pub moved_bytes: u64,
-    /// The allocations that it has left in place.
+    /// Number of allocations left in place.
     pub kept: u64,
 }
 
 impl Compaction {
-    /// A walk that asks the allocator about addresses within live allocations.
+    /// `is_in_sparse_slab` queries the allocator. It is only called with addresses within live allocations.
     pub fn new(is_in_sparse_slab: fn(usize) -> bool) -> Self {
         Self { is_in_sparse_slab, path: Vec::new(), depth: 0, visits_left: 0, moved: 0, moved_bytes: 0, kept: 0 }
     }
 
-    /// Makes the next step begin a walk.
+    /// Makes the next step start a new pass.
     pub fn rewind(&mut self) {
         self.path.clear();
     }
 
-    /// Lets `walk` go on for about so many visits of items. Returns whether it has ended.
+    /// Runs `walk` with a budget of about `visits` item visits. Returns whether the pass is complete.
     pub fn step(&mut self, visits: usize, walk: impl FnOnce(&mut Self) -> Step) -> bool {
         (self.depth, self.visits_left) = (0, visits);
         walk(self).is_continue()
     }
 
-    /// A loop that the next step resumes. `visit` gets a position, first 0, and returns the next one. It may run one such loop
-    /// itself; [`each`](Self::each) puts several in sequence.
+    /// Runs a loop that the next step can resume. `visit` receives a position, initially 0, and returns the next one,
+    /// or `None` at the end. It may run one nested loop; use [`each`](Self::each) to run several in sequence.
     pub fn resume(&mut self, mut visit: impl FnMut(&mut Self, u128) -> Step<Option<u128>>) -> Step {
         let depth = self.depth;
         self.path.resize(self.path.len().max(depth + 1), 0);
@@ -110,7 +110,7 @@ impl Compaction {
         DONE
     }
 
-    /// Such a loop over `0..count`.
+    /// Runs a resumable loop over `0..count`.
     pub fn each(&mut self, count: usize, mut visit: impl FnMut(&mut Self, usize) -> Step) -> Step {
         self.resume(|this, at| {
             if at >= count as u128 {
@@ -120,7 +120,7 @@ impl Compaction {
         })
     }
 
-    /// Counts an allocation, and passes on whether it moves.
+    /// Records an allocation in the statistics and the work budget. Returns `is_moved`.
     pub fn note(&mut self, bytes: usize, is_moved: bool) -> bool {
         if is_moved {
             self.moved += 1;
@@ -132,17 +132,18 @@ impl Compaction {
         is_moved
     }
 
-    /// Whether to move an allocation of so many bytes. `inside` must point into the heap, unless there are no bytes.
+    /// Decides whether to move an allocation, and records it. `inside` must point into a heap allocation, unless
+    /// `bytes` is 0.
     pub fn must_move<T>(&mut self, inside: *const T, bytes: usize) -> bool {
         bytes > 0 && self.note(bytes, bytes <= SLAB_OBJECT_MAX_BYTES && (self.is_in_sparse_slab)(inside.addr()))
     }
 
-    /// Compacts a vector, which keeps its capacity.
+    /// Compacts a vector, preserving its capacity.
     pub fn vec<T>(&mut self, items: &mut Vec<T>) {
         self.vec_within(items, usize::MAX);
     }
 
-    /// Compacts a vector, and lowers its capacity to a bound.
+    /// Compacts a vector, and shrinks its capacity to `capacity_max` if possible.
     pub fn vec_within<T>(&mut self, items: &mut Vec<T>, capacity_max: usize) {
         let capacity = items.capacity().min(capacity_max).max(items.len());
         let bytes = capacity * size_of::<T>();
@@ -153,7 +154,7 @@ impl Compaction {
         }
     }
 
-    /// Compacts a deque, which keeps its capacity.
+    /// Compacts a deque, preserving its capacity.
     pub fn deque<T>(&mut self, items: &mut VecDeque<T>) {
         if items.front().is_some_and(|first| self.must_move(first, items.capacity() * size_of::<T>())) {
             let mut moved = VecDeque::with_capacity(items.capacity());
@@ -169,7 +170,7 @@ impl Compaction {
         *items = vector.into();
     }
 
-    /// Compacts a box. `filler` makes any cheap value.
+    /// Compacts a box. `filler` returns any cheap placeholder value.
     pub fn boxed<'b, T>(&mut self, value: &'b mut Box<T>, filler: impl FnOnce() -> T) -> &'b mut T {
         if self.must_move(&raw const **value, size_of::<T>()) {
             let moved = Box::new(std::mem::replace(&mut **value, filler()));
@@ -178,7 +179,7 @@ impl Compaction {
         value
     }
 
-    /// The same for an `Arc`. `None` if it is shared.
+    /// Compacts an `Arc`, like `boxed`. Returns `None` if it is shared.
     pub fn arc<'a, T>(&mut self, shared: &'a mut Arc<T>, filler: impl FnOnce() -> T) -> Option<&'a mut T> {
         let value = Arc::get_mut(shared)?;
         if self.must_move(&raw const *value, size_of::<T>()) {
@@ -187,11 +188,12 @@ impl Compaction {
         Arc::get_mut(shared)
     }
 
-    /// Whether the tree nodes that have these keys should move. A few always stay behind.
+    /// Decides whether to move the tree nodes that hold `keys`. A few sparse nodes are tolerated, since some always
+    /// stay behind.
     fn must_move_nodes<'k, K: 'k, V>(&mut self, keys: impl Iterator<Item = &'k K>) -> bool {
         let (mut expected, mut entries, mut nodes, mut sparse) = (0, 0, 0, 0);
         for address in keys.map(|key| std::ptr::from_ref(key).addr()) {
-            // The keys of a node are an array.
+            // A node's keys are contiguous, so a jump in addresses marks a new node.
             if std::mem::replace(&mut expected, address + size_of::<K>()) != address {
                 nodes += 1;
                 sparse += usize::from((self.is_in_sparse_slab)(address));
@@ -203,14 +205,16 @@ impl Compaction {
         self.note(entries * size_of::<(K, V)>(), must_move)
     }
 
-    /// Compacts the nodes of a tree, unless it is long. `renew` gets each entry that moves.
+    /// Compacts a tree of up to `TREE_BATCH_ENTRIES` entries, and ignores longer ones. Each entry that moves is passed
+    /// through `renew`.
     pub fn short_tree<K: Ord, V>(&mut self, tree: &mut BTreeMap<K, V>, renew: impl FnMut((K, V)) -> (K, V)) {
         if (1..=TREE_BATCH_ENTRIES).contains(&tree.len()) && self.must_move_nodes::<K, V>(tree.keys()) {
             *tree = std::mem::take(tree).into_iter().map(renew).collect();
         }
     }
 
-    /// Compacts the nodes of a tree of any length. Removing a run of entries frees its nodes, and inserting it makes new ones.
+    /// Compacts a tree of any length. Removing a batch of entries frees their nodes, and reinserting it allocates new
+    /// ones.
     pub fn tree<K: TreeKey, V>(&mut self, tree: &mut BTreeMap<K, V>) -> Step {
         if tree.len() <= TREE_BATCH_ENTRIES {
             self.short_tree(tree, |entry| entry);
@@ -230,7 +234,7 @@ impl Compaction {
         })
     }
 
-    /// Compacts the nodes of a tree, and then has `visit` compact each value.
+    /// Compacts a tree's nodes, and then calls `visit` to compact each value.
     pub fn tree_with_values<K: TreeKey, V>(
         &mut self,
         tree: &mut BTreeMap<K, V>,

@@ -1,12 +1,11 @@
-//! The 80-bit floating point that `INCRBYFLOAT` and `HINCRBYFLOAT` calculate with.
+//! The 80-bit floating-point arithmetic of `INCRBYFLOAT` and `HINCRBYFLOAT`.
 //!
-//! Redis adds C `long double`s, which on x86 have a sign, 15 bits of exponent and 64 bits of
-//! mantissa, and prints them with `%.17Lf` less trailing zeros. That is what makes `0.1 + 0.2` answer
-//! `0.3`, and a client sees every digit of it. Rust has no such type, and replicas on different
-//! machines must agree, so [`LongDouble`] is calculated in integers: a conversion or a sum is the exact result
-//! rounded once, to nearest, ties to even.
+//! Redis adds C `long double`s, which on x86 have a sign, a 15-bit exponent and a 64-bit mantissa, and prints them with
+//! `%.17Lf` without trailing zeros. That is why `0.1 + 0.2` returns `0.3`, and every digit is visible to clients. Rust
+//! has no such type, and replicas on different machines must agree, so [`LongDouble`] is emulated with integers. Each
+//! conversion or sum is the exact result rounded once, to nearest, ties to even.
 //!
-//! Numbers of everyday size fit 128-bit integers; `num_bigint` does the others.
+//! Typical numbers fit 128-bit integers. The others use `num_bigint`.
 
 use std::ops::{Add, Neg};
 
@@ -14,7 +13,7 @@ use num_bigint::BigUint;
 
 use super::number::{Digits, FloatText, Rounded, round_binary, scan_float};
 
-/// Texts of this many bytes or more are no numbers (Redis: `MAX_LONG_DOUBLE_CHARS`).
+/// Inputs of at least this length are rejected (Redis's `MAX_LONG_DOUBLE_CHARS`).
 pub const TEXT_MAX_BYTES: usize = 5 * 1024;
 
 /// Bits of the mantissa.
@@ -23,7 +22,7 @@ const PRECISION: u32 = 64;
 const EXPONENT_MIN: i32 = -16445;
 /// Exponent of the lowest mantissa bit in the largest numbers.
 const EXPONENT_MAX: i32 = 16320;
-/// Digits that are printed after the point.
+/// Number of digits printed after the decimal point.
 const FRACTION_DIGITS: u32 = 17;
 
 /// An x87 extended precision number.
@@ -35,8 +34,8 @@ pub struct LongDouble {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Magnitude {
-    /// `mantissa * 2^exponent`. The mantissa's highest bit is set unless the exponent is
-    /// `EXPONENT_MIN`; so every number, and zero, has one form.
+    /// `mantissa * 2^exponent`. The mantissa's highest bit is set unless the exponent is `EXPONENT_MIN`, so every
+    /// magnitude, including zero, has a unique representation.
     Finite {
         mantissa: u64,
         exponent: i32,
@@ -54,16 +53,15 @@ impl LongDouble {
     pub const MAX: Self =
         Self { negative: false, magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: EXPONENT_MAX } };
 
-    /// Is true if it is less than another number.
+    /// Returns whether `self < other`.
     pub fn is_below(self, other: Self) -> bool {
         let difference = self + -other;
         difference.negative
             && matches!(difference.magnitude, Magnitude::Infinite | Magnitude::Finite { mantissa: 1.., .. })
     }
 
-    /// Reads a number as Redis's `string2ld`: all that `strtold` takes, infinities included, with no
-    /// space around it, except NaN, a number too large for the format, one so small that it would become
-    /// zero, and a text of [`TEXT_MAX_BYTES`] or more.
+    /// Parses a number like Redis's `string2ld`: anything that `strtold` accepts, including infinities. Rejects
+    /// surrounding whitespace, NaN, overflow, underflow to zero, and inputs of [`TEXT_MAX_BYTES`] or more.
     pub fn parse(text: &[u8]) -> Option<Self> {
         if text.len() >= TEXT_MAX_BYTES {
             return None;
@@ -85,13 +83,12 @@ impl LongDouble {
         }
     }
 
-    /// Whether it is neither infinite nor NaN.
     pub fn is_finite(self) -> bool {
         matches!(self.magnitude, Magnitude::Finite { .. })
     }
 
-    /// The number as Redis's `ld2string` writes it for people: `%.17Lf`, less trailing zeros and a
-    /// trailing point; what would be `-0` is `0`.
+    /// Formats the number like Redis's `ld2string` in human-readable mode: `%.17Lf` without trailing zeros or a
+    /// trailing point. `-0` is printed as `0`.
     pub fn to_human_string(self) -> String {
         let sign = if self.negative { "-" } else { "" };
         let (mantissa, exponent) = match self.magnitude {
@@ -103,7 +100,7 @@ impl LongDouble {
             return format!("{sign}{}", BigUint::from(mantissa) << exponent.unsigned_abs());
         }
         const SCALE: u128 = 10u128.pow(FRACTION_DIGITS);
-        // Below 2^64 * 10^17, so below 2^121.
+        // The product is below 2^64 * 10^17 < 2^121, so it cannot overflow.
         let scaled = round_shift(u128::from(mantissa) * SCALE, exponent.unsigned_abs());
         if scaled == 0 {
             return "0".to_owned();
@@ -141,7 +138,6 @@ impl From<f64> for LongDouble {
     }
 }
 
-/// The sum, rounded as the x87 does; infinities of different sign give NaN.
 impl Neg for LongDouble {
     type Output = Self;
 
@@ -174,7 +170,7 @@ impl Add for LongDouble {
     }
 }
 
-/// Adds a number to one that is at least as large.
+/// Adds two finite numbers. The magnitude of `large` must be at least that of `small`.
 fn add_finite(
     large_negative: bool,
     large: u64,
@@ -183,7 +179,7 @@ fn add_finite(
     small: u64,
     small_exponent: i32,
 ) -> LongDouble {
-    /// Room below the larger number's mantissa; one bit is left above it for the carry.
+    /// Guard bits below the larger mantissa. One bit above it is left for the carry.
     const ROOM: u32 = 63;
     let large = u128::from(large) << ROOM;
     let small = u128::from(small) << ROOM;
@@ -194,8 +190,8 @@ fn add_finite(
     if large_negative == small_negative {
         return LongDouble::from_parts(large_negative, large + aligned, exponent, sticky);
     }
-    // What was shifted out is subtracted too: the difference lies a little below the one of the
-    // aligned numbers, which is a little above the next lower integer.
+    // The bits that were shifted out must be subtracted too. The exact difference is then slightly below `large -
+    // aligned`, so represent it as the next lower integer plus the sticky bit.
     let difference = large - aligned - u128::from(sticky);
     let negative = large_negative && difference != 0;
     LongDouble::from_parts(negative, difference, exponent, sticky)
@@ -205,7 +201,7 @@ fn round(significand: u128, exponent: i64, sticky: bool) -> Rounded {
     round_binary(significand, exponent, sticky, PRECISION, EXPONENT_MIN, EXPONENT_MAX)
 }
 
-/// `value / 2^shift` to the nearest integer, ties to even, for values below 2^127.
+/// Returns `value / 2^shift` rounded to nearest, ties to even. `value` must be below 2^127.
 fn round_shift(value: u128, shift: u32) -> u128 {
     match shift {
         0 => value,
@@ -219,7 +215,7 @@ fn round_shift(value: u128, shift: u32) -> u128 {
     }
 }
 
-/// The nearest number to `digits * 10^exponent`.
+/// Rounds a decimal number to the nearest representable magnitude.
 fn round_decimal(digits: &Digits<'_>) -> Rounded {
     let all: Vec<u8> =
         digits.integer.iter().chain(digits.fraction).copied().skip_while(|digit| *digit == b'0').collect();
@@ -227,11 +223,11 @@ fn round_decimal(digits: &Digits<'_>) -> Rounded {
     if significant == 0 {
         return Rounded::Finite { mantissa: 0, exponent: EXPONENT_MIN };
     }
-    // Neither length is above TEXT_MAX_BYTES.
+    // The casts are safe: neither length exceeds `TEXT_MAX_BYTES`.
     let exponent = digits.exponent - digits.fraction.len() as i64 + (all.len() - significant) as i64;
     let all = &all[..significant];
-    // The number is between 10^(leading - 1) and 10^leading; the format's largest is below 10^4933,
-    // half its smallest above 10^-4952.
+    // The number is between 10^(leading - 1) and 10^leading. The format's largest number is below 10^4933, and half its
+    // smallest is above 10^-4952.
     let leading = exponent + significant as i64;
     if leading > 4933 {
         return Rounded::Overflow;
@@ -242,7 +238,7 @@ fn round_decimal(digits: &Digits<'_>) -> Rounded {
     round_small(all, exponent).unwrap_or_else(|| round_big(all, exponent))
 }
 
-/// Numbers such as people write: up to 19 digits, up to 18 of them after the point.
+/// Fast path for up to 19 significant digits and an exponent from -18 to 0. Returns `None` otherwise.
 fn round_small(digits: &[u8], exponent: i64) -> Option<Rounded> {
     let places = u32::try_from(exponent.checked_neg()?).ok().filter(|places| *places <= 18)?;
     if digits.len() > 19 {
@@ -250,8 +246,7 @@ fn round_small(digits: &[u8], exponent: i64) -> Option<Rounded> {
     }
     let number = digits.iter().fold(0u128, |number, digit| number * 10 + u128::from(digit - b'0'));
     let divisor = 10u128.pow(places);
-    // The dividend has 128 bits and the divisor at most 60, so the quotient has enough for a
-    // sticky bit below it.
+    // The dividend has 128 bits and the divisor at most 60, so the quotient has enough bits to round with a sticky bit.
     let shift = number.leading_zeros();
     let dividend = number << shift;
     Some(round(dividend / divisor, -i64::from(shift), dividend % divisor != 0))
@@ -263,7 +258,7 @@ fn round_big(digits: &[u8], exponent: i64) -> Rounded {
     if exponent >= 0 {
         return round_top(&(number * power), 0, false);
     }
-    // Enough quotient bits for the precision, a rounding bit, and some more.
+    // Scale so that the quotient has enough bits for the precision and a rounding bit, with a margin.
     let shift = (power.bits() + 120).saturating_sub(number.bits());
     let dividend = number << shift;
     let quotient = &dividend / &power;
@@ -271,7 +266,7 @@ fn round_big(digits: &[u8], exponent: i64) -> Rounded {
     round_top(&quotient, -i64::try_from(shift).expect("some ten thousand bits"), sticky)
 }
 
-/// Rounds a large integer times `2^exponent` by its highest 128 bits.
+/// Rounds `number * 2^exponent`, using its highest 128 bits and a sticky bit for the rest.
 fn round_top(number: &BigUint, exponent: i64, sticky: bool) -> Rounded {
     let excess = number.bits().saturating_sub(128);
     let top = u128::try_from(number >> excess).expect("128 bits are left");

@@ -1,4 +1,4 @@
-//! Policies of eviction, limits of keyspaces, and amounts of data.
+//! Eviction policies, keyspace memory limits, and amounts of data.
 
 use std::iter::Sum;
 use std::ops::{Add, Sub};
@@ -8,11 +8,8 @@ use super::ids::Db;
 /// The order in which keys are evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, crate::codec::Encode, crate::codec::Decode)]
 pub enum Order {
-    /// The least recently used key first.
     Lru,
-    /// The least frequently used key first.
     Lfu,
-    /// Any key.
     Random,
     /// The key that expires soonest first.
     Ttl,
@@ -21,12 +18,11 @@ pub enum Order {
 /// A value of `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, crate::codec::Encode, crate::codec::Decode)]
 pub enum Policy {
-    /// No key is evicted.
     #[default]
     NoEviction,
-    /// Keys with a time to live are evicted.
+    /// Only keys with a TTL can be evicted.
     Volatile(Order),
-    /// All keys are evicted.
+    /// Any key can be evicted.
     AllKeys(Order),
 }
 
@@ -43,12 +39,11 @@ impl Policy {
         ("noeviction", Self::NoEviction),
     ];
 
-    /// Looks up a policy by its name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::NAMED.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, policy)| policy)
     }
 
-    /// Its order, if it evicts.
+    /// Returns the eviction order, or `None` for `noeviction`.
     pub fn order(self) -> Option<Order> {
         match self {
             Self::NoEviction => None,
@@ -56,7 +51,7 @@ impl Policy {
         }
     }
 
-    /// Is true if it may evict a key that has, or has not, a time to live.
+    /// Returns whether the policy may evict a key. `is_volatile` means that the key has a TTL.
     pub fn evicts(self, is_volatile: bool) -> bool {
         match self {
             Self::NoEviction => false,
@@ -66,34 +61,29 @@ impl Policy {
     }
 }
 
-/// The settings of a keyspace about memory.
+/// A keyspace's memory settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceLimit {
-    /// Most bytes of its keys on one node; 0 for no limit of its own.
+    /// Maximum size of the keyspace on one node, or 0 for no separate limit.
     pub max_bytes: u64,
-    /// Its policy, if that is not left to the node.
+    /// `None` uses the node's policy.
     pub policy: Option<Policy>,
 }
 
-/// A keyspace whose bytes are counted apart.
+/// A keyspace whose memory use is counted separately.
 #[derive(Clone, Debug)]
 pub struct MeteredKeyspace {
-    /// Its name.
     pub name: String,
-    /// Its database.
     pub db: Db,
-    /// Its keys start with this.
     pub prefix: Vec<u8>,
-    /// Its settings.
     pub limit: KeyspaceLimit,
 }
 
-/// A number of keys, and the memory that they take.
+/// A number of keys and their memory use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
-    /// The keys.
     pub keys: u64,
-    /// Their bytes, with values and indexes.
+    /// Includes values and indexes.
     pub bytes: u64,
 }
 

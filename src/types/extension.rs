@@ -1,8 +1,9 @@
-//! Data types that Redis implements as modules.
+//! Extension types: data types that Redis implements as modules.
 //!
-//! A value of such a type is a *head* and any number of *pages*. The head is a Rust value that implements [`Extension`]. The hash
-//! engine keeps it as it is, and the disk engines decode it for each command unless it is large. Pages are numbered byte strings that every engine
-//! reads and writes one at a time, so a type keeps in them whatever must not be loaded as a whole.
+//! A value consists of a *head* and any number of *pages*. The head is a Rust value that implements [`Extension`]. The
+//! hash engine keeps it decoded, while the disk engines decode it for each command unless it is large. Pages are
+//! numbered byte strings that every engine reads and writes individually, so a type uses them for data that must not be
+//! loaded as a whole.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -10,76 +11,75 @@ use std::fmt::Debug;
 
 use super::compaction::{Compaction, DONE, Step};
 
-/// The number of a type in stored data. It is never reused.
+/// A type's number in stored data. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ExtensionId(pub u8);
 
-/// Why bytes are not a value.
+/// The reason why bytes are not a valid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(pub &'static str);
 
-/// How a type is identified.
+/// A type's ID and names.
 #[derive(Clone, Copy, Debug)]
 pub struct Identity {
-    /// In stored data.
     pub id: ExtensionId,
-    /// In the reply of TYPE.
+    /// The name that TYPE returns.
     pub type_name: &'static str,
-    /// In MODULE LIST: name and version.
+    /// The name and version in MODULE LIST.
     pub module: (&'static str, i64),
-    /// In ACL rules, with the `@`.
+    /// The ACL category, including the `@`.
     pub category: &'static str,
-    /// In the command reference.
+    /// The title in the command reference.
     pub title: &'static str,
-    /// In RDB: nine characters, and the version of the encoding that is written.
+    /// The nine-character module type name in RDB, and the encoding version that is written.
     pub rdb: (&'static str, u16),
 }
 
 impl Identity {
-    /// Whether the RDB encoding is that of Redis's module, so that Redis can load it.
+    /// Returns whether the RDB encoding is that of the original module, so that Redis can load it.
     pub fn is_portable(&self) -> bool {
         self.rdb.0 == self.type_name
     }
 }
 
-/// One field of a module's value in RDB.
+/// One field of a module value in RDB.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RdbField<'a> {
-    /// An integer. A signed one is in two's complement.
+    /// Signed integers are stored in two's complement.
     Integer(u64),
-    /// A floating-point number.
     Double(f64),
-    /// A byte string.
     String(Cow<'a, [u8]>),
 }
 
-/// Reverts an edit of a head, once all later edits are reverted.
+/// Reverts an edit of a head. All later edits must have been reverted first.
 pub type Undo<T = dyn AnyHead> = Box<dyn FnOnce(&mut T) + Send + Sync>;
 
 /// The head of a value. Snapshots, forks and COPY clone it, so a large head must share its parts with its clones.
 pub trait Extension: Any + Clone + Debug + Send + Sync {
-    /// The type's number and names.
     const IDENTITY: Identity;
 
-    /// Appends the stored form, which begins with a version. Digests cover it, so equal heads must give equal bytes.
+    /// Appends the stored encoding, which begins with a version. Digests cover it, so equal heads must encode to equal
+    /// bytes.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Reads what [`encode`](Self::encode) wrote.
+    /// Decodes the output of [`encode`](Self::encode).
     ///
     /// # Errors
-    /// When the bytes, which may come from a client, are not exactly one valid head.
+    /// If the bytes, which may come from a client, are not exactly one valid head.
     fn decode(bytes: &[u8]) -> Result<Self, Malformed>;
 
-    /// Approximate bytes of memory, the same for equal heads. Every write calls it, so it must not walk the value.
+    /// Returns the approximate memory use, which must be the same for equal heads. Called on every write, so it must
+    /// not traverse the value.
     fn memory_bytes(&self) -> usize;
 
-    /// The part of that which this copy does not use. It may differ between replicas.
+    /// Returns how much less than `memory_bytes` this copy really uses. It may differ between replicas.
     fn saved_bytes(&self) -> usize {
         0
     }
 
-    /// Makes an edit under a savepoint. A type with large heads should note only what the edit replaces.
+    /// Applies an edit under a savepoint and returns how to undo it. The default clones the head; a type with large
+    /// heads should save only the parts that the edit replaces.
     fn undoably(&mut self, edit: &mut dyn FnMut(&mut Self)) -> Undo<Self> {
         let old = self.clone();
         edit(self);
@@ -91,25 +91,26 @@ pub trait Extension: Any + Clone + Debug + Send + Sync {
         DONE
     }
 
-    /// Whether the value can have this page. RESTORE asks for each.
+    /// Returns whether a page is valid for this head. RESTORE checks every page.
     fn accepts_page(&self, _number: u32, _page: &[u8]) -> bool {
         false
     }
 
-    /// Visits the numbers of the pages that a command reads for an argument named `item`, so that they can be prefetched.
+    /// Visits the numbers of the pages that a command will read for the argument `item`, so that they can be
+    /// prefetched.
     fn pages_of(&self, _item: &[u8], _visit: &mut dyn FnMut(u32)) {}
 
-    /// The head in RDB. The number and the bytes of each page follow it.
+    /// Returns the head's RDB fields. In the file, each page's number and bytes follow them.
     fn to_rdb(&self) -> Vec<RdbField<'static>> {
         let mut bytes = Vec::new();
         self.encode(&mut bytes);
         vec![RdbField::String(bytes.into())]
     }
 
-    /// Takes the fields of a head in RDB, whose encoding has `version`.
+    /// Reads a head from RDB fields of the encoding `version`.
     ///
     /// # Errors
-    /// When they are not a valid head.
+    /// If they are not a valid head.
     fn from_rdb(version: u16, fields: &mut RdbFields<'_, '_>) -> Result<Self, Malformed> {
         match fields.next() {
             Some(RdbField::String(bytes)) if version == Self::IDENTITY.rdb.1 => Self::decode(&bytes),
@@ -118,7 +119,7 @@ pub trait Extension: Any + Clone + Debug + Send + Sync {
     }
 }
 
-/// The fields of a value in RDB.
+/// An iterator over a module value's RDB fields.
 pub type RdbFields<'i, 'a> = dyn Iterator<Item = RdbField<'a>> + 'i;
 
 /// An entry of the registry, [`EXTENSIONS`](super::EXTENSIONS).
@@ -133,7 +134,6 @@ pub struct ExtensionType {
 }
 
 impl ExtensionType {
-    /// The entry of a type.
     pub const fn of<T: Extension>() -> Self {
         Self {
             identity: T::IDENTITY,
@@ -154,7 +154,7 @@ pub trait AnyHead: Any + Debug + Send + Sync {
     fn encoded(&self) -> Vec<u8>;
     /// See [`Extension::memory_bytes`].
     fn bytes(&self) -> usize;
-    /// The same without [`Extension::saved_bytes`].
+    /// Returns `memory_bytes` minus [`Extension::saved_bytes`].
     fn resident_bytes(&self) -> usize;
     /// See [`Extension::accepts_page`].
     fn can_have_page(&self, number: u32, page: &[u8]) -> bool;
@@ -166,7 +166,6 @@ pub trait AnyHead: Any + Debug + Send + Sync {
     fn edit_undoably(&mut self, edit: &mut dyn FnMut(&mut dyn AnyHead)) -> Undo;
     /// See [`Extension::compact`].
     fn compact_parts(&mut self, compaction: &mut Compaction) -> Step;
-    /// A clone.
     fn cloned(&self) -> Head;
 }
 

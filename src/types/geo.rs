@@ -1,30 +1,30 @@
-//! Points on the earth as numbers of 52 bits, and distances between them, with Redis's own arithmetic.
+//! Geohashes and distances, with the same arithmetic as Redis.
 //!
-//! A point becomes a *geohash* (G. Niemeyer): longitude and latitude are halved alternately, and each bit says
-//! which half the point is in. Points of one box share their first bits, so a box is a range of numbers. The scores of
-//! a geo set are such numbers with 26 bits for each coordinate.
+//! A *geohash* (G. Niemeyer) alternately halves the ranges of longitude and latitude, and each bit says which half
+//! contains the point. The points in one box share a prefix, so a box is a range of numbers. The scores of a geo set
+//! are 52-bit geohashes, with 26 bits per coordinate.
 //!
-//! Distances are great-circle distances by the haversine formula on a sphere, with the order of operations of Redis. Sine, cosine and
-//! arcsine are not the C library's, whose last bits depend on its version and the processor: `GEOSEARCHSTORE … STOREDIST` stores
-//! distances on every replica. One distance of a hundred differs from Redis's in its last digit, the seventeenth.
-//! Only log entries of feature level 1 are executed with [`Functions::Native`].
+//! Distances are great-circle distances by the haversine formula, with Redis's order of operations. Sine, cosine and
+//! arcsine come from the `libm` crate, because the C library's last bits depend on its version and the CPU, and
+//! `GEOSEARCHSTORE … STOREDIST` must store the same distances on every replica. As a result, about one distance in a
+//! hundred differs from Redis's in the 17th digit. Only log entries of feature level 1 are executed with
+//! [`Functions::Native`].
 
 mod polygon;
 
 pub use polygon::Polygon;
 
-/// Bits of each coordinate in a score.
+/// Bits per coordinate in a score.
 pub const STEPS: u8 = 26;
-/// Farthest north and south that can be a score: where the Mercator projection of web maps ends (EPSG:3857).
+/// The largest latitude that a score can encode: the limit of the Web Mercator projection (EPSG:3857).
 pub const LATITUDE_MAX: f64 = 85.051_128_78;
-/// Farthest east and west.
 pub const LONGITUDE_MAX: f64 = 180.0;
-/// Redis's radius of the earth: the quadratic mean of WGS 84.
+/// The Earth's radius in Redis: the quadratic mean radius of WGS 84.
 const EARTH_RADIUS_METERS: f64 = 6_372_797.560_856;
-/// Half of the equator in the Mercator projection.
+/// Half the equator's length in the Mercator projection, in meters.
 const MERCATOR_MAX: f64 = 20_037_726.37;
 
-/// A place, in degrees.
+/// A location in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Point {
     /// Degrees east.
@@ -36,9 +36,7 @@ pub struct Point {
 /// A half-open range of degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Degrees {
-    /// Its beginning.
     pub min: f64,
-    /// Its end.
     pub max: f64,
 }
 
@@ -47,12 +45,12 @@ impl Degrees {
         Self { min: -max, max }
     }
 
-    /// The range's part number `index` of `2^steps`.
+    /// Divides the range into `2^steps` equal parts and returns part `index`.
     fn part(self, index: u32, steps: u8) -> Self {
         let parts = (1u64 << steps) as f64;
         let scale = self.max - self.min;
         let at = |index: f64| self.min + (index / parts) * scale;
-        // In 32 bits, as in Redis: the last of 2^32 parts would end at the beginning.
+        // The addition wraps at 32 bits, as in Redis.
         Self { min: at(f64::from(index)), max: at(f64::from(index.wrapping_add(1))) }
     }
 
@@ -62,20 +60,20 @@ impl Degrees {
     }
 }
 
-/// A box on the earth: the first bits of geohashes.
+/// A geohash prefix, which denotes a box on the Earth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GeoBox {
-    /// Bits of longitude and latitude, alternately.
+    /// Interleaved longitude and latitude bits.
     pub bits: u64,
-    /// Bits of each coordinate.
+    /// Bits per coordinate.
     pub steps: u8,
 }
 
-/// The bits of longitude in a geohash, if its lowest bit is one of latitude.
+/// Longitude has the odd bits of a geohash, and latitude the even bits.
 const LONGITUDE_BITS: u64 = 0xaaaa_aaaa_aaaa_aaaa;
 const LATITUDE_BITS: u64 = 0x5555_5555_5555_5555;
 
-/// Moves the bits of a number to the even places.
+/// Spreads a number's bits to the even bit positions.
 fn spread(number: u32) -> u64 {
     let mut x = u64::from(number);
     for (shift, mask) in [
@@ -90,7 +88,7 @@ fn spread(number: u32) -> u64 {
     x
 }
 
-/// The bits at the even places of a number.
+/// Extracts the even bits. The inverse of `spread`.
 fn gather(bits: u64) -> u32 {
     let mut x = bits & LATITUDE_BITS;
     for (shift, mask) in [
@@ -112,12 +110,12 @@ impl GeoBox {
         Self { bits: spread(latitude) | spread(longitude) << 1, steps }
     }
 
-    /// The box of a point, with so many bits for each coordinate.
+    /// Returns the box that contains `point`, with `steps` bits per coordinate.
     fn around(point: Point, steps: u8) -> Self {
         Self::encode(point, Degrees::symmetric(LONGITUDE_MAX), Degrees::symmetric(LATITUDE_MAX), steps)
     }
 
-    /// Its longitudes and latitudes.
+    /// Returns the box's longitude and latitude ranges.
     fn area(self) -> (Degrees, Degrees) {
         (
             Degrees::symmetric(LONGITUDE_MAX).part(gather(self.bits >> 1), self.steps),
@@ -125,12 +123,12 @@ impl GeoBox {
         )
     }
 
-    /// The box next to this one: `east` and `north` are -1, 0 or 1. It goes round the earth.
+    /// Returns an adjacent box. `east` and `north` are -1, 0 or 1. Coordinates wrap around.
     fn neighbor(self, east: i8, north: i8) -> Self {
         let unused = 64 - u32::from(self.steps) * 2;
         let step = |bits: u64, others: u64, own: u64, direction: i8| match direction {
             0 => bits,
-            // With the bits between set, a carry passes over them.
+            // Adding ones in the other coordinate's bits lets a carry propagate across them.
             1.. => (bits.wrapping_add((others >> unused) + 1)) & (own >> unused),
             _ => ((bits | (others >> unused)).wrapping_sub((others >> unused) + 1)) & (own >> unused),
         };
@@ -139,27 +137,27 @@ impl GeoBox {
         Self { bits: longitude | latitude, steps: self.steps }
     }
 
-    /// The scores of the points in it: from the first to before the second.
+    /// Returns the half-open range of the scores in this box.
     pub fn scores(self) -> (f64, f64) {
         let align = |bits: u64| (bits << (2 * (STEPS - self.steps))) as f64;
         (align(self.bits), align(self.bits + 1))
     }
 }
 
-/// The score of a point, which must be within the bounds of this module.
+/// Returns the score of a point, which must be within `LONGITUDE_MAX` and `LATITUDE_MAX`.
 pub fn score_of(point: Point) -> f64 {
     GeoBox::around(point, STEPS).bits as f64
 }
 
-/// The point of a score: the middle of its box.
+/// Returns the center of a score's box.
 pub fn point_of(score: f64) -> Point {
     let (longitude, latitude) = GeoBox { bits: score as u64, steps: STEPS }.area();
     let middle = |range: Degrees, max: f64| ((range.min + range.max) / 2.0).clamp(-max, max);
     Point { longitude: middle(longitude, LONGITUDE_MAX), latitude: middle(latitude, LATITUDE_MAX) }
 }
 
-/// The standard geohash of eleven letters, whose latitudes go from pole to pole. Of the last letter only the first two bits would
-/// be known, and it is `0`.
+/// Returns the standard 11-character geohash, whose latitudes range from -90 to 90. The last character is always `0`,
+/// since only two of its bits are known.
 pub fn geohash_text(point: Point) -> [u8; 11] {
     const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let standard = GeoBox::encode(point, Degrees::symmetric(180.0), Degrees::symmetric(90.0), STEPS);
@@ -182,12 +180,12 @@ fn latitude_distance(a: f64, b: f64) -> f64 {
     EARTH_RADIUS_METERS * (radians(b) - radians(a)).abs()
 }
 
-/// Whose sine, cosine and arcsine it is.
+/// Which implementation of sine, cosine and arcsine to use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Functions {
-    /// They are the same on every machine.
+    /// The `libm` crate, which gives the same results on every machine.
     Portable,
-    /// The C library's.
+    /// The platform's C library.
     Native,
 }
 
@@ -205,7 +203,7 @@ impl Functions {
     }
 }
 
-/// The distance between two points in meters.
+/// Returns the distance between two points in meters.
 pub fn distance(a: Point, b: Point, functions: Functions) -> f64 {
     let v = functions.sin((radians(b.longitude) - radians(a.longitude)) / 2.0);
     if v == 0.0 {
@@ -214,26 +212,24 @@ pub fn distance(a: Point, b: Point, functions: Functions) -> f64 {
     let (a_latitude, b_latitude) = (radians(a.latitude), radians(b.latitude));
     let u = functions.sin((b_latitude - a_latitude) / 2.0);
     let haversine = u * u + functions.cos(a_latitude) * functions.cos(b_latitude) * v * v;
-    // Rounding may make it a little more than one for points that are opposite each other.
+    // For antipodal points, rounding can push the value slightly above 1.
     2.0 * EARTH_RADIUS_METERS * functions.asin(haversine.sqrt().min(1.0))
 }
 
-/// What is searched.
+/// A search area around a center point.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Shape {
-    /// A circle around the point, by its radius in meters.
+    /// A circle, with its radius in meters.
     Circle(f64),
-    /// A rectangle around the point, by its width and height in meters.
+    /// A rectangle, with its east-west width and north-south height in meters.
     Rectangle {
-        /// From west to east.
         width: f64,
-        /// From south to north.
         height: f64,
     },
 }
 
 impl Shape {
-    /// The distance of a point from the center, if it is within the shape around the center.
+    /// Returns the distance of `point` from `center`, or `None` if it is outside the shape.
     pub fn distance_within(self, center: Point, point: Point, functions: Functions) -> Option<f64> {
         let distance = |from: Point, to: Point| distance(from, to, functions);
         match self {

@@ -36,15 +36,15 @@ pub use stream_id::StreamId;
 
 use extension::{ExtensionId, ExtensionType, Identity};
 
-/// The registry of extension types.
+/// The registry of extension types. Add a new type here.
 pub static EXTENSIONS: &[ExtensionType] =
     &[ExtensionType::of::<json::Document>(), ExtensionType::of::<bloom::Filter>()];
 
 impl ExtensionId {
-    /// The names of the type.
+    /// Returns the type's identity.
     ///
     /// # Panics
-    /// When it is not registered. Decoders refuse such an id.
+    /// If the ID is not registered. Decoders reject such IDs.
     pub fn identity(self) -> &'static Identity {
         EXTENSIONS.iter().map(|entry| &entry.identity).find(|identity| identity.id == self).expect("it is registered")
     }

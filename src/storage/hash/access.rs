@@ -1,13 +1,13 @@
-//! The access clock of a key: when it was used last, and how often it is used.
+//! A key's access clock: when the key was last used, and how often it is used.
 //!
 //! ```text
 //! clock u32 = seconds since the epoch, modulo 2^24 (24 bits) | detail (8 bits)
 //! ```
 //!
-//! The detail follows from the process's [`Tracking`]. The seconds wrap after 194 days, as in Redis.
+//! The process-wide [`Tracking`] mode determines what the detail means. The seconds wrap after 194 days, as in Redis.
 //!
-//! Clocks are no part of the replicated state: reads change them, and no snapshot or digest has them. So the settings and the
-//! random numbers here may differ between replicas.
+//! Clocks are not replicated state: reads change them, and snapshots and digests omit them. So the settings and random
+//! numbers used here may differ between replicas.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,21 +20,23 @@ use crate::types::rng::Rng;
 const DETAIL_BITS: u32 = 8;
 const DETAIL_MASK: u32 = (1 << DETAIL_BITS) - 1;
 const SECONDS_MASK: u32 = u32::MAX >> DETAIL_BITS;
-/// The longest idle time, in seconds. A clock that seems older is up to a day ahead: the shard's time has gone back.
+/// The longest idle time, in seconds. A clock that appears older is really up to a day in the future, because the
+/// shard's time went backwards.
 const IDLE_MAX_SECONDS: u32 = SECONDS_MASK - 86_400;
-/// Parts of a second that [`Tracking::Recency`] tells apart. They are few, since a change of the policy reads them as counters.
+/// Resolution of [`Tracking::Recency`]. It is kept low because, after a switch to an LFU policy, the stored ticks are
+/// read as access counters.
 const TICKS_PER_SECOND: u64 = 16;
-/// The counter of a new key, as in Redis. Keys that nobody uses decay below it.
+/// The initial access counter of a key, as in Redis. The counters of unused keys decay below it.
 const FIRST_COUNT: u32 = 5;
 
-/// The meaning of a clock's detail.
+/// What the low 8 bits of an access clock (its detail) hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tracking {
-    /// It is constant, so that reads of a key write to its memory once a second at most.
+    /// A constant, so that reads write to a key's memory at most once a second.
     Seconds = 0,
-    /// It is the part of the second.
+    /// The fraction of the second.
     Recency = 1,
-    /// It is a logarithmic counter of accesses (Morris, "Counting large numbers of events in small registers", 1978).
+    /// A logarithmic access counter (Morris, "Counting large numbers of events in small registers", 1978).
     Frequency = 2,
 }
 
@@ -47,11 +49,11 @@ thread_local! {
     static IS_IGNORING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// As long as this lives, the accesses of its thread change no clock (`CLIENT NO-TOUCH`). It must not live across an await.
+/// While this guard lives, accesses on the current thread update no clock (`CLIENT NO-TOUCH`). Do not hold it across an
+/// await.
 pub struct IgnoredAccesses(());
 
 impl IgnoredAccesses {
-    /// Begins to ignore accesses.
     pub fn begin() -> Self {
         IS_IGNORING.set(true);
         Self(())
@@ -71,40 +73,40 @@ pub fn track_accesses(tracking: Tracking, log_factor: u32, decay_minutes: u32) {
     TRACKING.store(tracking as u8, Relaxed);
 }
 
-/// Is true if accesses are counted.
+/// Returns whether access frequency is tracked (LFU).
 pub fn counts_accesses() -> bool {
     TRACKING.load(Relaxed) == Tracking::Frequency as u8
 }
 
-/// Whether the eviction policy uses access clocks.
+/// Returns whether the eviction policy uses access clocks.
 pub(super) fn is_tracked() -> bool {
     TRACKING.load(Relaxed) != Tracking::Seconds as u8
 }
 
-/// Whether a key's counter is that of a new key.
+/// Returns whether frequency is tracked and the clock's counter equals that of a new key.
 pub(super) fn counts_as_new(clock: u32, now: u32) -> bool {
     counts_accesses() && u32::from(frequency(clock, now)) == FIRST_COUNT
 }
 
-/// A time as a clock, with the part of the second as its detail.
+/// Converts a time to a clock whose detail is the fraction of the second.
 #[inline]
 pub(super) fn clock_of(now: UnixMs) -> u32 {
     let ticks = now.0.max(0).unsigned_abs().wrapping_mul(TICKS_PER_SECOND) / 1000;
     (((ticks / TICKS_PER_SECOND) << DETAIL_BITS) | (ticks % TICKS_PER_SECOND)) as u32
 }
 
-/// A time that has the seconds of this clock.
+/// Converts a clock to a time, in whole seconds modulo 2^24.
 pub(super) fn time_of(clock: u32) -> UnixMs {
     UnixMs(i64::from(clock >> DETAIL_BITS) * 1000)
 }
 
-/// The clock of a key that is created at `now`.
+/// Returns the clock of a key that is created at `now`.
 #[inline]
 pub(super) fn first(now: u32) -> u32 {
     if TRACKING.load(Relaxed) == Tracking::Recency as u8 { now } else { with_count(now, FIRST_COUNT) }
 }
 
-/// The clock of a key after an access at `now`.
+/// Returns the clock of a key after an access at `now`.
 #[inline]
 pub(super) fn next(clock: u32, now: u32) -> u32 {
     let tracking = TRACKING.load(Relaxed);
@@ -119,15 +121,15 @@ pub(super) fn next(clock: u32, now: u32) -> u32 {
     }
 }
 
-/// Notes an access of a key.
+/// Records an access to a key.
 #[inline]
 pub(super) fn touch(blob: &Blob, now: u32) {
     blob.set_clock(next(blob.clock(), now));
 }
 
-/// The clock of a key that RESTORE creates.
+/// Returns the clock of a key that RESTORE creates.
 pub(super) fn restored(now: u32, idle_seconds: u64, count: Option<u8>) -> u32 {
-    // Half of the range is left for the key to grow older.
+    // Leave half of the range, so that the key can age without wrapping.
     let idle_seconds = idle_seconds.min((IDLE_MAX_SECONDS / 2).into()) as u32;
     let clock = first(now).wrapping_sub(idle_seconds << DETAIL_BITS);
     count.filter(|_| counts_accesses()).map_or(clock, |count| with_count(clock, count.into()))
@@ -139,12 +141,12 @@ pub(super) fn idle_seconds(clock: u32, now: u32) -> u32 {
     if seconds > IDLE_MAX_SECONDS { 0 } else { seconds }
 }
 
-/// A number that grows with the time since the last access.
+/// Returns a rank that grows with the time since the last access.
 pub(super) fn age(clock: u32, now: u32) -> u32 {
     (idle_seconds(clock, now) << DETAIL_BITS) | (!clock & DETAIL_MASK)
 }
 
-/// The counter, less one for each whole period of decay since the last access.
+/// Returns the access counter, minus one for each full decay period since the last access.
 pub(super) fn frequency(clock: u32, now: u32) -> u8 {
     decayed(clock, idle_seconds(clock, now), DECAY_MINUTES.load(Relaxed)) as u8
 }
@@ -155,7 +157,8 @@ fn decayed(clock: u32, seconds: u32, decay_minutes: u32) -> u32 {
 
 #[inline(never)]
 fn counted(clock: u32, now: u32, log_factor: u32, decay_minutes: u32) -> u32 {
-    // Time counts from the full minute. Otherwise one access a minute would keep a counter at its peak forever.
+    // Measure from the start of the last access's minute. Otherwise accesses less than a minute apart would prevent all
+    // decay.
     let count = decayed(clock, (clock >> DETAIL_BITS) % 60 + idle_seconds(clock, now), decay_minutes);
     let odds = u64::from(count.saturating_sub(FIRST_COUNT)) * u64::from(log_factor) + 1;
     let grows = Rng::new(DRAWS.replace(DRAWS.get().wrapping_add(1))).below(odds) == 0;

@@ -1,7 +1,6 @@
-//! What memory takes with the allocator.
+//! The allocator's size classes, for memory accounting.
 
-/// Bytes the allocator sets aside for a request, after jemalloc's size classes: steps of 16 up to
-/// 128, then four classes to each doubling.
+/// Rounds a request up to jemalloc's size class: multiples of 16 up to 128 bytes, then four classes per doubling.
 pub(super) fn allocated_bytes(bytes: usize) -> usize {
     if bytes <= 128 {
         return bytes.next_multiple_of(16);

@@ -1,4 +1,4 @@
-//! Bytes with a small header, behind an address of six bytes.
+//! A byte string with a small header, referenced by a six-byte pointer.
 //!
 //! ```text
 //! | access clock: AtomicU32 | length: u16 | length bytes |
@@ -6,15 +6,14 @@
 //! | access clock: AtomicU32 | u16::MAX | owners: AtomicU16 | length: u64 | length bytes |   from 65,535 bytes on
 //! ```
 //!
-//! A `Box<[u8]>` would do the same with safe code, but is two words wide and has no place for the
-//! clock: with a million keys of 16 bytes and values of 64 that is 10 bytes a key in the entries and
-//! 10 in the allocation, which is made in steps of four bytes here (`slab`).
+//! A `Box<[u8]>` would need no unsafe code, but it is 10 bytes wider, has no room for the clock, and is rounded up to
+//! the allocator's size classes instead of a multiple of four bytes (`slab`).
 //!
-//! A clone copies a short blob and shares a longer one, as an `Arc` would. So the time to copy a page of records for a
-//! snapshot does not grow with their lengths. `owners` has their number in its low byte. Its high byte says how many of them
-//! stand in pages that only snapshots have. While that is all of them, the blob counts as the snapshots' (`sharing`).
+//! Cloning copies a blob below 1,024 bytes and shares a longer one, like an `Arc`. This bounds the time to copy a page
+//! of records for a snapshot. The low byte of `owners` is the reference count. The high byte counts the references from
+//! pages that only snapshots hold. While the two are equal, the blob counts as snapshot memory (`sharing`).
 //!
-//! This module does not know what the bytes mean. It, `slab` and `cpu` are the only ones of the engine with unsafe code.
+//! This module does not interpret the bytes. The engine's only other unsafe modules are `slab` and `cpu`.
 
 use std::ptr::{self, NonNull};
 use std::slice;
@@ -24,37 +23,37 @@ use super::sharing::{self, Keep};
 use super::{cpu, slab};
 use crate::types::compaction::Compaction;
 
-/// Where the length stands, behind the clock.
+/// Offset of the length.
 const LENGTH_AT: usize = size_of::<AtomicU32>();
-/// Where the bytes stand, or the number of owners.
+/// Offset of the bytes in a short blob, and of `owners` in a shareable blob.
 const SHORT_HEADER_BYTES: usize = LENGTH_AT + size_of::<u16>();
-/// Where the bytes stand behind the number of owners, or the length that does not fit 16 bits.
+/// Offset of the bytes in a shareable blob, and of the 64-bit length in a long blob.
 const SHARED_HEADER_BYTES: usize = SHORT_HEADER_BYTES + size_of::<AtomicU16>();
 const LONG_HEADER_BYTES: usize = SHARED_HEADER_BYTES + size_of::<u64>();
-/// Fewest bytes that clones share.
+/// Minimum length at which clones share their memory.
 const SHARED_MIN_BYTES: usize = 1024;
-/// Bytes of a blob that are prefetched: all of a typical record.
+/// Bytes to prefetch: enough for a typical record.
 const PREFETCHED_BYTES: usize = 96;
-/// Says that the length stands behind.
+/// Value of the 16-bit length which means that a 64-bit length follows.
 const LONG: u16 = u16::MAX;
-/// The bits of `owners` that have their number.
+/// The reference count within `owners`.
 const OWNERS_MASK: u16 = 0xff;
-/// What an owner that only snapshots have adds to `owners` besides.
+/// Added to `owners` for each reference that only snapshots hold.
 const KEPT: u16 = 0x100;
 
-/// Owned bytes and the time of their last access.
+/// Owned bytes and their access clock.
 ///
-/// It is `Send` and `Sync`: it owns its memory as a `Box<[u8]>` or an `Arc<[u8]>` does, and any thread may free it. Under a
-/// shared reference the bytes and the length are only read, and the clock and the owners are atomic.
+/// `Send` and `Sync` are sound: a blob owns its memory like a `Box<[u8]>` or an `Arc<[u8]>`, and any thread may free
+/// it. Through a shared reference the bytes and the length are only read, and the clock and `owners` are atomic.
 #[repr(C, packed(2))]
 pub(super) struct Blob {
-    /// With `high`, the address of [`whole_bytes`]`(length)` bytes from [`slab`] with an initialised header and `length`
-    /// initialised bytes behind it. Nothing else points to them, except the clones that their number of owners counts.
+    /// `low` and `high` form the address of [`whole_bytes`]`(length)` bytes from [`slab`]: an initialised header
+    /// followed by `length` initialised bytes. Only the clones counted in `owners` point to this memory.
     low: u32,
     high: u16,
 }
 
-/// Bytes of header and bytes of a blob.
+/// Returns the size of a blob including its header.
 const fn whole_bytes(length: usize) -> usize {
     if length < SHARED_MIN_BYTES {
         length + SHORT_HEADER_BYTES
@@ -65,21 +64,21 @@ const fn whole_bytes(length: usize) -> usize {
     }
 }
 
-/// The two fields of a [`Blob`].
+/// Splits an address into the two fields of a [`Blob`].
 #[inline]
 fn split_address(memory: NonNull<u8>) -> (u32, u16) {
-    // Linux hands out longer addresses only to who asks for them, and jemalloc does not.
+    // Linux returns addresses above 48 bits only on request, and jemalloc does not request them.
     let address = memory.expose_provenance().get() as u64;
     (address as u32, u16::try_from(address >> u32::BITS).expect("addresses have at most 48 bits"))
 }
 
 impl Blob {
-    /// A blob that holds the concatenation of `parts`.
+    /// Allocates a blob that holds the concatenation of `parts`.
     pub(super) fn concat(parts: &[&[u8]], clock: u32) -> Self {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         let memory = slab::allocate(whole_bytes(total));
-        // SAFETY: the memory was allocated just now for a header and `total` bytes, at a multiple of four. It
-        // is owned here alone, so no part overlaps it.
+        // SAFETY: the memory was just allocated for a header and `total` bytes, and is aligned to four bytes. Nothing
+        // else refers to it, so no part overlaps it.
         unsafe {
             memory.cast::<AtomicU32>().write(AtomicU32::new(clock));
             memory.add(LENGTH_AT).cast::<u16>().write(total.min(usize::from(LONG)) as u16);
@@ -97,9 +96,10 @@ impl Blob {
 
     /// Moves the bytes out of a sparse slab, unless a clone shares them.
     pub(super) fn compact(&mut self, compaction: &mut Compaction) {
-        // Acquire: the reads of a clone that is gone come before the memory is freed.
+        // Acquire: reads by a dropped clone must happen before the memory is freed.
         if self.owners().is_none_or(|owners| owners.load(Ordering::Acquire) == 1) {
-            // SAFETY: the memory has this length, and its only owner is borrowed mutably and takes the new address.
+            // SAFETY: the memory was allocated with this length. Its only owner is borrowed mutably and stores the new
+            // address.
             let memory = unsafe { slab::compact(self.memory(), whole_bytes(self.len()), compaction) };
             (self.low, self.high) = split_address(memory);
         }
@@ -107,43 +107,45 @@ impl Blob {
 
     #[inline]
     fn memory(&self) -> NonNull<u8> {
-        // SAFETY: `split_address` has kept the whole address of a `NonNull`, and has exposed its provenance.
+        // SAFETY: `split_address` stored the whole address of a `NonNull` and exposed its provenance.
         unsafe { NonNull::new_unchecked(ptr::with_exposed_provenance_mut(self.address())) }
     }
 
-    /// Replaces the bytes by `parts` without a new allocation, if they are as long together and no clone shares them.
+    /// Overwrites the bytes in place with `parts`. Returns `false`, changing nothing, if the length differs or a clone
+    /// shares the memory.
     pub(super) fn overwrite(&mut self, parts: &[&[u8]]) -> bool {
         if parts.iter().map(|part| part.len()).sum::<usize>() != self.len() {
             return false;
         }
-        // Acquire: the reads of a clone that is gone come before this write.
+        // Acquire: reads by a dropped clone must happen before this write.
         if self.owners().is_some_and(|owners| owners.load(Ordering::Acquire) & OWNERS_MASK > 1) {
             return false;
         }
-        // SAFETY: `parts` are together as long as the blob's bytes. Nothing else reads them and no part overlaps them,
-        // because this blob is their only owner and is borrowed mutably.
+        // SAFETY: the total length of `parts` equals the blob's length. This blob is the only owner and is borrowed
+        // mutably, so nothing else reads the bytes and no part overlaps them.
         unsafe { copy_parts(self.span().0.as_ptr(), parts) };
         true
     }
 
-    /// The clock.
     #[inline]
     fn clock_cell(&self) -> &AtomicU32 {
         // SAFETY: the memory begins with an initialised clock, is aligned for it, and lives as long as `self`.
         unsafe { self.memory().cast().as_ref() }
     }
 
-    /// The number of blobs that own the memory, if it is long enough to be shared.
+    /// Returns the `owners` field, or `None` if the blob is too short to be shared.
     #[inline]
     fn owners(&self) -> Option<&AtomicU16> {
-        // SAFETY: from this length on the header has an initialised count, at an even address. It lives as long as `self`.
+        // SAFETY: from this length on, the header contains an initialised count at an even address, which lives as long
+        // as `self`.
         (self.len() >= SHARED_MIN_BYTES).then(|| unsafe { self.memory().add(SHORT_HEADER_BYTES).cast().as_ref() })
     }
 
-    /// Where the bytes begin, and their number.
+    /// Returns the start and the length of the bytes.
     #[inline]
     fn span(&self) -> (NonNull<u8>, usize) {
-        // SAFETY: the header is initialised, and the bytes begin behind it, or the memory ends just there.
+        // SAFETY: the header is initialised. The pointer past it is within the allocation, or at its end if the blob is
+        // empty.
         unsafe {
             let length = self.memory().add(LENGTH_AT).cast::<u16>().read();
             if usize::from(length) < SHARED_MIN_BYTES {
@@ -157,48 +159,46 @@ impl Blob {
         }
     }
 
-    /// Where it is, as a number: reading this does not read the blob.
+    /// Returns the address without dereferencing it.
     #[inline]
     pub(super) fn address(&self) -> usize {
         ((u64::from(self.high) << u32::BITS) | u64::from(self.low)) as usize
     }
 
-    /// Starts loading the header and the first bytes. The length is not known before they arrive.
+    /// Prefetches the header and a fixed number of bytes, since reading the length would itself miss the cache.
     #[inline]
     pub(super) fn prefetch(&self) {
         cpu::prefetch_bytes(self.address(), PREFETCHED_BYTES);
     }
 
-    /// Number of bytes.
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.span().1
     }
 
-    /// The bytes.
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
         let (start, length) = self.span();
-        // SAFETY: `length` initialised bytes stand there; they change only under `&mut self` of their only owner.
+        // SAFETY: `length` initialised bytes begin at `start`. They change only through `&mut self` of their only
+        // owner.
         unsafe { slice::from_raw_parts(start.as_ptr(), length) }
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the allocated size in bytes.
     #[inline]
     pub(super) fn taken_bytes(&self) -> usize {
         slab::taken_bytes(whole_bytes(self.len()))
     }
 
-    /// The time of the last access, in the unit that its writer chose.
+    /// Returns the access clock (see `access`).
     pub(super) fn clock(&self) -> u32 {
         self.clock_cell().load(Ordering::Relaxed)
     }
 
-    /// Sets the time of the last access.
     #[inline]
     pub(super) fn set_clock(&self, clock: u32) {
         let current = self.clock_cell();
-        // Reads of a hot key by many threads shall not pass its cache line around.
+        // Skip redundant stores, so that threads reading a hot key do not contend for its cache line.
         if current.load(Ordering::Relaxed) != clock {
             current.store(clock, Ordering::Relaxed);
         }
@@ -211,7 +211,8 @@ impl Blob {
 /// `target` must be valid for writes of the length of all parts, and none may overlap it.
 unsafe fn copy_parts(mut target: *mut u8, parts: &[&[u8]]) {
     for part in parts {
-        // SAFETY: the caller vouches for the target; a slice is valid for reads of its length.
+        // SAFETY: the caller guarantees that the target is valid and does not overlap `part`. A slice is valid for
+        // reads of its length.
         unsafe {
             ptr::copy_nonoverlapping(part.as_ptr(), target, part.len());
             target = target.add(part.len());
@@ -235,7 +236,7 @@ impl Clone for Blob {
     }
 }
 
-/// Whether only snapshots have a blob with these `owners`.
+/// Returns whether all references counted in `owners` are held only by snapshots.
 fn is_all_kept(owners: u16) -> bool {
     owners / KEPT == owners & OWNERS_MASK
 }
@@ -260,7 +261,7 @@ impl Drop for Blob {
     fn drop(&mut self) {
         let bytes = whole_bytes(self.len());
         if let Some(owners) = self.owners() {
-            // As in `Arc`: what the other owners did comes before the memory is freed.
+            // As in `Arc`: accesses by the other owners must happen before the memory is freed.
             let before = owners.fetch_sub(1, Ordering::Release);
             if before & OWNERS_MASK > 1 {
                 if is_all_kept(before - 1) {

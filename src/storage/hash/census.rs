@@ -1,9 +1,10 @@
-//! Counts the keys of a database by class, so that eviction knows their bytes and finds them without a search.
+//! Counts a database's keys and bytes by class, so that eviction can size each class and sample it without a scan.
 //!
-//! A key's class follows from the longest metered prefix that it has, and from whether it expires. Class 0 has neither a prefix
-//! nor an expiry. It is not counted: it is the rest. So a plain SET costs nothing here.
+//! A key's class is determined by its longest metered prefix (a prefix that is counted separately) and by whether it
+//! has an expiry. Class 0, with neither prefix nor expiry, is not counted but derived from the total, so a plain SET
+//! updates no counter here.
 //!
-//! Every database meters the prefixes of all keyspaces, since SWAPDB can give it any number.
+//! Every database meters the prefixes of all keyspaces, because SWAPDB can change its number.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -12,17 +13,17 @@ use crate::types::eviction::Amount;
 use crate::types::prefixes::PrefixIndex;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-/// Slots that share one word of the database's bitmap and one count of keys.
+/// Number of slots that share one word of the database's occupancy bitmap and one key count.
 pub(super) const GROUP: usize = 64;
-/// Number of such groups.
+/// Number of slot groups.
 pub(super) const GROUPS: usize = SLOT_COUNT as usize / GROUP;
 
-/// The censuses that this process has made.
+/// Source of process-wide unique census IDs.
 static CENSUSES: AtomicU64 = AtomicU64::new(0);
 
 pub(super) type Prefixes = Arc<PrefixList>;
 
-/// Metered prefixes. None is empty.
+/// The metered prefixes, sorted and non-empty.
 #[derive(Default)]
 pub(super) struct PrefixList {
     list: Vec<Vec<u8>>,
@@ -41,26 +42,25 @@ impl PrefixList {
         2 * (self.list.len() + 1)
     }
 
-    /// The prefix of a class, and whether its keys expire.
+    /// Returns a class's prefix, and whether its keys have an expiry.
     pub(super) fn meaning(&self, class: usize) -> (&[u8], bool) {
         ((class / 2).checked_sub(1).map_or(&[][..], |position| &self.list[position]), class % 2 == 1)
     }
 }
 
-/// A moment in the life of one census. The default belongs to none.
+/// A position in the change history of one census. The default matches no census.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Mark {
     census: u64,
     changes: usize,
 }
 
-/// The keys of one class.
 #[derive(Default)]
 pub(super) struct Counts {
     pub(super) amount: Amount,
-    /// Keys in each slot. It is empty until the class has had a key.
+    /// Number of keys in each slot. Allocated when the class gets its first key.
     pub(super) by_slot: Vec<u32>,
-    /// Keys in each group of slots, likewise.
+    /// Number of keys in each slot group. Allocated with `by_slot`.
     pub(super) by_group: Vec<u32>,
 }
 
@@ -68,11 +68,11 @@ pub(super) struct Counts {
 pub(super) struct Census {
     prefixes: Prefixes,
     pub(super) classes: Vec<Counts>,
-    /// The sum of all classes but 0.
+    /// The sum of all classes except class 0.
     pub(super) counted: Amount,
     pub(super) mark: Mark,
-    /// The classes of the latest changes, as a ring. It has a place for each class, so a reader that has missed more changes can afford
-    /// to look at all classes. The length is a power of two.
+    /// Ring buffer of the most recently changed classes. Its length is a power of two and at least the number of
+    /// classes, so a reader that has missed more changes loses nothing by reading all classes instead.
     changed: Box<[u32]>,
 }
 
@@ -87,19 +87,18 @@ impl Census {
         }
     }
 
-    /// The class of a key.
     #[inline]
     pub(super) fn class_of(&self, key: &[u8], expires: bool) -> usize {
         let prefix = if self.prefixes.list.is_empty() { None } else { self.prefixes.index.longest(Db(0), key) };
         prefix.map_or(0, |position| 2 * (position + 1)) + usize::from(expires)
     }
 
-    /// For each class its prefix, and whether its keys expire.
+    /// Returns each class's prefix, and whether its keys have an expiry.
     pub(super) fn meanings(&self) -> impl Iterator<Item = (&[u8], bool)> {
         (0..self.classes.len()).map(|class| self.prefixes.meaning(class))
     }
 
-    /// The classes that may have changed since a mark, with repetitions. `None` stands for all.
+    /// Returns the classes that may have changed since `mark`, possibly with duplicates. `None` means all classes.
     pub(super) fn changed_since(&self, mark: Mark) -> Option<impl Iterator<Item = usize>> {
         let is_known = mark.census == self.mark.census && self.mark.changes - mark.changes <= self.changed.len();
         let class = |change: usize| self.changed[change & (self.changed.len() - 1)] as usize;
@@ -115,13 +114,12 @@ impl Census {
         self.mark.changes += 1;
     }
 
-    /// Number of keys in a slot that expire.
+    /// Returns the number of keys in a slot that have an expiry.
     pub(super) fn volatile_in(&self, slot: Slot) -> u64 {
         let volatile = self.classes.iter().skip(1).step_by(2);
         volatile.filter_map(|counts| counts.by_slot.get(usize::from(slot.0))).copied().map(u64::from).sum()
     }
 
-    /// Counts a key.
     #[inline]
     pub(super) fn add(&mut self, slot: Slot, key: &[u8], expires: bool, bytes: usize) {
         let class @ 1.. = self.class_of(key, expires) else { return };
@@ -134,7 +132,7 @@ impl Census {
         counts.by_group[usize::from(slot.0) / GROUP] += 1;
     }
 
-    /// Takes back what [`Self::add`] did.
+    /// Reverses [`Self::add`].
     #[inline]
     pub(super) fn remove(&mut self, slot: Slot, key: &[u8], expires: bool, bytes: usize) {
         let class @ 1.. = self.class_of(key, expires) else { return };
@@ -144,7 +142,7 @@ impl Census {
         counts.by_group[usize::from(slot.0) / GROUP] -= 1;
     }
 
-    /// Notes that a value has changed its size.
+    /// Records that a value has changed its size.
     #[inline]
     pub(super) fn resize(&mut self, class: usize, bytes_before: usize, bytes_after: usize) {
         if class != 0 {

@@ -1,7 +1,7 @@
-//! Writes inside large values, which a savepoint notes element by element.
+//! The savepoint's undo log for element-level writes inside large values.
 //!
-//! Changes are undone in the opposite order, and each element returns to its position. So a change names a position instead of a
-//! field or a member, and a running scan misses nothing.
+//! Changes are undone in reverse order, and each element returns to its former position. So a change can store a
+//! position instead of a field or member name, and a running scan misses nothing.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -21,42 +21,43 @@ use crate::storage::zsets::{ScoreRule, ZaddOutcome};
 use crate::types::UnixMs;
 use crate::types::extension::{AnyHead, Head, Undo};
 
-/// Entries that a journal keeps room for between two savepoints.
+/// Capacity that a journal retains between savepoints.
 pub(super) const KEPT_ENTRIES_MAX: usize = 64;
 
-/// One change, with what was there before.
+/// One change, with the previous state needed to undo it.
 enum Change {
-    /// A string had this length.
+    /// A string's previous length.
     Length(usize),
-    /// A string had these bytes at an offset.
+    /// An offset in a string, and the previous bytes there.
     Bytes(usize, Vec<u8>),
-    /// A hash reported `listpackex`.
+    /// The hash's encoding was `listpackex`.
     Small,
-    /// The last field or member is new.
+    /// A field or member was appended.
     Added,
-    /// The field at a position had this record.
+    /// A field's position and previous record.
     Field(usize, Blob),
-    /// The member at a position had this score.
+    /// A member's position and previous score.
     Score(usize, f64),
-    /// A field, or a member of a set, was at a position.
+    /// The position and record of a removed hash field or set member.
     Removed(usize, Blob),
-    /// The same in a sorted set.
+    /// The position, record and score of a removed sorted set member.
     RemovedScored(usize, Blob, f64),
-    /// The elements of a list in a range stand in the place of those in the chunks.
+    /// The range of inserted list elements, and chunks with the elements that they replaced.
     Spliced(Range<u64>, Vec<Chunk>, ChunkLimits),
     Stream(StreamJournal),
-    /// A value of an extension type had this head. Its pages change as the fields of a hash do.
+    /// The previous head of an extension value. Changes to its pages are recorded like changes to hash fields.
     Head(Live<Head>),
-    /// Its head was edited.
+    /// Undoes an edit of an extension value's head.
     Edited(Undo),
 }
 
-/// The changes inside the large values of a database since the savepoint began. Without one nothing is noted.
+/// The changes inside a database's large values since the savepoint began. Nothing is recorded without a savepoint.
 pub(super) struct Changes {
-    /// There is a savepoint.
+    /// Whether a savepoint is open.
     pub(super) is_open: bool,
     list: Vec<Change>,
-    /// Addresses of heads that were allocated since the savepoint began. An earlier change or entry undoes their edits.
+    /// Addresses of heads that were allocated since the savepoint began. Their edits need no record, because an earlier
+    /// change or journal entry restores the old head.
     new_heads: BTreeSet<usize>,
 }
 
@@ -78,12 +79,10 @@ impl Changes {
         Self { is_open, list: Vec::new(), new_heads: BTreeSet::new() }
     }
 
-    /// Number of changes.
     pub(super) fn len(&self) -> usize {
         self.list.len()
     }
 
-    /// Forgets all changes.
     pub(super) fn clear(&mut self) {
         self.list.clear();
         self.new_heads.clear();
@@ -97,7 +96,7 @@ impl Changes {
         }
     }
 
-    /// Notes the length of a string, and the bytes that are about to be overwritten.
+    /// Records a string's length and the bytes that are about to be overwritten.
     pub(super) fn before_patch(&mut self, string: &[u8], ranges: &[Range<usize>]) {
         self.note(|| Some(Change::Length(string.len())));
         for range in ranges.iter().filter(|range| range.start < string.len()) {
@@ -105,7 +104,7 @@ impl Changes {
         }
     }
 
-    /// Notes the encoding of a hash that may be about to leave it.
+    /// Records that a hash is encoded as `listpackex`, before a write that may change the encoding.
     pub(super) fn before_growth(&mut self, hash: &LargeHash) {
         self.note(|| hash.is_small().then_some(Change::Small));
     }
@@ -188,21 +187,22 @@ impl Changes {
         zset.remove(member)
     }
 
-    /// Removes the member with a rank, after `visit` has seen it.
+    /// Removes the member at `rank` and passes it to `visit`.
     pub(super) fn remove_rank(&mut self, zset: &mut LargeZset, rank: usize, visit: &mut dyn FnMut(&[u8], f64)) {
         let position = zset.position_of_rank(rank);
         self.note(|| Some(Change::removed_from(zset, position)));
         zset.remove_position(position, rank, visit);
     }
 
-    /// Notes the elements of a range, in whose place so many others are about to stand.
+    /// Records the elements in `range`, which are about to be replaced by `inserted` new elements.
     #[inline]
     pub(super) fn before_splice(&mut self, list: &Quicklist, range: Range<u64>, inserted: u64, limits: ChunkLimits) {
         let start = range.start;
         self.note(|| Some(Change::Spliced(start..start + inserted, list.copy_range(range), limits)));
     }
 
-    /// Notes what [`Quicklist::remove`] is about to pass over: two ranges one by one, more as one with their gaps.
+    /// Records the elements that [`Quicklist::remove`] is about to remove. Up to two ranges are recorded separately,
+    /// and more as a single range that includes the gaps.
     pub(super) fn before_list_removal(&mut self, list: &Quicklist, ranges: &[Range<u64>], limits: ChunkLimits) {
         if let [first, _, .., last] = ranges {
             let removed: u64 = ranges.iter().map(|range| range.end - range.start).sum();
@@ -214,8 +214,8 @@ impl Changes {
         }
     }
 
-    /// Edits the head of an extension type's value. A short request has each edit noted. After that the head is kept once
-    /// instead, so that a loop of edits needs no more memory.
+    /// Edits the head of an extension value. Up to `NOTED_EDITS_MAX` changes, each edit gets its own undo record.
+    /// Beyond that the whole head is saved once, so that a loop of edits uses bounded memory.
     pub(super) fn edit_head(&mut self, head: &mut Live<Head>, mut edit: impl FnMut(&mut dyn AnyHead, &mut Self)) {
         let address = |head: &Head| std::ptr::from_ref(head).addr();
         if self.is_open && self.list.len() < NOTED_EDITS_MAX {
@@ -229,7 +229,7 @@ impl Changes {
         edit(&mut **head.make_mut(), self);
     }
 
-    /// The journal for one edit of a stream, if there is a savepoint.
+    /// Starts the journal for one edit of a stream. Returns `None` if no savepoint is open.
     pub(super) fn of_stream(&mut self) -> Option<&mut StreamJournal> {
         self.note(|| Some(Change::Stream(StreamJournal::default())));
         match self.list.last_mut() {
@@ -238,7 +238,7 @@ impl Changes {
         }
     }
 
-    /// Undoes the changes from `first` on, which are all of one value.
+    /// Undoes the changes from index `first` on, which must all belong to `value`.
     pub(super) fn undo_from(&mut self, first: usize, value: &mut Large) {
         for change in self.list.drain(first..).rev() {
             change.undo(value);

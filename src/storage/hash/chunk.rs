@@ -1,13 +1,13 @@
-//! Keys of a database as bytes, for snapshots.
+//! The snapshot chunk format: serializes and loads the keys of a database.
 //!
 //! ```text
 //! chunk   := version: u8 | section*
 //!          | version: u8 | before: varint | after: varint | section           versions 4 and 5
 //! version := 1: whole keys
-//!            2: one key with a list that the next chunk goes on with
-//!            3: one key with the end of such a list
-//!            4: one key with a part of another value, which has so many elements before and after this part
-//!            5: whole keys of a slot, which has so many keys before and after them
+//!            2: one key with a list that continues in the next chunk
+//!            3: one key with the last part of such a list
+//!            4: one key with a part of another value; `before` and `after` count the value's other elements
+//!            5: some whole keys of a slot; `before` and `after` count the slot's other keys
 //! section := database: u16 | slot: u16 | count: u32 | count * record
 //! record  := length: varint | length bytes, laid out as in `record`
 //!            and then, if its form is LARGE:
@@ -16,18 +16,17 @@
 //!            2: u8 | count: varint | count * (length: varint | length bytes)  a list: its chunks, see `packed`
 //!            4: u8 | count: varint | count * (length: varint | length bytes | score: f64)  a sorted set
 //!            5: u8 | as in `stream::snapshot`                                 a stream
-//!            8: u8 | the same, of a hash that reports `listpackex`
+//!            8: u8 | as for 1                                                 a hash that reports `listpackex`
 //!            3: u8 | count: varint | count * (length: varint | length bytes)  a set: records of its members
 //!            6: u8 | count: varint | count * element                          an extension type. The first element of a value is
 //!                                                                             `type: u8 | length: varint | head`, and the others
 //!                                                                             are its pages, as records of fields
 //! ```
 //!
-//! Records of the other forms are the very bytes that stand in memory, so that writing is copying.
-//! A record of the form LARGE has no payload here. Sections of a slot follow one another in the
-//! order of its keys; a slot with much in it goes over several chunks. A key does so with a value that is frozen
-//! (`frozen`). A part is laid out as a value that has only the elements of the part: bytes of a string, nodes of a stream, fields or
-//! members. Builds before feature level 4 do not read versions 4 and 5.
+//! A record of the form LARGE has no payload in a chunk. All other records are copied verbatim from memory. A slot's
+//! sections follow the order of its keys, and a large slot spans several chunks. So does a frozen value (`frozen`).
+//! Each part is encoded like a value that has only the part's elements: bytes of a string, nodes of a stream, fields or
+//! members. Builds before feature level 4 cannot read versions 4 and 5.
 
 use super::blob::Blob;
 use super::compact;
@@ -48,19 +47,18 @@ use crate::storage::{Address, StorageResult};
 use crate::types::slot::slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-/// What freezing a value costs, counted as if it were bytes written.
+/// The cost of freezing a value, expressed as bytes written.
 const FROZEN_BYTES: usize = CHUNK_FULL_BYTES;
 
-/// Something to be written.
+/// An item of a snapshot's output.
 pub(super) enum Piece {
-    /// A chunk.
     Chunk(Vec<u8>, Counted),
-    /// A large value, in chunks to come.
+    /// A large value that has yet to be serialized into chunks.
     Frozen(FrozenKey),
 }
 
 impl Piece {
-    /// The chunks, each made when it is asked for.
+    /// Returns the chunks. Those of a frozen value are serialized lazily.
     pub(super) fn into_chunks(self) -> impl Iterator<Item = Vec<u8>> {
         let (chunk, frozen) = match self {
             Self::Chunk(chunk, _counted) => (Some(chunk), None),
@@ -70,7 +68,7 @@ impl Piece {
     }
 }
 
-/// Whether the value in a chunk goes on in the next.
+/// Returns whether the chunk's value continues in the next chunk.
 pub(super) fn is_unfinished(chunk: &[u8]) -> bool {
     Position::read(&mut Reader::new(chunk, "snapshot chunk")).is_ok_and(Position::is_unfinished)
 }
@@ -80,19 +78,20 @@ pub(super) fn is_unfinished(chunk: &[u8]) -> bool {
 pub(super) struct ChunkWriter {
     full: Vec<Piece>,
     open: Vec<u8>,
-    /// Only versions 1 to 3 are written: a value other than a list stands in one chunk, however large.
+    /// Write only chunk versions 1 to 3, in which any value except a list takes a single chunk, however large.
     pub(super) whole_values: bool,
 }
 
 impl ChunkWriter {
-    /// Writes the next keys that a slot had, up to the end of a chunk. Returns how many bytes they took.
+    /// Writes a slot's next keys, as of the start of the snapshot, up to the end of a chunk. Returns the bytes written,
+    /// plus `FROZEN_BYTES` if a value was frozen.
     pub(super) fn write_keys(
         &mut self,
         (db, slot): (Db, Slot),
         table: Option<&SlotTable>,
         originals: &mut Originals,
     ) -> usize {
-        // The keys of a crowded slot have chunks of their own, by which the loader makes room for all.
+        // A slot with many keys gets its own chunks, whose headers let the loader preallocate the whole table.
         let (before, is_part) = (originals.given, originals.len > FLAT_MAX && !self.whole_values);
         if is_part {
             self.close();
@@ -117,13 +116,13 @@ impl ChunkWriter {
         }
         if is_part || self.open.len() >= CHUNK_FULL_BYTES {
             self.close();
-            // More is likely to follow. With room for the record that fills it, the next chunk is never copied.
+            // More keys are likely to follow. Reserve extra capacity for the record that fills the chunk, to avoid
+            // reallocation.
             self.open.reserve_exact(CHUNK_FULL_BYTES + CHUNK_FULL_BYTES / 4);
         }
         written
     }
 
-    /// Ends the open chunk.
     fn close(&mut self) {
         if !self.open.is_empty() {
             let chunk = std::mem::take(&mut self.open);
@@ -132,23 +131,23 @@ impl ChunkWriter {
         }
     }
 
-    /// Gives out what was written; nothing is left open.
+    /// Closes the open chunk and returns all output.
     pub(super) fn take(&mut self) -> Vec<Piece> {
         self.close();
         self.take_full()
     }
 
-    /// Gives out what is complete.
+    /// Returns the completed output, and keeps the open chunk.
     pub(super) fn take_full(&mut self) -> Vec<Piece> {
         std::mem::take(&mut self.full)
     }
 }
 
-/// Adds the keys of a chunk to databases, in their order.
+/// Adds the keys of a chunk to `databases`, in order.
 ///
 /// # Errors
-/// `Corrupt` when the bytes are not a chunk, or name a key that is there already or that `admits` refuses. Keys before the
-/// damage are there then.
+/// `Corrupt` if the chunk is malformed, or contains a key that already exists or that `admits` rejects. The keys before
+/// the error stay loaded.
 pub(super) fn load(
     chunk: &[u8],
     clock: u32,

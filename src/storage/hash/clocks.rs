@@ -1,10 +1,11 @@
-//! The access clocks of migrating keys. Without them the hottest keys would be the first to be evicted at the target.
+//! Transfers the access clocks of migrating keys. Without them the target could evict the hottest keys first.
 //!
 //! ```text
 //! chunk := (database: u16 | length: varint | key | clock: u32)*          since feature level 5
 //! ```
 //!
-//! Clocks are no part of the replicated state, so they are read after the image, and keys that the target lacks are skipped.
+//! Clocks are not replicated state, so they are read separately, after the data. The target skips keys that it does not
+//! have.
 
 use super::dense::hash_of;
 use super::record::Record;
@@ -14,16 +15,17 @@ use crate::storage::StorageResult;
 use crate::types::slot::slot_of;
 use crate::types::{Db, SlotSet};
 
-/// Keys that are looked at for one chunk, and the size at which it is closed.
+/// A chunk ends after this many keys were examined, or when it reaches `CHUNK_BYTES`.
 const CHUNK_KEYS: usize = 8192;
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Where a walk over clocks goes on: a database, a slot, and a position in it. The default is the beginning.
+/// Where a scan of clocks resumes: database, slot, and position in the slot. The default is the start.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClockCursor(u16, u16, usize);
 
 impl HashEngine {
-    /// Appends the clocks of some keys in `slots` that eviction would tell from new keys. Returns where to resume, or `None` at the end.
+    /// Appends the next chunk of clocks for the keys in `slots`, omitting clocks that are equivalent to a new key's.
+    /// Returns where to resume, or `None` at the end.
     pub fn write_clocks(&self, slots: &SlotSet, from: ClockCursor, out: &mut Vec<u8>) -> Option<ClockCursor> {
         let mut seen = 0;
         for (db, database) in self.numbered().filter(|(db, _)| db.0 >= from.0 && access::is_tracked()) {
@@ -47,10 +49,10 @@ impl HashEngine {
         None
     }
 
-    /// Sets the clocks of a chunk on the keys of `slots`, hidden or not.
+    /// Applies a chunk of clocks to the keys in `slots`, whether hidden or not.
     ///
     /// # Errors
-    /// When the chunk is truncated.
+    /// If the chunk is truncated.
     pub fn load_clocks(&self, slots: &SlotSet, chunk: &[u8]) -> StorageResult<()> {
         let mut reader = Reader::new(chunk, "access clocks");
         while reader.remaining() > 0 {

@@ -1,11 +1,11 @@
-//! A small hash as one run of bytes, in the order in which its fields were added.
+//! The compact encoding of a small hash: one byte string, with the fields in insertion order.
 //!
 //! ```text
 //! compact := count: varint | count * (field length: varint | field | value length: varint | value)
 //! ```
 //!
-//! It reports the encoding `listpack`, whose thresholds it keeps. Lookups walk it: with Redis's
-//! defaults it has 512 fields of 64 bytes at most.
+//! It is reported as `listpack` and has the same thresholds. Lookups are linear: with Redis's defaults there are at
+//! most 512 fields of at most 64 bytes.
 
 use crate::codec::{Reader, push_sized, push_varint, read_varint, varint_bytes};
 use crate::storage::StorageResult;
@@ -14,18 +14,16 @@ use crate::storage::object_codec::{corrupt, refuse_duplicates};
 /// A field and its value.
 pub(super) type Pair<'a> = (&'a [u8], &'a [u8]);
 
-/// Number of fields.
 pub(super) fn len(compact: &[u8]) -> usize {
     header(compact).0
 }
 
-/// Number of fields and the length of that number.
+/// Returns the number of fields and the header's length in bytes.
 fn header(compact: &[u8]) -> (usize, usize) {
     let (count, used) = read_varint(compact).expect("compact hashes are verified when they are made");
     (count as usize, used)
 }
 
-/// Its fields in order.
 pub(super) fn iter(compact: &[u8]) -> impl Iterator<Item = Pair<'_>> {
     let mut rest = &compact[header(compact).1..];
     std::iter::from_fn(move || {
@@ -45,12 +43,11 @@ fn take<'a>(rest: &mut &'a [u8]) -> &'a [u8] {
     taken
 }
 
-/// The value of a field.
 pub(super) fn get<'a>(compact: &'a [u8], field: &[u8]) -> Option<&'a [u8]> {
     iter(compact).find(|(name, _)| *name == field).map(|(_, value)| value)
 }
 
-/// Makes `out` an empty compact hash.
+/// Resets `out` to an empty compact hash.
 pub(super) fn clear(out: &mut Vec<u8>) {
     out.clear();
     out.push(0);
@@ -80,7 +77,7 @@ pub(super) fn set(compact: &mut Vec<u8>, field: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// Removes a field; returns whether it was there. The others keep their order.
+/// Removes a field, preserving the order of the others. Returns whether it existed.
 pub(super) fn remove(compact: &mut Vec<u8>, field: &[u8]) -> bool {
     let Some(place) = find(compact, field) else { return false };
     compact.drain(place.start..place.end);
@@ -99,13 +96,12 @@ fn set_len(compact: &mut Vec<u8>, count: usize) {
     compact.splice(..used, encoded);
 }
 
-/// Where a field is.
+/// The byte offsets of a field.
 struct Place {
-    /// Its beginning.
     start: usize,
-    /// Where the length of its value begins.
+    /// Offset of the value's length prefix.
     value_start: usize,
-    /// The beginning of the next field.
+    /// Offset of the next field.
     end: usize,
 }
 
@@ -123,7 +119,7 @@ fn find(compact: &[u8], field: &[u8]) -> Option<Place> {
     None
 }
 
-/// Verifies bytes from outside; afterwards every function above can read them.
+/// Validates untrusted bytes. The other functions of this module assume a valid encoding.
 pub(super) fn verify(compact: &[u8]) -> StorageResult<()> {
     let mut reader = Reader::new(compact, "compact hash");
     let count = reader.varint()?;

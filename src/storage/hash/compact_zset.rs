@@ -1,36 +1,34 @@
-//! A small sorted set as one run of bytes, its members in order.
+//! The compact encoding of a small sorted set: one byte string, with the members in sort order.
 //!
 //! ```text
 //! compact := count: varint | count * (score | member length: varint | member)
-//! score   := n: u8 | n bytes, 0 to 8 of them: a whole number, little-endian, its sign extended
+//! score   := n: u8 | n bytes (0 to 8): an integer, little-endian, sign-extended
 //!            9: u8 | 8 bytes: any other score, as a little-endian f64
 //! ```
 //!
-//! A negative zero is a whole number, so that it comes back as zero, as it does from Redis's listpacks.
+//! Negative zero is stored as an integer, so it reads back as zero, as in Redis's listpacks.
 //!
-//! It reports the encoding `listpack`, whose thresholds it keeps. Everything walks it: with Redis's
-//! defaults it has 128 members of 64 bytes at most.
+//! It is reported as `listpack` and has the same thresholds. Operations are linear: with Redis's defaults there are at
+//! most 128 members of at most 64 bytes.
 
 use crate::codec::{Reader, push_sized, push_varint, read_varint};
 use crate::storage::StorageResult;
 use crate::storage::object_codec::{corrupt, refuse_duplicates};
 use crate::storage::zsets::compare;
 
-/// The first byte of a score that is not a whole number.
+/// The first byte of a score that is stored as an f64.
 const FRACTION: u8 = 9;
 
-/// Number of members.
 pub(super) fn len(compact: &[u8]) -> usize {
     header(compact).0
 }
 
-/// Number of members and the length of that number.
+/// Returns the number of members and the header's length in bytes.
 fn header(compact: &[u8]) -> (usize, usize) {
     let (count, used) = read_varint(compact).expect("compact sorted sets are verified when they are made");
     (count as usize, used)
 }
 
-/// Its scores and members in order.
 pub(super) fn iter(compact: &[u8]) -> impl Iterator<Item = (f64, &[u8])> {
     let mut rest = &compact[header(compact).1..];
     std::iter::from_fn(move || if rest.is_empty() { None } else { Some(take(&mut rest)) })
@@ -45,7 +43,7 @@ fn take<'a>(rest: &mut &'a [u8]) -> (f64, &'a [u8]) {
     } else {
         let (number, after) = after.split_at(usize::from(kind));
         bytes[..number.len()].copy_from_slice(number);
-        // The sign is the highest bit that is there.
+        // Sign-extend from the highest stored bit.
         let unused = 64 - 8 * u32::from(kind);
         let number = if kind == 0 { 0 } else { (i64::from_le_bytes(bytes) << unused) >> unused };
         (number as f64, after)
@@ -71,24 +69,23 @@ fn push(out: &mut Vec<u8>, score: f64, member: &[u8]) {
     push_sized(out, member);
 }
 
-/// The score of a member.
 pub(super) fn score(compact: &[u8], member: &[u8]) -> Option<f64> {
     iter(compact).find(|(_, other)| *other == member).map(|(score, _)| score)
 }
 
-/// Makes `out` an empty compact sorted set.
+/// Resets `out` to an empty compact sorted set.
 pub(super) fn clear(out: &mut Vec<u8>) {
     out.clear();
     out.push(0);
 }
 
-/// Adds a member that comes after all others.
+/// Appends a member, which must sort after all others.
 pub(super) fn append(compact: &mut Vec<u8>, score: f64, member: &[u8]) {
     set_len(compact, len(compact) + 1);
     push(compact, score, member);
 }
 
-/// Gives a member a score, whether it is there or not.
+/// Inserts a member or updates its score.
 pub(super) fn set(compact: &mut Vec<u8>, score: f64, member: &[u8]) {
     remove(compact, member);
     let count = len(compact);
@@ -108,7 +105,7 @@ pub(super) fn set(compact: &mut Vec<u8>, score: f64, member: &[u8]) {
     compact[place..].rotate_right(added);
 }
 
-/// Removes a member; returns whether it was there.
+/// Removes a member. Returns whether it existed.
 pub(super) fn remove(compact: &mut Vec<u8>, member: &[u8]) -> bool {
     let mut rest = &compact[header(compact).1..];
     while !rest.is_empty() {
@@ -134,7 +131,7 @@ fn set_len(compact: &mut Vec<u8>, count: usize) {
     compact.splice(..used, encoded);
 }
 
-/// Verifies bytes from outside; afterwards every function above can read them.
+/// Validates untrusted bytes. The other functions of this module assume a valid encoding.
 pub(super) fn verify(compact: &[u8]) -> StorageResult<()> {
     let mut reader = Reader::new(compact, "compact sorted set");
     let count = reader.varint()?;
@@ -152,7 +149,7 @@ pub(super) fn verify(compact: &[u8]) -> StorageResult<()> {
             }
             _ => return Err(corrupt(&reader, format_args!("a score of kind {kind}"))),
         }
-        // An empty member, so that `take` finds what it expects.
+        // `take` expects a member after the score, so append an empty one.
         bytes.push(0);
         let (score, _) = take(&mut &bytes[..]);
         let member = reader.sized()?;

@@ -1,13 +1,13 @@
-//! Processor instructions that safe Rust does not offer: prefetching, and comparing sixteen tags in parallel.
+//! CPU instructions that safe Rust does not offer: prefetching, and comparing sixteen tags in parallel.
 //!
-//! A load cannot retire before its data arrives, so only a few loads that miss the caches overlap. A prefetch retires immediately.
+//! A load cannot retire before its data arrives, so only a few cache-missing loads can overlap. A prefetch retires
+//! immediately.
 
-/// Bytes of a cache line.
 const LINE_BYTES: usize = 64;
 /// Tags that [`matching_tags`] compares in parallel.
 pub(super) const TAGS_AT_ONCE: usize = 16;
 
-/// Starts loading the cache line of an address, which need not be valid.
+/// Prefetches the cache line of an address, which need not be valid.
 #[inline]
 fn prefetch_line(address: usize) {
     #[cfg(target_arch = "x86_64")]
@@ -25,7 +25,7 @@ fn prefetch_line(address: usize) {
     let _ = address;
 }
 
-/// Starts loading `bytes` bytes from an address on. The number of instructions does not depend on the alignment.
+/// Prefetches `bytes` bytes starting at `address`. The number of instructions does not depend on the alignment.
 #[inline]
 pub(super) fn prefetch_bytes(address: usize, bytes: usize) {
     for line in 0..bytes.div_ceil(LINE_BYTES) {
@@ -36,13 +36,12 @@ pub(super) fn prefetch_bytes(address: usize, bytes: usize) {
     }
 }
 
-/// Starts loading a value.
 #[inline]
 pub(in crate::storage) fn prefetch<T: ?Sized>(value: &T) {
     prefetch_bytes(std::ptr::from_ref(value).addr(), size_of_val(value));
 }
 
-/// A bit for each tag that equals `wanted`, the lowest for the first.
+/// Returns a mask in which bit `i` is set if `tags[i]` equals `wanted`.
 #[cfg(target_arch = "x86_64")]
 #[inline]
 pub(super) fn matching_tags(tags: &[u16; TAGS_AT_ONCE], wanted: u16) -> u32 {
@@ -56,7 +55,7 @@ pub(super) fn matching_tags(tags: &[u16; TAGS_AT_ONCE], wanted: u16) -> u32 {
     }
 }
 
-/// A bit for each tag that equals `wanted`, the lowest for the first.
+/// Returns a mask in which bit `i` is set if `tags[i]` equals `wanted`.
 #[cfg(not(target_arch = "x86_64"))]
 #[inline]
 pub(super) fn matching_tags(tags: &[u16; TAGS_AT_ONCE], wanted: u16) -> u32 {

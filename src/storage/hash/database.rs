@@ -1,4 +1,4 @@
-//! One logical database: a table for each slot that has keys, and what is known of all of them.
+//! One logical database: a table for each non-empty slot, with counters and expiry indexes across all slots.
 
 mod journal;
 
@@ -24,18 +24,17 @@ use crate::types::{SLOT_COUNT, Slot, UnixMs};
 
 const SLOTS: usize = SLOT_COUNT as usize;
 
-/// How often [`Database::random`] draws before it looks for any live key.
+/// Number of samples after which [`Database::random`] falls back to scanning for a live key.
 const RANDOM_TRIES: usize = 100;
 
 /// A value that is about to be stored.
 pub(super) enum NewValue<'a> {
-    /// It stands in the record.
+    /// Stored in the key's record.
     Inline(Payload<'a>),
-    /// It stands beside the record.
+    /// Stored outside the record.
     Large(Large),
 }
 
-/// One logical database.
 pub(super) struct Database {
     slots: SlotMap<SlotTable>,
     /// A bit for each slot that has keys.
@@ -45,13 +44,13 @@ pub(super) struct Database {
     keys: u64,
     with_expiry: u64,
     expiries: DueKeys,
-    /// The hashes with fields that expire, by the earliest of them.
+    /// The hashes that have expiring fields, ordered by their earliest field expiry.
     field_expiries: DueKeys,
     /// Approximate bytes of all keys and values.
     bytes: usize,
     census: Census,
     hidden: Hidden,
-    /// Snapshots that still want the slots as they were.
+    /// Running snapshots that still need this database's earlier state.
     frozen: Vec<Arc<Part>>,
     journal: Journal,
 }
@@ -96,34 +95,31 @@ impl Database {
         self.with_expiry - self.hidden.iter().map(|slot| self.census.volatile_in(slot)).sum::<u64>()
     }
 
-    /// Whether a slot is hidden.
     #[inline]
     pub(super) fn hides(&self, slot: Slot) -> bool {
         self.hidden.contains(slot)
     }
 
-    /// Approximate bytes it takes.
+    /// Returns the approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
         let due = self.expiries.bytes() + self.field_expiries.bytes();
         size_of::<Self>() + self.slots.index_bytes() + self.bytes + due
     }
 
-    /// All keys, without the indexes of expiries.
+    /// Returns the count and size of all keys, excluding the expiry indexes.
     pub(super) fn amount(&self) -> Amount {
         Amount { keys: self.keys, bytes: self.bytes as u64 }
     }
 
-    /// The keys by class.
     pub(super) fn census(&self) -> &Census {
         &self.census
     }
 
-    /// Number of keys in a group of slots.
     pub(super) fn keys_in_group(&self, group: usize) -> u32 {
         self.group_keys[group]
     }
 
-    /// The earliest expiry of a visible key, unless it is later than `last`.
+    /// Returns the earliest expiry of a visible key, unless it is later than `last`.
     pub(super) fn first_due(&self, last: UnixMs) -> Option<Due> {
         self.expiries.first(&self.hidden, last)
     }
@@ -133,18 +129,18 @@ impl Database {
         self.expiries.index.after(None).map(|due| due.at)
     }
 
-    /// The visible hash with the earliest expiry of a field, unless that is later than `last`.
+    /// Returns the earliest field expiry of a visible hash, unless it is later than `last`.
     pub(super) fn first_field_due(&self, last: UnixMs) -> Option<Due> {
         self.field_expiries.first(&self.hidden, last)
     }
 
-    /// The keys of a slot, if it has any.
+    /// Returns a slot's table, or `None` if it has none.
     #[inline]
     pub(super) fn slot(&self, slot: Slot) -> Option<&SlotTable> {
         self.slots.get(slot)
     }
 
-    /// The first slot from `from` on that has keys.
+    /// Returns the first non-empty slot at or after `from`.
     pub(super) fn next_occupied(&self, from: usize) -> Option<Slot> {
         if from >= SLOTS {
             return None;
@@ -158,7 +154,7 @@ impl Database {
         Some(Slot((group * GROUP) as u16 + word.trailing_zeros() as u16))
     }
 
-    /// The first visible slot from `from` on that has keys.
+    /// Returns the first visible, non-empty slot at or after `from`.
     pub(super) fn next_visible(&self, from: usize) -> Option<Slot> {
         let mut slot = self.next_occupied(from)?;
         while self.hides(slot) {
@@ -167,7 +163,7 @@ impl Database {
         Some(slot)
     }
 
-    /// The tables of the visible slots, upwards.
+    /// Iterates over the tables of the visible slots in ascending order.
     fn visible_tables(&self) -> impl Iterator<Item = &SlotTable> {
         let mut next = 0;
         std::iter::from_fn(move || {
@@ -177,32 +173,33 @@ impl Database {
         })
     }
 
-    /// The position of a key in its slot.
+    /// Returns the position of a key in its slot.
     #[inline]
     pub(super) fn find(&self, slot: Slot, hash: u64, key: &[u8]) -> Option<usize> {
         self.slot(slot)?.table.find(hash, key)
     }
 
-    /// The position and the record of a key.
+    /// Returns the position and the record of a key.
     #[inline]
     pub(super) fn find_record(&self, slot: Slot, hash: u64, key: &[u8]) -> Option<(usize, Record<'_>)> {
         let table = &self.slot(slot)?.table;
         table.find(hash, key).map(|position| (position, table.record(position)))
     }
 
-    /// The record at a position that was found.
+    /// Returns the record at `position`, which must exist.
     #[inline(always)]
     pub(super) fn record(&self, slot: Slot, position: usize) -> Record<'_> {
         self.slot(slot).expect("the position was found").table.record(position)
     }
 
-    /// The position of the key that expires as `due` says; of several the first by name.
+    /// Returns the position of the key that matches `due`. If several match, the smallest name wins.
     pub(super) fn find_due(&self, due: Due) -> Option<usize> {
         let due_of = |record: Record<'_>| Some(Due::of(record.expires_at()?, due.slot, record.key()));
         self.expiries.index.find_first(due, &self.slot(due.slot)?.table, due_of)
     }
 
-    /// The position of the hash whose earliest field expires as `due` says; of several the first by name.
+    /// Returns the position of the hash whose earliest field expiry matches `due`. If several match, the smallest name
+    /// wins.
     pub(super) fn find_field_due(&self, due: Due) -> Option<usize> {
         let table = self.slot(due.slot)?;
         let due_of = |record: Record<'_>| match record.payload() {
@@ -212,12 +209,12 @@ impl Database {
         self.field_expiries.index.find_first(due, &table.table, due_of)
     }
 
-    /// The time of the last access of the key at a position.
+    /// Returns the access clock of the key at `position`.
     pub(super) fn clock(&self, slot: Slot, position: usize) -> u32 {
         self.slot(slot).expect("the position was found").table.entries()[position].clock()
     }
 
-    /// A live and visible key, chosen uniformly at random.
+    /// Returns a random visible, unexpired key. The choice is uniform unless `RANDOM_TRIES` samples have all expired.
     pub(super) fn random(&self, now: UnixMs, rng: &mut Rng) -> Option<&[u8]> {
         let mut group_keys = self.group_keys;
         for slot in self.hidden.iter() {
@@ -239,7 +236,7 @@ impl Database {
         drawn.or_else(any_live).map(Record::key)
     }
 
-    /// The record at a position among the visible keys, given their number in each group.
+    /// Returns the `index`-th visible key. `group_keys` counts the visible keys in each slot group.
     fn nth(&self, group_keys: &[u32; GROUPS], mut index: u64) -> Record<'_> {
         for (group, &count) in group_keys.iter().enumerate() {
             if index >= u64::from(count) {
@@ -266,21 +263,21 @@ impl Database {
         self.field_expiries.rewind();
     }
 
-    /// A slot's table, to add keys. A slot without a table gets one with room for so many.
+    /// Returns a slot's table for adding keys. A missing table is created with capacity for `keys`.
     #[inline]
     fn slot_or_new(&mut self, slot: Slot, keys: usize) -> &mut SlotTable {
         self.before_change(slot, &[]);
         self.slots.get_or_insert_with(slot, || SlotTable::with_capacity(keys))
     }
 
-    /// A slot's table, to replace the key at a position.
+    /// Returns a slot's table for replacing the key at `position`.
     #[inline]
     fn slot_to_overwrite(&mut self, slot: Slot, position: usize) -> &mut SlotTable {
         self.before_change(slot, &[position]);
         self.slots.get_mut(slot).expect("the position was found")
     }
 
-    /// The same if the last key moves too.
+    /// Returns a slot's table for a change that affects both the key at `position` and the last key.
     #[inline]
     fn slot_to_reorder(&mut self, slot: Slot, position: usize) -> &mut SlotTable {
         if !self.frozen.is_empty() {
@@ -290,8 +287,8 @@ impl Database {
         self.slots.get_mut(slot).expect("the position was found")
     }
 
-    /// Every change of a slot comes through here first, so that the snapshots that still want the slot keep its length, and the
-    /// keys at the positions that change.
+    /// Lets running snapshots save the slot's length and the keys at `positions`. Every change to a slot must first
+    /// call this or `serve_snapshots`.
     #[inline]
     fn before_change(&mut self, slot: Slot, positions: &[usize]) {
         if !self.frozen.is_empty() {
@@ -308,12 +305,12 @@ impl Database {
         }
     }
 
-    /// Makes room for keys of a slot that are about to be loaded.
+    /// Creates a slot's table, if it is missing, with capacity for `keys` keys that are about to be loaded.
     pub(super) fn reserve(&mut self, slot: Slot, keys: usize) {
         self.slot_or_new(slot, keys);
     }
 
-    /// Sets a key that is at `position`, or is not there.
+    /// Sets a key. `position` is its current position, or `None` if it does not exist.
     pub(super) fn put(
         &mut self,
         (slot, hash, key): (Slot, u64, &[u8]),
@@ -357,8 +354,8 @@ impl Database {
         self.change_field_expiry((slot, hash, key), None, fields_due);
     }
 
-    /// Adds a record that was made elsewhere, and its large value, unless its key is there;
-    /// returns whether it was not. `make` gets the index of the large value.
+    /// Adds a prebuilt record and its large value. Returns `false`, adding nothing, if the key exists. `make` builds
+    /// the record from the index of the large value.
     pub(super) fn load(
         &mut self,
         slot: Slot,
@@ -383,14 +380,14 @@ impl Database {
         true
     }
 
-    /// Makes room for so many more keys in a slot that has some.
+    /// Reserves capacity for `keys` more keys, if the slot has a table.
     pub(super) fn reserve_more(&mut self, slot: Slot, keys: usize) {
         if let Some(table) = self.slots.get_mut(slot) {
             table.table.reserve(keys);
         }
     }
 
-    /// Keeps the account of bytes, for the database and for a slot that is left with keys.
+    /// Updates the byte count of the database, and that of the slot if it still has a table.
     #[inline]
     fn note_bytes(&mut self, slot: Slot, freed: usize, added: usize) {
         self.bytes = self.bytes - freed + added;
@@ -476,12 +473,13 @@ impl Database {
         self.change_expiry((slot, hash, key), old_expires_at, expires_at);
     }
 
-    /// Notes an access of the key at `position`.
+    /// Records an access to the key at `position`.
     pub(super) fn touch(&self, slot: Slot, position: usize, clock: u32) {
         access::touch(&self.slot(slot).expect("the position was found").table.entries()[position], clock);
     }
 
-    /// Changes a large value in place and returns what `change` did, which must tell [`Changes`] of it.
+    /// Modifies a large value in place, as an access, and returns the result of `change`. `change` must record its
+    /// writes in [`Changes`].
     pub(super) fn change_large<T>(
         &mut self,
         slot: Slot,
@@ -494,7 +492,7 @@ impl Database {
         self.change_large_untouched(slot, position, index, change)
     }
 
-    /// The same where it counts as no access.
+    /// Like `change_large`, but does not update the access clock.
     #[inline]
     pub(super) fn change_large_untouched<T>(
         &mut self,
@@ -509,7 +507,7 @@ impl Database {
         self.alter_large(slot, position, index, change)
     }
 
-    /// The same without an entry in the journal.
+    /// Like `change_large_untouched`, but adds no journal entry for the key.
     #[inline]
     fn alter_large<T>(
         &mut self,
@@ -548,8 +546,8 @@ impl Database {
         }
     }
 
-    /// Removes the key at `position` and gives out its record, and its value where that stands beside the record.
-    /// Under a savepoint [`Self::after_take`] must follow.
+    /// Removes the key at `position` and returns its record and its large value, if any. Under a savepoint the caller
+    /// must then call [`Self::after_take`].
     pub(super) fn take(&mut self, slot: Slot, hash: u64, position: usize) -> (Blob, Option<Large>) {
         let table = self.slot_to_reorder(slot, position);
         let blob = table.table.swap_remove(hash, position);
@@ -576,7 +574,7 @@ impl Database {
         (blob, large)
     }
 
-    /// The same for the index of hashes with fields that expire.
+    /// Updates the field expiry index after a hash's earliest field expiry has changed.
     #[inline(always)]
     fn change_field_expiry(&mut self, (slot, hash, key): (Slot, u64, &[u8]), old: Option<UnixMs>, new: Option<UnixMs>) {
         if old == new {
@@ -590,7 +588,7 @@ impl Database {
         }
     }
 
-    /// Brings the index of expiries up to date after the record of a key has changed.
+    /// Updates the expiry index after a key's record has changed.
     #[inline(always)]
     fn change_expiry(&mut self, (slot, hash, key): (Slot, u64, &[u8]), old: Option<UnixMs>, new: Option<UnixMs>) {
         if old == new {
@@ -606,7 +604,7 @@ impl Database {
         }
     }
 
-    /// Compacts all that it holds. That is no change for a snapshot.
+    /// Compacts all tables and indexes. Snapshots need no notice, since no content or order changes.
     pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
         compaction.each(3, |compaction, part| match part {
             0 => self.slots.compact(compaction, |compaction, table| table.compact(compaction)),
@@ -617,18 +615,18 @@ impl Database {
 
     // ---- snapshots ----
 
-    /// Promises a snapshot the slots as they are now.
+    /// Registers a snapshot, so that later writes preserve the current state for it.
     pub(super) fn freeze_for(&mut self, part: Arc<Part>) {
         self.frozen.retain(|part| !part.is_over());
         self.frozen.push(part);
     }
 
-    /// Whether the database holds the slots of a part of a snapshot.
+    /// Returns whether `part` is registered with this database.
     pub(super) fn is_frozen_for(&self, part: &Arc<Part>) -> bool {
         self.frozen.iter().any(|other| Arc::ptr_eq(other, part))
     }
 
-    /// Ends the database: snapshots that are not done with it get it, otherwise it is freed.
+    /// Disposes of the database: passes it to the snapshots that still need it, or frees it if there are none.
     pub(super) fn retire(mut self: Box<Self>) {
         let mut parts = std::mem::take(&mut self.frozen);
         parts.retain(|part| !part.is_over());

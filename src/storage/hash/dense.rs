@@ -1,23 +1,21 @@
-//! Contiguous records, and a table of their positions by key.
+//! A dense array of records with an index by key.
 //!
 //! ```text
 //! entries:   | record | record | record | ...      positions 0, 1, 2, ...
-//! positions: keyed hash of the key -> position, in an `index`; of up to 256 records, a piece of each one's hash
+//! positions: keyed hash of the key -> position (an `index`), or for up to 256 records a tag from each record's hash
 //! ```
 //!
-//! A new record goes to the end, a removed one is replaced by the last. So the order depends on
-//! nothing but the history of writes, a random record costs O(1), and a walk that goes downwards
-//! meets every record that stays, whatever is added and removed meanwhile: records only ever move
-//! down to a place the walk has not reached, or between places it has passed.
+//! A new record is appended, and a removed record is replaced by the last one. So the order depends only on the history
+//! of writes, and picking a random record takes O(1). A downward scan visits every record that exists throughout the
+//! scan, despite concurrent inserts and removals, because records only ever move to lower positions.
 //!
-//! Most tables hold the keys of one slot and are small, so the entries grow by single size classes of the allocator, and
-//! up to 256 records have no table: two bytes of each one's hash stand in a row, and a lookup
-//! compares sixteen of them in parallel. With 61 records (a million keys over all slots) entries and positions together
-//! take 9 bytes a record, where a hash table and a doubling `Vec` would take twice that; and to remove a record
-//! costs no look at the one that takes its place.
+//! Most tables hold the keys of one slot and are small, so the entries grow by one allocator size class at a time, and
+//! up to 256 records have no hash table. Instead an array holds one or two bytes of each record's hash, and a lookup
+//! compares sixteen at a time. This takes about half the memory of a hash table with a doubling `Vec`, and a removal
+//! need not read the record that fills the gap.
 //!
-//! The entries of a large table stand in pages that snapshots share (`paged`). A snapshot has no need of the positions.
-//! These stand in segments then, so that no write moves all of them (`segmented`).
+//! A large table stores its entries in pages that snapshots share (`paged`); snapshots do not need the positions. Its
+//! positions are split into segments, so that no single write rehashes all of them (`segmented`).
 
 use super::allocation::allocated_bytes;
 use super::blob::Blob;
@@ -29,28 +27,27 @@ use super::segmented::{FEW_SEGMENTS_MAX, Segmented};
 pub(super) use crate::storage::keyed_hash::keyed_hash as hash_of;
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// Fewest entries that room is made for.
+/// Minimum capacity after growing.
 const ENTRIES_MIN: usize = 4;
-/// Most records of which one byte of each hash is kept, beside the entries.
+/// Maximum records for `Positions::Few`, which stores one byte of each hash inline.
 const FEW_MAX: usize = 8;
-/// Most records of which two bytes of each hash are kept. To compare 256 takes as long as a read of memory.
+/// Maximum records for `Positions::Tags`. Comparing 256 tags takes about as long as one cache miss.
 const TAGS_MAX: usize = 256;
-/// Most records whose positions are in one [`Index`]. With more, too many would have the same tag.
+/// Maximum records for a single [`Index`]. With more, too many would share a tag.
 const MEDIUM_MAX: usize = 1 << 13;
-/// Average bytes of the index that one record takes: its pointer, its position, and room to grow.
+/// Average table overhead per record: its pointer, its position, and spare capacity.
 const INDEX_BYTES: usize = 12;
 
-/// Approximate bytes that a record takes with its share of the index.
+/// Returns the approximate size of a record, including its share of the table.
 #[inline]
 pub(super) fn record_bytes(blob: &Blob) -> usize {
     blob.taken_bytes() + INDEX_BYTES
 }
 
-/// Positions of the records by hash.
+/// Maps hashes to record positions.
 #[derive(Clone)]
 enum Positions {
-    /// A byte of each record's hash, by position: with 6 records in each slot (100,000 keys) this saves an allocation, which
-    /// is 5 bytes a key, and a lookup reads one line of memory less.
+    /// One byte of each record's hash, by position. Stored inline, which saves an allocation and a cache miss.
     Few([u8; FEW_MAX]),
     /// The [`tag`] of each record, by position.
     Tags(Vec<u16>),
@@ -58,12 +55,12 @@ enum Positions {
     Wide(Segmented),
 }
 
-/// What tells most records apart.
+/// Returns 16 bits of the hash, enough to distinguish most records.
 fn tag(hash: u64) -> u16 {
     (hash >> 32) as u16
 }
 
-/// Does one thing with the tags of a few records, one with the tags of some, and the same with a table of either width.
+/// Matches on `Positions`, with one arm for `Few`, one for `Tags`, and a shared arm for the two hash tables.
 macro_rules! with_table {
     ($positions:expr, $few:ident => $with_few:expr, $tags:ident => $with_tags:expr, $table:ident => $body:expr) => {
         match $positions {
@@ -75,7 +72,7 @@ macro_rules! with_table {
     };
 }
 
-/// Positions of `wanted` among tags for which `is` holds: the first.
+/// Returns the first position whose tag is `wanted` and for which `is` returns true.
 #[inline]
 fn find_tag(tags: &[u16], wanted: u16, mut is: impl FnMut(usize) -> bool) -> Option<usize> {
     let Some(last_group) = tags.len().checked_sub(TAGS_AT_ONCE) else {
@@ -83,7 +80,7 @@ fn find_tag(tags: &[u16], wanted: u16, mut is: impl FnMut(usize) -> bool) -> Opt
     };
     let mut done = 0;
     while done < tags.len() {
-        // The last group overlaps the one before it.
+        // The last group may overlap the previous one.
         let start = done.min(last_group);
         let mut matches = cpu::matching_tags(tags[start..].first_chunk()?, wanted) >> (done - start);
         while matches != 0 {
@@ -99,7 +96,7 @@ fn find_tag(tags: &[u16], wanted: u16, mut is: impl FnMut(usize) -> bool) -> Opt
 }
 
 impl Positions {
-    /// Positions that can name `records` records, with room for them.
+    /// Creates the smallest form that can index `records` records, with that capacity.
     fn for_records(records: usize) -> Self {
         if records <= FEW_MAX {
             Self::Few([0; FEW_MAX])
@@ -112,7 +109,7 @@ impl Positions {
         }
     }
 
-    /// Number of records that positions of this form can name.
+    /// Returns the maximum number of records for this form.
     fn limit(&self) -> usize {
         match self {
             Self::Few(_) => FEW_MAX,
@@ -123,7 +120,7 @@ impl Positions {
         }
     }
 
-    /// Records that there is room for, if they have an allocation.
+    /// Returns the allocated capacity in records, which is 0 for `Few`.
     fn capacity(&self) -> usize {
         with_table!(self, _few => 0, tags => tags.capacity(), table => table.capacity())
     }
@@ -138,7 +135,7 @@ impl Positions {
         )
     }
 
-    /// Adds the last position.
+    /// Indexes the record that was just appended.
     #[inline]
     fn push(&mut self, hash: u64, position: usize) {
         with_table!(
@@ -154,7 +151,8 @@ impl Positions {
         );
     }
 
-    /// Forgets a position and gives it to the last record. Among a few, what is behind the last one is not looked at.
+    /// Removes `position` from the index and moves the last record's entry there. `Few` keeps a stale byte past the
+    /// end, which lookups ignore.
     fn swap_remove(&mut self, hash: u64, position: usize, entries: &Paged<Blob>) {
         let last = entries.len() - 1;
         with_table!(
@@ -181,66 +179,62 @@ fn hash_at(entries: &Paged<Blob>, position: usize) -> u64 {
     hash_of(Record::of(&entries[position]).key())
 }
 
-/// Records in order, found by key.
+/// Records in a deterministic order, indexed by key.
 #[derive(Clone)]
 pub(super) struct DenseTable {
     entries: Paged<Blob>,
     positions: Positions,
 }
 
-// The bytes that are reported for a large value, and so where a snapshot splits it, depend on this size.
+// The reported size of a large value depends on this size, and so does where a snapshot splits the value.
 const _: () = assert!(size_of::<DenseTable>() == size_of::<[usize; 8]>());
 
 impl DenseTable {
-    /// An empty table with room for `records` records.
     pub(super) fn with_capacity(records: usize) -> Self {
         Self { entries: Paged::with_capacity(records), positions: Positions::for_records(records) }
     }
 
-    /// Number of records.
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// The records in order.
     #[inline]
     pub(super) fn entries(&self) -> &Paged<Blob> {
         &self.entries
     }
 
-    /// The record at a position.
     #[inline]
     pub(super) fn record(&self, position: usize) -> Record<'_> {
         Record::of(&self.entries[position])
     }
 
-    /// The blob at a position, to replace its value. Its key must stay.
+    /// Returns the blob at `position` for replacing its value. The key must not change.
     #[inline]
     pub(super) fn blob_mut(&mut self, position: usize) -> &mut Blob {
         &mut self.entries[position]
     }
 
-    /// The position of a key whose hash is `hash`.
+    /// Returns the position of `key`, whose hash is `hash`.
     #[inline]
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<usize> {
         self.positions.find(hash, &self.entries, |position| Record::of(&self.entries[position]).key() == key)
     }
 
-    /// A position that a key with this hash may have, found without reading any record.
+    /// Returns the first position that may match `hash`, without reading any record.
     #[inline]
     pub(super) fn candidate(&self, hash: u64) -> Option<usize> {
         self.positions.find(hash, &self.entries, |_| true)
     }
 
-    /// Starts loading what [`candidate`](Self::candidate) reads.
+    /// Prefetches the memory that [`candidate`](Self::candidate) reads.
     #[inline]
     pub(super) fn prefetch_positions(&self, hash: u64) {
         with_table!(&self.positions, _few => (), tags => cpu::prefetch(tags.as_slice()), table => table.prefetch(hash));
     }
 
-    /// Starts loading what the removal of these records reads: of them, and of as many last ones, which take their places.
-    /// Each stage reads only what the one before it has prefetched.
+    /// Prefetches for removing the records at `positions`, including the last records, which will fill the gaps. Each
+    /// stage reads only memory that the previous stage prefetched.
     pub(super) fn prefetch_removals(&self, positions: &[usize]) {
         positions.iter().for_each(|&position| self.entries.prefetch_for_write(position));
         let touched = (self.len() - positions.len()..self.len()).chain(positions.iter().copied());
@@ -248,8 +242,8 @@ impl DenseTable {
         touched.for_each(|position| self.prefetch_positions(hash_at(&self.entries, position)));
     }
 
-    /// The positions of all records with this hash, in no particular order. There is more than one
-    /// only if keys were made to collide.
+    /// Visits all records with this hash, in no particular order. In practice there are several only if keys were
+    /// crafted to collide.
     pub(super) fn for_each_with_hash(&self, hash: u64, mut visit: impl FnMut(usize, Record<'_>)) {
         self.positions.find(hash, &self.entries, |position| {
             let record = self.record(position);
@@ -260,23 +254,23 @@ impl DenseTable {
         });
     }
 
-    /// Makes room among the positions for so many more records, so that adding them hashes few others again.
+    /// Reserves index capacity for `more` records, to avoid repeated rehashing while they are added.
     pub(super) fn reserve(&mut self, more: usize) {
         let records = self.entries.len() + more;
-        // Segments grow by themselves, which holds nobody up.
+        // A segmented index grows one segment at a time, so it needs no reservation.
         let is_segmented = self.entries.len() > FEW_SEGMENTS_MAX;
         if !is_segmented && records > self.positions.capacity().min(self.positions.limit()).max(TAGS_MAX) {
             self.index_anew(records);
         }
     }
 
-    /// Number of records that the positions have room for.
+    /// Returns the capacity of the index.
     #[cfg(test)]
     pub(super) fn room(&self) -> usize {
         self.positions.capacity()
     }
 
-    /// Adds a record whose key is not there yet.
+    /// Appends a record. Its key must not be in the table.
     pub(super) fn push(&mut self, hash: u64, blob: Blob) {
         let position = self.entries.len();
         if position == self.positions.limit() {
@@ -294,7 +288,7 @@ impl DenseTable {
         removed
     }
 
-    /// Exchanges the last record with that at a position. After a [`push`](Self::push) this undoes a removal.
+    /// Swaps the last record with the one at `position`. After a [`push`](Self::push), this undoes a removal.
     pub(super) fn swap_with_last(&mut self, position: usize) {
         let last = self.entries.len() - 1;
         if position == last {
@@ -316,7 +310,7 @@ impl DenseTable {
         );
     }
 
-    /// Makes positions that suit so many records.
+    /// Rebuilds the index in the form that suits `records` records.
     #[cold]
     fn index_anew(&mut self, records: usize) {
         assert!(records <= u32::MAX as usize, "a table holds at most 2^32 records");
@@ -326,7 +320,7 @@ impl DenseTable {
         }
     }
 
-    /// Gives the memory of the positions back when three quarters of it have become free. An [`Index`] does so by itself.
+    /// Shrinks the index when three quarters of it are unused. An [`Index`] shrinks itself.
     fn shrink(&mut self) {
         let len = self.entries.len();
         match &mut self.positions {
@@ -345,8 +339,8 @@ impl DenseTable {
         }
     }
 
-    /// Visits records downwards, starting below the position `below`, until `visit` wants no more.
-    /// Returns the position below which to resume, 0 when the walk is over.
+    /// Visits the records below position `below` in descending order, until `visit` returns false. Returns the `below`
+    /// at which to resume, or 0 at the end.
     pub(super) fn walk_down(&self, below: usize, visit: &mut dyn FnMut(Record<'_>) -> bool) -> usize {
         let mut position = below.min(self.entries.len());
         while position > 0 {
@@ -358,7 +352,7 @@ impl DenseTable {
         position
     }
 
-    /// Compacts the table and its records. `visit` gets each record afterwards, and must keep its key.
+    /// Compacts the table and its records. Calls `visit` after each record, which must not change the key.
     pub(super) fn compact(
         &mut self,
         compaction: &mut Compaction,
@@ -387,22 +381,22 @@ impl DenseTable {
     }
 }
 
-/// The capacity that a vector grows to from `len`: the next size class of the allocator, which is an
-/// eighth to a quarter more.
+/// Returns the next capacity for a vector of length `len`: at least an eighth more, rounded up to the allocator's size
+/// class.
 pub(super) fn grown<T>(len: usize) -> usize {
     let wanted = (len + 1 + len / 8).max(ENTRIES_MIN);
     allocated_bytes(wanted * size_of::<T>()) / size_of::<T>()
 }
 
-/// Blobs by which prefetching is ahead of a walk over many.
+/// Prefetch distance, in blobs, when iterating.
 pub(super) const WALK_AHEAD: usize = 16;
 
-/// All blobs in order, each prefetched before it is asked for.
+/// Iterates over the blobs in order, prefetching ahead.
 pub(super) fn prefetched(blobs: &Paged<Blob>) -> impl Iterator<Item = &Blob> {
     blobs.runs().flat_map(prefetched_run)
 }
 
-/// The same for blobs that lie together.
+/// Like `prefetched`, for a slice.
 pub(super) fn prefetched_run(blobs: &[Blob]) -> impl Iterator<Item = &Blob> {
     blobs.iter().take(WALK_AHEAD).for_each(Blob::prefetch);
     (0..blobs.len()).map(move |position| {
@@ -430,7 +424,7 @@ mod tests {
         let mut rng = Rng::new(11);
         let mut table = DenseTable::with_capacity(0);
         let mut list: Vec<Vec<u8>> = Vec::new();
-        // Grows past both widths' limits, then shrinks to nothing.
+        // Grows past the limits of both index widths, then shrinks to empty.
         for (steps, growing) in [(80_000, 95), (200_000, 10)] {
             for _ in 0..steps {
                 if rng.below(100) < growing {

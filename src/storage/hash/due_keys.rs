@@ -1,8 +1,8 @@
-//! The keys of a database in order of expiry, as a sweep sees them: without those of hidden slots.
+//! A database's keys in expiry order for background expiry, skipping the keys of hidden slots.
 //!
-//! One index has all keys, so that hiding a slot moves nothing. A search for the first visible key steps over hidden ones,
-//! and leaves a bound behind. So each hidden key is stepped over once, however many sweeps follow. The bound is in memory
-//! only, and changes no answer.
+//! A single index holds all keys, so hiding a slot moves nothing. The search for the first visible key skips hidden
+//! keys and remembers how far it got, so each hidden key is skipped only once across all sweeps. This bound is only a
+//! cache and does not affect results.
 
 use std::collections::BTreeSet;
 
@@ -12,18 +12,17 @@ use super::expiry::{DUE_BYTES, Due, ExpiryIndex};
 use crate::storage::hidden::Hidden;
 use crate::types::UnixMs;
 
-/// An index of keys by time.
 #[derive(Default)]
 pub(super) struct DueKeys {
     pub(super) index: ExpiryIndex<Due>,
-    /// Up to and including this place the index has only hidden keys and the early ones.
+    /// Up to and including this entry, the index holds only hidden keys and those in `early`.
     passed: Mutex<Option<Due>>,
-    /// The places of visible keys that came after the bound had passed them.
+    /// Visible keys that were inserted at or before `passed`.
     early: BTreeSet<Due>,
 }
 
 impl DueKeys {
-    /// Takes in a key, which is not there yet.
+    /// Adds a key, which must not be in the index.
     pub(super) fn insert(&mut self, due: Due, hash: u64, key: &[u8], hidden: &Hidden) {
         self.index.insert(due, hash, key);
         if self.passed.get_mut().is_some_and(|passed| due <= passed) && !hidden.contains(due.slot) {
@@ -31,22 +30,21 @@ impl DueKeys {
         }
     }
 
-    /// Drops a key.
     pub(super) fn remove(&mut self, due: Due, key: &[u8]) {
         self.index.remove(due, key);
-        // Several keys may share a place.
+        // Several keys may share one `Due`.
         if self.early.contains(&due) && !self.index.contains(due) {
             self.early.remove(&due);
         }
     }
 
-    /// Forgets the bound. Must be called when other slots are hidden than before.
+    /// Resets the cached bound. Must be called whenever the set of hidden slots changes.
     pub(super) fn rewind(&mut self) {
         *self.passed.get_mut() = None;
         self.early.clear();
     }
 
-    /// The first place of a visible key, unless it is later than `last`.
+    /// Returns the first entry of a visible key, unless it is later than `last`.
     pub(super) fn first(&self, hidden: &Hidden, last: UnixMs) -> Option<Due> {
         let first = match hidden.slots() {
             None => self.index.first(),
@@ -64,7 +62,6 @@ impl DueKeys {
         first.filter(|due| due.at <= last)
     }
 
-    /// Approximate bytes it takes.
     pub(super) fn bytes(&self) -> usize {
         self.index.bytes() + self.early.len() * DUE_BYTES
     }

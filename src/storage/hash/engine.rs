@@ -1,4 +1,4 @@
-//! The engine interface over the databases.
+//! The `Engine` implementation of the hash engine.
 
 use std::borrow::Cow;
 use std::ops::{Bound, Range};
@@ -31,11 +31,11 @@ use crate::storage::{
 use crate::types::rng::Rng;
 use crate::types::{Db, SLOT_COUNT, UnixMs};
 
-/// Bits of a `SCAN` cursor that hold the slot; those above hold the position below which to resume, and 0
-/// there stands for the top of the slot, whatever its length is then.
+/// Number of low bits of a `SCAN` cursor that hold the slot. The higher bits hold the position below which to resume,
+/// where 0 means the slot's current end.
 const CURSOR_SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
 
-/// A record that was found, with the table it is in.
+/// The result of a key lookup.
 #[derive(Clone, Copy)]
 pub(super) struct Found<'a> {
     pub(super) table: &'a SlotTable,
@@ -43,17 +43,16 @@ pub(super) struct Found<'a> {
     pub(super) record: Record<'a>,
 }
 
-/// A value as its kind sees it.
+/// A typed view of a value.
 enum View<'a> {
     String(StringValue<'a>),
     Hash(HashFields<'a>),
     Zset(SortedSet<'a>),
-    /// A kind whose own module reads it.
+    /// A type that is read through its own module.
     Other(Kind),
 }
 
 impl<'a> Found<'a> {
-    /// The memory of the record.
     #[inline]
     pub(super) fn blob(self) -> &'a Blob {
         &self.table.table.entries()[self.position]
@@ -80,7 +79,7 @@ impl<'a> Found<'a> {
         }
     }
 
-    /// The list, if it is one.
+    /// Returns the list, or `None` if the value has another type.
     fn list(self) -> Option<ListElements<'a>> {
         match self.record.payload() {
             Payload::List(payload) => Some(ListElements::small(payload)),
@@ -132,7 +131,7 @@ fn kind_of(table: &SlotTable, record: Record<'_>) -> Kind {
     }
 }
 
-/// A string that was not edited, as it is stored.
+/// Chooses the stored form of a string that is set as a whole.
 #[inline]
 fn string_value(bytes: &[u8]) -> NewValue<'_> {
     if bytes.len() <= INLINE_MAX_BYTES {
@@ -143,7 +142,7 @@ fn string_value(bytes: &[u8]) -> NewValue<'_> {
 }
 
 impl HashEngine {
-    /// A key, expired or not.
+    /// Looks up a key, even if it has expired.
     #[inline]
     fn found(&self, at: Address<'_>) -> Option<Found<'_>> {
         let table = self.database(at.db)?.slot(at.slot)?;
@@ -151,13 +150,13 @@ impl HashEngine {
         Some(Found { table, position, record: table.table.record(position) })
     }
 
-    /// A key that has not expired.
+    /// Looks up an unexpired key.
     #[inline]
     pub(super) fn live(&self, at: Address<'_>, now: UnixMs) -> Option<Found<'_>> {
         self.found(at).filter(|found| !found.record.is_expired(now))
     }
 
-    /// A key that has not expired, with the trace that the address asks for.
+    /// Looks up an unexpired key, and records an access if `at.touch` is set.
     #[inline]
     pub(super) fn looked_up(&self, at: Address<'_>, now: UnixMs) -> Option<Found<'_>> {
         let found = self.live(at, now)?;
@@ -167,13 +166,13 @@ impl HashEngine {
         Some(found)
     }
 
-    /// A read view of the list at a key.
+    /// Returns the list at a key, or `WrongType`.
     pub(super) fn list_elements(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<ListElements<'_>>> {
         let found = self.looked_up(at, now);
         found.map(|found| found.list().ok_or(StorageError::WrongType)).transpose()
     }
 
-    /// The sorted set at a key; `WrongType` when it holds another kind.
+    /// Returns the sorted set at a key, or `WrongType`.
     pub(super) fn sorted_set(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<SortedSet<'_>>> {
         match self.looked_up(at, now).map(|found| found.view(now)) {
             None => Ok(None),
@@ -182,13 +181,13 @@ impl HashEngine {
         }
     }
 
-    /// The table and the record of a key that has not expired, with the trace that the address asks for.
+    /// Like `looked_up`, but returns the table and the record.
     #[inline]
     pub(super) fn looked_up_record(&self, at: Address<'_>, now: UnixMs) -> Option<(&SlotTable, Record<'_>)> {
         self.looked_up(at, now).map(|found| (found.table, found.record))
     }
 
-    /// The position of a key that has not expired; one that has is removed.
+    /// Returns the position of an unexpired key. Removes the key if it has expired.
     pub(super) fn live_position(&mut self, at: Address<'_>, hash: u64, now: UnixMs) -> Option<usize> {
         let database = self.databases.get_mut(usize::from(at.db.0))?.as_mut()?;
         let (position, record) = database.find_record(at.slot, hash, at.key)?;
@@ -210,7 +209,7 @@ impl HashEngine {
         let expires_at = match (expiry, position) {
             (Expiry::At(time), _) => Some(time),
             (Expiry::Clear, _) | (Expiry::Keep, None) => None,
-            // What has expired is replaced like any other value, but leaves no expiry behind.
+            // An expired key is overwritten in place, but its expiry is not kept.
             (Expiry::Keep, Some(position)) => {
                 database.record(at.slot, position).expires_at().filter(|&time| now <= time)
             }
@@ -218,7 +217,7 @@ impl HashEngine {
         database.put((at.slot, hash, at.key), position, expires_at, value, clock);
     }
 
-    /// Edits a string. Of the bytes that it has, only those of `ranges` change, if these are known.
+    /// Edits a string. If `ranges` is given, `edit` changes no existing bytes outside them.
     fn edit_bytes(
         &mut self,
         at: Address<'_>,
@@ -258,7 +257,7 @@ impl HashEngine {
         Ok(())
     }
 
-    /// Visits live keys from a cursor on until `visit` wants no more.
+    /// Visits unexpired keys starting at `cursor`, until `visit` returns false.
     fn walk(database: &Database, cursor: ScanCursor, now: UnixMs, visit: &mut VisitKey<'_>) -> ScanCursor {
         let mut from = (cursor.0 & ((1 << CURSOR_SLOT_BITS) - 1)) as usize;
         let mut below = match (cursor.0 >> CURSOR_SLOT_BITS) as usize {
@@ -453,7 +452,7 @@ impl Engine for HashEngine {
             Object::Hash(fields) => {
                 match position {
                     Some(position) if fields.is_empty() => database.remove(at.slot, hash, position),
-                    // The key keeps its position, so that a running scan visits it.
+                    // Overwrite the key in place instead of removing it, so that a running scan still visits it.
                     Some(position) => {
                         compact::clear(&mut self.scratch);
                         let nothing = NewValue::Inline(Payload::Compact(&self.scratch));
@@ -463,7 +462,7 @@ impl Engine for HashEngine {
                 }
                 let pairs: Vec<(&[u8], &[u8])> =
                     fields.iter().map(|(field, value)| (field.as_slice(), value.as_slice())).collect();
-                // Nothing is at the key, so the time only sets its clock.
+                // The key is absent or an empty hash, so the time only sets its access clock.
                 hashes::set(self, at, hash, &pairs, FieldExpiry::Clear, access::time_of(clock))?;
                 let database = database_mut(&mut self.databases, at.db);
                 if let (Some(position), Some(_)) = (database.find(at.slot, hash, at.key), expires_at) {

@@ -1,7 +1,8 @@
-//! What expires, in order of time: the keys of a database, its hashes with fields that expire, and the fields of a hash.
+//! Indexes by expiry time: of a database's keys, of its hashes with expiring fields, and of a hash's fields.
 //!
-//! A sweep removes only so many, and every replica must remove the same ones. So names that expire in one millisecond go in the order
-//! of their [`Tiebreaker`]s, and names with colliding hashes in byte order.
+//! A sweep removes a limited number of items, and every replica must remove the same ones. So names that expire in the
+//! same millisecond are ordered by their [`Tiebreaker`]s (keys by slot first), and names with equal tiebreakers in byte
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -17,7 +18,7 @@ use crate::types::{Slot, UnixMs};
 /// Average bytes that one expiry takes in the tree.
 pub(super) const DUE_BYTES: usize = 36;
 
-/// Seed of the tiebreakers. At feature level 1 all replicas must remove in the order that it gives.
+/// Must not change: at feature level 1, all replicas must expire items in the order that this seed gives.
 pub(super) const TIEBREAKER_SEED: u64 = 0x6b76_6f72_756d_0001;
 
 /// Orders names that expire in the same millisecond: 48 bits that are the same on every replica.
@@ -32,36 +33,31 @@ impl Tiebreaker {
     }
 }
 
-/// Where a key stands in the order.
+/// A key's sort key in an expiry index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Due {
-    /// When the key expires.
     pub(super) at: UnixMs,
-    /// Its slot.
     pub(super) slot: Slot,
     tiebreaker: Tiebreaker,
 }
 
-// It fills what would be padding.
+// The slot and the tiebreaker fill what would otherwise be padding.
 const _: () = assert!(size_of::<Due>() == 16);
 
 impl Due {
-    /// That of a key.
     pub(super) fn of(at: UnixMs, slot: Slot, key: &[u8]) -> Self {
         Self { at, slot, tiebreaker: Tiebreaker::of(key) }
     }
 }
 
-/// Where a field stands in the order.
+/// A field's sort key in an expiry index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FieldDue {
-    /// When the field expires.
     pub(super) at: UnixMs,
     tiebreaker: Tiebreaker,
 }
 
 impl FieldDue {
-    /// That of a field.
     pub(super) fn of(at: UnixMs, field: &[u8]) -> Self {
         Self { at, tiebreaker: Tiebreaker::of(field) }
     }
@@ -90,12 +86,12 @@ impl TreeKey for FieldDue {
     }
 }
 
-/// The names that expire, in order. The names themselves stand in their records.
+/// Expiring keys or fields in the order of `D`. The index stores hashes; the names themselves are in their records.
 #[derive(Clone)]
 pub(super) struct ExpiryIndex<D> {
-    /// The keyed hash of one name for each place in the order.
+    /// For each sort key, the keyed hash of one name.
     hashes: SmallMap<D, u64>,
-    /// The other names of places that several share. Such collisions must be deliberate: there can be any number.
+    /// The further names of sort keys that several names share. An attacker can craft any number of such collisions.
     others: BTreeMap<D, BTreeSet<Box<[u8]>>>,
     others_bytes: usize,
 }
@@ -107,7 +103,7 @@ impl<D> Default for ExpiryIndex<D> {
 }
 
 impl<D: Copy + Ord> ExpiryIndex<D> {
-    /// Takes in a name, which is not there yet.
+    /// Adds a name, which must not be in the index.
     pub(super) fn insert(&mut self, due: D, hash: u64, name: &[u8]) {
         if self.hashes.try_insert(due, hash).is_err() {
             self.others_bytes += DUE_BYTES + name.len();
@@ -115,7 +111,6 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
         }
     }
 
-    /// Drops a name.
     pub(super) fn remove(&mut self, due: D, name: &[u8]) {
         let Some(others) = self.others.get_mut(&due) else {
             let was_there = self.hashes.remove(&due).is_some();
@@ -123,7 +118,7 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
             return;
         };
         let other = others.take(name).or_else(|| {
-            // It is the one whose hash is kept: another takes its place.
+            // `name` is the one in `hashes`, so promote another name to replace it.
             let next = others.pop_first()?;
             self.hashes.insert(due, hash_of(&next));
             Some(next)
@@ -134,28 +129,29 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
         }
     }
 
-    /// The earliest place in the order.
+    /// Returns the smallest sort key.
     pub(super) fn first(&self) -> Option<D> {
         self.hashes.first_key_value().map(|(due, _)| *due)
     }
 
-    /// The last place, and the number of all names.
+    /// Returns the largest sort key and the total number of names.
     pub(super) fn last_and_count(&self) -> Option<(D, usize)> {
         let count = self.hashes.len() + self.others.values().map(BTreeSet::len).sum::<usize>();
         self.hashes.last_key_value().map(|(due, _)| (*due, count))
     }
 
-    /// The places behind one, in order; all of them behind none.
+    /// Iterates over the sort keys after `place`, or over all of them if it is `None`.
     pub(super) fn after(&self, place: Option<D>) -> impl Iterator<Item = D> {
         self.hashes.range((place.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(due, _)| *due)
     }
 
-    /// Whether a name has this place.
+    /// Returns whether any name has this sort key.
     pub(super) fn contains(&self, due: D) -> bool {
         self.hashes.get(&due).is_some()
     }
 
-    /// The position in `table` of the first name of a place; `due_of` tells the place of a record.
+    /// Returns the position in `table` of the smallest name with the sort key `due`. `due_of` computes a record's sort
+    /// key.
     pub(super) fn find_first(
         &self,
         due: D,
@@ -175,7 +171,6 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
         }
     }
 
-    /// Approximate bytes it takes.
     pub(super) fn bytes(&self) -> usize {
         self.hashes.len() * DUE_BYTES + self.others_bytes
     }
@@ -192,12 +187,11 @@ impl<D: Copy + Ord> ExpiryIndex<D> {
 #[derive(Clone, Default)]
 pub(super) struct FieldExpiries {
     pub(super) by_time: ExpiryIndex<FieldDue>,
-    /// The hash reports `listpackex`.
+    /// Whether the hash's encoding is reported as `listpackex`.
     pub(super) small: bool,
 }
 
 impl FieldExpiries {
-    /// Approximate bytes it takes.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + self.by_time.bytes()
     }

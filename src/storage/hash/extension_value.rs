@@ -1,4 +1,5 @@
-//! A value of an extension type in memory. Its pages are the fields of a hash, so snapshots share them in the same way.
+//! An in-memory value of an extension type. Its pages are stored as hash fields, so snapshots share them in the same
+//! way.
 
 use super::allocation::allocated_bytes;
 use super::fields::LargeHash;
@@ -9,7 +10,7 @@ use crate::storage::extension::{ExtensionObject, ExtensionView, Pages, page_numb
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::extension::{AnyHead, Head};
 
-/// Bytes of the allocation by which snapshots share a head.
+/// Size of the allocation through which snapshots share a head.
 const HEAD_OVERHEAD_BYTES: usize = 48;
 
 impl Keep for Head {
@@ -18,7 +19,7 @@ impl Keep for Head {
     }
 }
 
-/// The pages of a value. Without any it takes no memory.
+/// A value's pages by number. Allocated with the first page.
 #[derive(Clone, Default)]
 pub(super) struct PageTable(pub(super) Option<Box<LargeHash>>);
 
@@ -36,7 +37,6 @@ impl PageTable {
     }
 }
 
-/// A head and its pages.
 #[derive(Clone)]
 pub(super) struct ExtensionValue {
     pub(super) head: Live<Head>,
@@ -52,13 +52,13 @@ impl ExtensionValue {
         Self { head: Live::new(object.head), pages }
     }
 
-    /// Bytes of the head's own allocation. Limits that were chosen for 0.6.0 leave no room for them, so they count as memory beside
-    /// the data.
+    /// Returns the size of the head's own allocation. It counts as overhead instead of data, because memory limits that
+    /// were chosen for 0.6.0 do not allow for it.
     pub(super) fn uncounted_bytes(&self) -> usize {
         allocated_bytes(size_of_val(&**self.head))
     }
 
-    /// Approximate bytes of its other memory.
+    /// Returns the approximate size, excluding `uncounted_bytes`.
     pub(super) fn bytes(&self) -> usize {
         let pages = self.pages.0.as_ref().filter(|hash| hash.len() > 0);
         let page_bytes = pages.map_or(0, |hash| allocated_bytes(size_of::<LargeHash>()) + hash.bytes());

@@ -13,7 +13,7 @@ use crate::storage::{Address, Expiry, StorageError, StorageResult};
 use crate::types::UnixMs;
 use crate::types::extension::ExtensionId;
 
-/// The value that a record names, and its index; `WrongType` when it has another type.
+/// Returns the large-value index and the extension value that a payload refers to, or `WrongType`.
 fn value_of<'a>(
     table: &'a SlotTable,
     payload: Payload<'_>,
@@ -26,7 +26,7 @@ fn value_of<'a>(
     }
 }
 
-/// Pages whose changes a savepoint notes.
+/// Pages whose changes are recorded for the savepoint.
 struct NotedPages<'a> {
     pages: &'a mut PageTable,
     changes: &'a mut Changes,

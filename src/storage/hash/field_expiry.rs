@@ -1,8 +1,8 @@
-//! Expiries of fields in memory.
+//! Hash field expiry in the hash engine.
 //!
-//! A field that expires is a record with an expiry, in the large form of its hash; the hash keeps its expiries in order
-//! of time, and its database keeps the hashes in order of their earliest. A hash none of whose fields ever expired has
-//! neither.
+//! A hash with expiring fields always uses the large form, where each field is a record that can have an expiry. The
+//! hash indexes its fields by expiry time, and the database indexes such hashes by their earliest field expiry. A hash
+//! that never had a field expiry is in neither index.
 
 use super::database::{Database, NewValue};
 use super::dense::hash_of;
@@ -117,7 +117,8 @@ impl FieldExpiryEngine for HashEngine {
     }
 }
 
-/// Removes up to `limit` fields of one hash that are due, and the hash with its last field.
+/// Removes up to `limit` expired fields of one hash, and the key if no field is left. Returns the number of fields
+/// removed.
 fn expire_in(
     database: &mut Database,
     (slot, position): (crate::types::Slot, usize),

@@ -12,36 +12,33 @@ use crate::types::UnixMs;
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::rng::Rng;
 
-/// How often a field is drawn before any that has not expired is taken.
+/// Number of random samples after which the first unexpired field is taken instead.
 const RANDOM_TRIES: usize = 100;
 
 /// What setting a field does to its expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FieldExpiry {
-    /// The field has none afterwards.
     Clear,
-    /// A field that is there keeps what it has.
     Keep,
 }
 
-/// A hash with a table of its own. It reports the encoding `hashtable`, or `listpackex` while it is small and has
-/// this form only because of its fields' expiries.
+/// A hash with its own table. Its encoding is reported as `hashtable`, or as `listpackex` while it is within the
+/// listpack thresholds and uses this form only because of field expiries.
 #[derive(Clone)]
 pub(super) struct LargeHash {
     table: DenseTable,
     /// Approximate bytes of all fields.
     bytes: usize,
-    /// `None` when no field ever expired.
+    /// `None` if no field has ever had an expiry.
     expiries: Option<Box<FieldExpiries>>,
 }
 
 impl LargeHash {
-    /// An empty hash with room for `fields` fields.
     pub(super) fn with_capacity(fields: usize) -> Self {
         Self { table: DenseTable::with_capacity(fields), bytes: 0, expiries: None }
     }
 
-    /// The large form of a compact hash, in the same order.
+    /// Converts a compact hash, preserving the order of its fields.
     pub(super) fn from_compact(bytes: &[u8]) -> Self {
         let mut hash = Self::with_capacity(compact::len(bytes) + 1);
         for (field, value) in compact::iter(bytes) {
@@ -60,39 +57,36 @@ impl LargeHash {
         self.bytes + self.expiries.as_ref().map_or(0, |expiries| expiries.bytes())
     }
 
-    /// The records by field.
     pub(super) fn table(&self) -> &DenseTable {
         &self.table
     }
 
-    /// The records of the fields, in order.
     pub(super) fn records(&self) -> &Paged<Blob> {
         self.table.entries()
     }
 
-    /// Makes room for so many more fields.
     pub(super) fn reserve(&mut self, fields: usize) {
         self.table.reserve(fields);
     }
 
-    /// Whether it reports `listpackex`.
+    /// Returns whether the encoding is reported as `listpackex`.
     pub(super) fn is_small(&self) -> bool {
         self.expiries.as_ref().is_some_and(|expiries| expiries.small)
     }
 
-    /// Makes it report `listpackex` until it crosses a threshold.
+    /// Reports the encoding as `listpackex` until the hash exceeds a threshold.
     pub(super) fn make_small(&mut self) {
         self.expiries.get_or_insert_default().small = true;
     }
 
-    /// Makes it report `hashtable`.
+    /// Reports the encoding as `hashtable`.
     pub(super) fn make_table(&mut self) {
         if let Some(expiries) = &mut self.expiries {
             expiries.small = false;
         }
     }
 
-    /// Notes that pairs were set: a small hash that breaks a threshold is so no longer.
+    /// Switches from `listpackex` to `hashtable` if setting `pairs` has exceeded a threshold.
     pub(super) fn check_small(&mut self, settings: &EncodingSettings, pairs: &[(&[u8], &[u8])]) {
         let len = self.table.len();
         if let Some(expiries) = self.expiries.as_mut().filter(|expiries| expiries.small) {
@@ -101,12 +95,12 @@ impl LargeHash {
         }
     }
 
-    /// The record of a field, expired or not.
+    /// Returns the record of a field, even if it has expired.
     pub(super) fn record(&self, field: &[u8]) -> Option<Record<'_>> {
         Some(self.table.record(self.table.find(hash_of(field), field)?))
     }
 
-    /// Sets a field; returns whether it is new.
+    /// Sets a field. Returns `true` if it did not exist or had expired.
     pub(super) fn set(&mut self, field: &[u8], value: &[u8], expiry: FieldExpiry, now: UnixMs) -> bool {
         let hash = hash_of(field);
         let Some(position) = self.table.find(hash, field) else {
@@ -124,7 +118,7 @@ impl LargeHash {
         is_new
     }
 
-    /// Sets or clears the expiry of a field; returns whether the field is there.
+    /// Sets or clears the expiry of a field. Returns `false` if the field does not exist or has expired.
     pub(super) fn set_expiry(&mut self, field: &[u8], expires_at: Option<UnixMs>, now: UnixMs) -> bool {
         let hash = hash_of(field);
         let Some(position) = self.table.find(hash, field) else { return false };
@@ -141,7 +135,7 @@ impl LargeHash {
         true
     }
 
-    /// Adds the record of a field, unless the field is there; returns whether it was not.
+    /// Adds a field's record. Returns `false`, adding nothing, if the field exists.
     pub(super) fn load(&mut self, blob: Blob) -> bool {
         let record = Record::of(&blob);
         let (hash, expires_at) = (hash_of(record.key()), record.expires_at());
@@ -156,7 +150,7 @@ impl LargeHash {
         is_new
     }
 
-    /// Adds a field with an expiry to those that are there.
+    /// Like `load`, but builds the record.
     pub(super) fn load_field(&mut self, field: &[u8], value: &[u8], expires_at: Option<UnixMs>) -> bool {
         self.load(create(field, value, expires_at))
     }
@@ -166,7 +160,7 @@ impl LargeHash {
         self.table.push(hash, blob);
     }
 
-    /// Removes a field; returns whether it was there and had not expired.
+    /// Removes a field. Returns whether it existed and had not expired.
     pub(super) fn remove(&mut self, field: &[u8], now: UnixMs) -> bool {
         let hash = hash_of(field);
         let Some(position) = self.table.find(hash, field) else { return false };
@@ -177,13 +171,13 @@ impl LargeHash {
         !record.is_expired(now)
     }
 
-    /// Puts back the record of a field that was removed from a position.
+    /// Reinserts a removed field at its former position.
     pub(super) fn restore(&mut self, position: usize, blob: Blob) {
         self.load(blob);
         self.table.swap_with_last(position);
     }
 
-    /// Puts back an earlier record of the field at a position.
+    /// Replaces the field at `position` with its earlier record.
     pub(super) fn restore_value(&mut self, position: usize, blob: Blob) {
         let expires_at = Record::of(&blob).expires_at();
         self.bytes += record_bytes(&blob);
@@ -193,7 +187,7 @@ impl LargeHash {
         self.change_expiry((hash_of(old.key()), old.key()), old.expires_at(), expires_at);
     }
 
-    /// Brings the index up to date after the record of a field has changed.
+    /// Updates the expiry index after a field's record has changed.
     fn change_expiry(&mut self, (hash, field): (u64, &[u8]), old: Option<UnixMs>, new: Option<UnixMs>) {
         if old == new {
             return;
@@ -206,12 +200,12 @@ impl LargeHash {
         }
     }
 
-    /// The earliest expiry of its fields.
+    /// Returns the earliest field expiry.
     pub(super) fn first_expiry(&self) -> Option<UnixMs> {
         self.expiries.as_ref()?.by_time.first().map(|due| due.at)
     }
 
-    /// The field that expires first, if that is before `now`.
+    /// Returns the field that expires first, if its expiry is before `now`.
     pub(super) fn first_due(&self, now: UnixMs) -> Option<Vec<u8>> {
         let by_time = &self.expiries.as_ref()?.by_time;
         let due = by_time.first().filter(|due| due.at < now)?;
@@ -230,12 +224,11 @@ impl LargeHash {
     }
 }
 
-/// The record of a field.
 fn create(field: &[u8], value: &[u8], expires_at: Option<UnixMs>) -> Blob {
     record::create(field, expires_at, Payload::Bytes { bytes: value, edited: false }, 0)
 }
 
-/// A read view of a hash in this engine, as of a time: fields that have expired by then are not seen.
+/// A read view of a hash at a given time. Fields that have expired by then are not visible.
 #[derive(Clone, Copy)]
 pub struct HashFields<'a> {
     form: Form<'a>,
@@ -257,7 +250,7 @@ impl<'a> HashFields<'a> {
         Self { form: Form::Large(hash), now }
     }
 
-    /// Number of fields, those included that have expired and were not yet removed.
+    /// Returns the number of fields, including expired fields that have not been removed yet.
     pub fn len(&self) -> u64 {
         match self.form {
             Form::Compact(bytes) => compact::len(bytes) as u64,
@@ -265,7 +258,7 @@ impl<'a> HashFields<'a> {
         }
     }
 
-    /// Never true: empty hashes do not exist.
+    /// Always false: empty hashes do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -287,7 +280,6 @@ impl<'a> HashFields<'a> {
         }
     }
 
-    /// The value of a field.
     pub fn get(&self, field: &[u8]) -> Option<&'a [u8]> {
         match self.form {
             Form::Compact(bytes) => compact::get(bytes, field),
@@ -297,7 +289,7 @@ impl<'a> HashFields<'a> {
         }
     }
 
-    /// The expiry of a field, if the field is there.
+    /// Returns `None` if the field does not exist, and `Some(None)` if it has no expiry.
     pub fn field_expiry(&self, field: &[u8]) -> Option<Option<UnixMs>> {
         match self.form {
             Form::Compact(bytes) => compact::get(bytes, field).map(|_| None),
@@ -307,17 +299,16 @@ impl<'a> HashFields<'a> {
         }
     }
 
-    /// Whether any field has an expiry.
     pub fn has_expiries(&self) -> bool {
         matches!(self.form, Form::Large(hash) if hash.first_expiry().is_some())
     }
 
-    /// Is true if a field has expired and waits for the sweep.
+    /// Returns whether an expired field has yet to be removed.
     pub fn has_due_fields(&self) -> bool {
         matches!(self.form, Form::Large(hash) if hash.first_expiry().is_some_and(|at| self.now > at))
     }
 
-    /// Visits the fields in order until `visit` wants no more.
+    /// Visits the fields in order until `visit` returns false.
     pub fn for_each(&self, visit: &mut VisitField<'_>) {
         match self.form {
             Form::Compact(bytes) => {
@@ -330,8 +321,8 @@ impl<'a> HashFields<'a> {
         }
     }
 
-    /// One step of `HSCAN`. A large hash is walked downwards, and the cursor is the position to
-    /// go on below; a compact or small one is visited whole.
+    /// Runs one step of `HSCAN`. A `hashtable` is scanned downwards, and the cursor is the position below which to
+    /// resume. Other encodings are returned in a single step.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitField<'_>) -> ScanCursor {
         let hash = match self.form {
             Form::Large(hash) if !hash.is_small() => hash,
@@ -349,7 +340,7 @@ impl<'a> HashFields<'a> {
         ScanCursor(next as u64)
     }
 
-    /// Visits one field chosen uniformly at random; none if all have expired.
+    /// Visits one random unexpired field, if there is any.
     pub fn random(&self, rng: &mut Rng, visit: &mut VisitField<'_>) {
         match self.form {
             Form::Compact(bytes) => {

@@ -1,7 +1,7 @@
-//! Private copies of keys in an engine of their own.
+//! Forks: private copies of keys in a separate engine.
 //!
-//! A large value shares its pages, chunks and nodes with the original, and whichever side writes to one copies it first. What is
-//! copied immediately are the indexes, the elements outside of full pages, and the consumers of a stream.
+//! A large value shares its pages, chunks and nodes with the original, copy-on-write. Only its indexes, the elements
+//! outside full pages, and a stream's consumers are copied immediately.
 
 use super::database::NewValue;
 use super::dense::hash_of;
@@ -11,12 +11,13 @@ use crate::storage::Address;
 use crate::types::UnixMs;
 
 impl HashEngine {
-    /// An empty engine for copies of this one's keys.
+    /// Creates an empty engine with the same settings and clock, to hold copies of keys.
     pub(in crate::storage) fn fork(&self) -> Self {
         Self { clock: self.clock, ..Self::new(self.encoding.clone()) }
     }
 
-    /// Copies a key of another engine, due or not. Returns the bytes of its large value.
+    /// Copies the key `from` of `real` to `at`, even if it has expired. Returns the size of its large value, or 0 if it
+    /// has none.
     pub(in crate::storage) fn include(&mut self, real: &Self, from: Address<'_>, at: Address<'_>) -> usize {
         let Some(found) = real.live(from, UnixMs(i64::MIN)) else { return 0 };
         let (bytes, value) = match found.record.payload() {

@@ -1,14 +1,14 @@
-//! Large values as they were: frozen under the lock, made into chunks outside of it.
+//! Frozen values: copy-on-write views of large values, taken under the lock and serialized without it.
 //!
-//! | what | is frozen | a write meanwhile copies |
+//! | value | frozen from | a concurrent write copies |
 //! |---|---|---|
-//! | a hash, a set, a sorted set | from 256 KiB of memory | a page or two (`paged`) for each element |
-//! | an extension type | the same | the same, and it clones the head once |
-//! | a list | from 32 chunks | the chunk that it changes |
-//! | a stream | from 256 KiB of entries | the node that it changes |
-//! | a string | from 256 KiB | the string, once, if it edits it |
+//! | hash, set, sorted set | 256 KiB of memory | one or two pages (`paged`) per element |
+//! | extension type | 256 KiB of memory | the same, and the head once |
+//! | list | 32 chunks | the chunk that it changes |
+//! | stream | 256 KiB of entries | the node that it changes |
+//! | string | 256 KiB | the whole string once, if it is edited in place |
 //!
-//! The groups of a stream are serialised under the lock. `chunk` draws the bytes.
+//! A stream's consumer groups are serialized under the lock. `chunk` documents the format.
 
 use std::collections::VecDeque;
 
@@ -30,12 +30,13 @@ use crate::storage::extension::push_head;
 use crate::types::extension::Head;
 use crate::types::{Db, Slot};
 
-/// Fewest chunks of a list that is frozen.
+/// Minimum number of chunks for a list to be frozen.
 const FROZEN_MIN_CHUNKS: usize = 32;
-/// Most elements or keys in a part. Loading it holds the write lock, for a time that is proportional to their number.
+/// Maximum number of elements or keys in a part. Loading a part holds the write lock for a time proportional to this
+/// number.
 const PART_ITEMS_MAX: usize = 8192;
 
-/// Whether a value is so large that it is frozen.
+/// Returns whether a value is large enough to be frozen instead of serialized under the lock.
 pub(super) fn is_to_freeze(value: &Large) -> bool {
     match value {
         Large::String(bytes) => bytes.len() >= FROZEN_MIN_BYTES,
@@ -45,10 +46,10 @@ pub(super) fn is_to_freeze(value: &Large) -> bool {
     }
 }
 
-/// The elements of a value that are not yet written.
+/// The elements of a frozen value that have yet to be written.
 enum Elements {
     String(SharedBytes),
-    /// Of a hash or a set.
+    /// Hash fields or set members.
     Records {
         kind: u8,
         records: FrozenPages<Blob>,
@@ -65,21 +66,21 @@ enum Elements {
     },
 }
 
-/// A large value as it was, given out in chunks.
+/// A point-in-time view of a large value, serialized chunk by chunk.
 pub(super) struct FrozenValue {
     elements: Elements,
     /// Number of elements, as [`Large::elements`] counts them.
     len: usize,
-    /// Number of those that were given out.
+    /// Number of elements written so far.
     given: usize,
     /// Approximate bytes of the value in memory.
     bytes: usize,
-    /// The chunk with the whole value. Its taker has it until it asks for the next.
+    /// Accounts for the memory of a chunk that holds the whole value, until the caller requests the next chunk.
     whole: Option<Counted>,
 }
 
 impl FrozenValue {
-    /// Freezes a value that [`is_to_freeze`].
+    /// Freezes a value for which [`is_to_freeze`] is true.
     pub(super) fn of(value: &Large) -> Box<Self> {
         let elements = match value {
             Large::String(bytes) => Elements::String(bytes.freeze()),
@@ -98,18 +99,18 @@ impl FrozenValue {
         Box::new(Self { elements, len: value.elements(), given: 0, bytes: value.bytes(), whole: None })
     }
 
-    /// The next chunk. `head` is the section and the record of the key.
+    /// Serializes the next chunk, or returns `None` at the end. `head` is the section header and the key's record.
     fn next_chunk(&mut self, head: &[u8], whole_values: bool) -> Option<Vec<u8>> {
         let (before, left) = (self.given, self.len - self.given);
         if left == 0 {
             drop(self.whole.take());
             return None;
         }
-        // Every build reads lists in parts.
+        // Every release can read lists in parts.
         let is_list = matches!(self.elements, Elements::List(_));
         if whole_values && !is_list {
             let mut out = [&[VERSION], head].concat();
-            // Growing by doubling would copy a value of a gigabyte several times.
+            // Growing by doubling would copy a very large value several times.
             out.reserve(self.bytes);
             self.whole = Some(Counted::new(out.capacity()));
             self.push_start(&mut out, left);
@@ -129,7 +130,7 @@ impl FrozenValue {
         Some(out)
     }
 
-    /// Writes what stands before so many elements.
+    /// Writes the header that precedes `count` elements.
     fn push_start(&self, out: &mut Vec<u8>, count: usize) {
         match &self.elements {
             Elements::String(_) => out.push(LARGE_STRING),
@@ -145,8 +146,8 @@ impl FrozenValue {
         push_varint(out, count as u64);
     }
 
-    /// Writes elements and returns their number. `fits` is asked before each, with the number so far and the length that
-    /// `out` would have.
+    /// Writes the next elements and returns their number. Before each, calls `fits` with the number written so far and
+    /// the length that `out` would reach.
     fn take(&mut self, out: &mut Vec<u8>, fits: impl Fn(usize, usize) -> bool) -> usize {
         let mut count = 0;
         let mut admit = |bytes: usize| {
@@ -191,12 +192,12 @@ impl FrozenValue {
     }
 }
 
-/// Whether a part with so many items takes one more, which makes it so long.
+/// Returns whether a part that has `items` items can take another one that brings its length to `bytes`.
 pub(super) fn fits_part(items: usize, bytes: usize) -> bool {
     items < PART_ITEMS_MAX && bytes <= CHUNK_FULL_BYTES
 }
 
-/// The beginning of a chunk that has so many elements or keys before and behind it.
+/// Returns the header of a part that `before` elements or keys precede and `after` follow.
 pub(super) fn start_part(version: u8, before: usize, after: usize) -> Vec<u8> {
     let mut out = vec![version];
     push_varint(&mut out, before as u64);
@@ -204,12 +205,12 @@ pub(super) fn start_part(version: u8, before: usize, after: usize) -> Vec<u8> {
     out
 }
 
-/// Writes records as they are, while `admit` accepts the length that `out` would have.
+/// Copies records verbatim while `admit` accepts the length that `out` would reach.
 fn copy_records(records: &mut FrozenPages<Blob>, out: &mut Vec<u8>, mut admit: impl FnMut(usize) -> bool) {
     take_records(records, |blob| admit(out.len() + blob.len()).then(|| push_sized(out, blob.bytes())).is_some());
 }
 
-/// Offers records to `take` until it declines one, which stays.
+/// Passes records to `take` until it returns false. The rejected record is not consumed.
 fn take_records(records: &mut FrozenPages<Blob>, mut take: impl FnMut(&Blob) -> bool) {
     loop {
         let offered = records.front().len();
@@ -221,16 +222,16 @@ fn take_records(records: &mut FrozenPages<Blob>, mut take: impl FnMut(&Blob) -> 
     }
 }
 
-/// A key with a frozen value: its chunks, each made when it is asked for.
+/// A key with a frozen value, as an iterator that serializes its chunks lazily.
 pub(super) struct FrozenKey {
-    /// The section and the record.
+    /// The section header and the key's record.
     head: Vec<u8>,
     value: Box<FrozenValue>,
     whole_values: bool,
 }
 
 impl FrozenKey {
-    /// The key in `blob`. With `whole_values`, only a list goes over several chunks.
+    /// `blob` is the key's record. With `whole_values`, only a list is split into several chunks.
     pub(super) fn new((db, slot): (Db, Slot), blob: &Blob, value: Box<FrozenValue>, whole_values: bool) -> Self {
         let mut head = Vec::new();
         push_section(&mut head, db, slot, 1);

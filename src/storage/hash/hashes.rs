@@ -1,4 +1,4 @@
-//! Writes of hashes, in both their forms.
+//! Writes to hashes, in the compact and the large form.
 
 use super::database::{Database, NewValue};
 use super::fields::{FieldExpiry, LargeHash};
@@ -8,7 +8,7 @@ use super::{HashEngine, clock_of, compact, database_mut};
 use crate::storage::{Address, EncodingSettings, StorageError, StorageResult};
 use crate::types::UnixMs;
 
-/// Sets fields of a hash; returns how many are new. Later duplicates win.
+/// Sets fields of a hash and returns how many are new. If a field is given twice, the last value wins.
 pub(super) fn set(
     engine: &mut HashEngine,
     at: Address<'_>,
@@ -52,7 +52,7 @@ pub(super) fn set(
     }
     let mut added = 0;
     for (index, &(field, value)) in pairs.iter().enumerate() {
-        // A pair that may break a threshold is left to the large form, which takes all the rest.
+        // If this pair would exceed a threshold, convert to the large form and set the remaining pairs there.
         let full =
             compact::len(scratch) >= encoding.hash_max_listpack_entries && compact::get(scratch, field).is_none();
         if full || !fits(encoding, field, value) {
@@ -69,7 +69,7 @@ pub(super) fn set(
     Ok(added)
 }
 
-/// Gives a hash the encoding `hashtable`.
+/// Converts a hash to the encoding `hashtable`.
 pub(super) fn make_table(engine: &mut HashEngine, at: Address<'_>, hash: u64, now: UnixMs) -> StorageResult<()> {
     let Some(position) = engine.live_position(at, hash, now) else { return Ok(()) };
     let database = database_mut(&mut engine.databases, at.db);
@@ -95,7 +95,7 @@ pub(super) fn make_table(engine: &mut HashEngine, at: Address<'_>, hash: u64, no
     Ok(())
 }
 
-/// Removes fields of a hash, and the key with the last; returns how many were there.
+/// Removes fields of a hash, and the key if no field is left. Returns how many of the fields existed.
 pub(super) fn remove(
     engine: &mut HashEngine,
     at: Address<'_>,

@@ -1,27 +1,27 @@
-//! Positions by hash, in a table with ordered linear probing.
+//! A hash table of record positions, with ordered linear probing.
 //!
 //! ```text
 //! | tag, position | empty | tag, position | tag, position | empty | ...      tags ascend
 //! ```
 //!
-//! A tag is the highest sixteen bits of a hash. Its *home* is the bucket at the same fraction of the table. A lookup reads from
-//! there on, usually within one cache line, whose address is known beforehand and can be prefetched. The tags alone say where
-//! everything belongs, so the table grows and shrinks in small steps without reading a record.
+//! A tag is the highest sixteen bits of a hash. Its *home* is the bucket at the same fraction of the table. A lookup
+//! probes from the home and usually stays within one cache line, which can be prefetched. The tags alone determine
+//! placement, so the table can be resized in small steps without reading any record.
 //!
 //! # Invariants
-//! - Tags ascend from bucket to bucket, leaving out the empty ones.
-//! - No tag is before its home, and no bucket between the two is empty.
+//! - The tags of non-empty buckets are in ascending order.
+//! - No tag is stored before its home, and no bucket between its home and the tag is empty.
 
 use super::allocation::allocated_bytes;
 use super::cpu;
 use super::paged::SHRINK_MIN;
 use crate::types::compaction::Compaction;
 
-/// The tag of an empty bucket. It is above all others, so it ends a search.
+/// The tag of an empty bucket. It is greater than all other tags, so it ends a probe.
 const EMPTY: u16 = u16::MAX;
-/// Most buckets behind the last home, for the tags that are pushed beyond it.
+/// Number of overflow buckets after the last home: the initial maximum, and the step by which they grow.
 const OVERFLOW_MAX: usize = 16;
-/// Bytes from a home on that most lookups stay within.
+/// Most probes stay within this many bytes from the home.
 const PROBE_BYTES: usize = 48;
 
 /// An integer that holds a position.
@@ -72,17 +72,16 @@ fn tag_of(hash: u64) -> u16 {
     ((hash >> 48) as u16).min(EMPTY - 1)
 }
 
-/// Positions by hash.
 #[derive(Clone)]
 pub(super) struct Index<P: Position> {
     buckets: Vec<Bucket<P>>,
-    /// Number of buckets that are homes: the first ones.
+    /// Number of leading buckets that can be homes. The rest are for overflow.
     homes: usize,
     len: usize,
 }
 
 impl<P: Position> Index<P> {
-    /// With room for at least so many positions. It uses all of its allocation.
+    /// Creates an index for at least `positions` entries, rounded up to fill the allocation.
     pub(super) fn with_capacity(positions: usize) -> Self {
         let homes = (positions * 8).div_ceil(7);
         let overflow = (homes / 8).min(OVERFLOW_MAX);
@@ -90,7 +89,7 @@ impl<P: Position> Index<P> {
         Self { buckets: vec![Bucket::empty(); buckets], homes: buckets - overflow, len: 0 }
     }
 
-    /// Number of positions that it holds without growing.
+    /// Returns the number of entries that fit without growing.
     pub(super) fn capacity(&self) -> usize {
         self.homes * 7 / 8
     }
@@ -100,14 +99,14 @@ impl<P: Position> Index<P> {
         ((u64::from(tag) * self.homes as u64) >> u16::BITS) as usize
     }
 
-    /// The first bucket from a tag's home on that has no lower tag, or the end.
+    /// Returns the first bucket at or after the tag's home whose tag is not lower, or the table's length.
     #[inline]
     fn seek(&self, tag: u16) -> usize {
         let home = self.home(tag);
         home + self.buckets[home..].iter().take_while(|bucket| bucket.tag < tag).count()
     }
 
-    /// The first bucket with the tag of a hash and a position for which `is` holds.
+    /// Returns the first bucket that has the hash's tag and a position for which `is` returns true.
     #[inline]
     fn find_bucket(&self, hash: u64, mut is: impl FnMut(usize) -> bool) -> Option<usize> {
         let tag = tag_of(hash);
@@ -120,19 +119,18 @@ impl<P: Position> Index<P> {
         self.find_bucket(hash, |other| other == position).expect("every record has a position")
     }
 
-    /// Starts loading what a lookup of this hash reads.
+    /// Prefetches the buckets that a lookup of `hash` probes.
     #[inline]
     pub(super) fn prefetch(&self, hash: u64) {
         cpu::prefetch_bytes(self.buckets.as_ptr().wrapping_add(self.home(tag_of(hash))).addr(), PROBE_BYTES);
     }
 
-    /// The first position that may have this hash, and for which `is` holds.
+    /// Returns the first position that has the hash's tag and for which `is` returns true.
     #[inline]
     pub(super) fn find(&self, hash: u64, is: impl FnMut(usize) -> bool) -> Option<usize> {
         self.find_bucket(hash, is).map(|at| P::widen(self.buckets[at].position))
     }
 
-    /// Adds a position.
     pub(super) fn insert(&mut self, hash: u64, position: usize) {
         if self.len >= self.capacity() {
             self.resize(self.len + self.len / 4 + 4);
@@ -148,7 +146,7 @@ impl<P: Position> Index<P> {
         self.len += 1;
     }
 
-    /// Removes a position that is there. Gives memory back when three quarters of it have become free.
+    /// Removes an entry, which must exist. Shrinks the table when three quarters of it are unused.
     pub(super) fn remove(&mut self, hash: u64, position: usize) {
         let mut at = self.bucket_of(hash, position);
         while let Some(&next) = self.buckets.get(at + 1)
@@ -165,13 +163,13 @@ impl<P: Position> Index<P> {
         }
     }
 
-    /// Notes that the record with this hash has moved from one position to another.
+    /// Updates the position of a record that has moved.
     pub(super) fn rename(&mut self, hash: u64, from: usize, to: usize) {
         let at = self.bucket_of(hash, from);
         self.buckets[at].position = P::narrow(to);
     }
 
-    /// Adds empty buckets at the end.
+    /// Appends more overflow buckets.
     #[cold]
     fn lengthen(&mut self) {
         self.buckets.reserve_exact(OVERFLOW_MAX);
@@ -210,7 +208,8 @@ mod tests {
 
     #[test]
     fn agrees_with_a_list_however_the_hashes_cluster() {
-        // Spread evenly, with four tags, at the end of the table, and with the tag of empty buckets.
+        // The hashes are evenly spread, limited to four tags, clustered at the end of the table, or equal to the
+        // `EMPTY` tag.
         for fixed_bits in [0, u64::MAX >> 2, u64::MAX << 54, u64::MAX] {
             let mut rng = Rng::new(fixed_bits);
             let (mut index, mut hashes) = (Index::<u32>::with_capacity(0), Vec::new());

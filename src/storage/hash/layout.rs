@@ -1,4 +1,4 @@
-//! Writes and reads what `chunk` draws: the beginning of a section, and the values that stand beside their records.
+//! Encodes and decodes section headers and large values, in the format that `chunk` documents.
 
 use super::blob::Blob;
 use super::dense::prefetched;
@@ -31,14 +31,14 @@ pub(super) const LARGE_SET: u8 = 3;
 pub(super) const LARGE_EXTENSION: u8 = 6;
 const LARGE_SMALL_HASH: u8 = 8;
 
-/// Length from which a chunk takes no further key.
+/// A chunk is closed when it reaches this length.
 pub(super) const CHUNK_FULL_BYTES: usize = 256 * 1024;
-/// Fewest bytes a record takes: its length, its tag, the key's length.
+/// Minimum encoded size of a record: its length, its tag, and the key's length.
 pub(super) const RECORD_MIN_BYTES: usize = 3;
-/// Bytes of the index of a large value in a record.
+/// Size of the large-value index at the end of a record.
 const LARGE_INDEX_BYTES: usize = size_of::<u32>();
 
-/// Begins a section; returns where its count stands.
+/// Writes a section header and returns the offset of its count.
 pub(super) fn push_section(out: &mut Vec<u8>, db: Db, slot: Slot, count: u32) -> usize {
     out.extend_from_slice(&db.0.to_le_bytes());
     out.extend_from_slice(&slot.0.to_le_bytes());
@@ -46,18 +46,17 @@ pub(super) fn push_section(out: &mut Vec<u8>, db: Db, slot: Slot, count: u32) ->
     out.len() - size_of::<u32>()
 }
 
-/// The byte that begins a large hash.
+/// Returns the type byte of a large hash.
 pub(super) fn kind_of_hash(hash: &LargeHash) -> u8 {
     if hash.is_small() { LARGE_SMALL_HASH } else { LARGE_HASH }
 }
 
-/// A record of the form LARGE up to its payload.
+/// Writes a record of the form LARGE, without its payload.
 pub(super) fn push_large_head(out: &mut Vec<u8>, blob: &Blob) {
     let bytes = blob.bytes();
     push_sized(out, &bytes[..bytes.len() - LARGE_INDEX_BYTES]);
 }
 
-/// Writes a value that stands beside its record.
 pub(super) fn write_large(out: &mut Vec<u8>, value: &Large) {
     match value {
         Large::String(value) => {
@@ -104,7 +103,7 @@ pub(super) fn write_large(out: &mut Vec<u8>, value: &Large) {
     }
 }
 
-/// Tag, key and payload of a record that may be damaged.
+/// Splits an untrusted record into tag, key and payload.
 pub(super) fn split_record(bytes: &[u8]) -> StorageResult<(u8, &[u8], &[u8])> {
     let mut reader = Reader::new(bytes, "snapshot record");
     let tag = reader.u8()?;
@@ -120,7 +119,6 @@ pub(super) fn split_record(bytes: &[u8]) -> StorageResult<(u8, &[u8], &[u8])> {
     Ok((tag, key, payload))
 }
 
-/// Reads a value that stands beside its record.
 pub(super) fn load_large(reader: &mut Reader<'_>) -> StorageResult<Large> {
     match reader.u8()? {
         LARGE_STRING => Ok(Large::string(reader.sized()?.to_vec())),
@@ -166,7 +164,7 @@ pub(super) fn load_large(reader: &mut Reader<'_>) -> StorageResult<Large> {
     }
 }
 
-/// Reads the number of elements of a collection, which has at least one.
+/// Reads a collection's element count. Rejects 0, and counts that the remaining bytes cannot hold.
 pub(super) fn read_count(reader: &mut Reader<'_>) -> StorageResult<usize> {
     let count = reader.varint()?;
     if count == 0 || count > (reader.remaining() / RECORD_MIN_BYTES) as u64 {
@@ -175,7 +173,7 @@ pub(super) fn read_count(reader: &mut Reader<'_>) -> StorageResult<usize> {
     Ok(count as usize)
 }
 
-/// Adds so many fields to a hash.
+/// Reads `count` fields into a hash.
 pub(super) fn load_fields(reader: &mut Reader<'_>, hash: &mut LargeHash, count: usize) -> StorageResult<()> {
     for _ in 0..count {
         let bytes = reader.sized()?;
@@ -190,7 +188,7 @@ pub(super) fn load_fields(reader: &mut Reader<'_>, hash: &mut LargeHash, count: 
     Ok(())
 }
 
-/// Reads a member of a sorted set, and returns it behind its score.
+/// Reads a sorted set member and its score.
 pub(super) fn read_scored<'a>(reader: &mut Reader<'a>) -> StorageResult<(f64, &'a [u8])> {
     let member = reader.sized()?;
     let score = f64::from_le_bytes(reader.array()?);
@@ -206,7 +204,7 @@ fn load_zset(reader: &mut Reader<'_>) -> StorageResult<LargeZset> {
     LargeZset::from_unordered(members.into_iter()).ok_or_else(|| corrupt(reader, "duplicate member"))
 }
 
-/// Adds so many members to a set.
+/// Reads `count` members into a set.
 pub(super) fn load_members(reader: &mut Reader<'_>, set: &mut LargeSet, count: usize) -> StorageResult<()> {
     for _ in 0..count {
         let bytes = reader.sized()?;

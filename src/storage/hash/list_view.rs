@@ -1,4 +1,4 @@
-//! The read view of a list, and the bytes of a small one.
+//! The read view of a list, and the encoding of a small list.
 //!
 //! ```text
 //! small list := count: varint | packed elements
@@ -31,7 +31,6 @@ impl<'a> ListElements<'a> {
         Self(Form::Large(list))
     }
 
-    /// Number of elements.
     pub fn len(&self) -> u64 {
         match self.0 {
             Form::Small { count, .. } => count as u64,
@@ -39,12 +38,11 @@ impl<'a> ListElements<'a> {
         }
     }
 
-    /// Never true: empty lists do not exist.
+    /// Always false: empty lists do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The element at an index.
     pub fn get(&self, index: u64) -> Option<&'a [u8]> {
         match self.0 {
             Form::Small { count, .. } if index >= count as u64 => None,
@@ -55,7 +53,7 @@ impl<'a> ListElements<'a> {
         }
     }
 
-    /// Visits the elements from the one at index `from` on, either way.
+    /// Visits the elements starting at index `from`, towards the head if `reverse`, until `visit` returns false.
     pub fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) {
         match self.0 {
             Form::Small { count, .. } if from >= count as u64 => {}
@@ -72,13 +70,13 @@ impl<'a> ListElements<'a> {
     }
 }
 
-/// Number of elements of a small list, and the elements.
+/// Splits a small list into its element count and its packed elements.
 pub(super) fn split(payload: &[u8]) -> (usize, &[u8]) {
     let (count, used) = read_varint(payload).expect("small lists are verified when they are made");
     (count as usize, &payload[used..])
 }
 
-/// Verifies a small list from outside.
+/// Validates an untrusted small list.
 pub(super) fn verify(payload: &[u8]) -> StorageResult<()> {
     let mut reader = crate::codec::Reader::new(payload, "small list");
     let count = reader.varint()?;

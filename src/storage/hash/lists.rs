@@ -1,4 +1,4 @@
-//! Lists: a small one in its key's record, a large one as a quicklist beside it.
+//! List operations. A small list is stored in its key's record, and a large one as a separate quicklist.
 
 use std::ops::Range;
 
@@ -16,15 +16,15 @@ use crate::storage::lists::ListEnd;
 use crate::storage::{Address, ListEngine, ListRead, StorageError, StorageResult};
 use crate::types::UnixMs;
 
-/// Bytes of elements that stand in a record: a change copies them.
+/// Maximum packed size of a list that is stored in its record. Every change copies all of it.
 const SMALL_MAX_BYTES: usize = 1024;
 
-/// Room before the elements of a small list that is about to be changed.
+/// Free space in front of a small list in the scratch buffer, for pushes at the head.
 const SCRATCH_ROOM_BYTES: usize = 128;
-/// Memory that is kept between two changes.
+/// Maximum capacity of the scratch buffer that is retained between writes.
 const SCRATCH_KEPT_BYTES: usize = 64 * 1024;
 
-/// Where a list is that is about to be changed.
+/// The location and form of a list that is about to be changed.
 struct Place {
     hash: u64,
     position: Option<usize>,
@@ -33,24 +33,24 @@ struct Place {
 }
 
 enum Found {
-    /// Its elements; none when there is no list yet.
+    /// A copy of the elements. Empty if the key does not exist.
     Small(Chunk),
     Large(u32),
 }
 
-/// A list to be changed, in either form.
+/// A mutable list in either form.
 enum ListMut<'l> {
     Small(&'l mut Chunk),
     Large(&'l mut Quicklist, &'l mut Changes),
 }
 
 impl HashEngine {
-    /// The limits that chunks keep from now on.
+    /// Returns the chunk limits under the current settings.
     fn limits(&self) -> ChunkLimits {
         ChunkLimits::of(self.encoding.list_max_listpack_size)
     }
 
-    /// The list at a key; a small one comes in the engine's scratch room.
+    /// Looks up a list for writing. A small list is copied into the scratch buffer.
     fn open_list(&mut self, at: Address<'_>, now: UnixMs) -> StorageResult<Place> {
         let hash = hash_of(at.key);
         let position = self.live_position(at, hash, now);
@@ -76,12 +76,13 @@ impl HashEngine {
     fn keep_scratch(&mut self, form: Found) {
         if let Found::Small(chunk) = form {
             let bytes = chunk.into_bytes().0;
-            // It may have held an element of any length.
+            // A long element may have made the buffer arbitrarily large.
             self.scratch = if bytes.capacity() > SCRATCH_KEPT_BYTES { Vec::new() } else { bytes };
         }
     }
 
-    /// Puts what was a small list to its key, in the form that its size calls for.
+    /// Stores a modified small list: inline, as a quicklist if it has become too large, or by removing the key if it is
+    /// empty.
     fn close_small(&mut self, at: Address<'_>, place: &Place, chunk: Chunk) {
         let (limits, clock) = (self.limits(), self.clock);
         let database = database_mut(&mut self.databases, at.db);
@@ -111,7 +112,7 @@ impl HashEngine {
         }
     }
 
-    /// Changes a list that is there, and removes it when no element is left.
+    /// Modifies a list and removes the key if it becomes empty. Returns `None` if the key does not exist.
     fn change_list<T>(
         &mut self,
         at: Address<'_>,
@@ -146,7 +147,7 @@ impl HashEngine {
     }
 }
 
-/// Elements in the scratch room of an engine, with room for a few more before them.
+/// Copies packed elements into the scratch buffer, with free space in front of them.
 fn in_scratch(scratch: &mut Vec<u8>, packed: &[u8], count: usize) -> Chunk {
     let mut bytes = std::mem::take(scratch);
     bytes.clear();

@@ -1,58 +1,34 @@
-//! The hash engine: a shard's keys in memory, by hash slot.
+//! The hash engine: a shard's keys in memory, organized by hash slot.
 //!
 //! ```text
-//! HashEngine -> Database (one per number, made on first use)
-//!            -> SlotTable (one per slot with keys)  = DenseTable + large values
-//!            -> Blob (one block of memory per key)  = record: tag, expiry, key, value
+//! HashEngine -> Database (one per number, created on first use)
+//!            -> SlotTable (one per non-empty slot)   = DenseTable + large values
+//!            -> Blob (one allocation per key)        = record: tag, expiry, key, value
 //! ```
 //!
-//! | file | what it is |
-//! |---|---|
-//! | `blob` | bytes behind a six-byte address; with `slab` and `cpu` the only unsafe code |
-//! | `slab` | memory for blobs, in steps of four bytes |
-//! | `allocation` | the allocator's size classes |
-//! | `record` | the bytes of a key with its value |
-//! | `compact` | a small hash inside its key's record |
-//! | `dense` | records in order, found by key |
-//! | `index`, `segmented` | their positions by hash |
-//! | `prefetch`, `cpu` | overlapping the cache misses of lookups; the instructions for it |
-//! | `fields` | large hashes, and the read view of all hashes |
-//! | `compact_zset`, `sorted`, `ranking` | sorted sets: small, large, and the order of large ones |
-//! | `slot_table`, `slot_map` | the keys of a slot; the tables of a database by slot |
-//! | `expiry`, `due_keys` | keys in order of expiry; the same without hidden slots |
-//! | `slots` | hiding, counting and clearing slots |
-//! | `database` | the slots of a database, its counts, and the gate that all changes pass |
-//! | `access`, `census`, `sampling` | for eviction: access clocks, counts of keys by class, samples |
-//! | `engine` | the [`Engine`](super::Engine) interface |
-//! | `hashes` | its writes of hashes |
-//! | `list_view`, `lists` | lists: the small form and the read view; the writes |
-//! | `packed` | elements of a list as bytes that are read from both ends |
-//! | `quicklist` | a large list |
-//! | `hashes`, `zsets` | its writes of hashes and of sorted sets |
-//! | `stream` | one stream: packed entries, groups |
-//! | `streams` | the engine's interface to streams |
-//! | `extension_value`, `extensions` | a value of an extension type; the engine's operations on it |
-//! | `field_expiry` | fields that expire |
-//! | `small_map` | the ordered map of streams and expiries |
-//! | `small_set` | a small set inside its key's record |
-//! | `set_members` | large sets, and the read view of all sets |
-//! | `sets` | the engine's operations of sets |
-//! | `chunk`, `layout`, `snapshot`, `originals` | serialised slots, beside writes |
-//! | `paged`, `shared_bytes` | vectors and bytes that snapshots share |
-//! | `savepoint`, `database/journal`, `changes` | undoing writes: of the engine, of keys, inside large values |
-//! | `fork` | private copies of keys |
-//! | `frozen`, `parts` | large values as they were, written in parts; the loading of parts |
+//! A key and its value share one packed *record* (`record`). Strings and small collections are stored inline in the
+//! record (`compact`, `compact_zset`, `small_set`, `list_view`). A *large* value is a separate structure that the
+//! record refers to by index (`fields`, `set_members`, `sorted`, `quicklist`, `stream`, `extension_value`). A slot's
+//! keys, like the elements of a large hash, set or sorted set, are in a `DenseTable`, where each record has a
+//! *position*. Scan cursors and random choices use positions, never hashes.
+//!
+//! All writes go through `Database`, which maintains the expiry indexes (`expiry`, `due_keys`), the counts for eviction
+//! (`census`, `sampling`), and the undo journal of a savepoint (`database/journal`, `changes`). Snapshots run
+//! concurrently with writes: a write first saves the keys that it changes (`snapshot`, `originals`), and large values
+//! are shared copy-on-write (`frozen`, `paged`, `sharing`). Only `blob`, `slab` and `cpu` contain unsafe code.
+//!
+//! See `docs/internals/memory.md` and `docs/internals/snapshots.md` for the design.
 //!
 //! # Invariants
-//! - The order of keys in a slot and of fields in a hash depends on the history of writes alone, and
-//!   a snapshot keeps it: replicas iterate alike.
-//! - A slot changes only after `Database::before_change` has served the running snapshots.
-//! - Compaction moves allocations, and changes nothing that a command or a snapshot can see.
-//! - No value counts for more bytes than in an earlier release, or an upgrade would evict data that fitted a limit.
-//! - A hash that has become large stays so until its key goes.
-//!
-//! Each process hashes with a secret of its own, and nothing of this follows from the hashes: what expires in one
-//! millisecond goes in the order of `expiry::Tiebreaker` and of the names.
+//! - The order of keys in a slot and of fields in a hash depends only on the history of writes, and snapshots preserve
+//!   it. So all replicas iterate in the same order.
+//! - Each process hashes with its own secret key, so nothing observable may depend on those hashes. Items that expire
+//!   in the same millisecond are ordered by `expiry::Tiebreaker` and by name.
+//! - A slot changes only after `Database::serve_snapshots` has let the running snapshots save its state.
+//! - Compaction moves allocations, but changes nothing that a command or a snapshot can observe.
+//! - No value is accounted at more bytes than in an earlier release. Otherwise an upgrade would evict data that used to
+//!   fit its limit.
+//! - A large hash is never converted back to the compact form when it shrinks.
 
 mod access;
 mod allocation;
@@ -138,25 +114,26 @@ use super::{EncodingSettings, StorageResult};
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet, UnixMs};
 
-/// Keys or fields from which what holds them is freed by another thread.
+/// Number of keys or elements from which a database or value is freed on a background thread.
 const LAZY_FREE_MIN_ITEMS: usize = 4096;
 
-/// Longest string that stands in its key's record. Longer ones stand beside it, so that a change
-/// of the expiry does not copy them.
+/// Longest string that is stored in its key's record. Longer strings are stored separately, so that changing the expiry
+/// does not copy them.
 const INLINE_MAX_BYTES: usize = 16 * 1024;
 
-/// Longest edited string that stands in its key's record. Longer ones keep their room to grow.
+/// Longest string that stays in its key's record after an in-place edit. Longer strings are stored separately, so that
+/// they keep their spare capacity.
 const INLINE_EDITED_MAX_BYTES: usize = 256;
 
-/// Databases by number.
+/// The databases, indexed by number, and the settings that new databases start with.
 #[derive(Default)]
 struct Databases {
     by_number: Vec<Option<Box<Database>>>,
-    /// The prefixes that each of them meters.
+    /// The key prefixes for which every database counts keys and bytes.
     prefixes: Prefixes,
-    /// The slots that each of them hides.
+    /// The slots that are hidden in every database.
     hidden: Hidden,
-    /// Each of them keeps a journal.
+    /// Whether a savepoint is open, so that every database keeps an undo journal.
     has_savepoint: bool,
 }
 
@@ -180,39 +157,35 @@ impl DerefMut for Databases {
 pub struct HashEngine {
     databases: Databases,
     encoding: EncodingSettings,
-    /// Time of the last write, for keys that come without one. See `access`.
+    /// Time of the last write, as an access clock. Used for operations that are not given a time, such as loading.
     clock: u32,
-    /// Room to build compact hashes in.
+    /// Reusable buffer for building compact encodings.
     scratch: Vec<u8>,
-    /// The large values that went to another key under the savepoint.
+    /// The large values that were moved to another key since the savepoint began.
     moves: Vec<Move>,
 }
 
 impl HashEngine {
-    /// An empty engine.
     pub fn new(encoding: EncodingSettings) -> Self {
         Self { databases: Databases::default(), encoding, clock: 0, scratch: Vec::new(), moves: Vec::new() }
     }
 
-    /// The thresholds of the compact encodings.
     pub fn encoding_settings(&self) -> &EncodingSettings {
         &self.encoding
     }
 
-    /// Removes all keys of all databases.
     pub fn clear(&mut self) {
         for database in self.databases.drain(..).flatten() {
             database.retire();
         }
     }
 
-    /// Tells the time to engines that are loaded before the first write, so that idle times count
-    /// from there.
+    /// Sets the current time. Call it before loading, so that the idle time of loaded keys counts from `now`.
     pub fn set_clock(&mut self, now: UnixMs) {
         self.clock = clock_of(now);
     }
 
-    /// Begins a snapshot of the state as it is now, hidden slots included. Several may run concurrently.
+    /// Begins a snapshot of the current state, including hidden slots. Several snapshots may run concurrently.
     pub fn begin_snapshot(&mut self) -> HashSnapshot {
         self.begin_snapshot_without(std::iter::empty())
     }
@@ -223,7 +196,7 @@ impl HashEngine {
         self.begin_snapshot_without(hidden.iter())
     }
 
-    /// Begins a snapshot of some slots, hidden or not.
+    /// Begins a snapshot of `slots`, whether they are hidden or not.
     pub(super) fn begin_snapshot_of(&mut self, slots: &SlotSet) -> HashSnapshot {
         self.begin_snapshot_without((0..SLOT_COUNT).map(Slot).filter(|&slot| !slots.contains(slot)))
     }
@@ -235,17 +208,17 @@ impl HashEngine {
         HashSnapshot::begin(databases, unwanted)
     }
 
-    /// Adds the keys of one chunk of a snapshot. Loaded into an empty engine, all chunks of a
-    /// snapshot in order give its state with all orders the same.
+    /// Adds the keys of one snapshot chunk. Loading all chunks in order into an empty engine reproduces the state,
+    /// including every iteration order.
     ///
     /// # Errors
-    /// `Corrupt` when the bytes are not a chunk or name a key that is there already; keys before
-    /// the damage are there then.
+    /// `Corrupt` if the chunk is malformed or contains a key that already exists. The keys before the error stay
+    /// loaded.
     pub fn load_chunk(&mut self, chunk: &[u8]) -> StorageResult<()> {
         self.load_admitted(chunk, &|_| true)
     }
 
-    /// Goes on with a [compaction](crate::types::compaction) of all its data.
+    /// Continues a [compaction](crate::types::compaction) of all databases.
     pub fn compact(&mut self, compaction: &mut Compaction) -> Step {
         compaction.each(self.databases.len(), |compaction, number| {
             self.databases[number].as_mut().map_or(DONE, |database| database.compact(compaction))
@@ -262,13 +235,13 @@ impl HashEngine {
         self.databases.get(usize::from(db.0))?.as_deref()
     }
 
-    /// The database that holds the slots of a part of a snapshot.
+    /// Returns the database that a snapshot's `part` reads from.
     fn database_of(&self, part: &Arc<Part>) -> Option<&Database> {
         self.databases.iter().flatten().map(Box::as_ref).find(|database| database.is_frozen_for(part))
     }
 }
 
-/// A database, made if it is not there.
+/// Returns a database, creating it if necessary.
 #[inline]
 fn database_mut(databases: &mut Databases, db: Db) -> &mut Database {
     let index = usize::from(db.0);
@@ -280,8 +253,8 @@ fn database_mut(databases: &mut Databases, db: Db) -> &mut Database {
     databases.by_number[index].get_or_insert_with(new)
 }
 
-/// Frees something on another thread.
+/// Drops `garbage` on a new thread.
 fn free_later<T: Send + 'static>(garbage: T) {
-    // If no thread can be had, the closure is dropped immediately, and the garbage with it.
+    // If the thread cannot be spawned, the closure is dropped here, which frees the garbage too.
     let _ = std::thread::Builder::new().name("lazyfree".to_owned()).spawn(move || drop(garbage));
 }

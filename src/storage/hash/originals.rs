@@ -1,7 +1,7 @@
-//! What a snapshot keeps of a slot that changes before it is serialised.
+//! The original keys that a snapshot saves when a slot changes before it has been serialized.
 //!
-//! A write changes at most two positions of a slot: a removal also moves the last key. So the slot as it was is the table with
-//! the keys at those positions put back, and no write waits for a slot to be serialised.
+//! A write changes at most two positions of a slot, since a removal also moves the last key. The slot's original state
+//! is the current table with the saved keys put back at their positions, so no write waits for a slot to be serialized.
 
 use std::collections::BTreeMap;
 
@@ -14,20 +14,20 @@ use super::sharing::Counted;
 use super::slot_table::{Large, SlotTable};
 use crate::codec::push_sized;
 
-/// A key as it was.
+/// A key as of the start of the snapshot.
 enum Original {
-    /// Its bytes in a chunk.
+    /// The key, already serialized.
     Written(Vec<u8>),
     Frozen(Blob, Box<FrozenValue>),
 }
 
-/// The differences between a slot and what it was, and how far it is serialised.
+/// How a slot differs from its state at the start of the snapshot, and how much of it has been serialized.
 pub(super) struct Originals {
-    /// Number of keys that it had.
+    /// The slot's original number of keys.
     pub(super) len: usize,
-    /// Number of those that were given out.
+    /// Number of keys serialized so far.
     pub(super) given: usize,
-    /// By position. Every position from `given` on that the table has lost or changed is here.
+    /// Saved keys by position. Includes every position from `given` on that was changed or removed.
     keys: BTreeMap<usize, (Original, Counted)>,
 }
 
@@ -38,7 +38,8 @@ fn large_value<'t>(table: &'t SlotTable, blob: &Blob) -> Option<&'t Large> {
     }
 }
 
-/// Writes the key at a position, unless its value is so large that it is returned frozen.
+/// Serializes the key at `position`. If its value is large enough to be frozen, writes nothing and returns the record
+/// and the frozen value.
 #[inline]
 fn write_key(out: &mut Vec<u8>, table: &SlotTable, position: usize) -> Option<(Blob, Box<FrozenValue>)> {
     let blob = &table.table.entries()[position];
@@ -54,12 +55,12 @@ fn write_key(out: &mut Vec<u8>, table: &SlotTable, position: usize) -> Option<(B
 }
 
 impl Originals {
-    /// Of a slot that has not changed yet.
+    /// Starts tracking a slot that has not changed yet.
     pub(super) fn of(table: &SlotTable) -> Self {
         Self { len: table.table.len(), given: 0, keys: BTreeMap::new() }
     }
 
-    /// Keeps the key at a position that is about to change, if the snapshot still needs it.
+    /// Saves the key at `position` before it changes, if the snapshot still needs it.
     pub(super) fn note(&mut self, table: &SlotTable, position: usize) {
         if !(self.given..self.len).contains(&position) {
             return;
@@ -73,8 +74,8 @@ impl Originals {
         });
     }
 
-    /// Writes the next keys while `fits` accepts their number so far and the length of `out`. It ends before a key with a frozen
-    /// value, and returns that. The table is `None` if the slot has lost all its keys.
+    /// Writes the next keys while `fits` accepts the count so far and the length of `out`, and returns the count. Stops
+    /// at a key with a frozen value, which is returned instead of written. `table` is `None` if the slot is now empty.
     pub(super) fn take(
         &mut self,
         table: Option<&SlotTable>,

@@ -1,12 +1,12 @@
-//! Elements of a list as one run of bytes that can be read from both ends.
+//! List elements packed into a byte string that can be read from both ends.
 //!
 //! ```text
 //! packed  := element*
 //! element := length: varint | length bytes | size: varint, reversed
 //! ```
 //!
-//! `size` is of what stands before it in the element. It is written with its bytes in opposite order, so that reading
-//! backwards from the end of an element gives the varint from its first byte on. The number of elements is kept elsewhere.
+//! `size` is the size of the element's first two fields. Its bytes are reversed, so that it can be decoded backwards
+//! from the element's end. The number of elements is stored elsewhere.
 
 use std::ops::Range;
 
@@ -14,13 +14,12 @@ use crate::codec::{Reader, VARINT_MAX_BYTES, push_varint, read_varint, varint_by
 use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
 
-/// Bytes an element of `length` bytes takes.
+/// Returns the encoded size of an element of `length` bytes.
 pub(super) fn element_bytes(length: usize) -> usize {
     let size = varint_bytes(length as u64) + length;
     size + varint_bytes(size as u64)
 }
 
-/// Appends an element.
 pub(super) fn push(out: &mut Vec<u8>, element: &[u8]) {
     push_varint(out, element.len() as u64);
     out.extend_from_slice(element);
@@ -34,7 +33,7 @@ fn push_size(out: &mut Vec<u8>, size: usize) {
     out.extend_from_slice(&reversed[..used]);
 }
 
-/// Writes elements over `out`, which is as long as they are together.
+/// Encodes one element into `out`, which must have exactly the encoded size.
 pub(super) fn write(mut out: &mut [u8], element: &[u8]) {
     let used = write_varint(out, element.len() as u64);
     out = &mut out[used..];
@@ -44,7 +43,7 @@ pub(super) fn write(mut out: &mut [u8], element: &[u8]) {
     tail.reverse();
 }
 
-/// The elements of a run, from both ends.
+/// A double-ended iterator over packed elements.
 #[derive(Clone, Copy)]
 pub(super) struct Elements<'a> {
     rest: &'a [u8],
@@ -55,7 +54,7 @@ impl<'a> Elements<'a> {
         Self { rest: packed }
     }
 
-    /// Bytes of the elements that are left.
+    /// Returns the encoded size of the remaining elements.
     pub(super) fn remaining(&self) -> usize {
         self.rest.len()
     }
@@ -69,7 +68,7 @@ impl<'a> Iterator for Elements<'a> {
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         let first = usize::from(*self.rest.first()?);
-        // Length and size take one byte each. A walk cannot find the next element before it knows this.
+        // Fast path: length and size take one byte each. Iteration cannot advance until they are decoded.
         if first < 0x7f {
             let (element, rest) = self.rest.split_at(first + 2);
             self.rest = rest;
@@ -107,7 +106,7 @@ impl<'a> DoubleEndedIterator for Elements<'a> {
     }
 }
 
-/// Where the element at `index` of `count` begins; the end for the index behind the last.
+/// Returns the byte offset of element `index` out of `count`, or the total length if `index == count`.
 pub(super) fn offset_of(packed: &[u8], index: usize, count: usize) -> usize {
     let mut elements = Elements::of(packed);
     if index <= count / 2 {
@@ -119,15 +118,15 @@ pub(super) fn offset_of(packed: &[u8], index: usize, count: usize) -> usize {
     }
 }
 
-/// Where the elements of a range are.
+/// Returns the byte range of a range of elements.
 pub(super) fn offsets_of(packed: &[u8], range: &Range<usize>, count: usize) -> Range<usize> {
     let start = offset_of(packed, range.start, count);
     let end = start + offset_of(&packed[start..], range.len(), count - range.start);
     start..end
 }
 
-/// Verifies bytes from outside and returns how many elements they are; afterwards every function above can
-/// read them.
+/// Validates untrusted bytes and returns the number of elements. The other functions of this module assume a valid
+/// encoding.
 pub(super) fn verify(packed: &[u8]) -> StorageResult<u64> {
     let mut reader = Reader::new(packed, "packed list");
     let mut count = 0;

@@ -1,14 +1,14 @@
-//! A vector whose pages snapshots share.
+//! A vector whose pages are shared with snapshots, copy-on-write.
 //!
 //! ```text
 //! short: | item | item | ...                          one vector, up to FLAT_MAX items
 //! long:  | page | page | ... | tail |                 full pages behind `Arc`s, and a vector with the rest
 //! ```
 //!
-//! To freeze a long vector costs a reference for each page and a copy of the tail. A write to a page that is shared copies this
-//! page first. The last owner of a page frees its items, on whatever thread that is.
+//! Freezing a long vector takes one reference per page and copies the tail. A write to a shared page copies that page
+//! first. The last owner of a page frees its items, on whichever thread drops it.
 //!
-//! A short vector has no pages: it is as large as a `Vec`, and an item is one read of memory away.
+//! A short vector has no pages: it is the size of a `Vec` and needs no extra indirection.
 
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
@@ -18,15 +18,14 @@ use super::dense::grown;
 use super::sharing::{Frozen, Keep, Live};
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// Items in a page. With the three counts of a shared piece, a page of blobs fills an allocation of 3 KiB, and one of
-/// scores 4 KiB.
+/// Items per page. Together with the three reference counts (`sharing`), a page of blobs fills a 3 KiB allocation, and
+/// a page of scores 4 KiB.
 pub(super) const PAGE_ITEMS: usize = 508;
-/// Most items without pages. The slots of a hundred million keys stay below.
+/// Maximum number of items without paging. With a hundred million evenly spread keys, each slot stays below it.
 pub(super) const FLAT_MAX: usize = 16 * PAGE_ITEMS;
-/// Room for items below which nothing is shrunk.
+/// Capacities up to this many items are not shrunk.
 pub(super) const SHRINK_MIN: usize = 32;
 
-/// Items by position.
 #[derive(Clone)]
 pub(super) struct Paged<T: Keep>(Form<T>);
 
@@ -63,12 +62,11 @@ impl<T: Keep> Pages<T> {
 }
 
 impl<T: Keep> Paged<T> {
-    /// An empty vector that is about to get so many items.
+    /// Creates an empty vector with capacity for `items`, up to `FLAT_MAX`.
     pub(super) fn with_capacity(items: usize) -> Self {
         Self(Form::Flat(Vec::with_capacity(items.min(FLAT_MAX))))
     }
 
-    /// Number of items.
     #[inline]
     pub(super) fn len(&self) -> usize {
         match &self.0 {
@@ -77,12 +75,10 @@ impl<T: Keep> Paged<T> {
         }
     }
 
-    /// Whether it has pages.
     pub(super) fn has_pages(&self) -> bool {
         matches!(self.0, Form::Pages(_))
     }
 
-    /// Number of items that there is room for.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         match &self.0 {
@@ -91,7 +87,7 @@ impl<T: Keep> Paged<T> {
         }
     }
 
-    /// The full pages, and the items behind them.
+    /// Returns the full pages and the remaining items.
     fn split(&self) -> (&[Live<[T; PAGE_ITEMS]>], &[T]) {
         match &self.0 {
             Form::Flat(items) => (&[], items),
@@ -99,37 +95,35 @@ impl<T: Keep> Paged<T> {
         }
     }
 
-    /// All items in order, in runs that lie together.
+    /// Iterates over the items in order, as contiguous slices.
     pub(super) fn runs(&self) -> impl Iterator<Item = &[T]> {
         let (full, tail) = self.split();
         full.iter().map(|page| &page[..]).chain([tail])
     }
 
-    /// All items in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
         self.runs().flatten()
     }
 
-    /// Starts loading an item.
     #[inline]
     pub(super) fn prefetch(&self, position: usize) {
         cpu::prefetch(&self[position]);
     }
 
-    /// Starts loading an item that is about to change, and the reference counts at the start of its page.
+    /// Prefetches an item that is about to change, and the reference counts at the start of its page.
     #[inline]
     pub(super) fn prefetch_for_write(&self, position: usize) {
         self.prefetch(position);
         self.prefetch(position - position % PAGE_ITEMS);
     }
 
-    /// Starts loading the place of the next item to be pushed.
+    /// Prefetches the memory that the next push writes.
     #[inline]
     pub(super) fn prefetch_end(&self) {
         cpu::prefetch_bytes(self.split().1.as_ptr_range().end.addr(), size_of::<T>());
     }
 
-    /// Adds an item at the end. A short vector grows by single size classes of the allocator.
+    /// Appends an item. A short vector grows by one allocator size class at a time.
     #[inline]
     pub(super) fn push(&mut self, item: T) {
         match &mut self.0 {
@@ -148,7 +142,7 @@ impl<T: Keep> Paged<T> {
         }
     }
 
-    /// Removes an item; the last one takes its place. Gives memory back when three quarters of it have become free.
+    /// Removes an item and moves the last one into its place. Shrinks when three quarters of the capacity are unused.
     pub(super) fn swap_remove(&mut self, position: usize) -> T {
         let last = match &mut self.0 {
             Form::Flat(items) => {
@@ -173,13 +167,13 @@ impl<T: Keep> Paged<T> {
         removed
     }
 
-    /// The items as they are now. Those outside of full pages are cloned.
+    /// Returns a point-in-time view. Full pages are shared, and the other items are cloned.
     pub(super) fn freeze(&self) -> FrozenPages<T> {
         let (full, tail) = self.split();
         FrozenPages { full: full.iter().map(Live::freeze).collect(), tail: Some(Frozen::alone(tail.into())), taken: 0 }
     }
 
-    /// Compacts the vector, and has `visit` compact each run of items that no snapshot shares.
+    /// Compacts the vector, and calls `visit` to compact each slice of items that is not shared.
     pub(super) fn compact(
         &mut self,
         compaction: &mut Compaction,
@@ -233,17 +227,17 @@ impl<T: Keep> IndexMut<usize> for Paged<T> {
     }
 }
 
-/// The items of a vector as they were. They are taken from the front, and each page is let go behind its last item.
+/// A point-in-time view of a `Paged`, consumed from the front. Each page is released after its last item.
 pub(super) struct FrozenPages<T: Keep> {
     full: VecDeque<Frozen<[T; PAGE_ITEMS]>>,
     /// The last page, which can be empty.
     tail: Option<Frozen<Box<[T]>>>,
-    /// Items of the first page that were taken.
+    /// Number of items consumed from the first page.
     taken: usize,
 }
 
 impl<T: Keep> FrozenPages<T> {
-    /// The next items that lie together; none at the end.
+    /// Returns the next contiguous items, or an empty slice at the end.
     pub(super) fn front(&self) -> &[T] {
         match (self.full.front(), &self.tail) {
             (Some(page), _) => &page[self.taken..],
@@ -252,7 +246,7 @@ impl<T: Keep> FrozenPages<T> {
         }
     }
 
-    /// Takes so many of the items that [`front`](Self::front) gives.
+    /// Consumes the first `items` items of [`front`](Self::front).
     pub(super) fn advance(&mut self, items: usize) {
         self.taken += items;
         if self.front().is_empty() {

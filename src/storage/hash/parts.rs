@@ -1,8 +1,8 @@
-//! The loading of values and slots that go over several chunks.
+//! Loads values and slots that span several chunks.
 //!
-//! Between two parts a value is an ordinary one that has the elements so far. So a snapshot can take it, a command can remove it,
-//! and the next part goes on with it after a restart. Each part says how many elements follow. The table makes room for all of
-//! them at the first part, and hashes nothing again later. After a restart it makes room once more.
+//! Between two parts, a value is an ordinary value with the elements loaded so far. So it can be snapshotted or
+//! removed, and loading can continue after a restart. Each part states how many elements follow, so the first part
+//! reserves capacity for all of them and later parts cause no rehash. After a restart, the next part reserves it again.
 
 use super::database::Database;
 use super::dense::hash_of;
@@ -17,26 +17,26 @@ use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
 use crate::types::Slot;
 
-/// Most elements or keys that room is made for before they come: a damaged number must not take all memory.
+/// Maximum number of elements or keys to preallocate, so that a corrupt count cannot exhaust memory.
 const ROOM_MAX_ITEMS: usize = 1 << 26;
-/// The same for the bytes of a string.
+/// Maximum number of bytes to preallocate for a string.
 const ROOM_MAX_BYTES: usize = 512 << 20;
 
-/// Where a chunk stands among others.
+/// How a chunk relates to its neighbours.
 #[derive(Clone, Copy)]
 pub(super) enum Position {
-    /// It has whole keys.
+    /// Whole keys.
     Alone,
-    /// It has a part of a list.
+    /// A part of a list.
     InList { is_last: bool },
-    /// It has a part of another value, between so many elements.
+    /// A part of any other value, with the number of elements before and after the part.
     InValue { before: usize, after: usize },
-    /// It has whole keys of a slot, between so many keys.
+    /// Some whole keys of a slot, with the number of keys before and after them.
     InSlot { before: usize, after: usize },
 }
 
 impl Position {
-    /// Reads what stands before the sections of a chunk.
+    /// Reads a chunk's header.
     pub(super) fn read(reader: &mut Reader<'_>) -> StorageResult<Self> {
         Ok(match reader.u8()? {
             VERSION => Self::Alone,
@@ -48,18 +48,18 @@ impl Position {
         })
     }
 
-    /// Whether the chunk has a part of a value.
+    /// Returns whether the chunk holds a part of a value.
     pub(super) fn is_of_value(self) -> bool {
         matches!(self, Self::InList { .. } | Self::InValue { .. })
     }
 
-    /// Whether the value goes on in the next chunk.
+    /// Returns whether the value continues in the next chunk.
     pub(super) fn is_unfinished(self) -> bool {
         matches!(self, Self::InList { is_last: false } | Self::InValue { after: 1.., .. })
     }
 
-    /// Makes room for the `count` keys of a section and those that follow. An engine that lacks the keys before is given
-    /// single chunks, and needs none.
+    /// Reserves capacity for a section's `count` keys and all that follow. Does nothing if the engine lacks the
+    /// preceding keys, since such an engine loads only single chunks.
     pub(super) fn reserve_keys(self, database: &mut Database, slot: Slot, count: usize) {
         if let Self::InSlot { before, after } = self
             && database.slot(slot).is_some_and(|table| table.table.len() == before)
@@ -68,10 +68,11 @@ impl Position {
         }
     }
 
-    /// Reads the value behind a record. Returns it, unless it was added to the parts before it.
+    /// Reads the large value that follows a record. Returns `None` if it was a later part, which is appended to the
+    /// existing value.
     ///
     /// # Errors
-    /// `Corrupt` also when a part is missing or comes twice. Elements before the damage may be there then.
+    /// `Corrupt`, also if a part is missing or duplicated. The elements before the error may stay loaded.
     pub(super) fn load_value(
         self,
         reader: &mut Reader<'_>,
@@ -116,7 +117,7 @@ impl Position {
     }
 }
 
-/// Makes room for so many more elements.
+/// Reserves capacity for `elements` more elements, within the preallocation limits.
 fn reserve(value: &mut Large, elements: usize) {
     let items = elements.min(ROOM_MAX_ITEMS);
     match value {
@@ -129,7 +130,8 @@ fn reserve(value: &mut Large, elements: usize) {
     }
 }
 
-/// Adds the elements of a part to a value, with room for those `after` them; returns false if it is of another kind.
+/// Appends a part's elements to a value, and reserves capacity for `after` more. Returns `false` if the part does not
+/// match the value.
 fn add_elements(reader: &mut Reader<'_>, value: &mut Large, after: usize) -> StorageResult<bool> {
     if let Large::Stream(stream) = value {
         let Large::Stream(part) = load_large(reader)? else { return Ok(false) };

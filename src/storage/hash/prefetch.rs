@@ -1,11 +1,10 @@
-//! Prefetches for a batch of lookups.
+//! Prefetching for a batch of lookups.
 //!
-//! A lookup in a large store reads four places in memory, each of which tells where the next is:
-//! the slot's table, its index, its entries, the record. None is in the CPU caches, and
-//! one lookup after the other waits for memory four times. So each stage prefetches one of these places for all
-//! keys, and reads only what the stage before it prefetched. A field or member of a large value takes the
-//! same stages again, in the value's own table. So do pops, which name no member: the members that they will take follow from
-//! the order of a sorted set, or from the seeds of their commands.
+//! A lookup makes four dependent memory reads: the slot's table, its index, its entries, and the record. In a large
+//! store each is a cache miss. So each stage prefetches one of these levels for all keys, and reads only what the
+//! previous stage prefetched. The stages are repeated in a large value's own table for a field or member. Pops name no
+//! member, but the members that they will remove can be predicted from a sorted set's order or from the commands'
+//! random seeds.
 
 use smallvec::SmallVec;
 
@@ -26,14 +25,14 @@ type Batch<T> = SmallVec<[T; LOOK_AHEAD_COMMANDS_MAX]>;
 struct Probe<'a> {
     table: &'a DenseTable,
     hash: u64,
-    /// The likely position of the record, once the index has arrived.
+    /// The record's likely position, once the index has been read.
     position: Option<usize>,
 }
 
 /// Prefetches what the first [`LOOK_AHEAD_COMMANDS_MAX`] lookups will read.
 pub(super) fn read(engine: &HashEngine, look_ups: &[LookUp<'_>]) {
     let mut keys: Batch<Probe<'_>> = Batch::new();
-    // Each run of lookups of one key has one probe.
+    // Consecutive lookups of the same key share one probe.
     let mut runs: Batch<(&SlotTable, &[LookUp<'_>])> = Batch::new();
     let is_same_key = |one: &LookUp<'_>, next: &LookUp<'_>| {
         (one.at.slot, one.at.db) == (next.at.slot, next.at.db) && one.at.key == next.at.key
@@ -49,7 +48,7 @@ pub(super) fn read(engine: &HashEngine, look_ups: &[LookUp<'_>]) {
     records(&mut keys);
     let mut members: Batch<Probe<'_>> = Batch::new();
     for (&(slot, run), key) in runs.iter().zip(&keys) {
-        // In a slot without large values, nothing waits for the record.
+        // If the slot has no large values, skip reading the record, which would stall on the cache miss.
         if !slot.large_values().is_empty()
             && run.iter().any(|look_up| look_up.member.is_some())
             && let Some(position) = key.position
@@ -65,7 +64,7 @@ pub(super) fn read(engine: &HashEngine, look_ups: &[LookUp<'_>]) {
     records(&mut members);
 }
 
-/// Prefetches the record of each probe, and notes its likely position.
+/// Prefetches each probe's record and stores its likely position.
 fn records(probes: &mut [Probe<'_>]) {
     for probe in &*probes {
         probe.table.prefetch_positions(probe.hash);
@@ -85,7 +84,7 @@ fn records(probes: &mut [Probe<'_>]) {
 }
 
 impl HashEngine {
-    /// Prefetches what consecutive pops from a large set will read, each of which draws with its own generator.
+    /// Prefetches for consecutive random pops from a large set. `generators` yields each pop's random number generator.
     pub fn prefetch_random_pops(&self, at: Address<'_>, generators: impl Iterator<Item = Rng>) {
         if let Some(Large::Set(set)) = self.large_value(at)
             && set.records().has_pages()
@@ -96,7 +95,7 @@ impl HashEngine {
         }
     }
 
-    /// The same for so many pops from the low end of a large sorted set or, when `reverse`, from its high end.
+    /// Prefetches for `count` pops from the low end of a large sorted set, or from the high end if `reverse`.
     pub fn prefetch_ranked_pops(&self, at: Address<'_>, count: usize, reverse: bool) {
         if let Some(Large::Zset(zset)) = self.large_value(at) {
             zset.prefetch_removals(if reverse { zset.len().saturating_sub(count)..zset.len() } else { 0..count });
@@ -111,7 +110,7 @@ impl HashEngine {
 }
 
 impl Large {
-    /// The table of fields or members, where the value has one.
+    /// Returns the table of fields or members, if the value has one.
     fn members(&self) -> Option<&DenseTable> {
         match self {
             Self::Hash(hash) => Some(hash.table()),

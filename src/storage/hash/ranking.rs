@@ -1,22 +1,21 @@
-//! Positions in the order of what they stand for: a counted B+ tree.
+//! The order of a large sorted set: a counted B+ tree of member positions.
 //!
 //! ```text
 //! inner:  | lowest item, its score, number of items, node | ...        up to 32 children
 //! leaf:   | position | position | ...                                  up to 126 positions
 //! ```
 //!
-//! The items are the members of a sorted set: records in a dense table and scores beside it. The tree holds
-//! their positions alone, four bytes each, and asks [`Items`] for the rest when it compares. Each inner node
-//! knows how many items are below each child, so the rank of an item, the item of a rank and the number
-//! of items before a place cost a walk from the root to a leaf. Scores of the lowest items are repeated
-//! in the inner nodes, so that above the leaves nothing else is read.
+//! The members are records in a dense table, and their scores are in a parallel vector. The tree stores only four-byte
+//! positions, and resolves them through [`Items`] to compare. An inner node stores the item count of each child, so
+//! converting between items and ranks takes one descent from the root. It also caches each child's lowest score, so a
+//! descent reads members only to break ties.
 //!
-//! A node that is left with few entries is joined with a neighbour if both fit one node with room to spare. So
-//! of two neighbours at least one is more than a third full, and the tree stays as low as it should.
+//! A node that drops to a quarter of its capacity is merged with a neighbour if the two together fill at most two
+//! thirds of a node. This keeps the tree shallow.
 //!
 //! # Invariants
-//! - All leaves are at the same depth. No node but a lone root leaf is empty.
-//! - The shape depends on the history and is not kept by snapshots; no answer depends on the shape.
+//! - All leaves are at the same depth. Only a root leaf can be empty.
+//! - The tree's shape depends on the history of writes and is not preserved by snapshots. No result depends on it.
 
 use std::ops::Range;
 
@@ -26,17 +25,17 @@ use super::dense::DenseTable;
 use super::paged::Paged;
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// Positions in a leaf: with its length a leaf fills an allocation of 512 bytes.
+/// Maximum positions per leaf. With its length field, a leaf fits a 512-byte allocation.
 const LEAF_MAX: usize = 126;
-/// Children of an inner node.
+/// Maximum children per inner node.
 const INNER_MAX: usize = 32;
-/// Positions of a leaf between the scores that a search prefetches first: about the square root of its length.
+/// Distance between the scores that a leaf search prefetches first: about the square root of `LEAF_MAX`.
 const SEARCH_STRIDE: usize = 10;
 
-/// Positions of a leaf that are compared in parallel.
+/// Number of positions in a leaf that are compared in parallel.
 const INDEX_GROUP: usize = 16;
 
-/// What the positions stand for.
+/// Resolves positions to members and scores.
 #[derive(Clone, Copy)]
 pub(super) struct Items<'a> {
     /// The members, as keys of records.
@@ -46,13 +45,11 @@ pub(super) struct Items<'a> {
 }
 
 impl<'a> Items<'a> {
-    /// The member at a position.
     #[inline]
     pub(super) fn member(self, position: u32) -> &'a [u8] {
         self.table.record(position as usize).key()
     }
 
-    /// The score at a position.
     #[inline]
     pub(super) fn score(self, position: u32) -> f64 {
         self.scores[position as usize]
@@ -87,10 +84,10 @@ impl Leaf {
         &self.items[..self.len as usize]
     }
 
-    /// The index of a position that is here. No score is read.
+    /// Returns the index of a position, which must be in this leaf. Reads no score.
     fn index_of(&self, position: u32) -> usize {
         cpu::prefetch(self);
-        // A group is compared without branches, so with vector instructions.
+        // Comparing a group without branches lets the compiler vectorize it.
         let has_it = |group: &[u32; INDEX_GROUP]| group.iter().fold(false, |found, &item| found | (item == position));
         let (groups, _) = self.items().as_chunks::<INDEX_GROUP>();
         let start = groups.iter().take_while(|group| !has_it(group)).count() * INDEX_GROUP;
@@ -98,9 +95,10 @@ impl Leaf {
         start + within.expect("the tree has every position in its place")
     }
 
-    /// The number of items for which `is_before` holds, which must be those at the beginning.
+    /// Returns the number of items for which `is_before` holds. They must be a prefix of the leaf.
     ///
-    /// The scores of a large set are scattered, and a binary search would wait for each in turn. This one waits twice.
+    /// The scores of a large set are scattered in memory, so a binary search would miss the cache at every step. This
+    /// search prefetches in two rounds and stalls only twice.
     #[inline]
     fn count_before(&self, items: Items<'_>, is_before: impl Fn(f64, u32) -> bool) -> usize {
         let is_before = |item: u32| is_before(items.score(item), item);
@@ -156,7 +154,7 @@ struct Child {
     score: f64,
     /// Position of the lowest item.
     low: u32,
-    /// Number of items below.
+    /// Number of items in the subtree.
     count: u32,
     node: Node,
 }
@@ -179,7 +177,7 @@ impl Child {
     }
 }
 
-/// Whether a node is at the left and at the right edge of the tree.
+/// Whether a node is the leftmost or the rightmost of its level.
 #[derive(Clone, Copy)]
 struct Edges {
     left: bool,
@@ -193,14 +191,13 @@ pub(super) struct Ranking {
 }
 
 impl Ranking {
-    /// Of no items.
     pub(super) fn new() -> Self {
         Self { root: Node::Leaf(Leaf::of(&[])) }
     }
 
-    /// Of positions that are in order already.
+    /// Bulk-loads a tree from positions in sort order.
     pub(super) fn from_ordered(positions: &[u32], items: Items<'_>) -> Self {
-        /// A little room for what comes later.
+        /// Leave some free space for later inserts.
         const LEAF_FILL: usize = LEAF_MAX - LEAF_MAX / 8;
         const INNER_FILL: usize = INNER_MAX - INNER_MAX / 8;
         let leaf = |chunk: &[u32]| Child::of(Node::Leaf(Leaf::of(chunk)), items);
@@ -218,13 +215,12 @@ impl Ranking {
         level.pop().map_or_else(Self::new, |child| Self { root: child.node })
     }
 
-    /// Approximate bytes for so many items.
+    /// Returns the approximate size of a tree with `items` items.
     pub(super) fn bytes(items: usize) -> usize {
         // Leaves are about two thirds full.
         allocated_bytes(size_of::<Leaf>()) * (items * 3 / (LEAF_MAX * 2) + 1)
     }
 
-    /// Adds the item at a position.
     pub(super) fn insert(&mut self, items: Items<'_>, position: u32) {
         let edges = Edges { left: true, right: true };
         if let Some(right) = insert_into(&mut self.root, items, (position, items.key(position)), edges) {
@@ -236,12 +232,12 @@ impl Ranking {
         }
     }
 
-    /// Removes the item at a position, which is there, with the score that `items` says.
+    /// Removes a position. It must be in the tree, and `items` must still have the score with which it was inserted.
     pub(super) fn remove(&mut self, items: Items<'_>, position: u32) {
         self.remove_ranked(items, position, None);
     }
 
-    /// The same for an item whose rank may be known, which saves the search.
+    /// Like `remove`, but skips the search by score if the rank is given.
     pub(super) fn remove_ranked(&mut self, items: Items<'_>, position: u32, rank: Option<usize>) {
         remove_from(&mut self.root, items, position, rank);
         while let Node::Inner(children) = &mut self.root {
@@ -256,7 +252,7 @@ impl Ranking {
         }
     }
 
-    /// Tells that the item at `from`, which is there, will be at `to`.
+    /// Replaces position `from` by `to`. Call it before the item moves in `items`.
     pub(super) fn rename(&mut self, items: Items<'_>, from: u32, to: u32) {
         let score = items.score(from);
         let mut node = &mut self.root;
@@ -279,8 +275,7 @@ impl Ranking {
         }
     }
 
-    /// The number of items for which `is_before` holds, which must be those at the beginning. It is given a score
-    /// and a position.
+    /// Returns the number of items for which `is_before(score, position)` holds. They must be a prefix of the order.
     #[inline]
     pub(super) fn count_before(&self, items: Items<'_>, is_before: impl Fn(f64, u32) -> bool) -> usize {
         let mut before = 0;
@@ -298,13 +293,13 @@ impl Ranking {
         }
     }
 
-    /// The number of items before that of a position.
+    /// Returns the rank of the item at `position`.
     pub(super) fn rank(&self, items: Items<'_>, position: u32) -> usize {
         let key = items.key(position);
         self.count_before(items, |score, other| items.is_before(score, other, key))
     }
 
-    /// The position of the item with a rank.
+    /// Returns the position of the item with this rank.
     pub(super) fn nth(&self, mut rank: usize) -> Option<u32> {
         let mut node = &self.root;
         loop {
@@ -315,7 +310,7 @@ impl Ranking {
         }
     }
 
-    /// Starts loading the last leaf that may have a score.
+    /// Prefetches the last leaf that may contain `score`.
     pub(super) fn prefetch_leaf(&self, score: f64) {
         let mut node = &self.root;
         loop {
@@ -326,7 +321,7 @@ impl Ranking {
         }
     }
 
-    /// Visits the positions with the ranks of a range, upwards or downwards, until `visit` wants no more.
+    /// Visits the positions in a range of ranks, descending if `reverse`, until `visit` returns false.
     pub(super) fn walk(&self, ranks: Range<usize>, reverse: bool, visit: &mut dyn FnMut(u32) -> bool) {
         walk_node(&self.root, ranks, reverse, visit);
     }
@@ -336,16 +331,16 @@ impl Ranking {
     }
 }
 
-/// The index of the child that has a rank, which becomes the rank within that child.
+/// Returns the index of the child that contains `rank`, and makes `rank` relative to that child.
 #[inline]
 fn child_with_rank(children: &[Child], rank: &mut usize) -> Option<usize> {
     children.iter().position(|child| rank.checked_sub(child.count as usize).map(|rest| *rank = rest).is_none())
 }
 
-/// The index of the child that has, or would have, the item at a position. Members are read only where scores are equal.
+/// Returns the index of the child in which an item belongs. Reads members only to break ties.
 #[inline]
 fn child_of(children: &[Child], items: Items<'_>, score: f64, position: u32) -> usize {
-    // The nodes further up are few, and stay in the caches.
+    // Only the lowest inner level needs a prefetch: higher nodes are few and stay cached.
     if let Node::Leaf(_) = children[0].node {
         cpu::prefetch(children);
     }
@@ -357,20 +352,21 @@ fn child_of(children: &[Child], items: Items<'_>, score: f64, position: u32) -> 
     behind.saturating_sub(1)
 }
 
-/// The number of children whose lowest score is not above `score`.
+/// Returns the number of children whose lowest score is at most `score`.
 #[inline]
 fn count_up_to(children: &[Child], score: f64) -> usize {
     children.partition_point(|child| child.score <= score)
 }
 
-/// The number of such children whose lowest item is not behind the one at a position.
+/// Returns the number of children whose lowest item does not sort after the item at `position`. No child may have a
+/// lowest score above `score`.
 #[inline(never)]
 fn count_up_to_member(children: &[Child], items: Items<'_>, score: f64, position: u32) -> usize {
     let member = items.member(position);
     children.partition_point(|child| child.score < score || child.low == position || items.member(child.low) < member)
 }
 
-/// Inserts, and returns the node to the right of this one if it had to be split.
+/// Inserts an item. Returns the new right sibling if the node was split.
 fn insert_into(node: &mut Node, items: Items<'_>, (position, key): (u32, (f64, &[u8])), edges: Edges) -> Option<Child> {
     match node {
         Node::Leaf(leaf) => {
@@ -380,7 +376,7 @@ fn insert_into(node: &mut Node, items: Items<'_>, (position, key): (u32, (f64, &
                 leaf.insert(index, position);
                 return None;
             }
-            // Items that come in order, as times do, leave full leaves behind them.
+            // Split at the edge, so that sequential inserts such as timestamps leave the leaves full.
             let right = if edges.right && index == len {
                 Leaf::of(&[position])
             } else if edges.left && index == 0 {
@@ -455,7 +451,7 @@ fn remove_from(node: &mut Node, items: Items<'_>, position: u32, mut rank: Optio
     }
 }
 
-/// Joins a child that has become small with a neighbour, if one is small enough.
+/// Merges an underfull child with a neighbour, if one is small enough.
 fn join(children: &mut Vec<Child>, index: usize) {
     let (entries, max) = entries(&children[index].node);
     if entries > max / 4 {
@@ -484,7 +480,7 @@ fn join(children: &mut Vec<Child>, index: usize) {
     }
 }
 
-/// How many entries a node has, and how many it may have.
+/// Returns a node's number of entries and its capacity.
 fn entries(node: &Node) -> (usize, usize) {
     match node {
         Node::Leaf(leaf) => (leaf.len as usize, LEAF_MAX),
@@ -591,7 +587,7 @@ mod tests {
                     let position = scores.len() as u32;
                     let blob = create(&member, None, Payload::Bytes { bytes: b"", edited: false }, 0);
                     table.push(hash_of(&member), blob);
-                    // Some seeds add in order.
+                    // Some seeds insert in ascending order.
                     scores.push(if seed >= 3 { f64::from(step) } else { rng.below(scores_differ) as f64 });
                     ranking.insert(Items { table: &table, scores: &scores }, position);
                 } else {

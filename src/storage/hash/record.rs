@@ -1,4 +1,4 @@
-//! The bytes of a key with its value, and of a field with its value.
+//! The record format: a key with its value, or a field with its value.
 //!
 //! ```text
 //! record  := tag: u8 | [expires at: i64, if EXPIRES] | key length: varint | key | payload
@@ -6,68 +6,53 @@
 //! payload := BYTES    the string
 //!            INT      i64: a string that is the decimal form of this number
 //!            COMPACT  a small hash, see `compact`
-//!            LARGE    u32: where the value is among the large ones of its slot
+//!            LARGE    u32: an index into the slot's large values
 //!            LIST     a small list, SET a small set, ZSET a small sorted set
 //! ```
 //!
-//! Numbers are little-endian. EDITED marks a string that APPEND or SETRANGE has changed, which
-//! reports the encoding `raw` however short it is. A field of a large hash is a record of the form
-//! BYTES, whose key is the field.
+//! Numbers are little-endian. EDITED marks a string that was edited in place, as by APPEND or SETRANGE; its encoding is
+//! reported as `raw` regardless of its length. A field of a large hash is a record of the form BYTES, with the field
+//! name as its key.
 
 use super::blob::Blob;
 use crate::codec::{VARINT_MAX_BYTES, read_varint, write_varint};
 use crate::types::UnixMs;
 
-/// The bits of a tag that tell the form.
 pub(super) const FORM_MASK: u8 = 0b111;
-/// The payload is a string.
 pub(super) const FORM_BYTES: u8 = 0;
-/// The payload is a number.
 pub(super) const FORM_INT: u8 = 1;
-/// The payload is a small hash.
 pub(super) const FORM_COMPACT: u8 = 2;
-/// The value stands beside the record.
 pub(super) const FORM_LARGE: u8 = 3;
-/// The payload is a small list.
 pub(super) const FORM_LIST: u8 = 4;
-/// The payload is a small set.
 pub(super) const FORM_SET: u8 = 5;
-/// The payload is a small sorted set.
 pub(super) const FORM_ZSET: u8 = 6;
-/// The string was edited in place.
 pub(super) const EDITED: u8 = 1 << 6;
-/// An expiry follows the tag.
 pub(super) const EXPIRES: u8 = 1 << 7;
 
-/// Longest part of a record before its key: tag, expiry, key length.
+/// Maximum size of a record's header: tag, expiry and key length.
 const HEAD_MAX_BYTES: usize = 1 + 8 + VARINT_MAX_BYTES;
 
 /// The value in a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Payload<'a> {
-    /// A string.
     Bytes {
-        /// The string itself.
         bytes: &'a [u8],
-        /// It was edited in place.
+        /// Whether the string was edited in place.
         edited: bool,
     },
-    /// A string that is a number.
+    /// A string that is the canonical decimal form of this integer.
     Int(i64),
     /// A small hash.
     Compact(&'a [u8]),
-    /// Where the value is among the large values of the slot.
+    /// An index into the slot's large values.
     Large(u32),
-    /// A small list.
     List(&'a [u8]),
-    /// A small set.
     Set(&'a [u8]),
-    /// A small sorted set.
     Zset(&'a [u8]),
 }
 
 impl<'a> Payload<'a> {
-    /// The payload of a string that was not edited, short enough to stand in its record.
+    /// Returns the payload of an unedited inline string, as an integer if possible.
     #[inline]
     pub(super) fn of_string(bytes: &'a [u8]) -> Self {
         match parse_canonical(bytes) {
@@ -77,7 +62,7 @@ impl<'a> Payload<'a> {
     }
 }
 
-/// The number that has exactly this decimal form.
+/// Parses an integer, accepting only its canonical decimal form.
 #[inline]
 fn parse_canonical(bytes: &[u8]) -> Option<i64> {
     let first = *bytes.first()?;
@@ -87,7 +72,7 @@ fn parse_canonical(bytes: &[u8]) -> Option<i64> {
     crate::types::number::parse_i64(bytes)
 }
 
-/// Calls `with` with the parts of a record.
+/// Calls `with` with a record's encoded header, key and payload.
 #[inline]
 fn with_parts<T>(key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_>, with: impl FnOnce(&[&[u8]]) -> T) -> T {
     let number: [u8; 8];
@@ -112,7 +97,7 @@ fn with_parts<T>(key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_>, w
     with(&[&head[..length], key, payload])
 }
 
-/// Writes what stands before the key and returns its length.
+/// Writes a record's header and returns its length.
 #[inline]
 fn write_head(head: &mut [u8; HEAD_MAX_BYTES], tag: u8, expires_at: Option<UnixMs>, key_bytes: usize) -> usize {
     head[0] = tag;
@@ -125,13 +110,12 @@ fn write_head(head: &mut [u8; HEAD_MAX_BYTES], tag: u8, expires_at: Option<UnixM
     length + write_varint(&mut head[length..], key_bytes as u64)
 }
 
-/// A new record.
 #[inline]
 pub(super) fn create(key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_>, clock: u32) -> Blob {
     with_parts(key, expires_at, payload, |parts| Blob::concat(parts, clock))
 }
 
-/// Replaces a record, in place where the new one is as long.
+/// Replaces a record, in place if its length is unchanged and its blob is not shared.
 #[inline]
 pub(super) fn replace(blob: &mut Blob, key: &[u8], expires_at: Option<UnixMs>, payload: Payload<'_>, clock: u32) {
     with_parts(key, expires_at, payload, |parts| {
@@ -143,20 +127,18 @@ pub(super) fn replace(blob: &mut Blob, key: &[u8], expires_at: Option<UnixMs>, p
     });
 }
 
-/// The length of a key that takes more than one byte, and the number of those.
+/// Decodes a multi-byte key length. Returns the length and the size of its varint.
 #[cold]
 fn long_key_length(bytes: &[u8]) -> (usize, usize) {
     let (length, used) = read_varint(bytes).expect("records are verified when they are made");
     (length as usize, used)
 }
 
-/// A read view of a record. Records were made by [`create`] or verified on loading, so reading
-/// one does not fail.
+/// A read view of a record. Reading cannot fail, because every record was built by [`create`] or validated on loading.
 #[derive(Clone, Copy)]
 pub(super) struct Record<'a>(&'a [u8]);
 
 impl<'a> Record<'a> {
-    /// Views the record in a blob.
     #[inline]
     pub(super) fn of(blob: &'a Blob) -> Self {
         Self(blob.bytes())
@@ -167,7 +149,6 @@ impl<'a> Record<'a> {
         self.0[0]
     }
 
-    /// When the key expires.
     #[inline]
     pub(super) fn expires_at(self) -> Option<UnixMs> {
         if self.tag() & EXPIRES == 0 {
@@ -176,14 +157,14 @@ impl<'a> Record<'a> {
         Some(UnixMs(i64::from_le_bytes(self.0[1..9].try_into().expect("eight bytes"))))
     }
 
-    /// Whether the key counts as absent at `now`. Redis keeps a key through the millisecond it
-    /// expires at.
+    /// Returns whether the key has expired at `now`. As in Redis, a key still exists during the millisecond of its
+    /// expiry.
     #[inline]
     pub(super) fn is_expired(self, now: UnixMs) -> bool {
         self.expires_at().is_some_and(|at| now > at)
     }
 
-    /// Key and payload.
+    /// Returns the key and the payload.
     #[inline(always)]
     fn split(self) -> (&'a [u8], &'a [u8]) {
         let start = if self.tag() & EXPIRES == 0 { 1 } else { 9 };
@@ -193,19 +174,17 @@ impl<'a> Record<'a> {
         rest[used..].split_at(length)
     }
 
-    /// The key.
     #[inline]
     pub(super) fn key(self) -> &'a [u8] {
         self.split().0
     }
 
-    /// The bytes of the payload: of a field, its value.
+    /// Returns the raw payload. For a hash field, this is its value.
     #[inline]
     pub(super) fn payload_bytes(self) -> &'a [u8] {
         self.split().1
     }
 
-    /// The value.
     #[inline]
     pub(super) fn payload(self) -> Payload<'a> {
         let bytes = self.payload_bytes();

@@ -1,7 +1,8 @@
-//! The engine's part of eviction: the bytes of classes of keys, and samples of them.
+//! The hash engine's support for eviction: memory use by key class, and sampling of candidates.
 //!
-//! Sampling is systematic: it takes evenly spaced runs of wanted keys in the order of slots, from a random start. The census says how
-//! many wanted keys a slot has. So a few volatile keys among millions cost the look at their own slots only.
+//! Sampling is systematic: from a random start, it takes evenly spaced runs of eligible keys in slot order. The census
+//! has the number of eligible keys in each slot, so sampling a few volatile keys among millions reads only the slots
+//! that contain them.
 
 use std::iter::successors;
 
@@ -16,51 +17,50 @@ use crate::types::eviction::{Amount, Order};
 use crate::types::rng::Rng;
 use crate::types::{Db, Slot, UnixMs};
 
-/// A prime above the length of any table. Steps of this width meet each position once, and not in the order of age.
+/// A prime greater than any table's length. Stepping by it modulo the length visits each position once, in an order
+/// unrelated to age.
 const SCATTER: u64 = 1_000_000_000_000_000_003;
 
-/// A sample has at least so many runs. With fewer, one hash tag could fill it; with more, it would visit every slot.
+/// Minimum number of runs in a sample. With fewer, one hash tag could dominate the sample; with many more, sampling
+/// would visit every slot.
 const RUNS: u64 = 64;
 
-/// Keys of a database that have the same longest metered prefix, and all or none of which expire.
+/// The keys of a database that share their longest metered prefix, and either all have an expiry or all have none.
 #[derive(Clone, Copy)]
 pub struct KeyClass<'a> {
-    /// The database.
     pub db: Db,
-    /// The prefix; empty for keys that have no metered one.
+    /// Empty for keys without a metered prefix.
     pub prefix: &'a [u8],
-    /// The keys expire.
+    /// Whether the keys have an expiry.
     pub is_volatile: bool,
 }
 
-/// The amounts that [`HashEngine::for_each_change`] has seen, by database and class.
+/// The amounts that [`HashEngine::for_each_change`] last reported, by database and class.
 #[derive(Default)]
 pub struct SeenAmounts(Vec<(Mark, Vec<Amount>)>);
 
-/// A key that may be evicted.
+/// A candidate for eviction.
 pub struct Sample<'a> {
-    /// Its database.
     pub db: Db,
-    /// The key.
     pub key: &'a [u8],
-    /// The memory that its eviction frees.
+    /// The memory that evicting the key frees.
     pub bytes: u64,
     /// Keys of a higher rank are evicted first.
     pub rank: u64,
 }
 
 impl HashEngine {
-    /// Counts the keys with these prefixes apart.
+    /// Sets the prefixes whose keys are counted separately.
     ///
     /// # Panics
-    /// When the engine has had keys.
+    /// If a database has already been created.
     pub fn meter<'p>(&mut self, prefixes: impl Iterator<Item = &'p [u8]>) {
         assert!(self.databases.is_empty(), "prefixes are metered from the first key on");
         self.databases.prefixes = PrefixList::new(prefixes).into();
     }
 
-    /// Visits each class whose amount has changed since it was seen, with the amounts before and after. Hidden keys count, since
-    /// they take memory.
+    /// Visits each class whose amount differs from `seen`, with the old and the new amount, and updates `seen`. Hidden
+    /// keys are included, since they use memory.
     pub fn for_each_change(&self, seen: &mut SeenAmounts, mut visit: impl FnMut(KeyClass<'_>, Amount, Amount)) {
         let prefixes = &self.databases.prefixes;
         seen.0.resize_with(seen.0.len().max(self.databases.len()), Default::default);
@@ -94,7 +94,7 @@ impl HashEngine {
         }
     }
 
-    /// Takes one of every `stride` visible keys of the wanted classes, and ranks them.
+    /// Samples one in every `stride` visible keys of the wanted classes, and assigns each an eviction rank.
     pub fn sample(
         &self,
         is_wanted: impl Fn(KeyClass<'_>) -> bool,
@@ -130,12 +130,12 @@ impl HashEngine {
         sampler.samples
     }
 
-    /// The counter of a key's accesses, for `OBJECT FREQ`.
+    /// Returns a key's access counter, for `OBJECT FREQ`.
     pub fn frequency(&self, at: Address<'_>, now: UnixMs) -> Option<u8> {
         self.live(at, now).map(|found| access::frequency(found.blob().clock(), access::clock_of(now)))
     }
 
-    /// Gives a key the history of accesses that RESTORE was told.
+    /// Sets a key's access clock from RESTORE's IDLETIME and FREQ options.
     pub fn restore_accesses(&self, at: Address<'_>, now: UnixMs, idle_seconds: u64, frequency: Option<u8>) {
         if let Some(found) = self.live(at, now) {
             found.blob().set_clock(access::restored(access::clock_of(now), idle_seconds, frequency));
@@ -147,22 +147,22 @@ impl HashEngine {
     }
 }
 
-/// Bytes that a key takes in the index of expiries.
+/// Returns a key's size in the expiry index.
 fn index_bytes(is_volatile: bool) -> u64 {
     if is_volatile { DUE_BYTES as u64 } else { 0 }
 }
 
-/// Takes `run` keys, leaves out `gap`, and so on.
+/// A repeating selection pattern: take `run` keys, then skip `gap` keys.
 struct Comb {
     run: u64,
     gap: u64,
-    /// The rest of the current run, and of the gap behind it.
+    /// Keys left in the current run. `skip` counts those left in the gap after it.
     left: u64,
     skip: u64,
 }
 
 impl Comb {
-    /// Moves over some keys, and returns how many of them it takes.
+    /// Advances by `keys` keys and returns how many of them are selected.
     fn pass(&mut self, mut keys: u64) -> u64 {
         let mut taken = 0;
         loop {
@@ -186,10 +186,11 @@ struct Sampler<'a> {
 }
 
 impl<'a> Sampler<'a> {
-    /// Samples a database. `wanted` has an answer for each class.
+    /// Samples a database. `wanted` is indexed by class.
     fn walk(&mut self, db: Db, database: &'a Database, wanted: &[bool]) {
         let census = database.census();
-        // Class 0 has no counts, so the classes that are treated otherwise than it decide.
+        // Class 0 has no per-slot counts. So count the classes whose `wanted` differs from class 0's, and subtract them
+        // from the total if class 0 is wanted.
         let others =
             census.classes.iter().zip(wanted).filter(|(counts, it)| **it != wanted[0] && counts.amount.keys > 0);
         let others: Vec<&Counts> = others.map(|(counts, _)| counts).collect();
@@ -202,7 +203,7 @@ impl<'a> Sampler<'a> {
                 self.comb.pass(keys);
                 continue;
             }
-            // Each pass prefetches for the next, so that the cache misses of a group's samples overlap.
+            // Each loop prefetches for the next one, so that the cache misses of a group's samples overlap.
             let tables = (group * GROUP..(group + 1) * GROUP).filter_map(|slot| {
                 let number = Slot(slot as u16);
                 Some((slot, database.slot(number).filter(|_| !database.hides(number))?))
@@ -255,7 +256,7 @@ impl<'a> Sampler<'a> {
     }
 }
 
-/// All positions below `length`, in an order that has nothing to do with the age of their records.
+/// Iterates over all positions below `length`, in an order unrelated to the age of their records.
 fn scattered(length: usize, rng: &mut Rng) -> impl Iterator<Item = usize> + Clone + use<> {
     let (start, step) = (rng.below(length as u64) as usize, (SCATTER % length as u64) as usize);
     successors(Some(start), move |at| Some((at + step).checked_sub(length).unwrap_or(at + step))).take(length)

@@ -1,4 +1,5 @@
-//! The savepoint of the engine: a journal in each database, and the moves that tie two journals together.
+//! The engine's savepoint: an undo journal per database, plus the moves of large values, which link two journal
+//! entries.
 
 use super::blob::Blob;
 use super::changes::KEPT_ENTRIES_MAX;
@@ -6,20 +7,19 @@ use super::{HashEngine, database_mut};
 use crate::storage::Address;
 use crate::types::Db;
 
-/// A large value that went to another key. Each side is a database and the entry of its journal.
+/// A large value that was moved to another key. Each side is a database and an index into its journal.
 pub(super) struct Move {
     from: (Db, usize),
     to: (Db, usize),
 }
 
 impl HashEngine {
-    /// Whether writes are noted.
     #[inline]
     pub(in crate::storage) fn has_savepoint(&self) -> bool {
         self.databases.has_savepoint
     }
 
-    /// Begins or stops to note writes.
+    /// Starts or stops journaling writes.
     pub(in crate::storage) fn set_savepoint(&mut self, is_open: bool) {
         self.databases.has_savepoint = is_open;
         for database in self.databases.iter_mut().flatten() {
@@ -27,7 +27,8 @@ impl HashEngine {
         }
     }
 
-    /// Notes that a record was taken from a position to be put elsewhere next. `large_to` is the database that gets its large value.
+    /// Journals the removal of a record that the caller will store under another key next. `large_to` is the database
+    /// that receives its large value, if it has one.
     pub(super) fn note_move(&mut self, from: Address<'_>, position: usize, record: Blob, large_to: Option<Db>) {
         let source = database_mut(&mut self.databases, from.db);
         let taken = (from.db, source.journal_len());

@@ -1,12 +1,12 @@
-//! The positions of a large table, in segments that grow and shrink one by one.
+//! The index of a large table, split into segments that are resized independently.
 //!
-//! Up to ten bits of the hash choose a segment, which is an [`Index`]. So one write moves only a small share of the positions,
-//! and those bits tell records apart together with the sixteen of a tag.
+//! Up to ten bits of the hash select a segment, which is an [`Index`]. So a write rehashes only a small share of the
+//! positions, and these bits add to the tag's sixteen in distinguishing records.
 
 use super::index::Index;
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// Most positions of a table with few segments.
+/// Maximum number of positions for `FEW_SEGMENTS` segments.
 pub(super) const FEW_SEGMENTS_MAX: usize = 1 << 16;
 const FEW_SEGMENTS: usize = 16;
 const MANY_SEGMENTS: usize = 1024;
@@ -16,7 +16,7 @@ const MANY_SEGMENTS: usize = 1024;
 pub(super) struct Segmented(Box<[Index<u32>]>);
 
 impl Segmented {
-    /// With room for about so many positions: a segment that gets more than its share grows.
+    /// Divides the capacity evenly among the segments. A segment that gets more than its share grows.
     pub(super) fn with_capacity(positions: usize) -> Self {
         let segments = if positions <= FEW_SEGMENTS_MAX { FEW_SEGMENTS } else { MANY_SEGMENTS };
         Self((0..segments).map(|_| Index::with_capacity(positions.div_ceil(segments))).collect())
@@ -26,12 +26,12 @@ impl Segmented {
         self.0.iter().map(Index::capacity).sum()
     }
 
-    /// Whether it is meant for more than [`FEW_SEGMENTS_MAX`] positions.
+    /// Returns whether the index is sized for more than [`FEW_SEGMENTS_MAX`] positions.
     pub(super) fn has_many_segments(&self) -> bool {
         self.0.len() == MANY_SEGMENTS
     }
 
-    /// An [`Index`] takes the highest bits of a hash.
+    /// Uses the middle bits of the hash, because an [`Index`] uses the highest.
     #[inline]
     fn segment_of(&self, hash: u64) -> usize {
         (hash >> 32) as usize & (self.0.len() - 1)

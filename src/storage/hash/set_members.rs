@@ -10,7 +10,7 @@ use crate::storage::sets::{SetEncoding, VisitMember};
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::rng::Rng;
 
-/// A set with a table of its own. It reports the encoding `hashtable`. A member is a record without a value.
+/// A set with its own table, reported as `hashtable`. Each member is a record with an empty payload.
 #[derive(Clone)]
 pub(super) struct LargeSet {
     table: DenseTable,
@@ -19,44 +19,37 @@ pub(super) struct LargeSet {
 }
 
 impl LargeSet {
-    /// An empty set with room for `members` members.
     pub(super) fn with_capacity(members: usize) -> Self {
         Self { table: DenseTable::with_capacity(members), bytes: 0 }
     }
 
-    /// The large form of a small set, in the same order, with room for some more members.
+    /// Converts a small set, preserving its order and reserving capacity for `more` members.
     pub(super) fn from_small(bytes: &[u8], more: usize) -> Self {
         let mut set = Self::with_capacity(small_set::len(bytes) + more);
         small_set::for_each(bytes, &mut |member| set.add(member));
         set
     }
 
-    /// Number of members.
     pub(super) fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Approximate bytes of all members.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The records by member.
     pub(super) fn table(&self) -> &DenseTable {
         &self.table
     }
 
-    /// The records of the members, in order.
     pub(super) fn records(&self) -> &Paged<Blob> {
         self.table.entries()
     }
 
-    /// Makes room for so many more members.
     pub(super) fn reserve(&mut self, members: usize) {
         self.table.reserve(members);
     }
 
-    /// Whether it has a member.
     pub(super) fn contains(&self, member: &[u8]) -> bool {
         self.table.find(hash_of(member), member).is_some()
     }
@@ -73,7 +66,7 @@ impl LargeSet {
         true
     }
 
-    /// Adds the record of a member, unless the member is there; returns whether it was not.
+    /// Adds a member's record. Returns `false`, adding nothing, if the member exists.
     pub(super) fn load(&mut self, blob: Blob) -> bool {
         let member = Record::of(&blob).key();
         let hash = hash_of(member);
@@ -85,13 +78,13 @@ impl LargeSet {
         is_new
     }
 
-    /// Puts back the record of a member that was removed from a position.
+    /// Reinserts a removed member at its former position.
     pub(super) fn restore(&mut self, position: usize, blob: Blob) {
         self.load(blob);
         self.table.swap_with_last(position);
     }
 
-    /// Removes a member; returns whether it was there. The last one takes its place.
+    /// Removes a member and moves the last one into its place. Returns whether it existed.
     pub(super) fn remove(&mut self, member: &[u8]) -> bool {
         let hash = hash_of(member);
         let Some(position) = self.table.find(hash, member) else { return false };
@@ -99,7 +92,7 @@ impl LargeSet {
         true
     }
 
-    /// Removes the member at a position and gives out its record. The last one takes its place.
+    /// Removes the member at `position` and returns its record. The last member takes its place.
     pub(super) fn take(&mut self, position: usize) -> Blob {
         let blob = self.table.swap_remove(hash_of(self.table.record(position).key()), position);
         self.bytes -= record_bytes(&blob);
@@ -130,7 +123,6 @@ impl<'a> SetMembers<'a> {
         Self(Form::Large(set))
     }
 
-    /// How the set is kept.
     pub fn encoding(&self) -> SetEncoding {
         match self.0 {
             Form::Small(bytes) => small_set::encoding(bytes),
@@ -138,7 +130,6 @@ impl<'a> SetMembers<'a> {
         }
     }
 
-    /// Number of members.
     pub fn len(&self) -> u64 {
         match self.0 {
             Form::Small(bytes) => small_set::len(bytes) as u64,
@@ -146,12 +137,11 @@ impl<'a> SetMembers<'a> {
         }
     }
 
-    /// Never true: empty sets do not exist.
+    /// Always false: empty sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether it has a member.
     pub fn contains(&self, member: &[u8]) -> bool {
         match self.0 {
             Form::Small(bytes) => small_set::contains(bytes, member),
@@ -159,7 +149,7 @@ impl<'a> SetMembers<'a> {
         }
     }
 
-    /// Where a member is in the order of a large set, which walks follow.
+    /// Returns a member's position in the iteration order of a large set. Always `None` for a small set.
     pub fn place(&self, member: &[u8]) -> Option<usize> {
         match self.0 {
             Form::Small(_) => None,
@@ -167,7 +157,7 @@ impl<'a> SetMembers<'a> {
         }
     }
 
-    /// Visits the members in order until `visit` wants no more.
+    /// Visits the members in order until `visit` returns false.
     pub fn for_each(&self, visit: &mut VisitMember<'_>) {
         match self.0 {
             Form::Small(bytes) => small_set::for_each(bytes, visit),
@@ -177,8 +167,8 @@ impl<'a> SetMembers<'a> {
         }
     }
 
-    /// One step of `SSCAN`. A large set is walked downwards, and the cursor is the position below which to resume; a small
-    /// one is visited whole.
+    /// Runs one step of `SSCAN`. A large set is scanned downwards, and the cursor is the position below which to
+    /// resume. A small set is returned in a single step.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> ScanCursor {
         let Form::Large(set) = self.0 else {
             self.for_each(visit);

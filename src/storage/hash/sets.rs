@@ -1,4 +1,4 @@
-//! Sets in memory, in both their forms.
+//! Set operations, in the small and the large form.
 
 use super::database::{Database, NewValue};
 use super::dense::hash_of;
@@ -13,7 +13,7 @@ use crate::storage::{Address, EncodingSettings, SetEngine, SetRead, StorageError
 use crate::types::UnixMs;
 use crate::types::rng::Rng;
 
-/// The set of a key that was found.
+/// Returns the set at a key, or `WrongType`.
 pub(super) fn view(found: Found<'_>) -> StorageResult<SetMembers<'_>> {
     match found.record.payload() {
         Payload::Set(bytes) => Ok(SetMembers::small(bytes)),
@@ -174,8 +174,8 @@ impl SetEngine for HashEngine {
     }
 }
 
-/// Adds members to the small set in `small`, which shall have the encoding `encoding`. Returns how many are new, and
-/// the large set that it became, if it did.
+/// Adds members to the small set in `small`, converting it as needed. `encoding` is the minimum encoding of the result.
+/// Returns the number of new members, and the large set if the result is one.
 fn add_all(
     small: &mut Vec<u8>,
     mut encoding: SetEncoding,

@@ -1,4 +1,4 @@
-//! A run of bytes that snapshots can share: a long string, or a node of a stream.
+//! A byte buffer that snapshots can share: a long string or a stream node.
 
 use std::ops::Deref;
 
@@ -6,21 +6,20 @@ use super::allocation::allocated_bytes;
 use super::sharing::{Frozen, Live};
 use crate::types::compaction::Compaction;
 
-/// Bytes that sharing takes: the counts, and the vector.
+/// Overhead of sharing: the reference counts and the `Vec` header.
 const SHARING_BYTES: usize = 48;
 
-/// Bytes.
 pub(super) enum SharedBytes {
-    /// They cost what a vector costs.
+    /// Not shared, so it has no overhead.
     Own(Vec<u8>),
-    /// A change copies them first if a snapshot has them.
+    /// Copy-on-write: a write copies the bytes first if they are shared.
     Shared(Live<Vec<u8>>),
-    /// A snapshot's. They do not change.
+    /// A snapshot's read-only reference.
     Frozen(Frozen<Vec<u8>>),
 }
 
 impl SharedBytes {
-    /// The bytes as they are now. They are copied unless they are shared.
+    /// Returns a point-in-time view. Copies the bytes unless they are `Shared`.
     pub(super) fn freeze(&self) -> Self {
         Self::Frozen(match self {
             Self::Shared(bytes) => bytes.freeze(),
@@ -28,7 +27,7 @@ impl SharedBytes {
         })
     }
 
-    /// Lets snapshots share the bytes, if they are at least so many.
+    /// Converts `Own` to `Shared` if the length is at least `min_bytes`.
     pub(super) fn share_from(&mut self, min_bytes: usize) {
         if let Self::Own(bytes) = self
             && bytes.len() >= min_bytes
@@ -37,7 +36,7 @@ impl SharedBytes {
         }
     }
 
-    /// The bytes, to change them. A copy that this makes has no room to spare.
+    /// Returns the bytes for writing, after copying them if they are shared. A copy has no spare capacity.
     #[inline]
     pub(super) fn make_mut(&mut self) -> &mut Vec<u8> {
         match self {
@@ -47,7 +46,7 @@ impl SharedBytes {
         }
     }
 
-    /// The bytes, to change them. Snapshots no longer share them.
+    /// Converts `Shared` to `Own` and returns the bytes for writing.
     #[inline]
     pub(super) fn make_own(&mut self) -> &mut Vec<u8> {
         if let Self::Shared(bytes) = self {
@@ -56,7 +55,7 @@ impl SharedBytes {
         self.make_mut()
     }
 
-    /// Bytes of memory that they take.
+    /// Returns the allocated size in bytes.
     #[inline]
     pub(super) fn memory(&self) -> usize {
         match self {
@@ -76,7 +75,7 @@ impl SharedBytes {
 }
 
 impl Clone for SharedBytes {
-    /// A copy keeps the room to spare, so that it has the same [`memory`](Self::memory).
+    /// Preserves the spare capacity, so that the clone reports the same [`memory`](Self::memory).
     fn clone(&self) -> Self {
         match self {
             Self::Own(bytes) => {

@@ -1,8 +1,8 @@
-//! Memory that the data shares with snapshots, and the count of what only snapshots have.
+//! Copy-on-write pieces that the live data shares with snapshots, and the accounting of snapshot-only memory.
 //!
-//! `maxmemory` does not count what only snapshots keep alive: to evict keys would not free it. What they share with the data
-//! is data. So a piece is counted from the moment in which the data lets go of it, by a copy on write or by a removal, until
-//! the last snapshot does. A fork or a savepoint that has the piece counts as data.
+//! `maxmemory` excludes memory that only snapshots keep alive, because evicting keys would not free it. A piece that is
+//! still shared counts as data. It counts as snapshot memory from when the live data drops it, by a copy on write or a
+//! removal, until the last snapshot drops it. A reference from a fork or a savepoint counts as live data.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -11,35 +11,34 @@ use std::sync::atomic::{AtomicIsize, Ordering};
 use super::allocation::allocated_bytes;
 use crate::types::compaction::Compaction;
 
-/// Bytes of the counts of an `Arc`.
+/// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 2 * size_of::<usize>();
 
-/// Bytes that only snapshots have, of all engines in the process. One thread may subtract just before another adds.
+/// Snapshot-only bytes of all engines in the process. Signed, because one thread may subtract just before another adds.
 static SNAPSHOT_BYTES: AtomicIsize = AtomicIsize::new(0);
 
 #[cfg(test)]
 thread_local! {
-    /// What this thread has added to the count. Other tests take snapshots meanwhile.
+    /// This thread's contribution to the count, which concurrent tests cannot disturb.
     pub(super) static COUNTED_HERE: std::cell::Cell<isize> = const { std::cell::Cell::new(0) };
 }
 
-/// Bytes of memory that only snapshots keep alive: they come and go, and are no part of the data.
+/// Returns the bytes that only snapshots keep alive. This memory is temporary and does not count as data.
 pub fn snapshot_bytes() -> usize {
     usize::try_from(SNAPSHOT_BYTES.load(Ordering::Relaxed)).unwrap_or(0)
 }
 
-/// Changes [`snapshot_bytes`].
+/// Adds `bytes` to [`snapshot_bytes`].
 pub(super) fn count(bytes: isize) {
     SNAPSHOT_BYTES.fetch_add(bytes, Ordering::Relaxed);
     #[cfg(test)]
     COUNTED_HERE.set(COUNTED_HERE.get() + bytes);
 }
 
-/// An allocation that counts as a snapshot's until this is dropped.
+/// Counts an allocation as snapshot memory until this guard is dropped.
 pub(super) struct Counted(isize);
 
 impl Counted {
-    /// Counts an allocation of so many bytes.
     pub(super) fn new(bytes: usize) -> Self {
         let bytes = allocated_bytes(bytes) as isize;
         count(bytes);
@@ -53,14 +52,15 @@ impl Drop for Counted {
     }
 }
 
-/// What snapshots can keep after the data has let go of it.
+/// A value that snapshots can keep alive after the live data has dropped it.
 pub(super) trait Keep: Clone {
-    /// Notes that only snapshots have it now. Returns the bytes that it points to, except those that count themselves.
+    /// Called when only snapshots hold the value. Returns the heap bytes that it owns, except those with their own
+    /// accounting, such as shared blobs.
     fn keep(&self) -> usize {
         0
     }
 
-    /// Undoes [`keep`](Self::keep), just before it is dropped.
+    /// Undoes [`keep`](Self::keep). Called just before the value is dropped.
     fn release(&self) {}
 }
 
@@ -94,15 +94,15 @@ impl<T: Keep> Keep for Box<[T]> {
 
 struct Inner<T> {
     value: T,
-    /// Bytes that are counted for it. While the data has it, one less the number of its [`Live`] references.
+    /// While [`Live`] references exist, 1 minus their number. Afterwards, the bytes counted as snapshot memory.
     counted: AtomicIsize,
 }
 
-/// A snapshot's reference to a piece. It is empty only while it is dropped.
+/// A snapshot's reference to a piece. `None` only while it is being dropped or moved.
 pub(super) struct Frozen<T: Keep>(Option<Arc<Inner<T>>>);
 
 impl<T: Keep> Frozen<T> {
-    /// A piece that the data does not have.
+    /// Creates a piece that only a snapshot holds.
     pub(super) fn alone(value: T) -> Self {
         Live::new(value).freeze()
     }
@@ -128,27 +128,25 @@ impl<T: Keep> Drop for Frozen<T> {
     }
 }
 
-/// The data's reference to a piece. Clones share the piece until one of them changes it.
+/// The live data's reference to a piece. Clones share the piece until one of them modifies it.
 pub(super) struct Live<T: Keep>(Frozen<T>);
 
 impl<T: Keep> Live<T> {
-    /// A piece that no snapshot has yet.
     pub(super) fn new(value: T) -> Self {
         Self(Frozen(Some(Arc::new(Inner { value, counted: AtomicIsize::new(0) }))))
     }
 
-    /// The piece as it is now.
     pub(super) fn freeze(&self) -> Frozen<T> {
         Frozen(self.0.0.clone())
     }
 
-    /// What the piece is, if a snapshot or a clone has it too.
+    /// Returns the piece if a snapshot or a clone shares it.
     #[inline]
     fn shared(&self) -> Option<&Inner<T>> {
         self.0.0.as_ref().filter(|inner| Arc::strong_count(inner) > 1).map(Arc::as_ref)
     }
 
-    /// The piece, to change it. It is copied first if a snapshot has it.
+    /// Returns the piece for writing, after copying it if it is shared.
     #[inline]
     pub(super) fn make_mut(&mut self) -> &mut T {
         if self.shared().is_some() {
@@ -162,13 +160,13 @@ impl<T: Keep> Live<T> {
         *self = Self::new(T::clone(self));
     }
 
-    /// The piece, or a copy if a snapshot has it.
+    /// Returns the value, or a copy if it is shared.
     pub(super) fn into_inner(mut self) -> T {
         self.make_mut();
         self.0.0.take().and_then(Arc::into_inner).expect("no snapshot has it").value
     }
 
-    /// Compacts the piece, and returns it unless a snapshot or a clone has it too.
+    /// Compacts the piece's allocation and returns the value, or `None` if it is shared.
     pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Option<&mut T> {
         let held = &mut self.0.0;
         let inner = Arc::get_mut(held.as_mut()?)?;
@@ -205,7 +203,8 @@ impl<T: Keep> Deref for Live<T> {
 
 impl<T: Keep> Drop for Live<T> {
     fn drop(&mut self) {
-        // If the snapshot lets go meanwhile, the reference in here is the last, and takes the bytes off again.
+        // If the snapshot drops its reference concurrently, our inner `Frozen` is the last one and subtracts the bytes
+        // again.
         if let Some(inner) = self.shared()
             && inner.counted.fetch_add(1, Ordering::Relaxed) == 0
         {

@@ -1,25 +1,25 @@
-//! Memory for records: blocks in steps of four bytes.
+//! A slab allocator for records, with block sizes in steps of four bytes.
 //!
-//! A store is mostly records of a hundred bytes. The allocator's size classes are 16 bytes apart up to 128 and a
-//! fifth apart above, so that a record of 84 bytes takes 96 and one of 130 takes 160, and it keeps books of every
-//! few pages. Here a block is at most three bytes longer than what was asked for, and a slab has so many of them
-//! that its header does not count.
+//! A typical store consists mostly of records of about a hundred bytes. The general allocator's size classes are 16
+//! bytes apart up to 128 and about a fifth apart above, so a record of 84 bytes takes 96 and one of 130 takes 160. It
+//! also keeps metadata for every few pages. Here a block wastes at most three bytes, and the slab header is negligible.
 //!
 //! ```text
-//! slab  := header | block | block | ...     32 KiB, at a multiple of 32 KiB; blocks of one size
-//! block := what it is used for, or, while it is free: index of the next free block: u16
+//! slab  := header | block | block | ...     32 KiB, aligned to 32 KiB; blocks of one size
+//! block := the caller's data, or, while it is free: index of the next free block: u16
 //! ```
 //!
-//! The slab of a block is found by its address. Slabs with free blocks stand in a list by size; the first is taken
-//! from until it is full, and one that has a block again goes to the end, so that it may become empty
-//! meanwhile and be given back. There are several sets of lists, and a thread keeps to one, so that threads seldom
-//! wait for each other; any thread may free any block. A block that is freed waits with fifteen others of its size to be
-//! used again or put back into its slab: the headers of sixteen slabs, which are seldom in the CPU caches, are then
-//! read at once.
+//! A block's slab is found by masking its address. Slabs with free blocks are kept in one list per size. Allocation
+//! uses the first slab until it is full. A full slab that gets a free block is appended to the list, which gives it
+//! time to become empty and be released.
 //!
-//! Compaction moves blocks out of sparse slabs into the first slab of set 0, bypassing the blocks that wait.
+//! To reduce lock contention there are several sets of lists, and each thread uses one set. Any thread may free any
+//! block. Up to sixteen freed blocks per list are cached as *spares* for reuse. When that cache overflows, they are
+//! returned to their slabs together, so that the cache misses on the slab headers overlap.
 //!
-//! What is longer than [`BLOCK_MAX_BYTES`] comes from the allocator directly.
+//! Compaction moves blocks out of sparse slabs into the first slab of set 0, bypassing the spares.
+//!
+//! Requests above [`BLOCK_MAX_BYTES`] go to the general allocator.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::cell::Cell;
@@ -30,35 +30,34 @@ use parking_lot::Mutex;
 
 use crate::types::compaction::{self, Compaction};
 
-/// Bytes of a slab, and what its address is a multiple of.
+/// Size and alignment of a slab.
 const SLAB_BYTES: usize = 32 * 1024;
-/// What the lengths of blocks are multiples of, and their addresses too.
+/// Granularity and alignment of blocks.
 const STEP_BYTES: usize = 4;
-/// Longest block.
 const BLOCK_MAX_BYTES: usize = 512;
 /// Number of block sizes.
 const SIZES: usize = BLOCK_MAX_BYTES / STEP_BYTES;
-/// Number of sets of lists. Each may have one slab of every size that is partly used.
+/// Number of sets of lists. Each set may hold a partly used slab of every size.
 const SETS: usize = 8;
-/// Freed blocks that wait in a list.
+/// Maximum number of spare blocks per list.
 const SPARE_MAX: usize = 16;
-/// No block.
+/// Marks the end of a slab's free list.
 const NONE: u16 = u16::MAX;
 
-/// Bytes that blocks begin at.
+/// Offset of a slab's first block.
 const BLOCKS_START: usize = size_of::<Slab>().next_multiple_of(STEP_BYTES);
 
-/// What stands at the beginning of a slab. Which list it belongs to never changes; the rest is guarded by the
-/// list's lock.
+/// A slab's header. `set` and `size` identify its list and never change. The other fields are guarded by that list's
+/// lock.
 #[repr(C)]
 struct Slab {
     set: u16,
     size: u16,
-    /// Number of blocks in use.
+    /// Number of blocks in use, including spares.
     used: u16,
-    /// Number of blocks that were ever in use: those behind are free and hold no link.
+    /// Number of blocks that have ever been used. The blocks after them are free but not on the free list.
     begun: u16,
-    /// The first free block of those that were in use.
+    /// Head of the free list, or `NONE`.
     free: u16,
     /// Neighbours in the list of slabs with free blocks.
     previous: *mut Slab,
@@ -71,25 +70,26 @@ struct List {
     last: *mut Slab,
     /// Number of slabs, full ones included.
     slabs: usize,
-    /// Number of blocks handed out less those taken back, of whichever list they are.
+    /// Blocks allocated minus blocks freed through this list. Can be negative, since a block may be freed through
+    /// another set.
     used: isize,
-    /// Blocks to be used again, of any list for this size.
+    /// Freed blocks of this size that are cached for reuse. Their slabs may belong to any set.
     spare: [*mut u8; SPARE_MAX],
     spares: usize,
 }
 
-// SAFETY: the pointers are to slabs that only this list refers to, and to blocks that nothing else does, whoever
-// holds it.
+// SAFETY: the pointers refer to slabs that only this list links, and to spare blocks that nothing else refers to.
+// Neither is tied to a thread.
 unsafe impl Send for List {}
 
 static LISTS: [[Mutex<List>; SIZES]; SETS] = [const { [const { Mutex::new(List::EMPTY) }; SIZES] }; SETS];
 
 thread_local! {
-    /// The set of lists that this thread takes blocks from.
+    /// The set of lists that this thread allocates from.
     static SET: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
-/// The set of lists of this thread. Threads are dealt out in turn.
+/// Returns this thread's set of lists. Sets are assigned round-robin.
 #[inline]
 fn own_set() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
@@ -102,17 +102,15 @@ fn own_set() -> usize {
     set
 }
 
-/// Index of the size of block that holds `bytes`, which are not zero.
+/// Returns the size class for `bytes`, which must not be zero.
 const fn size_of_block(bytes: usize) -> usize {
     (bytes - 1) / STEP_BYTES
 }
 
-/// Bytes of a block with an index.
 const fn block_bytes(size: usize) -> usize {
     (size + 1) * STEP_BYTES
 }
 
-/// Number of blocks in a slab.
 const fn blocks(size: usize) -> usize {
     (SLAB_BYTES - BLOCKS_START) / block_bytes(size)
 }
@@ -121,12 +119,12 @@ fn slab_layout() -> Layout {
     Layout::from_size_align(SLAB_BYTES, SLAB_BYTES).expect("a power of two")
 }
 
-/// The layout of what is too long for a block.
+/// Returns the layout of an allocation that is too large for a block.
 fn large_layout(bytes: usize) -> Layout {
     Layout::from_size_align(bytes, STEP_BYTES).expect("the bytes are in memory already")
 }
 
-/// Memory for `bytes`, at least one, at a multiple of [`STEP_BYTES`]. It is not initialised.
+/// Allocates uninitialised memory, aligned to [`STEP_BYTES`]. `bytes` must not be zero.
 #[inline]
 pub(super) fn allocate(bytes: usize) -> NonNull<u8> {
     if bytes > BLOCK_MAX_BYTES {
@@ -143,21 +141,21 @@ pub(super) fn allocate(bytes: usize) -> NonNull<u8> {
     }
     if let Some(last) = list.spares.checked_sub(1) {
         list.spares = last;
-        // SAFETY: what was freed is not null.
+        // SAFETY: spare blocks are never null.
         return unsafe { NonNull::new_unchecked(list.spare[last]) };
     }
-    // SAFETY: without spare blocks, the list has a first slab.
+    // SAFETY: if there are no spares at this point, the list has a first slab.
     unsafe { list.take_block(size) }
 }
 
-/// Gives memory back.
+/// Frees memory.
 ///
 /// # Safety
-/// `memory` must come from [`allocate`] with the same `bytes`, and must not be used any more.
+/// `memory` must come from [`allocate`] with the same `bytes`, and must not be used afterwards.
 #[inline]
 pub(super) unsafe fn free(memory: NonNull<u8>, bytes: usize) {
     if bytes > BLOCK_MAX_BYTES {
-        // SAFETY: it was allocated with this layout, says the caller.
+        // SAFETY: the caller guarantees that it was allocated with this layout.
         return unsafe { dealloc(memory.as_ptr(), large_layout(bytes)) };
     }
     let size = size_of_block(bytes);
@@ -181,15 +179,15 @@ fn slab_of(block: *mut u8) -> *mut Slab {
     block.map_addr(|address| address & !(SLAB_BYTES - 1)).cast()
 }
 
-/// Puts blocks back into their slabs.
+/// Returns blocks to their slabs.
 ///
 /// # Safety
-/// They must be blocks of this size that nothing uses.
+/// The blocks must be unused and of the size class `size`.
 #[cold]
 unsafe fn put_back(blocks: &[*mut u8; SPARE_MAX], size: usize) {
-    // SAFETY: each block lies in a slab, which begins at the multiple of its length below, and which lives as long as
-    // a block of it was not put back. The set is written before any block is handed out and never again; a
-    // block is put back under the lock of the list that has its slab.
+    // SAFETY: masking a block's address gives its slab, which stays alive until all its blocks are returned. `set` is
+    // written before any block is allocated and never changes. Each block is returned under the lock of its slab's
+    // list.
     unsafe {
         let sets = blocks.map(|block| usize::from((*slab_of(block)).set));
         for (&block, set) in blocks.iter().zip(sets) {
@@ -198,17 +196,18 @@ unsafe fn put_back(blocks: &[*mut u8; SPARE_MAX], size: usize) {
     }
 }
 
-/// Moves memory out of its slab if that is sparse. Returns where its bytes are now.
+/// Moves an allocation out of its slab if the slab is sparse. Returns the allocation's current address.
 ///
 /// # Safety
-/// `memory` must come from [`allocate`] with the same `bytes`. Nothing else may use it, and only the result may be used afterwards.
+/// `memory` must come from [`allocate`] with the same `bytes`. Nothing else may use it, and only the result may be used
+/// afterwards.
 pub(super) unsafe fn compact(memory: NonNull<u8>, bytes: usize, compaction: &mut Compaction) -> NonNull<u8> {
     if bytes > BLOCK_MAX_BYTES {
         if !compaction.must_move(memory.as_ptr(), bytes) {
             return memory;
         }
         let moved = allocate(bytes);
-        // SAFETY: both have `bytes`, and the caller gives the old one up.
+        // SAFETY: both allocations are `bytes` long, and the caller no longer uses the old one.
         unsafe {
             moved.copy_from_nonoverlapping(memory, bytes);
             free(memory, bytes);
@@ -228,7 +227,7 @@ pub(super) unsafe fn compact(memory: NonNull<u8>, bytes: usize, compaction: &mut
     if target.first.is_null() {
         target.add(0, size);
     }
-    // SAFETY: the list has a first slab. Its block is as long as the old one, which the caller gives up.
+    // SAFETY: the list has a first slab. The new block has the size of the old one, which the caller no longer uses.
     unsafe {
         let moved = target.take_block(size);
         drop(target);
@@ -238,7 +237,7 @@ pub(super) unsafe fn compact(memory: NonNull<u8>, bytes: usize, compaction: &mut
     }
 }
 
-/// Puts back the blocks that wait to be used again, each of which may keep a slab alive, and releases the empty slabs.
+/// Returns all spare blocks to their slabs, since each may keep a slab alive, and releases the empty slabs.
 pub fn release_spare_blocks() {
     let lists = || LISTS.iter().flat_map(|set| set.iter().enumerate());
     for (size, list) in lists() {
@@ -263,9 +262,9 @@ pub fn release_spare_blocks() {
     }
 }
 
-/// Bytes of memory that is kept for records to come, of all engines in the process.
+/// Returns the slab memory of the process that holds no record, in bytes.
 pub fn idle_bytes() -> usize {
-    // A block may be counted in one list and taken back in another.
+    // A block may be allocated through one list and freed through another, so only the sum is meaningful.
     let mut idle = 0isize;
     for set in &LISTS {
         for (size, list) in set.iter().enumerate() {
@@ -275,7 +274,7 @@ pub fn idle_bytes() -> usize {
     idle.max(0) as usize
 }
 
-/// Bytes that memory for `bytes` takes.
+/// Returns the actual size of an allocation of `bytes`.
 pub(super) fn taken_bytes(bytes: usize) -> usize {
     if bytes > BLOCK_MAX_BYTES {
         return super::allocation::allocated_bytes(bytes);
@@ -293,26 +292,26 @@ impl List {
         spares: 0,
     };
 
-    /// Bytes of the slabs less those of blocks in use.
+    /// Returns the size of the list's slabs minus that of the blocks counted in `used`.
     fn idle(&self, size: usize) -> isize {
         (self.slabs * SLAB_BYTES) as isize - self.used * block_bytes(size) as isize
     }
 
-    /// Gets spare blocks from a set that has several slabs with room, or else a new slab. Writes change threads, and a set that
-    /// is left behind would keep what is freed in it.
+    /// Takes spare blocks from another set that has several slabs with free space, or else allocates a slab. Writes
+    /// move between threads, so free blocks would otherwise be stranded in a set that no longer allocates.
     #[cold]
     fn refill(&mut self, set: usize, size: usize) {
-        // Its own lock is taken, and waiting for another could deadlock.
+        // This list is locked already, and blocking on a second lock could deadlock.
         let mut others = LISTS.iter().filter_map(|lists| lists[size].try_lock());
         let Some(mut other) = others.find(|other| other.first != other.last) else { return self.add(set, size) };
         while self.spares < SPARE_MAX && !other.first.is_null() {
-            // SAFETY: it has a first slab.
+            // SAFETY: the loop condition checks that `other` has a first slab.
             self.spare[self.spares] = unsafe { other.take_block(size) }.as_ptr();
             self.spares += 1;
         }
     }
 
-    /// Makes a new slab the only one of the list, which is empty.
+    /// Allocates a slab for this list, which must be empty.
     #[cold]
     fn add(&mut self, set: usize, size: usize) {
         let layout = slab_layout();
@@ -330,22 +329,22 @@ impl List {
             previous: ptr::null_mut(),
             next: ptr::null_mut(),
         };
-        // SAFETY: the memory is long enough and aligned.
+        // SAFETY: the memory is large enough for the header, and aligned.
         unsafe { memory.write(header) };
         self.first = memory;
         self.last = memory;
         self.slabs += 1;
     }
 
-    /// Takes a block from the first slab. A slab that is full then leaves the list.
+    /// Takes a block from the first slab, and unlinks the slab if it becomes full.
     ///
     /// # Safety
-    /// There must be a first slab.
+    /// The list must have a first slab.
     #[inline]
     unsafe fn take_block(&mut self, size: usize) -> NonNull<u8> {
         let slab = self.first;
-        // SAFETY: slabs of the list are alive and have a free block: one that was in use, whose first bytes
-        // then hold an index, or one behind all that were. A place in a slab is not null.
+        // SAFETY: a slab in the list is alive and has a free block. That is either on the free list, where its first
+        // bytes hold the next index, or the never-used block at `begun`. A pointer into a slab is not null.
         unsafe {
             let mut block = (*slab).free;
             let never_used = block == NONE;
@@ -365,13 +364,13 @@ impl List {
         }
     }
 
-    /// Takes a block back. An empty slab is given back unless it is the only one of the list.
+    /// Returns a block to its slab. Releases the slab if it becomes empty, unless it is the only one in the list.
     ///
     /// # Safety
     /// The slab must belong to this list and the block to the slab, and nothing may use the block.
     #[inline]
     unsafe fn put_block(&mut self, slab: *mut Slab, memory: *mut u8, size: usize) {
-        // SAFETY: as the caller says; the index fits a block, of which the shortest has four bytes.
+        // SAFETY: guaranteed by the caller. The `u16` index fits, since the smallest block has four bytes.
         unsafe {
             debug_assert_eq!(usize::from((*slab).size), size, "blocks are freed with their length");
             let offset = memory.addr() - slab.addr() - BLOCKS_START;
@@ -388,13 +387,13 @@ impl List {
         }
     }
 
-    /// Gives a slab back to the allocator.
+    /// Returns a slab to the general allocator.
     ///
     /// # Safety
     /// The slab must be in the list, and have no block in use.
     unsafe fn release(&mut self, slab: *mut Slab) {
         self.slabs -= 1;
-        // SAFETY: as the caller says; `add` has allocated it with this layout.
+        // SAFETY: guaranteed by the caller. `add` allocated the slab with this layout.
         unsafe {
             self.unlink(slab);
             dealloc(slab.cast(), slab_layout());
@@ -406,7 +405,7 @@ impl List {
     /// # Safety
     /// The slab must be alive.
     unsafe fn append(&mut self, slab: *mut Slab) {
-        // SAFETY: the caller vouches for the slab, the list for its last.
+        // SAFETY: the caller guarantees that `slab` is alive, and the list's last slab is alive.
         unsafe {
             (*slab).previous = self.last;
             (*slab).next = ptr::null_mut();
@@ -463,7 +462,7 @@ mod tests {
 
     impl Drop for Filled {
         fn drop(&mut self) {
-            // SAFETY: it was written whole, is used by nobody else, and not after this.
+            // SAFETY: the memory is fully initialised, exclusively owned, and not used afterwards.
             unsafe {
                 let bytes = std::slice::from_raw_parts(self.0.as_ptr(), self.1);
                 assert!(bytes.iter().all(|&byte| byte == self.2), "somebody else wrote here");
@@ -477,7 +476,7 @@ mod tests {
         let mut rng = Rng::new(5);
         let mut live: Vec<Filled> = Vec::new();
         for step in 0..if cfg!(miri) { 2_000 } else { 300_000 } {
-            // Grows and shrinks in turn, down to almost nothing.
+            // Alternately grows and shrinks to almost nothing.
             let growing = if step / 20_000 % 2 == 0 { 70 } else { 30 };
             if live.is_empty() || rng.below(100) < growing {
                 let bytes = 1 + rng.below(BLOCK_MAX_BYTES as u64 + 40) as usize;
@@ -527,7 +526,7 @@ mod tests {
         drop(live);
         let (after, after_used) = own();
         assert_eq!(after_used, used);
-        // One is kept, and each block that waits to be used again may keep another.
+        // One slab is retained, and each spare block may keep another alive.
         assert!(after <= slabs + 1 + SPARE_MAX, "{slabs} slabs before, {after} after");
         assert!(more_slabs > slabs + 1 + SPARE_MAX, "the test allocates enough");
     }
@@ -559,7 +558,7 @@ mod tests {
             release_spare_blocks();
             compaction.moved = 0;
             for filled in &mut live {
-                // SAFETY: it owns its memory, and takes the new address.
+                // SAFETY: `filled` owns its memory and stores the new address.
                 filled.0 = unsafe { compact(filled.0, filled.1, &mut compaction) };
             }
             release_spare_blocks();

@@ -1,14 +1,14 @@
-//! A map from slots to values, whose memory follows the slots in use.
+//! A map from slots to values, whose memory use is proportional to the occupied slots.
 //!
-//! Each group of 64 slots has a bitmap and the values of its occupied slots in order. A value's index is the number of bits
-//! below its own. The headers of all groups are small enough to stay in the CPU caches, so the first cache miss of a
-//! lookup is the value itself.
+//! Each group of 64 slots has a bitmap, and the values of its occupied slots in order. A value's index is the number of
+//! set bits below its slot's bit. The group headers are small enough to stay in the CPU caches, so a lookup's first
+//! cache miss is the value itself.
 
 use super::census::{GROUP, GROUPS};
 use crate::types::Slot;
 use crate::types::compaction::{Compaction, Step};
 
-/// The place of a group that never had a value.
+/// The entry in `places` for a group that has never had a value.
 const NOWHERE: u16 = u16::MAX;
 
 struct Group<T> {
@@ -17,7 +17,7 @@ struct Group<T> {
 }
 
 impl<T> Group<T> {
-    /// The index of a slot's value, or the index that it would get.
+    /// Returns the index of a slot's value, or `Err` with the index at which to insert it.
     #[inline]
     fn search(&self, slot: Slot) -> Result<usize, usize> {
         if self.occupied == u64::MAX {
@@ -33,7 +33,6 @@ fn bit_of(slot: Slot) -> u64 {
     1 << (usize::from(slot.0) % GROUP)
 }
 
-/// Values by slot.
 pub(super) struct SlotMap<T> {
     /// The index of each group in `groups`.
     places: [u16; GROUPS],
@@ -45,7 +44,7 @@ impl<T> SlotMap<T> {
         Self { places: [NOWHERE; GROUPS], groups: Vec::new() }
     }
 
-    /// Bytes of the groups' headers.
+    /// Returns the size of the group headers.
     pub(super) fn index_bytes(&self) -> usize {
         self.groups.capacity() * size_of::<Group<T>>()
     }
@@ -86,7 +85,7 @@ impl<T> SlotMap<T> {
         &mut group.values[index]
     }
 
-    /// Drops the value of a slot, if it has one. Gives memory back when three quarters of its group's have become free.
+    /// Removes a slot's value, if any. Shrinks the group when three quarters of its capacity are unused.
     pub(super) fn remove(&mut self, slot: Slot) {
         let place = self.place_of(slot);
         let Some(group) = self.groups.get_mut(place) else { return };
@@ -98,7 +97,7 @@ impl<T> SlotMap<T> {
         }
     }
 
-    /// Compacts the map, and has `visit` compact each value.
+    /// Compacts the map, and calls `visit` to compact each value.
     pub(super) fn compact(
         &mut self,
         compaction: &mut Compaction,

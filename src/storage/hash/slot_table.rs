@@ -17,50 +17,44 @@ use super::stream::MemoryStream;
 use crate::types::UnixMs;
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// Fewest bytes of a value that a snapshot shares, and does not serialise under the lock.
+/// Minimum size of a value that a snapshot shares instead of serializing it under the lock.
 pub(super) const FROZEN_MIN_BYTES: usize = 256 * 1024;
-/// Chunks of a list from which another thread frees it: each is an allocation of some kilobytes.
+/// Number of chunks from which a list is freed on a background thread. Each chunk is an allocation of a few KiB.
 const LAZY_FREE_MIN_CHUNKS: usize = 256;
 
-/// A value that is too large for its key's record, or grows in place. A clone shares its pages, chunks and nodes.
+/// A value that is stored outside its key's record, because it is large or grows in place. A clone shares its pages,
+/// chunks and nodes.
 #[derive(Clone)]
 pub(super) enum Large {
-    /// A string with room to grow.
     String(SharedBytes),
-    /// A hash with a table of its own.
     Hash(Box<LargeHash>),
-    /// A list in chunks.
     List(Box<Quicklist>),
-    /// A sorted set with a table and an order of its own.
     Zset(Box<LargeZset>),
-    /// A stream.
     Stream(Box<MemoryStream>),
-    /// A set with a table of its own.
     Set(Box<LargeSet>),
-    /// A value of an extension type.
     Extension(ExtensionValue),
 }
 
 impl Large {
-    /// A string. Snapshots share a long one.
+    /// Creates a string, which snapshots can share if it is long.
     pub(super) fn string(bytes: Vec<u8>) -> Self {
         let mut bytes = SharedBytes::Own(bytes);
         bytes.share_from(FROZEN_MIN_BYTES);
         Self::String(bytes)
     }
 
-    /// Changes a string in place.
+    /// Edits a string in place.
     ///
     /// # Panics
-    /// When the value is no string.
+    /// If the value is not a string.
     pub(super) fn edit_string(&mut self, edit: impl FnOnce(&mut Vec<u8>)) {
         let Self::String(bytes) = self else { unreachable!("it was a string") };
         edit(bytes.make_mut());
         bytes.share_from(FROZEN_MIN_BYTES);
     }
 
-    /// Number of the elements that a snapshot writes: bytes of a string, chunks of a list, nodes of a stream, fields, members,
-    /// or a head and its pages.
+    /// Returns the number of elements in the snapshot format: bytes of a string, chunks of a list, nodes of a stream,
+    /// fields, members, or a head plus its pages.
     pub(super) fn elements(&self) -> usize {
         match self {
             Self::String(bytes) => bytes.len(),
@@ -73,7 +67,7 @@ impl Large {
         }
     }
 
-    /// Approximate bytes the value takes.
+    /// Returns the approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
@@ -87,7 +81,7 @@ impl Large {
             }
     }
 
-    /// Whether freeing it takes long enough to leave it to another thread.
+    /// Returns whether the value should be freed on a background thread.
     pub(super) fn is_slow_to_free(&self) -> bool {
         match self {
             Self::String(_) => false,
@@ -116,16 +110,17 @@ impl Large {
     }
 }
 
-/// The large values of a slot; records name them by index, and indexes are used again.
+/// The large values of a slot. Records refer to them by index, and indexes are reused.
 #[derive(Default)]
 struct LargeValues {
     values: Vec<Option<Large>>,
-    /// The lowest is used first, so that the end of `values` becomes free.
+    /// Free indexes. The lowest is reused first, so that `values` can be truncated.
     free: BinaryHeap<Reverse<u32>>,
 }
 
 impl LargeValues {
-    /// Moves a value to the lowest free index, if it is beyond the number of values. Returns its index.
+    /// Moves a value to the lowest free index, if its index is not below the number of values. Returns its resulting
+    /// index.
     fn lower(&mut self, index: u32) -> u32 {
         let count = self.values.len() - self.free.len();
         let Some(mut lowest) = self.free.peek_mut().filter(|_| index as usize >= count) else { return index };
@@ -134,7 +129,7 @@ impl LargeValues {
         lower
     }
 
-    /// Drops the free indexes at the end.
+    /// Truncates the free indexes at the end.
     fn trim(self: &mut Box<Self>, compaction: &mut Compaction) {
         let Self { values, free } = compaction.boxed(self, Self::default);
         let (len, mut kept) = (values.iter().rposition(Option::is_some).map_or(0, |last| last + 1), Vec::new());
@@ -145,40 +140,36 @@ impl LargeValues {
     }
 }
 
-/// The keys of one slot.
 pub(super) struct SlotTable {
-    /// The records by key.
     pub(super) table: DenseTable,
-    /// Boxed, because few slots have any.
+    /// Boxed, because few slots have large values.
     large: Option<Box<LargeValues>>,
-    /// Approximate bytes of its keys and values. The database keeps the account.
+    /// Approximate size of the slot's keys and values. Maintained by the database.
     pub(super) bytes: usize,
 }
 
 impl SlotTable {
-    /// An empty table with room for `keys` keys.
     pub(super) fn with_capacity(keys: usize) -> Self {
         Self { table: DenseTable::with_capacity(keys), large: None, bytes: 0 }
     }
 
-    /// The large value with this index.
     pub(super) fn large(&self, index: u32) -> &Large {
         let values = self.large.as_ref().expect("a record names a large value");
         values.values[index as usize].as_ref().expect("a record names a large value")
     }
 
-    /// The large values by index, with gaps.
+    /// Returns the large values by index, with `None` at free indexes.
     pub(super) fn large_values(&self) -> &[Option<Large>] {
         self.large.as_ref().map_or(&[], |large| &large.values)
     }
 
-    /// The large value with this index, to change it. The caller keeps account of its bytes.
+    /// Returns a large value for writing. The caller must update the byte counts.
     pub(super) fn large_mut(&mut self, index: u32) -> &mut Large {
         let values = self.large.as_mut().expect("a record names a large value");
         values.values[index as usize].as_mut().expect("a record names a large value")
     }
 
-    /// Takes in a large value and returns its index.
+    /// Stores a large value and returns its index.
     pub(super) fn add_large(&mut self, value: Large) -> u32 {
         let large = self.large.get_or_insert_default();
         match large.free.pop() {
@@ -194,7 +185,7 @@ impl SlotTable {
         }
     }
 
-    /// Gives a large value out and frees its index.
+    /// Removes a large value and frees its index.
     pub(super) fn take_large(&mut self, index: u32) -> Large {
         let large = self.large.as_mut().expect("a record names a large value");
         let value = large.values[index as usize].take().expect("a record names a large value");
@@ -205,7 +196,7 @@ impl SlotTable {
         value
     }
 
-    /// Approximate bytes of the key in `blob` with its value and its share of the index.
+    /// Returns the approximate size of the key in `blob`, including its value and its share of the index.
     pub(super) fn key_bytes(&self, blob: &Blob) -> usize {
         let large = match Record::of(blob).payload() {
             Payload::Large(index) => self.large(index).bytes(),
@@ -214,7 +205,8 @@ impl SlotTable {
         record_bytes(blob) + large
     }
 
-    /// Compacts its keys and values. No snapshot or journal depends on the index of a large value.
+    /// Compacts the keys and values. This may renumber large values, which is safe because no snapshot or journal
+    /// depends on their indexes.
     pub(super) fn compact(&mut self, compaction: &mut Compaction) -> Step {
         self.table.compact(compaction, |compaction, blob| {
             let Some(large) = &mut self.large else { return DONE };
@@ -231,7 +223,7 @@ impl SlotTable {
     }
 }
 
-/// The earliest expiry of a large value's fields.
+/// Returns the earliest field expiry, if the value is a hash that has one.
 pub(super) fn field_due(large: &Large) -> Option<UnixMs> {
     match large {
         Large::Hash(hash) => hash.first_expiry(),

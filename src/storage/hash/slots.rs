@@ -1,4 +1,4 @@
-//! Work on whole slots: hiding, counting and clearing them.
+//! Operations on whole slots: hiding, counting and clearing.
 
 use super::dense::hash_of;
 use super::record::Record;
@@ -8,7 +8,7 @@ use crate::storage::hidden::Hidden;
 use crate::storage::{Address, SlotUsage, StorageResult};
 use crate::types::{Db, Slot, SlotSet};
 
-/// Bytes of cleared values from which another thread frees them.
+/// Total size from which cleared values are freed on a background thread.
 const LAZY_FREE_MIN_BYTES: usize = 1 << 20;
 
 impl HashEngine {
@@ -18,7 +18,7 @@ impl HashEngine {
         self.databases.iter_mut().flatten().for_each(|database| database.hide(hidden));
     }
 
-    /// Loads a chunk as [`Self::load_chunk`] does. A key that `admits` refuses counts as damage.
+    /// Like [`Self::load_chunk`], but reports corruption for any key that `admits` rejects.
     pub(in crate::storage) fn load_admitted(
         &mut self,
         chunk: &[u8],
@@ -27,18 +27,16 @@ impl HashEngine {
         chunk::load(chunk, access::first(self.clock), &mut self.databases, admits)
     }
 
-    /// The keys of a slot in all databases.
+    /// Returns the count and size of a slot's keys across all databases.
     pub(in crate::storage) fn slot_usage(&self, slot: Slot) -> SlotUsage {
         let tables = self.databases.iter().flatten().filter_map(|database| database.slot(slot));
         tables.map(|table| SlotUsage { keys: table.table.len() as u64, bytes: table.bytes as u64 }).sum()
     }
 
-    /// Number of keys in some slots of a database.
     pub(in crate::storage) fn keys_in_slots(&self, db: Db, slots: &SlotSet) -> u64 {
         self.database(db).map_or(0, |database| database.keys_in(slots.iter()))
     }
 
-    /// Whether any database has a key in these slots.
     pub(in crate::storage) fn has_keys_in(&self, slots: &SlotSet) -> bool {
         self.tables_in(slots).any(|(_, table)| table.table.len() > 0)
     }
@@ -60,7 +58,7 @@ impl HashEngine {
             .flat_map(move |(db, database)| slots.iter().filter_map(move |slot| Some((db, database.slot(slot)?))))
     }
 
-    /// Removes up to `limit` keys of some slots, in one database or in all. Returns how many.
+    /// Removes up to `limit` keys of `slots`, in the database `only` or in all. Returns the number removed.
     pub(in crate::storage) fn clear_slots(&mut self, slots: &SlotSet, only: Option<Db>, limit: usize) -> usize {
         assert!(!self.has_savepoint(), "clearing slots cannot be rolled back");
         let (mut removed, mut values) = (0, Vec::new());
@@ -68,7 +66,7 @@ impl HashEngine {
             let is_meant = only.is_none_or(|db| usize::from(db.0) == number);
             let Some(database) = database.as_mut().filter(|_| is_meant) else { continue };
             for slot in slots.iter() {
-                // No other key takes the place of the last one.
+                // Remove from the end, so that no other key has to move.
                 while removed < limit
                     && let Some(last) = database.slot(slot).and_then(|table| table.table.len().checked_sub(1))
                 {

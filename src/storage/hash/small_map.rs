@@ -1,7 +1,7 @@
 //! An ordered map that is a sorted vector while it is small.
 //!
-//! A `BTreeMap` allocates room for eleven entries with its first one. That would be most of the memory of a short stream, or of a
-//! hash with a few expiring fields, which are counted by their entries.
+//! A `BTreeMap` allocates a node for eleven entries on its first insert. That would dominate the memory of a short
+//! stream or of a hash with a few expiring fields, whose sizes are accounted per entry.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -10,9 +10,9 @@ use std::ops::{Bound, RangeBounds};
 
 use crate::types::compaction::{Compaction, DONE, Step, TreeKey};
 
-/// A longer map is a tree.
+/// Above this length the map becomes a tree.
 const VECTOR_MAX_ENTRIES: usize = 32;
-/// A map that shrinks to this length becomes a vector without spare room.
+/// A map that shrinks to this length becomes a vector without spare capacity.
 const SHRUNK_ENTRIES: usize = 11;
 
 /// The methods behave like those of `BTreeMap`.
@@ -106,7 +106,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// Adds an entry. If the key exists, returns its present value and the rejected one instead.
+    /// Adds an entry. If the key exists, returns its current value and the rejected value instead.
     #[inline]
     pub(super) fn try_insert(&mut self, key: K, value: V) -> Result<(), (&mut V, V)> {
         if let Self::Vector(entries) = self
@@ -159,7 +159,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    /// Compacts the map, unless it is long. `renew` gets each entry that moves.
+    /// Compacts the map in one step, unless it is long. Each entry that moves is passed through `renew`.
     pub(super) fn compact_short(&mut self, compaction: &mut Compaction, renew: impl FnMut((K, V)) -> (K, V)) {
         match self {
             Self::Vector(entries) => {
@@ -192,7 +192,7 @@ impl<K: TreeKey, V> SmallMap<K, V> {
         }
     }
 
-    /// Compacts the map, and then has `visit` compact each value.
+    /// Compacts the map, and calls `visit` to compact each value.
     pub(super) fn compact_with_values(
         &mut self,
         compaction: &mut Compaction,

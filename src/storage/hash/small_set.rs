@@ -1,12 +1,12 @@
-//! A small set as one run of bytes.
+//! The compact encodings of a small set, each a single byte string.
 //!
 //! ```text
-//! small set := 0 | count: varint | count * (length: varint | member)      in the order of adding
-//!            | width: u8 = 2, 4 or 8 | numbers of so many bytes each      an intset, in order of size
+//! small set := 0 | count: varint | count * (length: varint | member)      a listpack, in insertion order
+//!            | width: u8 = 2, 4 or 8 | numbers of `width` bytes each      an intset, in ascending order
 //! ```
 //!
-//! Numbers are little-endian, and as wide as the widest of them once needed. The first form reports the encoding
-//! `listpack`, the second `intset`. Lookups walk the one and bisect the other.
+//! Numbers are little-endian. The width grows to fit the largest number added, and never shrinks. Lookups are linear in
+//! a `listpack`, and use binary search in an `intset`.
 
 use crate::codec::{Reader, push_sized, push_varint, read_varint};
 use crate::storage::StorageResult;
@@ -14,10 +14,10 @@ use crate::storage::object_codec::{corrupt, refuse_duplicates};
 use crate::storage::sets::{SetEncoding, VisitMember};
 use crate::types::number::parse_i64;
 
-/// First byte of the form for any members.
+/// First byte of the listpack form.
 const LISTPACK: u8 = 0;
 
-/// Makes `out` an empty set of an encoding.
+/// Resets `out` to an empty set with this encoding.
 pub(super) fn clear(out: &mut Vec<u8>, encoding: SetEncoding) {
     out.clear();
     match encoding {
@@ -26,12 +26,10 @@ pub(super) fn clear(out: &mut Vec<u8>, encoding: SetEncoding) {
     }
 }
 
-/// Its encoding.
 pub(super) fn encoding(set: &[u8]) -> SetEncoding {
     if set[0] == LISTPACK { SetEncoding::Listpack } else { SetEncoding::Intset }
 }
 
-/// Number of members.
 pub(super) fn len(set: &[u8]) -> usize {
     match set[0] {
         LISTPACK => listpack_header(set).0,
@@ -39,13 +37,13 @@ pub(super) fn len(set: &[u8]) -> usize {
     }
 }
 
-/// Number of members of a listpack, and where the first one is.
+/// Returns a listpack's member count and the offset of its first member.
 fn listpack_header(set: &[u8]) -> (usize, usize) {
     let (count, used) = read_varint(&set[1..]).expect("small sets are verified when they are made");
     (count as usize, 1 + used)
 }
 
-/// The members of a listpack, each with the place where it begins.
+/// Iterates over a listpack's members, each with the offset of its length prefix.
 fn listpack_members(set: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let mut next = listpack_header(set).1;
     std::iter::from_fn(move || {
@@ -59,7 +57,6 @@ fn listpack_members(set: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     })
 }
 
-/// The number at a position of an intset.
 fn number(set: &[u8], position: usize) -> i64 {
     let width = usize::from(set[0]);
     let bytes = &set[1 + position * width..1 + (position + 1) * width];
@@ -70,7 +67,7 @@ fn number(set: &[u8], position: usize) -> i64 {
     }
 }
 
-/// Where a number is in an intset, or would be.
+/// Binary-searches an intset. `Err` holds the insertion position.
 fn search(set: &[u8], wanted: i64) -> Result<usize, usize> {
     let (mut low, mut high) = (0, len(set));
     while low < high {
@@ -84,7 +81,7 @@ fn search(set: &[u8], wanted: i64) -> Result<usize, usize> {
     Err(low)
 }
 
-/// Bytes that a number needs in an intset.
+/// Returns the intset width that a number needs, in bytes.
 fn width_of(number: i64) -> u8 {
     if i16::try_from(number).is_ok() {
         2
@@ -95,7 +92,6 @@ fn width_of(number: i64) -> u8 {
     }
 }
 
-/// Whether it has a member.
 pub(super) fn contains(set: &[u8], member: &[u8]) -> bool {
     match encoding(set) {
         SetEncoding::Intset => parse_i64(member).is_some_and(|wanted| search(set, wanted).is_ok()),
@@ -103,7 +99,7 @@ pub(super) fn contains(set: &[u8], member: &[u8]) -> bool {
     }
 }
 
-/// Visits its members in order until `visit` wants no more.
+/// Visits the members in order until `visit` returns false.
 pub(super) fn for_each(set: &[u8], visit: &mut VisitMember<'_>) {
     match encoding(set) {
         SetEncoding::Intset => {
@@ -116,7 +112,6 @@ pub(super) fn for_each(set: &[u8], visit: &mut VisitMember<'_>) {
     }
 }
 
-/// Visits the member at a position.
 pub(super) fn nth(set: &[u8], position: usize, visit: &mut dyn FnMut(&[u8])) {
     match encoding(set) {
         SetEncoding::Intset => visit(itoa::Buffer::new().format(number(set, position)).as_bytes()),
@@ -127,7 +122,7 @@ pub(super) fn nth(set: &[u8], position: usize, visit: &mut dyn FnMut(&[u8])) {
     }
 }
 
-/// Length of the longest number of an intset as text.
+/// Returns the length of an intset's longest member in decimal.
 pub(super) fn longest_number(set: &[u8]) -> usize {
     let digits = |position| itoa::Buffer::new().format(number(set, position)).len();
     match len(set) {
@@ -136,7 +131,7 @@ pub(super) fn longest_number(set: &[u8]) -> usize {
     }
 }
 
-/// Adds a member that is not there and fits the encoding: to an intset, a number.
+/// Adds a member, which must be new. For an intset it must be an integer.
 pub(super) fn add(set: &mut Vec<u8>, member: &[u8]) {
     if encoding(set) == SetEncoding::Listpack {
         set_listpack_len(set, listpack_header(set).0 + 1);
@@ -159,7 +154,7 @@ pub(super) fn add(set: &mut Vec<u8>, member: &[u8]) {
     set.splice(place..place, added.to_le_bytes()[..width].iter().copied());
 }
 
-/// Removes a member; returns whether it was there. The others keep their order.
+/// Removes a member, preserving the order of the others. Returns whether it existed.
 pub(super) fn remove(set: &mut Vec<u8>, member: &[u8]) -> bool {
     if encoding(set) == SetEncoding::Listpack {
         let found = listpack_members(set).find(|(_, other)| *other == member);
@@ -174,7 +169,7 @@ pub(super) fn remove(set: &mut Vec<u8>, member: &[u8]) -> bool {
     true
 }
 
-/// Where a member that stands in the set ends in it.
+/// Returns the offset at which `member` ends. It must be a subslice of `set`.
 fn end_of(set: &[u8], member: &[u8]) -> usize {
     member.as_ptr().addr() - set.as_ptr().addr() + member.len()
 }
@@ -190,7 +185,7 @@ fn set_listpack_len(set: &mut Vec<u8>, count: usize) {
     set.splice(1..end, encoded);
 }
 
-/// Makes an intset a listpack of the same members in the same order.
+/// Converts an intset to a listpack, preserving the order.
 pub(super) fn make_listpack(set: &mut Vec<u8>) {
     let mut listpack = vec![LISTPACK];
     push_varint(&mut listpack, len(set) as u64);
@@ -201,7 +196,7 @@ pub(super) fn make_listpack(set: &mut Vec<u8>) {
     *set = listpack;
 }
 
-/// Verifies bytes from outside; afterwards every function above can read them.
+/// Validates untrusted bytes. The other functions of this module assume a valid encoding.
 pub(super) fn verify(set: &[u8]) -> StorageResult<()> {
     let mut reader = Reader::new(set, "small set");
     match reader.u8()? {

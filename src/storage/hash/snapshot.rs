@@ -1,14 +1,15 @@
-//! Snapshots of the engine beside writes, without fork and without a copy of the data.
+//! Point-in-time snapshots that run concurrently with writes, without forking the process or copying the data.
 //!
-//! Beginning one costs nothing: each database notes a [`Part`], with a bit for every slot that is done. The snapshot's task then
-//! serialises the slots in order, in steps of at most a chunk under the shard's read lock ([`HashSnapshot::serialise_slot`]).
-//! A write first keeps the one or two keys that it changes, unless they are serialised ([`Part::before_change`], `originals`).
+//! Beginning a snapshot only registers a [`Part`] with each database, which has a *done* bit for every slot. The
+//! snapshot's task then serializes the slots in order, in bounded steps under the shard's read lock
+//! ([`HashSnapshot::serialise_slot`]). A write first saves the one or two keys that it changes, unless they have been
+//! serialized already ([`Part::before_change`], `originals`).
 //!
-//! So each slot is written as it was at the beginning. A database that is flushed meanwhile is
-//! handed to the part whole, and read from there. Databases that are swapped take their parts along.
+//! So each slot is written as it was at the start. A database that is flushed meanwhile is passed to its part, and read
+//! from there. Swapped databases keep their parts.
 //!
-//! Large values are not serialised under the lock: the snapshot shares their pieces, and a write copies the piece that it
-//! changes (`frozen`). What writes have kept is at worst, with the task stalled, the data set.
+//! Large values are not serialized under the lock: the snapshot shares their pieces, copy-on-write (`frozen`). If the
+//! task stalls, the saved keys can grow to the size of the data set.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,42 +24,42 @@ use super::originals::Originals;
 use super::slot_table::SlotTable;
 use crate::types::{Db, SLOT_COUNT, Slot};
 
-/// Bytes after which one step of the walk ends, so that the lock is held for less than a millisecond.
+/// A step ends after this many bytes, so that the lock is held for less than a millisecond.
 const STEP_BYTES: usize = 64 * 1024;
 
-/// What all parts of a snapshot share.
 #[derive(Default)]
 struct Shared {
     writer: Mutex<ChunkWriter>,
-    /// The snapshot was finished or abandoned: nothing wants the slots any more.
+    /// Set when the snapshot has finished or was abandoned, so that writes stop saving keys.
     over: AtomicBool,
 }
 
-/// One database as of the beginning of a snapshot.
+/// A snapshot's state for one database.
 pub(super) struct Part {
-    /// Its number at that time.
+    /// The database's number at the start of the snapshot.
     db: Db,
-    /// A bit for each slot that was serialised, or had no keys.
+    /// A bit for each slot that has been serialized, was empty, or is excluded.
     done: Vec<AtomicU64>,
-    /// Of the other slots, those that have changed or are serialised in part.
+    /// The remaining slots that have changed or are partly serialized.
     changed: Mutex<BTreeMap<Slot, Originals>>,
     shared: Arc<Shared>,
-    /// The database itself, if it was flushed since.
+    /// The database, if it was flushed after the snapshot began.
     retired: Mutex<Option<Arc<Database>>>,
 }
 
 impl Part {
-    /// Whether nothing wants the slots any more.
+    /// Returns whether the snapshot has finished or was abandoned.
     pub(super) fn is_over(&self) -> bool {
         self.shared.over.load(Ordering::Relaxed)
     }
 
-    /// The word and the bit of a slot in `done`. The shard's lock orders the walk and the writes: they never use it concurrently.
+    /// Returns a slot's word and bit in `done`. The shard's lock keeps the snapshot's task and writes from using it
+    /// concurrently.
     fn done_bit(&self, slot: Slot) -> (&AtomicU64, u64) {
         (&self.done[usize::from(slot.0) / 64], 1 << (slot.0 % 64))
     }
 
-    /// Secures the length of a slot that is about to change, and the keys at some positions.
+    /// Saves the length of a slot that is about to change, and the keys at `positions`.
     pub(super) fn before_change(&self, slot: Slot, table: Option<&SlotTable>, positions: &[usize]) {
         let (word, bit) = self.done_bit(slot);
         if word.load(Ordering::Relaxed) & bit != 0 {
@@ -73,7 +74,7 @@ impl Part {
         }
     }
 
-    /// The first slot from `from` on that had keys and is not serialised.
+    /// Returns the first slot at or after `from` that had keys and is not fully serialized.
     fn next_slot(&self, database: &Database, from: usize) -> Option<Slot> {
         let is_wanted = |&slot: &Slot| {
             let (word, bit) = self.done_bit(slot);
@@ -85,7 +86,7 @@ impl Part {
         occupied.into_iter().chain(changed).min()
     }
 
-    /// Serialises the next keys of such a slot; returns the bytes written.
+    /// Serializes the next keys of a slot from `next_slot`. Returns the bytes written.
     fn serialise(&self, slot: Slot, table: Option<&SlotTable>) -> usize {
         let mut changed = self.changed.lock();
         let mut originals = changed.remove(&slot).or_else(|| table.map(Originals::of)).expect("the slot had keys");
@@ -99,20 +100,20 @@ impl Part {
         written
     }
 
-    /// Takes a database that leaves the engine.
+    /// Takes ownership of a database that was removed from the engine.
     pub(super) fn take_over(&self, database: Arc<Database>) {
         *self.retired.lock() = Some(database);
     }
 }
 
-/// Where the walk of a snapshot goes on. The default is its beginning.
+/// Where a snapshot's serialization resumes. The default is the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotCursor {
     part: usize,
     slot: usize,
 }
 
-/// A snapshot being taken. Dropping it before [`finish`](Self::finish) abandons it.
+/// A running snapshot. Dropping it before [`finish`](Self::finish) abandons it.
 pub struct HashSnapshot {
     parts: Vec<Arc<Part>>,
     shared: Arc<Shared>,
@@ -120,7 +121,7 @@ pub struct HashSnapshot {
 }
 
 impl HashSnapshot {
-    /// Begins with the databases that have keys. Slots that are not wanted count as done.
+    /// Begins a snapshot of `databases`. The `unwanted` slots are marked as done.
     pub(super) fn begin<'d>(
         databases: impl Iterator<Item = (Db, &'d mut Database)>,
         unwanted: impl Iterator<Item = Slot>,
@@ -144,11 +145,10 @@ impl HashSnapshot {
         Self { parts, shared, walked: AtomicBool::new(false) }
     }
 
-    /// Serialises some keys from `next` on, at least one if any is left. Returns where to resume,
-    /// or `None` when all are done.
+    /// Serializes the next keys, at least one if any is left. Returns where to resume, or `None` when all are done.
     ///
     /// # Panics
-    /// When `engine` is not the one the snapshot was begun on.
+    /// If `engine` is not the engine on which the snapshot began.
     pub fn serialise_slot(&self, engine: &HashEngine, next: SlotCursor) -> Option<SlotCursor> {
         let SlotCursor { mut part, mut slot } = next;
         let mut written = 0;
@@ -170,29 +170,29 @@ impl HashSnapshot {
         None
     }
 
-    /// With `whole`, writes only chunks that builds before feature level 4 read: a value other than a list stands in one chunk.
-    /// Must be called before the engine changes.
+    /// If `whole` is true, writes only chunks that builds before feature level 4 can read, so that only lists are split
+    /// into parts. Must be called before the engine changes.
     #[must_use]
     pub fn with_whole_values(self, whole: bool) -> Self {
         self.shared.writer.lock().whole_values = whole;
         self
     }
 
-    /// Whether the last value in a chunk goes on in the next.
+    /// Returns whether the last value of a chunk continues in the next chunk.
     pub fn is_unfinished(chunk: &[u8]) -> bool {
         chunk::is_unfinished(chunk)
     }
 
-    /// Takes the full chunks out of the queue, to write them out. Their order matters.
+    /// Takes the completed chunks from the queue. The caller must write them in order.
     pub fn drain(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
         let pieces = self.shared.writer.lock().take_full();
         pieces.into_iter().flat_map(Piece::into_chunks)
     }
 
-    /// Ends the snapshot and gives out the last chunks.
+    /// Ends the snapshot and returns the remaining chunks.
     ///
     /// # Panics
-    /// When [`serialise_slot`](Self::serialise_slot) has not answered that all is done.
+    /// If [`serialise_slot`](Self::serialise_slot) has not returned `None` yet.
     pub fn finish(self) -> impl Iterator<Item = Vec<u8>> + use<> {
         assert!(self.walked.load(Ordering::Relaxed), "a snapshot is finished after its walk");
         self.shared.over.store(true, Ordering::Relaxed);
@@ -204,7 +204,7 @@ impl HashSnapshot {
 impl Drop for HashSnapshot {
     fn drop(&mut self) {
         self.shared.over.store(true, Ordering::Relaxed);
-        // The engine lets go of the parts at its next writes. What they hold is freed here.
+        // The engine drops the parts only on later writes, so free their contents now.
         self.shared.writer.lock().take();
         for part in &self.parts {
             part.retired.lock().take();

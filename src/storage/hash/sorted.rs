@@ -15,13 +15,13 @@ use crate::storage::zsets::{ScoreRule, VisitMember, ZaddOutcome, ZsetEdge, compa
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::rng::Rng;
 
-/// Average bytes that a member takes beside its record: a score and its share of the growth.
+/// Average bytes per member for its score, including spare capacity.
 const SCORE_BYTES: usize = 9;
 
-/// A sorted set with a table and an order of its own. It reports the encoding `skiplist`.
+/// A sorted set with its own table and rank tree, reported as `skiplist`.
 ///
-/// Members are records without a payload, in the order of their addition; scores stand beside them, at the same
-/// positions, so that comparing scores reads nothing else.
+/// Members are records with an empty payload, in table order. Scores are in a parallel vector, so that comparing scores
+/// reads no record.
 #[derive(Clone)]
 pub(super) struct LargeZset {
     table: DenseTable,
@@ -32,7 +32,6 @@ pub(super) struct LargeZset {
 }
 
 impl LargeZset {
-    /// An empty sorted set with room for `members` members.
     fn with_capacity(members: usize) -> Self {
         Self {
             table: DenseTable::with_capacity(members),
@@ -42,7 +41,7 @@ impl LargeZset {
         }
     }
 
-    /// The large form of members that are in order, none twice.
+    /// Builds a set from distinct members in sort order.
     pub(super) fn from_ordered<'m>(members: impl ExactSizeIterator<Item = (f64, &'m [u8])>) -> Self {
         let mut zset = Self::with_capacity(members.len());
         for (score, member) in members {
@@ -53,8 +52,8 @@ impl LargeZset {
         zset
     }
 
-    /// The large form of members in any order, which becomes the order of walks and random draws. `None` when one
-    /// stands twice.
+    /// Builds a set from members in any order, which becomes the table order for scans and random picks. Returns `None`
+    /// on a duplicate.
     pub(super) fn from_unordered<'m>(members: impl ExactSizeIterator<Item = (f64, &'m [u8])>) -> Option<Self> {
         let mut zset = Self::with_capacity(members.len());
         for (score, member) in members {
@@ -72,8 +71,8 @@ impl LargeZset {
         Some(zset)
     }
 
-    /// The large form of members of which none stands twice. Those that another set has stay in its order: a walk of that set meets
-    /// them in this one.
+    /// Builds a set of distinct members to replace `before`. Members that `before` also has keep their relative order,
+    /// so that a running scan still visits them.
     pub(super) fn in_place_of(before: &Self, members: Vec<(f64, &[u8])>) -> Self {
         let place = |member: &[u8]| before.table.find(hash_of(member), member).unwrap_or(usize::MAX);
         let mut placed: Vec<_> = members.into_iter().map(|(score, member)| (place(member), score, member)).collect();
@@ -82,38 +81,33 @@ impl LargeZset {
         Self::from_unordered(members).expect("each member stands once")
     }
 
-    /// The large form of a compact sorted set.
     pub(super) fn from_compact(bytes: &[u8]) -> Self {
         let members: Vec<(f64, &[u8])> = compact_zset::iter(bytes).collect();
         Self::from_ordered(members.into_iter())
     }
 
-    /// Number of members.
     pub(super) fn len(&self) -> usize {
         self.scores.len()
     }
 
-    /// Approximate bytes of all members.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + SCORE_BYTES * self.len() + Ranking::bytes(self.len())
     }
 
-    /// The records by member.
     pub(super) fn table(&self) -> &DenseTable {
         &self.table
     }
 
-    /// The scores, at the positions of their members.
+    /// Returns the scores, indexed by member position.
     pub(super) fn scores(&self) -> &Paged<f64> {
         &self.scores
     }
 
-    /// Makes room for so many more members.
     pub(super) fn reserve(&mut self, members: usize) {
         self.table.reserve(members);
     }
 
-    /// Adds a member, unless it is there; returns whether it was not.
+    /// Adds a member. Returns `false`, changing nothing, if it exists.
     pub(super) fn load(&mut self, member: &[u8], score: f64) -> bool {
         let hash = hash_of(member);
         let is_new = self.table.find(hash, member).is_none();
@@ -125,7 +119,7 @@ impl LargeZset {
         is_new
     }
 
-    /// Members with their scores, in the order of their addition.
+    /// Iterates over the scores and members in table order.
     pub(super) fn unordered(&self) -> impl Iterator<Item = (f64, &[u8])> {
         self.scores.iter().zip(prefetched(self.table.entries())).map(|(&score, blob)| (score, Record::of(blob).key()))
     }
@@ -134,7 +128,7 @@ impl LargeZset {
         Items { table: &self.table, scores: &self.scores }
     }
 
-    /// Adds a member that is not there; the order does not know it yet.
+    /// Appends a new member without adding it to `ranking`.
     fn push(&mut self, hash: u64, member: &[u8], score: f64) {
         let blob = record::create(member, None, Payload::Bytes { bytes: b"", edited: false }, 0);
         self.bytes += record_bytes(&blob);
@@ -142,7 +136,7 @@ impl LargeZset {
         self.scores.push(score);
     }
 
-    /// Adds members in turn, or changes their scores, as the rule says.
+    /// Adds or updates the members in order, as `rule` allows.
     pub(super) fn add(&mut self, members: &[(&[u8], f64)], rule: ScoreRule, outcome: &mut ZaddOutcome) {
         for &(member, given) in members {
             let hash = hash_of(member);
@@ -161,7 +155,7 @@ impl LargeZset {
         }
     }
 
-    /// Removes a member; returns whether it was there.
+    /// Removes a member. Returns whether it existed.
     pub(super) fn remove(&mut self, member: &[u8]) -> bool {
         let hash = hash_of(member);
         let found = self.table.find(hash, member);
@@ -171,7 +165,7 @@ impl LargeZset {
         found.is_some()
     }
 
-    /// Puts back a member that was removed from a position.
+    /// Reinserts a removed member at its former position.
     pub(super) fn restore(&mut self, position: usize, member: &[u8], score: f64) {
         let last = self.len();
         if position != last {
@@ -184,19 +178,19 @@ impl LargeZset {
         self.ranking.insert(Items { table: &self.table, scores: &self.scores }, position as u32);
     }
 
-    /// Puts back an earlier score of the member at a position.
+    /// Restores the earlier score of the member at `position`.
     pub(super) fn restore_score(&mut self, position: usize, score: f64) {
         self.ranking.remove(Items { table: &self.table, scores: &self.scores }, position as u32);
         self.scores[position] = score;
         self.ranking.insert(Items { table: &self.table, scores: &self.scores }, position as u32);
     }
 
-    /// The position of the member with a rank.
+    /// Returns the position of the member with this rank.
     pub(super) fn position_of_rank(&self, rank: usize) -> usize {
         self.ranking.nth(rank).expect("the rank is below the length") as usize
     }
 
-    /// Starts loading what the removal of the members with some ranks reads, if the set is too large for the caches.
+    /// Prefetches for removing a range of ranks, if the set is too large for the CPU caches.
     pub(super) fn prefetch_removals(&self, ranks: Range<usize>) {
         if !self.scores.has_pages() {
             return;
@@ -207,12 +201,12 @@ impl LargeZset {
             positions.push(position as usize);
             true
         });
-        // The last members take their places, which the order has to be told.
+        // The last members will fill the gaps, which updates their leaves in `ranking`.
         (self.len() - positions.len()..self.len()).for_each(|last| self.ranking.prefetch_leaf(self.scores[last]));
         self.table.prefetch_removals(&positions);
     }
 
-    /// Removes the member at a position, which has this rank, after `visit` has seen it.
+    /// Removes the member at `position`, whose rank is `rank`, and passes it to `visit`.
     pub(super) fn remove_position(&mut self, position: usize, rank: usize, visit: &mut dyn FnMut(&[u8], f64)) {
         let member = self.table.record(position).key();
         visit(member, self.scores[position]);
@@ -223,7 +217,7 @@ impl LargeZset {
         let last = self.scores.len() - 1;
         let items = Items { table: &self.table, scores: &self.scores };
         if rank.is_none() {
-            // The index arrives while the order is changed. Removals by rank are prefetched in groups.
+            // Prefetch the index while `ranking` is updated. Removals by rank were already prefetched in batches.
             self.table.prefetch_positions(hash_of(items.member(last as u32)));
             self.table.entries()[last.saturating_sub(1)].prefetch();
         }
@@ -264,12 +258,10 @@ impl<'a> SortedSet<'a> {
         Self(Form::Large(zset))
     }
 
-    /// Whether it is kept compactly.
     pub fn is_compact(&self) -> bool {
         matches!(self.0, Form::Compact(_))
     }
 
-    /// Number of members.
     pub fn len(&self) -> u64 {
         match self.0 {
             Form::Compact(bytes) => compact_zset::len(bytes) as u64,
@@ -277,12 +269,11 @@ impl<'a> SortedSet<'a> {
         }
     }
 
-    /// Never true: empty sorted sets do not exist.
+    /// Always false: empty sorted sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The score of a member.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match self.0 {
             Form::Compact(bytes) => compact_zset::score(bytes, member),
@@ -290,7 +281,6 @@ impl<'a> SortedSet<'a> {
         }
     }
 
-    /// Rank and score of a member.
     pub fn rank(&self, member: &[u8]) -> Option<(u64, f64)> {
         match self.0 {
             Form::Compact(bytes) => {
@@ -304,7 +294,7 @@ impl<'a> SortedSet<'a> {
         }
     }
 
-    /// Number of members before a place.
+    /// Returns the number of members before `edge`.
     pub fn count_before(&self, edge: ZsetEdge<'_>) -> u64 {
         match self.0 {
             Form::Compact(bytes) => {
@@ -331,7 +321,7 @@ impl<'a> SortedSet<'a> {
         }
     }
 
-    /// Visits the members with the ranks of a range, upwards or, when `reverse`, downwards.
+    /// Visits the members in a range of ranks, descending if `reverse`.
     pub fn walk(&self, ranks: Range<u64>, reverse: bool, visit: &mut VisitMember<'_>) {
         let ranks = ranks.start as usize..ranks.end as usize;
         match self.0 {
@@ -351,8 +341,8 @@ impl<'a> SortedSet<'a> {
         }
     }
 
-    /// One step of `ZSCAN`. A large set is walked downwards through the order of addition, and the cursor is the
-    /// position below which to resume; a compact one is visited whole.
+    /// Runs one step of `ZSCAN`. A large set is scanned downwards in table order, and the cursor is the position below
+    /// which to resume. A compact set is returned in a single step.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> ScanCursor {
         let Form::Large(zset) = self.0 else {
             self.walk(0..self.len(), false, visit);

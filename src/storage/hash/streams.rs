@@ -1,4 +1,4 @@
-//! Streams in memory.
+//! The `StreamEngine` implementation of the hash engine.
 
 use super::database::NewValue;
 use super::dense::hash_of;
@@ -10,7 +10,7 @@ use crate::storage::streams::{EditStream, StreamEngine, StreamObject, StreamView
 use crate::storage::{Address, StorageError, StorageResult};
 use crate::types::UnixMs;
 
-/// The stream that a record names, `WrongType` when it is something else.
+/// Returns the large-value index and the stream that a payload refers to, or `WrongType`.
 fn stream_of<'a>(table: &'a SlotTable, payload: Payload<'_>) -> StorageResult<(u32, &'a MemoryStream)> {
     match payload {
         Payload::Large(index) => match table.large(index) {

@@ -1,7 +1,8 @@
-//! Values that go to another key as they are, for RENAME, MOVE and COPY.
+//! Moves and copies values between keys, for RENAME, MOVE and COPY.
 //!
-//! Encodings have a history: a string that was edited stays `raw`, and a collection that shrank keeps its table. So values
-//! are not taken apart and rebuilt, as they are when they move to another engine.
+//! An encoding depends on the value's history: an edited string stays `raw`, and a collection that shrank keeps its
+//! table. To preserve this, values are not decoded and rebuilt as they are for a move to another engine, except where
+//! `copy_of` allows it.
 
 use super::database::NewValue;
 use super::database_mut;
@@ -16,7 +17,7 @@ use crate::storage::{Address, Engine, Expiry, StorageResult};
 use crate::types::UnixMs;
 
 impl HashEngine {
-    /// Moves a live value with its expiry. Costs the same for every size.
+    /// Moves a value and its expiry, in constant time. Returns `false` if the source does not exist.
     pub(super) fn move_value(&mut self, from: Address<'_>, to: Address<'_>, now: UnixMs) -> bool {
         let hash = hash_of(from.key);
         let Some(position) = self.live_position(from, hash, now) else { return false };
@@ -36,7 +37,7 @@ impl HashEngine {
         true
     }
 
-    /// Copies a live value with its expiry.
+    /// Copies a value and its expiry. Returns `false` if the source does not exist.
     pub(super) fn copy_value(&mut self, from: Address<'_>, to: Address<'_>, now: UnixMs) -> StorageResult<bool> {
         let Some(found) = self.live(from, now) else { return Ok(false) };
         let expires_at = found.record.expires_at();
@@ -62,7 +63,8 @@ fn expiry(at: Option<UnixMs>) -> Expiry {
     at.map_or(Expiry::Clear, Expiry::At)
 }
 
-/// A large value again, where one that is rebuilt from its parts might be smaller or have another encoding.
+/// Copies a large value whose encoding might change if it were rebuilt. Returns `None` if the caller should rebuild it
+/// from an `Object`.
 fn copy_of(large: &Large, now: UnixMs) -> Option<Large> {
     match large {
         Large::String(bytes) => Some(Large::string(bytes.to_vec())),

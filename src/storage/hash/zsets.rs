@@ -1,4 +1,4 @@
-//! Sorted sets in memory: writes, in both their forms.
+//! Writes to sorted sets, in the compact and the large form.
 
 use std::ops::Range;
 
@@ -56,7 +56,7 @@ impl ZsetEngine for HashEngine {
         }
         for (index, &(member, given)) in members.iter().enumerate() {
             let old = compact_zset::score(scratch, member);
-            // A member that may break a threshold is left to the large form, which takes all the rest.
+            // If this member would exceed a threshold, convert to the large form and add the remaining members there.
             let full = compact_zset::len(scratch) >= encoding.zset_max_listpack_entries;
             if old.is_none() && !rule.only_present && (full || !fits(encoding, member)) {
                 let mut large = LargeZset::from_compact(scratch);
@@ -177,8 +177,8 @@ impl ZsetEngine for HashEngine {
 }
 
 impl HashEngine {
-    /// Removes members by the closure for the form that a sorted set has, and the key with the last member. Returns
-    /// what the closure says it removed.
+    /// Removes members with the closure that matches the set's form, and the key if no member is left. Returns the
+    /// closure's count.
     fn shrink_zset(
         &mut self,
         at: Address<'_>,

@@ -1,7 +1,8 @@
-//! What a database must do to return to its savepoint.
+//! A database's undo journal for the savepoint.
 //!
-//! Entries are undone in the opposite order, and each key returns to its position in its slot. So an entry names a position instead
-//! of a key. Undoing goes the way of all writes, which keeps counts and indexes and serves running snapshots.
+//! Entries are undone in reverse order, and each key returns to its former position in its slot. So an entry can store
+//! a position instead of a key. Undoing uses the normal write path, which maintains counts and indexes and notifies
+//! running snapshots.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -14,20 +15,19 @@ use crate::storage::hash::record::{Payload, Record};
 use crate::storage::hash::slot_table::Large;
 use crate::types::{Slot, UnixMs};
 
-/// Bytes from which a record is copied only for the first of several writes.
+/// A record of at least this size is saved only once for repeated overwrites.
 const COPIED_ONCE_MIN_BYTES: usize = 256;
 
-/// What happened at a position.
+/// A change to the key at a position, with its previous state.
 enum Undo {
-    /// The key is new.
     Added,
-    /// The key had this record and this large value.
+    /// The key's previous record and large value.
     Replaced(Blob, Option<Large>),
-    /// The same of a key that is gone. A large value that went to another key is not here.
+    /// The record and large value of a removed key. The large value is `None` if it moved to another key.
     Removed(Blob, Option<Large>),
-    /// The key had this expiry.
+    /// The key's previous expiry.
     Expiry(Option<UnixMs>),
-    /// Its large value had the changes from this one on.
+    /// The key's large value was modified. Holds the index of its first entry in `Changes`.
     Changed(usize),
 }
 
@@ -35,7 +35,8 @@ enum Undo {
 pub(super) struct Journal {
     entries: Vec<(Slot, usize, Undo)>,
     pub(super) changes: Changes,
-    /// Keys that an entry brings back whole. They hold a value in their record or a string, whose writes need no further entry.
+    /// Keys that an earlier entry restores entirely. Their values are inline or strings, and further writes to them
+    /// need no entry.
     copied: BTreeSet<(Slot, usize)>,
 }
 
@@ -45,7 +46,7 @@ impl Journal {
     }
 }
 
-/// The value of a record that was kept.
+/// Rebuilds the value of a saved record.
 fn value_of(record: Record<'_>, large: Option<Large>) -> NewValue<'_> {
     large.map_or_else(|| NewValue::Inline(record.payload()), NewValue::Large)
 }
@@ -56,12 +57,11 @@ impl Database {
         self.journal.changes.is_open
     }
 
-    /// Begins or stops to note writes.
+    /// Starts or stops journaling writes.
     pub(in crate::storage::hash) fn set_savepoint(&mut self, is_open: bool) {
         self.journal.changes.is_open = is_open;
     }
 
-    /// Number of entries in the journal.
     pub(in crate::storage::hash) fn journal_len(&self) -> usize {
         self.journal.entries.len()
     }
@@ -81,7 +81,7 @@ impl Database {
         }
     }
 
-    /// Takes the large value from a key that is about to be replaced, and leaves an empty string.
+    /// Takes the large value out of a key that is about to be replaced, leaving an empty string.
     fn detach(&mut self, slot: Slot, position: usize) -> Option<Large> {
         let index = self.large_index(slot, position)?;
         Some(self.alter_large(slot, position, index, |large, _| std::mem::replace(large, Large::string(Vec::new()))))
@@ -119,7 +119,7 @@ impl Database {
         self.journal.entries.push((slot, position, Undo::Changed(first)));
     }
 
-    /// Keeps what [`Self::take`] gave out.
+    /// Journals a key that [`Self::take`] has removed.
     #[inline(never)]
     pub(in crate::storage::hash) fn after_take(
         &mut self,
@@ -128,14 +128,14 @@ impl Database {
         record: Blob,
         large: Option<Large>,
     ) {
-        // The last key has taken its place.
+        // The last key has moved to `position`.
         let last = self.slot_len(slot);
         self.journal.copied.remove(&(slot, position));
         self.journal.copied.remove(&(slot, last));
         self.journal.entries.push((slot, position, Undo::Removed(record, large)));
     }
 
-    /// Edits a large string. A savepoint keeps the bytes of `ranges`, or without them the string.
+    /// Edits a large string. Under a savepoint, saves the bytes in `ranges`, or the whole string if `ranges` is `None`.
     pub(in crate::storage::hash) fn edit_large_string(
         &mut self,
         slot: Slot,
@@ -161,8 +161,8 @@ impl Database {
         });
     }
 
-    /// Undoes all but the first `len` entries; the savepoint must have stopped. `moved` is the large value that the earliest of
-    /// them let go to another key. Returns the large value that the earliest had put, if it put one.
+    /// Undoes all entries from index `len` on. Journaling must be off. `moved` is the large value that entry `len`
+    /// moved to another key, if any. Returns the large value that entry `len` had stored, if any.
     pub(in crate::storage::hash) fn roll_back_to(&mut self, len: usize, mut moved: Option<Large>) -> Option<Large> {
         let mut displaced = None;
         while self.journal.entries.len() > len
@@ -180,14 +180,13 @@ impl Database {
         displaced
     }
 
-    /// Undoes all entries.
     pub(in crate::storage::hash) fn roll_back(&mut self) {
         if let Some(large) = self.roll_back_to(0, None) {
             free(large);
         }
     }
 
-    /// Returns the large value that no key has any more.
+    /// Undoes one entry. Returns the large value that this displaces, if any.
     fn undo(&mut self, slot: Slot, position: usize, undo: Undo) -> Option<Large> {
         match undo {
             Undo::Added => {
@@ -223,7 +222,7 @@ impl Database {
         }
     }
 
-    /// Forgets the journal, and frees the values that only it has.
+    /// Clears the journal and frees the values saved in it.
     pub(in crate::storage::hash) fn clear_journal(&mut self) {
         for (_, _, undo) in self.journal.entries.drain(..) {
             if let Undo::Replaced(_, Some(large)) | Undo::Removed(_, Some(large)) = undo {

@@ -1,4 +1,4 @@
-//! A chunk of a list: packed elements with room before and behind them.
+//! A chunk of a list: packed elements with free space at both ends.
 
 use std::ops::Range;
 
@@ -8,18 +8,17 @@ use super::super::sharing::{Frozen, Live};
 use crate::storage::lists::ListEnd;
 use crate::types::compaction::Compaction;
 
-/// What a chunk may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::storage::hash) struct ChunkLimits {
     pub(in crate::storage::hash) bytes_max: usize,
     pub(in crate::storage::hash) count_max: usize,
 }
 
-/// Bytes of a chunk that is limited by its count; Redis's safety limit.
+/// Size limit of a chunk whose configured limit is a count. This is Redis's safety limit.
 const COUNTED_CHUNK_MAX_BYTES: usize = 8192;
 
 impl ChunkLimits {
-    /// The limits that a `list-max-listpack-size` stands for.
+    /// Converts a `list-max-listpack-size`: a count, or if negative a size from 4 to 64 KiB.
     pub(in crate::storage::hash) fn of(list_max_listpack_size: i64) -> Self {
         match usize::try_from(list_max_listpack_size) {
             Ok(count) => Self { bytes_max: COUNTED_CHUNK_MAX_BYTES, count_max: count.max(1) },
@@ -30,33 +29,30 @@ impl ChunkLimits {
         }
     }
 
-    /// Whether a chunk may hold so much.
+    /// Returns whether a chunk of this size is allowed. A single element always is.
     pub(in crate::storage::hash) fn fits(self, bytes: usize, count: usize) -> bool {
         count <= 1 || (bytes <= self.bytes_max && count <= self.count_max)
     }
 }
 
-/// Bytes that a chunk takes besides its elements: the counts of a shared piece, and the vector.
+/// Overhead per chunk: the reference counts and the `Vec` header.
 const SHARED_BYTES: usize = 48;
 
-/// A run of elements with room before and behind them.
 #[derive(Clone, Default)]
 pub(in crate::storage::hash) struct Chunk {
-    /// Room, then the elements; behind them is the room that the vector has. Shared with snapshots: what changes it makes
-    /// a copy first if one has it.
+    /// `room` bytes of free space, then the elements. The vector's spare capacity is the free space at the tail. Shared
+    /// with snapshots, copy-on-write.
     bytes: Live<Vec<u8>>,
-    /// Bytes of the room before them.
+    /// Bytes of free space in front of the elements.
     room: u32,
     count: u32,
 }
 
 impl Chunk {
-    /// The packed elements.
     pub(in crate::storage::hash) fn packed(&self) -> &[u8] {
         &self.bytes[self.room as usize..]
     }
 
-    /// Number of elements.
     pub(in crate::storage::hash) fn len(&self) -> usize {
         self.count as usize
     }
@@ -65,17 +61,17 @@ impl Chunk {
         Self::behind(packed, 0, count)
     }
 
-    /// The elements that stand in `bytes` behind some room.
+    /// Wraps a buffer in which `count` elements follow `room` bytes of free space.
     pub(in crate::storage::hash) fn behind(bytes: Vec<u8>, room: usize, count: usize) -> Self {
         Self { bytes: Live::new(bytes), room: room as u32, count: count as u32 }
     }
 
-    /// The chunk as it is now.
+    /// Returns a point-in-time view.
     pub(super) fn freeze(&self) -> FrozenChunk {
         FrozenChunk { bytes: self.bytes.freeze(), room: self.room }
     }
 
-    /// Room and elements.
+    /// Returns the buffer and the offset of its first element.
     pub(in crate::storage::hash) fn into_bytes(self) -> (Vec<u8>, usize) {
         (self.bytes.into_inner(), self.room as usize)
     }
@@ -84,14 +80,13 @@ impl Chunk {
         allocated_bytes(self.bytes.capacity()) + SHARED_BYTES
     }
 
-    /// Adds an element at an end.
     pub(in crate::storage::hash) fn push(&mut self, end: ListEnd, element: &[u8], limits: ChunkLimits) {
         match end {
             ListEnd::Tail => {
                 let needed = packed::element_bytes(element.len());
                 let bytes = self.bytes.make_mut();
                 if bytes.len() + needed > bytes.capacity() && self.room as usize >= bytes.len() / 4 {
-                    // Pops at the head have left enough room to be worth moving the rest.
+                    // Pops at the head have freed enough space to make shifting the elements worthwhile.
                     bytes.drain(..self.room as usize);
                     self.room = 0;
                 }
@@ -120,7 +115,7 @@ impl Chunk {
         self.count += 1;
     }
 
-    /// Removes elements at an end, passing each to `popped`.
+    /// Removes `count` elements from one end, passing each to `popped`.
     pub(in crate::storage::hash) fn pop(&mut self, end: ListEnd, count: usize, popped: &mut dyn FnMut(&[u8])) {
         let mut elements = Elements::of(&self.bytes[self.room as usize..]);
         match end {
@@ -135,7 +130,7 @@ impl Chunk {
         self.count -= count as u32;
     }
 
-    /// Gives back all room.
+    /// Releases the free space at both ends.
     pub(super) fn shrink(&mut self) {
         let bytes = self.bytes.make_mut();
         bytes.drain(..self.room as usize);
@@ -143,7 +138,7 @@ impl Chunk {
         bytes.shrink_to_fit();
     }
 
-    /// Puts packed elements in the place of others.
+    /// Replaces a range of elements with `count` packed elements.
     pub(in crate::storage::hash) fn splice(&mut self, range: Range<usize>, packed: &[u8], count: usize) {
         let offsets = packed::offsets_of(self.packed(), &range, self.len());
         let room = self.room as usize;
@@ -151,7 +146,7 @@ impl Chunk {
         self.count = self.count - range.len() as u32 + count as u32;
     }
 
-    /// Removes the elements of ranges, which are in order and apart.
+    /// Removes ranges of elements. The ranges must be sorted and disjoint.
     pub(super) fn remove(&mut self, ranges: &[Range<usize>]) {
         let [first, _, ..] = ranges else {
             return ranges.iter().for_each(|range| self.splice(range.clone(), &[], 0));
@@ -177,13 +172,13 @@ impl Chunk {
         self.count -= ranges.iter().map(Range::len).sum::<usize>() as u32;
     }
 
-    /// Adds the elements of another chunk behind its own.
+    /// Appends the elements of another chunk.
     pub(super) fn append(&mut self, other: &Self) {
         self.bytes.make_mut().extend_from_slice(other.packed());
         self.count += other.count;
     }
 
-    /// Takes the elements from an index on off.
+    /// Splits off and returns the elements from `index` on.
     pub(super) fn split_off(&mut self, index: usize) -> Self {
         let offset = packed::offset_of(self.packed(), index, self.len());
         let tail = self.bytes.make_mut().split_off(self.room as usize + offset);
@@ -197,20 +192,20 @@ impl Chunk {
     }
 }
 
-/// A chunk that stays as it was when it was frozen.
+/// A snapshot's read-only view of a chunk.
 pub(in crate::storage::hash) struct FrozenChunk {
     bytes: Frozen<Vec<u8>>,
     room: u32,
 }
 
 impl FrozenChunk {
-    /// The packed elements.
     pub(in crate::storage::hash) fn packed(&self) -> &[u8] {
         &self.bytes[self.room as usize..]
     }
 }
 
-/// Bytes to make room for: half as much again, but no more than a chunk can come to.
+/// Returns the new capacity: 1.5 times `used`, at least 64 and at most the chunk limit, but always enough for `needed`
+/// more bytes.
 fn grown(used: usize, needed: usize, limits: ChunkLimits) -> usize {
     let enough = used + needed;
     enough.max((used + used / 2).max(64).min(limits.bytes_max))

@@ -1,12 +1,12 @@
-//! A large list: a deque of chunks, each a run of packed elements.
+//! A large list: a deque of chunks of packed elements.
 //!
 //! ```text
-//! chunks:  [ ···aabbcc ] [ ddeeff ] [ gghh··· ]        ··· is room, at either end
+//! chunks:  [ ···aabbcc ] [ ddeeff ] [ gghh··· ]        ··· is free space, at either end
 //! ```
 //!
-//! A chunk holds as many elements as `list-max-listpack-size` lets a node of Redis's quicklists hold, as far as they come by
-//! pushes; an element larger than a chunk has one of its own. Pushes and pops move no element but those of a
-//! chunk that must grow. Finding an index adds up the counts of chunks from the nearer end, then steps over elements of one.
+//! Pushes fill a chunk up to the limit that `list-max-listpack-size` sets for a Redis quicklist node. An element above
+//! that limit gets its own chunk. Pushes and pops move no elements, except when a chunk is resized or copied on write.
+//! Access by index sums the chunk counts from the nearer end, and then scans one chunk.
 
 mod chunk;
 #[cfg(test)]
@@ -22,12 +22,12 @@ use super::packed::{self, Elements};
 use crate::storage::lists::{ListEnd, VisitElement};
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// A list of chunks. It is not empty but while it is made or emptied.
+/// A list of chunks. It is empty only temporarily, while it is built or emptied.
 #[derive(Clone)]
 pub(super) struct Quicklist {
     chunks: VecDeque<Chunk>,
     len: u64,
-    /// Bytes that the chunks have allocated.
+    /// Total allocated size of the chunks.
     chunk_bytes: usize,
 }
 
@@ -36,45 +36,42 @@ impl Quicklist {
         Self { chunks: VecDeque::new(), len: 0, chunk_bytes: 0 }
     }
 
-    /// The list of packed elements.
+    /// Builds a list from packed elements.
     pub(super) fn of_packed(packed: &[u8], limits: ChunkLimits) -> Self {
         let mut list = Self::new();
         Elements::of(packed).for_each(|element| list.push(ListEnd::Tail, element, limits));
         list
     }
 
-    /// Number of elements.
     pub(super) fn len(&self) -> u64 {
         self.len
     }
 
-    /// Approximate bytes it takes besides itself.
+    /// Returns the approximate heap size in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.chunk_bytes + allocated_bytes(self.chunks.capacity() * size_of::<Chunk>())
     }
 
-    /// Number of chunks.
     pub(super) fn chunk_count(&self) -> usize {
         self.chunks.len()
     }
 
-    /// The packed elements of each chunk.
     pub(super) fn packed_chunks(&self) -> impl Iterator<Item = &[u8]> {
         self.chunks.iter().map(Chunk::packed)
     }
 
-    /// The chunks as they are now.
+    /// Returns a point-in-time view of the chunks.
     pub(super) fn freeze(&self) -> VecDeque<FrozenChunk> {
         self.chunks.iter().map(Chunk::freeze).collect()
     }
 
-    /// Adds a chunk of packed elements behind all others.
+    /// Appends a chunk of `count` packed elements.
     pub(super) fn load(&mut self, packed: &[u8], count: u64) {
         self.add_chunk(self.chunks.len(), Chunk::of(packed.to_vec(), count as usize));
         self.len += count;
     }
 
-    /// Adds the chunks of another list behind all others.
+    /// Appends the chunks of another list.
     pub(super) fn extend(&mut self, other: Self) {
         self.len += other.len;
         self.chunk_bytes += other.chunk_bytes;
@@ -83,7 +80,7 @@ impl Quicklist {
 
     // ---- reading ----
 
-    /// The chunk that holds the element at an index within the list, and its index in there.
+    /// Returns the chunk that holds element `index`, and the element's index within it. `index` must be in range.
     fn find(&self, index: u64) -> (usize, usize) {
         if index <= self.len / 2 {
             let mut left = index;
@@ -105,7 +102,6 @@ impl Quicklist {
         unreachable!("the index is within the list, and the chunks hold all its elements")
     }
 
-    /// The element at an index.
     pub(super) fn get(&self, index: u64) -> Option<&[u8]> {
         if index >= self.len {
             return None;
@@ -116,7 +112,7 @@ impl Quicklist {
         Elements::of(&chunk.packed()[offset..]).next()
     }
 
-    /// Visits elements from an index on, either way.
+    /// Visits the elements starting at index `from`, towards the head if `reverse`, until `visit` returns false.
     pub(super) fn walk(&self, from: u64, reverse: bool, visit: &mut VisitElement<'_>) {
         if from >= self.len {
             return;
@@ -134,7 +130,7 @@ impl Quicklist {
         }
     }
 
-    /// The elements of a range within the list. Whole chunks are shared, not copied.
+    /// Copies a range of elements, which must be in bounds. Whole chunks are shared instead of copied.
     pub(super) fn copy_range(&self, range: Range<u64>) -> Vec<Chunk> {
         let mut copies = Vec::new();
         if range.is_empty() {
@@ -158,7 +154,8 @@ impl Quicklist {
 
     // ---- changing ----
 
-    /// Inserts what [`copy_range`](Self::copy_range) gave before the element at an index, or at the end.
+    /// Inserts chunks from [`copy_range`](Self::copy_range) before element `index`, or at the end if `index` is the
+    /// length.
     pub(super) fn insert_chunks(&mut self, index: u64, chunks: Vec<Chunk>, limits: ChunkLimits) {
         if chunks.is_empty() {
             return;
@@ -172,7 +169,7 @@ impl Quicklist {
         let end = at + chunks.len();
         self.len += chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
         self.chunk_bytes += chunks.iter().map(Chunk::memory).sum::<usize>();
-        // Rotating moves the other chunks twice, not once for each new one.
+        // Rotating moves the other chunks twice in total, instead of once per new chunk.
         self.chunks.rotate_left(at);
         self.chunks.extend(chunks);
         self.chunks.rotate_right(end);
@@ -187,7 +184,7 @@ impl Quicklist {
         self.chunks.insert(at, chunk);
     }
 
-    /// Changes a chunk and keeps account of its bytes.
+    /// Modifies a chunk and updates `chunk_bytes`.
     fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Chunk) -> T) -> T {
         let chunk = &mut self.chunks[at];
         let before = chunk.memory();
@@ -206,14 +203,13 @@ impl Quicklist {
         limits.fits(chunk.packed().len() + packed::element_bytes(element.len()), chunk.len() + 1)
     }
 
-    /// Adds an element at an end.
     pub(super) fn push(&mut self, end: ListEnd, element: &[u8], limits: ChunkLimits) {
         let last = self.chunks.len().saturating_sub(1);
         let at = if end == ListEnd::Head { 0 } else { last };
         if self.chunks.is_empty() {
             self.add_chunk(0, Chunk::default());
         } else if !self.fits(at, element, limits) {
-            // It will grow no more.
+            // The chunk is full, so release its free space.
             self.change(at, Chunk::shrink);
             match end {
                 ListEnd::Head => self.add_chunk(0, Chunk::default()),
@@ -225,7 +221,7 @@ impl Quicklist {
         self.len += 1;
     }
 
-    /// Removes up to `count` elements at an end and passes each to `popped`; returns how many there were.
+    /// Removes up to `count` elements from one end and passes each to `popped`. Returns the number removed.
     pub(super) fn pop(&mut self, end: ListEnd, count: u64, popped: &mut dyn FnMut(&[u8])) -> u64 {
         let taken = count.min(self.len);
         let mut left = taken;
@@ -245,7 +241,7 @@ impl Quicklist {
         taken
     }
 
-    /// Inserts an element before the one at an index.
+    /// Inserts an element before the element at `index`.
     pub(super) fn insert(&mut self, index: u64, element: &[u8], limits: ChunkLimits) {
         let (at, within) = self.find(index);
         self.len += 1;
@@ -262,7 +258,7 @@ impl Quicklist {
         }
     }
 
-    /// Puts an element between the chunk at `at` and the one before it: into one of them, or into a new one.
+    /// Inserts an element between chunks `at - 1` and `at`: into whichever has space, or else into a new chunk.
     fn put_between(&mut self, at: usize, element: &[u8], limits: ChunkLimits) {
         if at > 0 && self.fits(at - 1, element, limits) {
             self.change(at - 1, |chunk| chunk.push(ListEnd::Tail, element, limits));
@@ -274,7 +270,6 @@ impl Quicklist {
         }
     }
 
-    /// Replaces the element at an index.
     pub(super) fn set(&mut self, index: u64, element: &[u8], limits: ChunkLimits) {
         let (at, within) = self.find(index);
         let chunk = &self.chunks[at];
@@ -299,21 +294,21 @@ impl Quicklist {
         }
     }
 
-    /// Removes the elements of ranges, which are in order and apart.
+    /// Removes ranges of elements. The ranges must be sorted and disjoint.
     pub(super) fn remove(&mut self, ranges: &[Range<u64>], limits: ChunkLimits) {
-        // The middle of a list that is trimmed at both ends is not looked at. From the last range to the first, so that
-        // the indexes of the first stay.
+        // Up to two ranges are removed separately, so that trimming both ends skips the middle. The last range goes
+        // first, which keeps the indexes of the first valid.
         let together = if ranges.len() > 2 { ranges.len() } else { 1 };
         ranges.rchunks(together).for_each(|ranges| self.remove_in_one_pass(ranges, limits));
     }
 
-    /// The same in one pass over the chunks from the first range to the last.
+    /// Like `remove`, in one pass over the chunks from the first range to the last.
     fn remove_in_one_pass(&mut self, mut ranges: &[Range<u64>], limits: ChunkLimits) {
         let (mut at, within) = self.find(ranges[0].start);
-        // The index in the list of the first element of the chunk `at`.
+        // The list index of the first element of chunk `at`.
         let mut start = ranges[0].start - within as u64;
         self.len -= ranges.iter().map(|range| range.end - range.start).sum::<u64>();
-        // Chunks that keep elements close up behind this many.
+        // Where the next surviving chunk goes.
         let mut kept = at;
         while !ranges.is_empty() {
             let mut chunk = self.change(at, std::mem::take);
@@ -322,7 +317,7 @@ impl Quicklist {
             let within = |index: u64| (index.clamp(start, end) - start) as usize;
             let cuts: Vec<Range<usize>> =
                 ranges[..here].iter().map(|range| within(range.start)..within(range.end)).collect();
-            // A chunk that goes whole is not changed: that would copy one that is shared.
+            // A fully removed chunk is dropped unmodified, since modifying a shared chunk would copy it.
             if cuts.iter().map(Range::len).sum::<usize>() < chunk.len() {
                 chunk.remove(&cuts);
                 if kept > 0 && fit_together(&self.chunks[kept - 1], &chunk, limits) {
@@ -332,7 +327,7 @@ impl Quicklist {
                     kept += 1;
                 }
             }
-            // The last range may go on in the next chunk.
+            // The last range may continue in the next chunk.
             ranges = &ranges[ranges[..here].partition_point(|range| range.end <= end)..];
             start = end;
             at += 1;
@@ -345,7 +340,7 @@ impl Quicklist {
         }
     }
 
-    /// Joins a chunk with the one behind it, if both are small.
+    /// Merges a chunk with the next one, if both are small.
     fn join(&mut self, at: usize, limits: ChunkLimits) {
         let (Some(chunk), Some(next)) = (self.chunks.get(at), self.chunks.get(at + 1)) else { return };
         if !fit_together(chunk, next, limits) {
@@ -366,7 +361,7 @@ impl Quicklist {
     }
 }
 
-/// Whether two chunks are half a chunk together at most.
+/// Returns whether two chunks together fill at most half a chunk.
 fn fit_together(chunk: &Chunk, next: &Chunk, limits: ChunkLimits) -> bool {
     chunk.packed().len() + next.packed().len() <= limits.bytes_max / 2
         && chunk.len() + next.len() <= limits.count_max / 2

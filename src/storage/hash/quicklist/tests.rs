@@ -1,4 +1,4 @@
-//! Quicklists against vectors.
+//! Tests the quicklist against a `Vec` model.
 
 use super::*;
 use crate::types::rng::Rng;
@@ -79,7 +79,7 @@ fn it_is_a_vector() {
                 _ if len > 0 => {
                     let start = rng.below(len);
                     let end = (start + 1 + rng.below(20)).min(len);
-                    // Up to a range for every second element behind it, as LREM has them.
+                    // Sometimes add many single-element ranges after it, as LREM does.
                     let others = (0..rng.below(4) * rng.below(200)).map(|n| end + 1 + 2 * n..end + 2 + 2 * n);
                     let ranges: Vec<_> =
                         std::iter::once(start..end).chain(others.filter(|range| range.end <= len)).collect();

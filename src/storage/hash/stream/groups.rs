@@ -1,4 +1,4 @@
-//! The groups of a stream in memory.
+//! The consumer groups of an in-memory stream.
 
 use super::shared_map::SharedMap;
 use crate::storage::hash::allocation::allocated_bytes;
@@ -8,15 +8,15 @@ use crate::storage::streams::{ConsumerHead, ConsumerId, GroupHead, GroupId, Hold
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::{StreamId, UnixMs};
 
-/// A B-tree's nodes are three quarters full on average.
+/// Estimates an item's size in a B-tree, whose nodes are three quarters full on average.
 pub(super) const fn tree_item_bytes(bytes: usize) -> usize {
     bytes * 4 / 3
 }
 
-/// Bytes that a pending entry takes in the lists of its group and its consumer.
+/// Size of a pending entry in the pending lists of its group and its consumer.
 const PENDING_BYTES: usize = tree_item_bytes(size_of::<(StreamId, Pending)>()) + tree_item_bytes(size_of::<StreamId>());
 
-/// Things by number, which have names.
+/// Items that can be looked up by name or by an assigned number.
 #[derive(Clone)]
 pub(super) struct Named<T> {
     items: SmallMap<u64, T>,
@@ -36,17 +36,16 @@ impl<T> Named<T> {
         tree_item_bytes(size_of::<(u64, T)>() + size_of::<(Box<[u8]>, u64)>()) + 2 * allocated_bytes(name.len())
     }
 
-    /// Number of things.
     pub(super) fn len(&self) -> usize {
         self.items.len()
     }
 
-    /// Bytes of memory, those that the things own left out.
+    /// Returns the memory use, excluding the items' own heap memory.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Adds something under a name that is free, and returns its number.
+    /// Adds an item under an unused name, and returns its number.
     pub(super) fn add(&mut self, name: &[u8], item: T) -> u64 {
         let number = self.next;
         self.next += 1;
@@ -54,36 +53,32 @@ impl<T> Named<T> {
         number
     }
 
-    /// Adds something under a name and a number that are free.
+    /// Adds an item under an unused name and number.
     pub(super) fn put(&mut self, name: &[u8], number: u64, item: T) {
         self.names.insert(name.into(), number);
         self.items.insert(number, item);
         self.bytes += Self::item_bytes(name);
     }
 
-    /// Removes a thing.
     pub(super) fn remove(&mut self, name: &[u8]) -> Option<T> {
         let number = self.names.remove(name)?;
         self.bytes -= Self::item_bytes(name);
         self.items.remove(&number)
     }
 
-    /// The number of a name.
     pub(super) fn number(&self, name: &[u8]) -> Option<u64> {
         self.names.get(name).copied()
     }
 
-    /// A thing by its number.
     pub(super) fn get(&self, number: u64) -> Option<&T> {
         self.items.get(&number)
     }
 
-    /// A thing by its number, to change it.
     pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut T> {
         self.items.get_mut(&number)
     }
 
-    /// All things in the order of their names.
+    /// Iterates over the items in name order.
     pub(super) fn by_name(&self) -> impl Iterator<Item = (&[u8], u64, &T)> {
         self.names.iter().filter_map(|(name, number)| Some((&**name, *number, self.items.get(number)?)))
     }
@@ -99,16 +94,15 @@ impl<T> Named<T> {
     }
 }
 
-/// A consumer.
 #[derive(Clone)]
 pub(super) struct Consumer {
-    /// Its name, once more, to be found by its number.
+    /// A copy of the name, for lookups by number.
     pub(super) name: Box<[u8]>,
-    /// When it last asked for something.
+    /// Time of the last attempted read or claim.
     pub(super) seen_at: UnixMs,
-    /// When it last got something.
+    /// Time of the last successful read or claim.
     pub(super) active_at: Option<UnixMs>,
-    /// What is pending with it.
+    /// The IDs of the consumer's pending entries.
     pub(super) pending: SharedMap<StreamId, ()>,
 }
 
@@ -118,7 +112,6 @@ impl Consumer {
     }
 }
 
-/// A group.
 #[derive(Clone, Default)]
 pub(super) struct Group {
     pub(super) last: StreamId,
@@ -127,7 +120,7 @@ pub(super) struct Group {
     pub(super) pending: SharedMap<StreamId, Pending>,
     released: u64,
     next_turn: u64,
-    /// The pending entries in the order of claiming, from the first claim on.
+    /// The pending entries in claim order. Built on demand by `index_pending`.
     pub(super) ranks: Option<SharedMap<Rank, ()>>,
 }
 
@@ -143,7 +136,7 @@ impl Group {
         }
     }
 
-    /// Bytes of memory of what it owns.
+    /// Returns the group's heap memory in bytes.
     pub(super) fn bytes(&self) -> usize {
         let ranks = self.ranks.as_ref().map_or(0, SharedMap::len) * tree_item_bytes(size_of::<Rank>());
         self.consumers.bytes() + self.pending.len() * PENDING_BYTES + ranks
@@ -154,7 +147,7 @@ impl Group {
         ConsumerId(self.consumers.add(name, consumer))
     }
 
-    /// Removes a consumer with what is pending with it; returns how much that was.
+    /// Removes a consumer and its pending entries. Returns the number of those entries.
     pub(super) fn remove_consumer(&mut self, name: &[u8]) -> u64 {
         let Some(consumer) = self.consumers.remove(name) else { return 0 };
         for id in consumer.pending.keys() {
@@ -188,7 +181,7 @@ impl Group {
         true
     }
 
-    /// Takes a pending entry from its holder, and out of the index.
+    /// Removes a pending entry from its consumer's list or the released count, and from `ranks`.
     fn unlist(&mut self, id: StreamId, pending: &Pending) {
         match pending.consumer() {
             Some(ConsumerId(number)) => {
@@ -214,7 +207,7 @@ impl Group {
         }
     }
 
-    /// Visits what is pending, with all consumers or with one.
+    /// Visits the pending entries in `range`, of one consumer or of the whole group.
     pub(super) fn visit(&self, consumer: Option<ConsumerId>, range: IdRange, visit: &mut VisitPending<'_>) {
         match consumer {
             None => {
@@ -229,11 +222,10 @@ impl Group {
     }
 }
 
-/// The groups of a stream.
 #[derive(Clone, Default)]
 pub(super) struct Groups {
     named: Named<Group>,
-    /// Bytes of memory of what the groups own.
+    /// Total heap memory of the groups.
     owned: usize,
 }
 
@@ -242,12 +234,11 @@ impl Groups {
         self.named.len()
     }
 
-    /// Bytes of memory.
     pub(super) fn bytes(&self) -> usize {
         self.named.bytes() + self.owned
     }
 
-    /// Number of pending entries and consumers, to judge how long freeing them takes.
+    /// Returns the approximate number of pending entries and consumers, to estimate the cost of freeing them.
     pub(super) fn items(&self) -> usize {
         self.owned / PENDING_BYTES
     }
@@ -262,7 +253,7 @@ impl Groups {
         Some(group)
     }
 
-    /// Puts back a group that was destroyed.
+    /// Reinserts a destroyed group under its former ID.
     pub(super) fn restore(&mut self, name: &[u8], GroupId(number): GroupId, group: Group) {
         self.owned += group.bytes();
         self.named.put(name, number, group);
@@ -277,7 +268,7 @@ impl Groups {
         self.named.get(number).expect("a group's id is of a group that is there")
     }
 
-    /// Changes a group.
+    /// Modifies a group and updates the byte count.
     pub(super) fn change<T>(&mut self, GroupId(number): GroupId, change: impl FnOnce(&mut Group) -> T) -> T {
         let group = self.named.get_mut(number).expect("a group's id is of a group that is there");
         let before = group.bytes();
@@ -286,7 +277,6 @@ impl Groups {
         result
     }
 
-    /// All groups in the order of their names.
     pub(super) fn by_name(&self) -> impl Iterator<Item = (&[u8], GroupId, &Group)> {
         self.named.by_name().map(|(name, number, group)| (name, GroupId(number), group))
     }

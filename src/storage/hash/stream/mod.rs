@@ -1,4 +1,4 @@
-//! One stream in memory: entries packed into nodes, nodes in a tree by the id that begins them.
+//! An in-memory stream: entries are packed into nodes, which are ordered by their master (first) ID.
 
 mod groups;
 mod node;
@@ -28,20 +28,19 @@ use crate::storage::{EncodingSettings, StorageResult};
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::{StreamId, UnixMs};
 
-/// Bytes that a node takes besides its entries, its share of the tree included.
+/// Overhead per node, including its share of the map.
 const NODE_OVERHEAD_BYTES: usize = size_of::<(StreamId, Node)>() * 4 / 3;
 
-/// A stream in memory.
 #[derive(Clone, Default)]
 pub(in crate::storage) struct MemoryStream {
     head: StreamHead,
     nodes: SmallMap<StreamId, Node>,
-    /// Bytes of all nodes.
+    /// Total size of the nodes.
     node_bytes: usize,
     groups: Groups,
-    /// The table of the idempotent producers.
+    /// The idempotent producers' table (see `streams::producer_table`).
     producers: BTreeMap<Box<[u8]>, Box<[u8]>>,
-    /// Bytes of that table.
+    /// Size of `producers`.
     producer_bytes: usize,
 }
 
@@ -50,27 +49,23 @@ fn node_bytes(node: &Node) -> usize {
 }
 
 impl MemoryStream {
-    /// Approximate bytes that the stream takes.
     pub(in crate::storage) fn bytes(&self) -> usize {
         allocated_bytes(size_of::<Self>()) + self.node_bytes + self.groups.bytes() + self.producer_bytes
     }
 
-    /// Approximate bytes of its nodes.
     pub(super) fn node_bytes(&self) -> usize {
         self.node_bytes
     }
 
-    /// Number of its nodes.
     pub(super) fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Number of allocations, about, to judge how long freeing it takes.
+    /// Returns the approximate number of allocations, to estimate the cost of freeing the stream.
     pub(in crate::storage) fn allocations(&self) -> usize {
         self.nodes.len() + self.groups.items() + 2 * self.producers.len()
     }
 
-    /// The stream of an object.
     pub(in crate::storage) fn from_object(object: &StreamObject) -> Self {
         let mut stream = Self::default();
         for node in &object.nodes {
@@ -103,12 +98,12 @@ impl MemoryStream {
         stream
     }
 
-    /// This stream with the thresholds of nodes, to change it.
+    /// Returns an editor that uses the node size limits in `settings`.
     pub(in crate::storage) fn edit<'e>(&'e mut self, settings: &'e EncodingSettings) -> MemoryEdit<'e> {
         self.edit_noting(settings, None)
     }
 
-    /// The same, with a journal that gets what [`undo`](Self::undo) needs.
+    /// Like `edit`, but records the changes in `journal` for [`undo`](Self::undo).
     pub(super) fn edit_noting<'e>(
         &'e mut self,
         settings: &'e EncodingSettings,
@@ -170,12 +165,12 @@ impl MemoryStream {
         }
     }
 
-    /// The node that holds an id, if any does.
+    /// Returns the only node that can contain `id`, with its master ID.
     fn node_of(&self, id: StreamId) -> Option<(StreamId, &Node)> {
         self.nodes.range(..=id).next_back().map(|(master, node)| (*master, node))
     }
 
-    /// Brings the first id up to date.
+    /// Recomputes `head.first`.
     fn find_first(&mut self) {
         let first = self.nodes.first_key_value().and_then(|(master, node)| node.packed(*master).find(Packed::is_live));
         self.head.first = first.map_or(StreamId::MIN, |entry| entry.id);
@@ -233,7 +228,7 @@ impl TrimSteps for MemoryEdit<'_> {
     }
 }
 
-/// A stream in memory that is being changed.
+/// An editor of an in-memory stream.
 pub(in crate::storage) struct MemoryEdit<'e> {
     stream: &'e mut MemoryStream,
     settings: &'e EncodingSettings,

@@ -1,15 +1,16 @@
-//! Entries of a stream packed into one run of bytes.
+//! A stream node: consecutive entries packed into one byte string.
 //!
 //! ```text
 //! node  := count: varint | count * field: run | entry*
 //! entry := flags: u8 | length of the rest: varint | ms: varint | seq: varint | body
 //! body  := value: run, for each field of the node                   if SAME_FIELDS
 //!          count: varint | count * (field: run | value: run)        otherwise
+//! run   := length: varint | length bytes
 //! ```
 //!
-//! `ms` and `seq` are the differences to the id that begins the node, that of `seq` with its sign in the lowest bit. The
-//! fields of the node are those of its first entry: in most streams all entries have the same, and store values
-//! only. An entry that is removed gets the flag DELETED; its bytes go with the node.
+//! `ms` and `seq` are deltas from the node's master ID, and `seq` is zigzag-encoded. The node's field names are those
+//! of its first entry. An entry with the same names, which is the common case, stores only its values. Deleting an
+//! entry only sets the flag DELETED; its bytes are freed with the node.
 
 use crate::codec::{Reader, push_sized, push_varint, read_varint, varint_bytes};
 use crate::storage::StorageResult;
@@ -22,18 +23,17 @@ use crate::types::compaction::Compaction;
 const DELETED: u8 = 1;
 const SAME_FIELDS: u8 = 2;
 
-/// Room that is made at least when a node grows, in bytes.
+/// Minimum step by which a node's buffer grows.
 const GROWTH_MIN_BYTES: usize = 64;
 
-/// Fewest bytes of a closed node that snapshots share.
+/// Minimum size of a closed node that snapshots share instead of copying.
 const SHARED_MIN_BYTES: usize = 512;
 
-/// Entries of a stream that lie together.
 #[derive(Clone)]
 pub(super) struct Node {
-    /// While they are shared they have no room to spare, so a copy takes the same memory.
+    /// Shared bytes have no spare capacity, so a copy on write has the same size.
     bytes: SharedBytes,
-    /// Where the first entry is.
+    /// Offset of the first entry.
     entries_at: u32,
     live: u32,
     total: u32,
@@ -41,19 +41,16 @@ pub(super) struct Node {
     last: StreamId,
 }
 
-/// An entry in a node.
 #[derive(Clone, Copy)]
 pub(super) struct Packed<'a> {
-    /// Where it begins in the bytes of the node.
+    /// The entry's offset in the node.
     at: usize,
-    /// Its id.
     pub(super) id: StreamId,
     flags: u8,
     body: &'a [u8],
 }
 
 impl Packed<'_> {
-    /// Whether it was not removed.
     pub(super) fn is_live(&self) -> bool {
         self.flags & DELETED == 0
     }
@@ -82,7 +79,7 @@ fn unzigzag(value: u64) -> u64 {
 }
 
 impl Node {
-    /// A node without entries, for those that have the fields of `first`, fields and values in turn.
+    /// Creates an empty node with the field names of `first`, which alternates fields and values.
     pub(super) fn new(first: &[&[u8]]) -> Self {
         let mut bytes = Vec::with_capacity(GROWTH_MIN_BYTES);
         push_varint(&mut bytes, (first.len() / 2) as u64);
@@ -93,32 +90,30 @@ impl Node {
         Self { bytes: SharedBytes::Own(bytes), entries_at, live: 0, total: 0, weight, last: StreamId::MIN }
     }
 
-    /// The node as it is now, for a snapshot.
+    /// Returns a point-in-time view for a snapshot.
     pub(super) fn freeze(&self) -> Self {
         Self { bytes: self.bytes.freeze(), ..*self }
     }
 
-    /// What stands in the node.
     pub(super) fn mark(&self, master: StreamId) -> NodeMark {
         NodeMark { master, last: self.last, live: self.live, total: self.total, weight: self.weight }
     }
 
-    /// Number of entries.
     pub(super) fn live(&self) -> u32 {
         self.live
     }
 
-    /// Bytes of memory that the packed entries take.
+    /// Returns the allocated size of the node's buffer.
     pub(super) fn memory(&self) -> usize {
         self.bytes.memory()
     }
 
-    /// Length of the packed entries.
+    /// Returns the length of the node's encoding.
     pub(super) fn packed_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Gives back room that is not used and lets snapshots share the rest, when the node gets no more entries.
+    /// Releases spare capacity and makes the node shareable. Called when the node takes no more entries.
     pub(super) fn close(&mut self) {
         if let SharedBytes::Own(bytes) = &mut self.bytes {
             bytes.shrink_to_fit();
@@ -132,7 +127,7 @@ impl Node {
             && fields.iter().step_by(2).all(|field| take(&mut rest) == *field)
     }
 
-    /// Appends an entry; its fields and values in turn.
+    /// Appends an entry. `fields` alternates fields and values.
     pub(super) fn push(&mut self, master: StreamId, id: StreamId, fields: &[&[u8]]) {
         let same = self.has_fields(fields);
         let ms = id.ms.wrapping_sub(master.ms);
@@ -145,7 +140,7 @@ impl Node {
         let needed = 1 + varint_bytes(length as u64) + length;
         let bytes = self.bytes.make_own();
         if bytes.capacity() - bytes.len() < needed {
-            // A quarter at a time: a node stays as it is for most of its life, and doubling would waste the half.
+            // Grow by a quarter: a node is unchanged for most of its life, and doubling could waste half of it.
             bytes.reserve_exact(needed.max(bytes.len() / 4).max(GROWTH_MIN_BYTES));
         }
         bytes.push(if same { SAME_FIELDS } else { 0 });
@@ -162,7 +157,7 @@ impl Node {
         self.total += 1;
     }
 
-    /// The entries in order, removed ones included.
+    /// Iterates over the entries in order, including deleted ones.
     pub(super) fn packed(&self, master: StreamId) -> impl Iterator<Item = Packed<'_>> {
         let mut at = self.entries_at as usize;
         std::iter::from_fn(move || {
@@ -176,7 +171,7 @@ impl Node {
         })
     }
 
-    /// Puts the fields of an entry into `fields`.
+    /// Replaces the contents of `fields` with an entry's field-value pairs.
     pub(super) fn unpack<'a>(&'a self, entry: &Packed<'a>, fields: &mut Vec<(&'a [u8], &'a [u8])>) {
         fields.clear();
         let mut values = entry.body;
@@ -190,12 +185,12 @@ impl Node {
         }
     }
 
-    /// The entry of an id, unless it was removed.
+    /// Returns the entry with this ID, unless it was deleted.
     pub(super) fn find(&self, master: StreamId, id: StreamId) -> Option<Packed<'_>> {
         self.packed(master).filter(Packed::is_live).take_while(|entry| entry.id <= id).find(|entry| entry.id == id)
     }
 
-    /// Removes an entry, if it is there; returns its offset.
+    /// Marks an entry as deleted. Returns its offset, or `None` if it does not exist.
     pub(super) fn remove(&mut self, master: StreamId, id: StreamId) -> Option<usize> {
         let at = self.find(master, id)?.at;
         self.bytes.make_mut()[at] |= DELETED;
@@ -203,7 +198,7 @@ impl Node {
         Some(at)
     }
 
-    /// Removes entries from the front as long as `goes` says so; returns their offsets.
+    /// Marks entries as deleted from the front while `goes` returns true. Returns their offsets.
     pub(super) fn remove_front(&mut self, master: StreamId, mut goes: impl FnMut(StreamId) -> bool) -> Vec<usize> {
         let gone: Vec<usize> = self
             .packed(master)
@@ -218,7 +213,7 @@ impl Node {
         gone
     }
 
-    /// Brings back the removed entries at these offsets.
+    /// Undeletes the entries at these offsets.
     pub(super) fn restore(&mut self, offsets: &[usize]) {
         for &at in offsets {
             self.bytes.make_mut()[at] &= !DELETED;
@@ -226,13 +221,12 @@ impl Node {
         self.live += offsets.len() as u32;
     }
 
-    /// Drops the entries that were appended since the node had this mark and this length.
+    /// Removes the entries that were appended since `mark` and `packed_bytes` were taken.
     pub(super) fn truncate(&mut self, mark: &NodeMark, packed_bytes: usize) {
         self.bytes.make_own().truncate(packed_bytes);
         (self.last, self.live, self.total, self.weight) = (mark.last, mark.live, mark.total, mark.weight);
     }
 
-    /// The node of an object.
     pub(super) fn from_object(object: &StreamNode) -> Self {
         let mut node = Self::new(&object.entries.first().map(StreamEntry::flat).unwrap_or_default());
         for entry in &object.entries {
@@ -245,7 +239,7 @@ impl Node {
         node
     }
 
-    /// Writes the node for a snapshot.
+    /// Serializes the node for a snapshot.
     pub(super) fn write(&self, master: StreamId, out: &mut Vec<u8>) {
         out.extend_from_slice(&master.to_bytes());
         out.extend_from_slice(&self.last.to_bytes());
@@ -254,8 +248,8 @@ impl Node {
         push_sized(out, &self.bytes);
     }
 
-    /// Reads and verifies what [`write`](Self::write) wrote; afterwards every function above can read it. Returns the
-    /// node with the id that begins it and that of its last entry.
+    /// Reads and validates the output of [`write`](Self::write), so that the other methods cannot fail on it. Returns
+    /// the master ID, the ID of the last live entry, and the node.
     pub(super) fn read(reader: &mut Reader<'_>) -> StorageResult<(StreamId, StreamId, Self)> {
         let master = StreamId::from_bytes(reader.array()?);
         let last = StreamId::from_bytes(reader.array()?);
@@ -279,7 +273,7 @@ impl Node {
     }
 }
 
-/// What the bytes of a node say.
+/// The properties that `verify` derives from a node's bytes.
 struct Verified {
     entries_at: u32,
     entries: u32,

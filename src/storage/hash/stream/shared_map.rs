@@ -1,4 +1,4 @@
-//! An ordered map whose clones share most of their entries, so that a fork of a stream does not copy all that is pending.
+//! An ordered map with copy-on-write pages, so that forking a stream does not copy all its pending entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use crate::types::compaction::{Compaction, DONE, Step};
 /// A larger page is split in half. A write copies at most one page.
 const PAGE_MAX_ENTRIES: usize = 1024;
 
-/// A small one has no pages.
+/// A small map has only a `tail`.
 #[derive(Clone)]
 pub(super) struct SharedMap<K, V> {
-    /// Each by the highest key that belongs in it. None is empty.
+    /// Each page is keyed by the highest key that it may hold. No page is empty.
     pages: BTreeMap<K, Arc<SmallMap<K, V>>>,
-    /// The entries above all pages. It is not shared.
+    /// The entries above all pages. Never shared.
     tail: SmallMap<K, V>,
     len: usize,
 }
@@ -73,7 +73,7 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
         self.iter().map(|(&key, _)| key)
     }
 
-    /// Includes both bounds.
+    /// Iterates from `first` to `last`, both inclusive.
     pub(super) fn between(&self, first: K, last: K) -> impl Iterator<Item = (&K, &V)> {
         let pages = self.pages.range(first..).map(|(_, page)| &**page).chain([&self.tail]);
         pages.flat_map(move |page| page.range(first..)).take_while(move |(key, _)| **key <= last)

@@ -1,12 +1,13 @@
-//! A stream in a snapshot of the hash engine.
+//! The snapshot format of an in-memory stream.
 //!
 //! ```text
 //! stream := last: id | max deleted: id | added: varint | count: varint | node* | tail
-//! node   := master: id | last: id | total: varint | weight: varint | its bytes: run
+//! node   := master: id | last: id | total: varint | weight: varint | the node's bytes, length-prefixed
 //! tail   := as in crate::storage::streams::tail
 //! ```
 //!
-//! A part of a stream is a stream with some of the nodes. Only the last part has the groups and the producers.
+//! A part of a stream is encoded as a stream with some of the nodes. Only the last part has the groups and the
+//! producers.
 
 use std::collections::VecDeque;
 
@@ -19,26 +20,27 @@ use crate::storage::object_codec::corrupt;
 use crate::storage::streams::{Producers, StreamGroup, StreamObject, tail};
 use crate::types::StreamId;
 
-/// Fewest bytes of a node.
+/// A lower bound for a node's encoded size.
 const NODE_MIN_BYTES: usize = 19;
 
-/// A stream as it was.
+/// A point-in-time view of a stream.
 pub(in crate::storage::hash) struct FrozenStream {
     counters: Vec<u8>,
-    /// Those that are not yet written.
+    /// The nodes that have yet to be written.
     nodes: VecDeque<(StreamId, Node)>,
     groups: Vec<u8>,
-    /// The room for the nodes, and the groups.
+    /// Counts the allocations of `nodes` and `groups` as snapshot memory.
     _counted: [Counted; 2],
 }
 
 impl FrozenStream {
-    /// The counters, which stand before the number of nodes.
+    /// Returns the encoded counters, which precede the node count.
     pub(in crate::storage::hash) fn counters(&self) -> &[u8] {
         &self.counters
     }
 
-    /// Writes nodes as long as `admit` accepts the length that `out` would have, and then the groups of this part.
+    /// Writes nodes while `admit` accepts the length that `out` would reach, and then the tail, which is empty except
+    /// in the last part.
     pub(in crate::storage::hash) fn take(&mut self, out: &mut Vec<u8>, mut admit: impl FnMut(usize) -> bool) {
         while let Some((master, node)) = self.nodes.front().filter(|(_, node)| admit(out.len() + node.packed_bytes())) {
             node.write(*master, out);
@@ -53,7 +55,7 @@ impl FrozenStream {
 }
 
 impl MemoryStream {
-    /// The stream as it is now. It shares the closed nodes; groups and producers are serialised immediately.
+    /// Returns a point-in-time view. Closed nodes are shared, while groups and producers are serialized immediately.
     pub(in crate::storage::hash) fn freeze(&self) -> FrozenStream {
         let (mut counters, mut groups) = (Vec::new(), Vec::new());
         self.write_counters(&mut counters);
@@ -63,7 +65,8 @@ impl MemoryStream {
         FrozenStream { counters, nodes, groups, _counted: counted }
     }
 
-    /// Adds the next part of the stream. Returns false, and changes nothing, when the part cannot follow.
+    /// Appends the next part of the stream. Returns `false`, changing nothing, if the part does not continue this
+    /// stream.
     pub(in crate::storage::hash) fn extend(&mut self, part: Self) -> bool {
         let last = self.nodes.last_key_value();
         let last = last.and_then(|(master, node)| node.packed(*master).filter(Packed::is_live).last());
@@ -80,7 +83,6 @@ impl MemoryStream {
         true
     }
 
-    /// Writes the stream.
     pub(in crate::storage::hash) fn write(&self, out: &mut Vec<u8>) {
         self.write_counters(out);
         push_varint(out, self.nodes.len() as u64);
@@ -101,7 +103,7 @@ impl MemoryStream {
         tail::encode(&groups, &Producers::of(self).expect("memory can be read"), out);
     }
 
-    /// Reads what [`write`](Self::write) wrote.
+    /// Reads and validates the output of [`write`](Self::write).
     pub(in crate::storage::hash) fn read(reader: &mut Reader<'_>) -> StorageResult<Self> {
         let last_id = StreamId::from_bytes(reader.array()?);
         let max_deleted_id = StreamId::from_bytes(reader.array()?);

@@ -1,4 +1,4 @@
-//! One stream in memory; the engines are compared with each other and a model in `tests/engine_conformance`.
+//! Tests of the in-memory stream. `tests/engine_conformance` compares the engines with each other and with a model.
 
 use super::*;
 use crate::codec::Reader;
@@ -30,7 +30,7 @@ fn damage_never_gets_in() {
     for end in 0..bytes.len() {
         assert!(read(&bytes[..end]).is_err(), "{end}");
     }
-    // Other bytes may be another stream, but then one that can be read and changed.
+    // A bit flip may yield another valid stream, which must then be readable and writable.
     for at in 0..bytes.len() {
         for bit in 0..8 {
             let mut damaged = bytes.clone();
@@ -67,7 +67,7 @@ fn entries_of_the_same_fields_are_small() {
         stream.append(&settings, StreamId::new(1_700_000_000_000 + i * 7, 0), &fields);
     }
     let bytes = stream.bytes() / 10_000;
-    // Flags, length, two differences, and values of four and two bytes with their lengths: 14 bytes.
+    // Flags, length, two ID deltas, and values of four and two bytes with their lengths: 14 bytes.
     assert!(bytes <= 20, "{bytes} bytes an entry");
     assert_eq!(stream.nodes.len(), 100);
 }

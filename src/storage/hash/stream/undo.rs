@@ -1,4 +1,4 @@
-//! Undoing an edit of a stream in memory. What is noted grows with the edit, never with the stream.
+//! The undo log for an edit of an in-memory stream. Its size depends on the edit, not on the stream.
 
 use super::groups::{Consumer, Group};
 use super::node::Node;
@@ -7,26 +7,26 @@ use super::{MemoryEdit, MemoryStream};
 use crate::storage::streams::{GroupId, NodeMark, Pending, StreamHead};
 use crate::types::{StreamId, UnixMs};
 
-/// The changes of one edit, in their order.
+/// The changes of one edit, in order.
 #[derive(Default)]
 pub(in crate::storage::hash) struct Journal(Vec<StreamChange>);
 
-/// One change, with what was there before. Nodes are named by their first ids, consumers by their numbers.
+/// One change, with the previous state needed to undo it. Nodes are identified by master ID, and consumers by number.
 pub(super) enum StreamChange {
     Head(StreamHead),
-    /// An entry is new. The last node had this mark and this length.
+    /// An entry was appended. Holds the previous mark and length of the last node, if there was one.
     Appended(Option<(NodeMark, usize)>),
-    /// A node had entries at these offsets.
+    /// The offsets of entries that were deleted from a node.
     Removed(StreamId, Vec<usize>),
     DroppedNode(StreamId, Node),
     CreatedGroup(Box<[u8]>),
     DestroyedGroup(Box<[u8]>, GroupId, Box<Group>),
-    /// A group had delivered up to this id, and read so many entries.
+    /// A group's previous last-delivered ID and `entries_read`.
     SetGroup(GroupId, StreamId, Option<u64>),
     CreatedConsumer(GroupId, Box<[u8]>),
-    /// A consumer was seen and active at these times.
+    /// A consumer's previous `seen_at` and `active_at`.
     Touched(GroupId, u64, UnixMs, Option<UnixMs>),
-    /// Its pending entries have changes of their own.
+    /// The consumer's pending entries are recorded as separate `Pending` changes.
     RemovedConsumer(GroupId, u64, Consumer),
     Pending(GroupId, StreamId, Option<Pending>),
     Producer(Vec<u8>, Option<Vec<u8>>),
@@ -79,7 +79,7 @@ impl MemoryEdit<'_> {
 }
 
 impl MemoryStream {
-    /// Undoes the last edit that was not undone yet.
+    /// Undoes an edit. Edits must be undone in reverse order.
     pub(in crate::storage::hash) fn undo(&mut self, journal: Journal) {
         for change in journal.0.into_iter().rev() {
             self.undo_change(change);

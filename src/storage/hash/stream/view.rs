@@ -1,4 +1,4 @@
-//! Reading a stream in memory.
+//! The `StreamView` implementation of an in-memory stream.
 
 use std::ops::Bound;
 
@@ -12,7 +12,7 @@ use crate::storage::streams::{
 };
 use crate::types::StreamId;
 
-/// Visits the entries of one node that are in a range; returns whether to continue.
+/// Visits a node's entries within `range`. Returns `false` if `visit` stopped the iteration.
 fn visit_node((master, node): (StreamId, &Node), range: IdRange, reverse: bool, visit: &mut VisitEntry<'_>) -> bool {
     let mut fields = Vec::new();
     let mut within = node
@@ -47,7 +47,7 @@ impl StreamView for MemoryStream {
         if range.start > range.end {
             return Ok(());
         }
-        // The node that holds the start may have begun before it.
+        // The node that contains `range.start` may have a smaller master ID.
         let from = self.node_of(range.start).map_or(range.start, |(master, _)| master);
         let mut nodes = self.nodes.range(from..=range.end).map(|(master, node)| (*master, node));
         if reverse {
@@ -128,7 +128,6 @@ impl StreamView for MemoryStream {
     }
 }
 
-/// A read view of a stream in memory.
 pub(in crate::storage::hash) struct MemoryView<'a>(pub(in crate::storage::hash) &'a MemoryStream);
 
 impl MemoryView<'_> {

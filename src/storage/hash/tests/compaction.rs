@@ -1,4 +1,4 @@
-//! An engine that is compacted amid writes, scans, snapshots and migrations shows exactly what one without compaction shows.
+//! Compaction between writes, scans, snapshots and migrations must not change any observable result.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -12,7 +12,7 @@ use crate::types::{StreamId, json};
 
 const KINDS: u64 = 7;
 
-/// An engine under a seeded workload, and a hash of each thing that it has shown.
+/// An engine under a seeded workload, with a hash of each observed result.
 struct Run {
     engine: HashEngine,
     rng: Rng,
@@ -29,7 +29,7 @@ impl Run {
         self.shown.push(hasher.finish());
     }
 
-    /// Mostly short; some are too long for a slab, and some for a record.
+    /// Returns a random value. Most are short, but some are too long for a slab block or to be stored inline.
     fn bytes(&mut self) -> Vec<u8> {
         let limit = if self.rng.below(12) == 0 { [700, 3000, 20_000][self.rng.below(3) as usize] } else { 40 };
         vec![b'a' + self.rng.below(26) as u8; self.rng.below(limit) as usize]
@@ -85,7 +85,7 @@ impl Run {
         .unwrap();
     }
 
-    /// One key of each kind grows large. Half of the others share its slot.
+    /// Writes to a random key. One key of each type grows large, and half of the other writes go to the same slot.
     fn write(&mut self) {
         let (kind, choice) = (self.rng.below(KINDS), self.rng.below(100));
         let key = match choice {
@@ -123,7 +123,7 @@ impl Run {
         }
     }
 
-    /// The crowded slot leaves and comes back.
+    /// Snapshots the crowded slot, clears it, and loads it again.
     fn migrate(&mut self, mut between: impl FnMut(&mut HashEngine)) {
         let slots = SlotSet::from_iter([slot_of(b"crowded")]);
         let (snapshot, mut next) = (self.engine.begin_snapshot_of(&slots), Some(SlotCursor::default()));
@@ -138,7 +138,7 @@ impl Run {
     }
 }
 
-/// What an engine shows when `between` runs between its operations.
+/// Runs the workload, calling `between` between operations. Returns the hashes of the observed results.
 fn shown(seed: u64, mut between: impl FnMut(&mut HashEngine)) -> Vec<u64> {
     let (rng, cursor) = (Rng::new(seed), ScanCursor::START);
     let mut run = Run { engine: engine(), rng, now: NOW, cursor, snapshots: Vec::new(), shown: Vec::new() };

@@ -1,4 +1,4 @@
-//! Large values and crowded slots: shared with snapshots, written and loaded in parts.
+//! Tests that large values and slots with many keys are shared with snapshots, and written and loaded in parts.
 
 use super::*;
 use crate::storage::digest::digest_engine;
@@ -11,7 +11,7 @@ use crate::storage::streams::{Pending, StreamEdit, StreamEngine};
 use crate::storage::{ScoreRule, SetEngine, ZsetEngine};
 use crate::types::StreamId;
 
-/// Enough elements for pages, and for three parts.
+/// Enough elements to be paged, and to need three parts.
 const ELEMENTS: u64 = 17_000;
 const _: () = assert!(ELEMENTS as usize > FLAT_MAX);
 
@@ -24,7 +24,7 @@ enum Shape {
     Zset,
     Stream,
     String,
-    /// Many keys beside `KEY`, which is a long string.
+    /// Many keys in the same slot as `KEY`, which is a long string.
     Slot,
 }
 
@@ -40,7 +40,7 @@ fn edit_stream(engine: &mut HashEngine, mut edit: impl FnMut(&mut dyn StreamEdit
 }
 
 impl Shape {
-    /// Adds or changes an element. A stream and a string get one more.
+    /// Adds or overwrites an element. Streams and strings are always appended to.
     fn put(self, engine: &mut HashEngine, number: u64, value: u64) {
         let (name, text) = (format!("{{slot}}{number}"), format!("{value:040}"));
         match self {
@@ -68,7 +68,7 @@ impl Shape {
         }
     }
 
-    /// Removes an element. A string has a byte overwritten.
+    /// Removes an element. For a string, overwrites a byte instead.
     fn remove(self, engine: &mut HashEngine, number: u64) {
         let name = format!("{{slot}}{number}");
         match self {
@@ -104,7 +104,7 @@ impl Shape {
         }
     }
 
-    /// The table that has the elements.
+    /// Returns the table that holds the elements.
     fn table(self, engine: &HashEngine) -> Option<&DenseTable> {
         let slot = engine.database(DB).unwrap().slot(at(KEY).slot).unwrap();
         if self == Self::Slot {
@@ -120,10 +120,10 @@ impl Shape {
     }
 }
 
-/// All keys with their values, in the engine's orders; the order of a walk over `KEY`; the earliest expiry of a field.
+/// All keys and values in iteration order; the ZSCAN order of `KEY`; the earliest field expiry.
 type Contents = (Vec<(Vec<u8>, Object)>, Vec<Vec<u8>>, Option<UnixMs>);
 
-/// What an engine has, read without a snapshot.
+/// Reads an engine's contents directly, without a snapshot.
 fn contents(engine: &HashEngine) -> Contents {
     let (mut values, mut walked) = (Vec::new(), Vec::new());
     let visit = &mut |key: &[u8], _: Kind| {
@@ -141,7 +141,7 @@ fn contents(engine: &HashEngine) -> Contents {
     (values, walked, engine.next_field_expiry())
 }
 
-/// Walks a snapshot to its end. The chunks are made when they are asked for.
+/// Runs a snapshot to its end. The chunks of frozen values are serialized lazily.
 fn walk(snapshot: HashSnapshot, engine: &HashEngine) -> impl Iterator<Item = Vec<u8>> + use<> {
     let mut next = Some(SlotCursor::default());
     while let Some(cursor) = next {
@@ -210,11 +210,11 @@ fn a_write_during_a_snapshot_copies_one_page() {
         let before = addresses(&engine);
         let snapshot = engine.begin_snapshot();
         shape.remove(&mut engine, 1);
-        // Had the write serialised the value, it would have copied no record.
+        // If the write had serialized the value, no record would have been copied.
         let copied = addresses(&engine).difference(&before).count();
         assert!((PAGE_ITEMS / 2..=PAGE_ITEMS).contains(&copied), "{shape:?}: {copied} records");
 
-        // Pages that are written are let go: the snapshot needs no copies of them.
+        // The snapshot releases pages once it has written them, so later writes to those pages copy nothing.
         let mut chunks = walk(snapshot, &engine);
         assert!(chunks.nth(1).is_some());
         let before = addresses(&engine);
@@ -236,7 +236,7 @@ fn a_copied_page_shares_long_records() {
     assert!(contents(&load(&walk(snapshot, &engine).collect::<Vec<_>>())) == expected);
 }
 
-/// Bytes that count as those of this thread's snapshots.
+/// Returns the snapshot memory that this thread has counted.
 fn counted() -> usize {
     usize::try_from(COUNTED_HERE.get()).unwrap()
 }
@@ -350,7 +350,7 @@ fn parts_out_of_order_and_damaged_parts_are_refused() {
     }
 }
 
-/// Two parts of a hash, two of a set, two of a sorted set, two of a string, and two chunks of a slot's keys.
+/// Two parts each of a hash, a set, a sorted set and a string, and two chunks of a slot's keys.
 const PARTS: [&[u8]; 10] = [
     b"\x04\x00\x01\0\0\x96\x2f\x01\0\0\0\x08\x03\x06{foo}h\x01\x01\x04\x00\x01a1",
     b"\x04\x01\x00\0\0\x96\x2f\x01\0\0\0\x08\x03\x06{foo}h\x01\x01\x04\x00\x01b2",

@@ -1,4 +1,4 @@
-//! The engine beside a naive model, and what only shows at its interface.
+//! Tests of the hash engine through its public interface.
 
 mod compaction;
 mod large_values;
@@ -196,8 +196,8 @@ fn expiry_goes_by_time_and_database() {
     assert_eq!((engine.expires(DB), engine.expires(Db(1))), (1, 0));
 }
 
-/// Names of one slot that were made to share a tiebreaker: XXH3 mixes the first eight bytes with its secret and the seed, and multiplies the
-/// next eight by the result, which is zero.
+/// Returns names in one slot that share a tiebreaker. XXH3 mixes the first eight bytes with its secret and the seed,
+/// and multiplies the next eight by the result, which is zero here.
 fn colliding_name(number: u64) -> Vec<u8> {
     const PUBLIC_SECRET: u64 = 0xbe4b_a423_396c_feb8;
     let zero = PUBLIC_SECRET.wrapping_add(expiry::TIEBREAKER_SEED).to_le_bytes();
@@ -258,7 +258,7 @@ fn scan_meets_every_key_that_stays() {
     for seed in 0..20 {
         let mut rng = Rng::new(seed);
         let mut engine = engine();
-        // One hash tag puts all keys into one slot, so that positions within it matter.
+        // Half of the keys share a hash tag, so that positions within a slot matter.
         let name = |i: u64| if i.is_multiple_of(2) { format!("{{tag}}{i}") } else { format!("key{i}") };
         let mut staying = BTreeSet::new();
         for i in 0..500 {

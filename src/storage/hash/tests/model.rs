@@ -1,4 +1,4 @@
-//! Random operations on the engine and on maps of the standard library.
+//! Compares the engine with a model of standard maps, under random operations.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -6,17 +6,17 @@ use super::*;
 use crate::storage::hash::census::GROUP;
 use crate::types::{SLOT_COUNT, Slot};
 
-/// A value of the model, its fields in no order.
+/// A value in the model. Hash fields are unordered.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
     String(Vec<u8>),
     Hash(HashMap<Vec<u8>, Vec<u8>>),
 }
 
-/// What the engine should hold: by database and key the value and its expiry.
+/// The expected value and expiry, by database and key.
 pub(super) type Model = BTreeMap<(Db, Vec<u8>), (Value, Option<UnixMs>)>;
 
-/// An engine and its model, driven by one generator.
+/// An engine and its model, driven by one random number generator.
 pub(super) struct Pair {
     pub(super) engine: HashEngine,
     pub(super) model: Model,
@@ -26,7 +26,7 @@ pub(super) struct Pair {
 
 impl Pair {
     pub(super) fn new(seed: u64) -> Self {
-        // Low thresholds, so that all forms come up.
+        // Low thresholds, so that all encodings occur.
         let encoding =
             EncodingSettings { hash_max_listpack_entries: 6, hash_max_listpack_value: 20, ..Default::default() };
         Self { engine: HashEngine::new(encoding), model: Model::new(), rng: Rng::new(seed), now: NOW }
@@ -55,7 +55,7 @@ impl Pair {
         UnixMs(self.now.0 - 5 + self.rng.below(60) as i64)
     }
 
-    /// Removes a key of the model that has expired.
+    /// Removes a key from the model if it has expired.
     fn settle(&mut self, key: &(Db, Vec<u8>)) {
         let now = self.now;
         if self.model.get(key).is_some_and(|(_, at)| at.is_some_and(|at| now > at)) {
@@ -63,7 +63,7 @@ impl Pair {
         }
     }
 
-    /// One random write to both.
+    /// Applies one random write to the engine and the model.
     pub(super) fn step(&mut self) {
         self.now.0 += self.rng.below(3) as i64;
         let now = self.now;
@@ -215,7 +215,6 @@ impl Pair {
         );
     }
 
-    /// Compares everything.
     pub(super) fn check(&self) {
         check(&self.engine, &self.model, self.now);
         let mut expiries: Vec<UnixMs> = self.model.values().filter_map(|(_, at)| *at).collect();
@@ -224,7 +223,6 @@ impl Pair {
     }
 }
 
-/// Compares an engine with a model.
 pub(super) fn check(engine: &HashEngine, model: &Model, now: UnixMs) {
     for db in (0..3).map(Db) {
         let of_db = || model.iter().filter(move |((other, _), _)| *other == db);
@@ -282,14 +280,14 @@ fn engine_agrees_with_maps() {
             }
         }
         pair.check();
-        // What the engine thinks it uses returns to nothing with its keys.
+        // Removing all keys must return the reported memory to that of an empty engine.
         let far = UnixMs(pair.now.0 + 1);
         for (db, key) in pair.model.keys() {
             pair.engine.remove(Address::new(*db, key), far).unwrap();
         }
         let mut empty = HashEngine::new(EncodingSettings::default());
         for db in 0..3 {
-            // A group of slots keeps its header once it has had a key, so both engines get all of them.
+            // A slot group keeps its header once it has had a key, so create all groups in both engines.
             for slot in (0..SLOT_COUNT).step_by(GROUP).map(Slot) {
                 let at = Address { slot, ..Address::new(Db(db), b"key") };
                 for engine in [&mut pair.engine, &mut empty] {

@@ -1,4 +1,4 @@
-//! Pops from sets and sorted sets, from the size at which they are prefetched down to nothing.
+//! Pops from sets and sorted sets, from a size that enables prefetching down to empty.
 
 use super::*;
 use crate::storage::collections::draw_and_remove;

@@ -1,4 +1,4 @@
-//! Snapshots beside writes, and what damaged chunks do.
+//! Tests of snapshots with concurrent writes, and of loading corrupt chunks.
 
 use super::model::{Pair, check};
 use super::*;
@@ -8,7 +8,7 @@ use crate::storage::engines;
 /// A key with its database, value, expiry and encoding.
 type Listed = (u16, Vec<u8>, Object, Option<UnixMs>, &'static str);
 
-/// All keys in the order in which the engine iterates.
+/// Returns all keys in the engine's iteration order.
 fn listing(engine: &HashEngine) -> Vec<Listed> {
     let early = UnixMs(i64::MIN);
     let mut all = Vec::new();
@@ -62,14 +62,14 @@ fn snapshot_beside_writes_is_the_state_at_its_beginning() {
         check(&loaded, &model, now);
         assert_eq!(digests(&loaded, now), digest);
         let by_place = |engine: &HashEngine| {
-            // Slots come in any order, but within them the order is kept.
+            // Only the order within each slot is compared.
             let mut listing = listing(engine);
             listing.sort_by_key(|(db, key, ..)| (*db, crate::types::slot::slot_of(key)));
             listing
         };
         assert_eq!(by_place(&loaded), order, "seed {seed}");
 
-        // The loaded engine goes on exactly as the first one would have.
+        // A snapshot of the loaded engine preserves the order too.
         let again = load(&engines::snapshot(&mut loaded));
         assert_eq!(listing(&again), order);
     }
@@ -77,7 +77,7 @@ fn snapshot_beside_writes_is_the_state_at_its_beginning() {
 
 #[test]
 fn a_write_serialises_no_slot() {
-    // The last write is in place, moves a record, or takes the slot past the size at which it gets pages.
+    // The last write overwrites a key, moves a record, or grows the slot until it is paged.
     let last_writes: [fn(&mut HashEngine); 3] = [
         |engine| set(engine, "{t}5", &[b'l'; 20_000]),
         |engine| assert!(engine.remove(at("{t}0"), NOW).unwrap()),
@@ -173,7 +173,7 @@ fn steps_and_chunks_are_bounded() {
 fn damaged_chunks_are_refused_without_panic() {
     let mut pair = Pair::new(5);
     let mut chunk = Vec::new();
-    // Small ones, so that most bytes are structure.
+    // Keep the chunk small, so that most of its bytes are structure.
     while chunk.len() < 500 {
         pair.step();
         pair.model.clear();
@@ -181,7 +181,7 @@ fn damaged_chunks_are_refused_without_panic() {
         pair.model = rebuild(&pair.engine);
     }
     for end in 0..chunk.len().min(3000) {
-        // A cut at the end of a section is a whole chunk; all others are damage.
+        // Truncating at the end of a section leaves a valid chunk. Any other truncation is corrupt.
         let mut engine = engine();
         if engine.load_chunk(&chunk[..end]).is_ok() {
             engines::snapshot(&mut engine);
@@ -195,7 +195,7 @@ fn damaged_chunks_are_refused_without_panic() {
             damaged[index] = rng.next_u64() as u8;
         }
         let mut engine = engine();
-        // Whatever was taken must be readable.
+        // Whatever was loaded must be readable.
         let _ = engine.load_chunk(&damaged);
         for db in 0..4 {
             let _ = digest_engine(&engine, Db(db), NOW).unwrap();
@@ -208,7 +208,7 @@ fn damaged_chunks_are_refused_without_panic() {
     assert!(matches!(twice.load_chunk(&[9]), Err(StorageError::Corrupt { .. })));
 }
 
-/// The model of what an engine holds.
+/// Builds a model from an engine's contents.
 fn rebuild(engine: &HashEngine) -> super::model::Model {
     let values = listing(engine).into_iter().map(|(db, key, object, expires_at, _)| {
         let value = match object {

@@ -14,7 +14,7 @@ fn fill(engine: &mut HashEngine, key: &str, count: u32, seed: u64) {
     }
 }
 
-/// What ZSCAN and ranges of a key show.
+/// Returns a key's members and score bits, in ZSCAN order and in rank order.
 fn shown(engine: &HashEngine, key: &str) -> [Vec<(Vec<u8>, u64)>; 2] {
     let zset = engine.zset(at(key), NOW).unwrap().unwrap();
     let (mut scanned, mut ranged) = (Vec::new(), Vec::new());
@@ -67,7 +67,7 @@ fn damaged_sorted_sets_are_refused_without_panic() {
             damaged[index] = rng.next_u64() as u8;
         }
         let mut engine = super::engine();
-        // Whatever was taken must be readable.
+        // Whatever was loaded must be readable.
         let _ = engine.load_chunk(&damaged);
         let _ = digest_engine(&engine, DB, NOW).unwrap();
     }
