@@ -1,6 +1,7 @@
-//! The command line: `kvorum server` and its flags, which are the settings.
+//! The top-level command line, and `kvorum server`, whose flags are the settings.
 //!
-//! The frame and the help are declared here; the flags of `server` come from the settings table, and `server.rs` reads them.
+//! The subcommands and the help are declared here. The flags of `server` are generated from the settings table, and
+//! parsed by `server.rs`.
 
 mod server;
 
@@ -54,33 +55,27 @@ Keyspaces can only be defined in a TOML file:
   prefix = \"archive:\"     # default \"\": all keys of the database; the longest prefix wins
   engine = \"lsm\"          # hash, lsm or btree";
 
-/// What the command line asks for.
+/// A parsed command line.
 #[derive(Debug)]
 pub enum Invocation {
-    /// `kvorum server`.
     Server {
-        /// Where its settings come from.
         sources: Sources,
-        /// `--check`: the server is not started.
+        /// `--check`: validate the configuration without starting the server.
         only_checks: bool,
     },
-    /// `kvorum cluster`.
     Cluster(ClusterOptions),
     /// `kvorum backup` and `kvorum restore`.
     Backup(BackupOptions),
-    /// `kvorum import`.
     Import(ImportOptions),
-    /// `kvorum export`.
     Export(ExportOptions),
-    /// `kvorum repair`.
     Repair(RepairOptions),
     /// `kvorum completions` and `kvorum man`.
     Reference(Reference),
 }
 
 impl Invocation {
-    /// Reads a command line, the program's name included. The error is also how clap says that
-    /// it has printed help or the version; [`clap::Error::exit_code`] tells.
+    /// Parses a command line, including the program name. clap also returns an error for `--help` and `--version`; use
+    /// [`clap::Error::exit_code`] to tell them apart.
     pub fn parse(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Self, clap::Error> {
         let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
         if args.get(1).is_some_and(|name| name == "server") {
@@ -100,7 +95,7 @@ impl Invocation {
         }
     }
 
-    /// Reads the configuration file and checks all values.
+    /// Reads the configuration file and validates all settings.
     pub fn settings(&self) -> Result<Settings, LoadError> {
         match self {
             Self::Server { sources, .. } => Settings::read(sources),
@@ -109,7 +104,7 @@ impl Invocation {
     }
 }
 
-/// The whole command line.
+/// Returns the clap definition of the whole command line.
 pub fn command() -> Command {
     Command::new("kvorum")
         .version(version())

@@ -1,4 +1,4 @@
-//! `kvorum cluster …`: sends one node the subcommands of CLUSTER, and shows the progress of the jobs that they begin.
+//! `kvorum cluster …`: sends CLUSTER subcommands to one node, and shows the progress of the jobs that they start.
 
 mod recover;
 
@@ -14,22 +14,22 @@ use crate::resp::client::Value;
 use crate::types::NodeId;
 use crate::types::text::lines;
 
-/// How long a node may take to answer a question.
+/// Timeout for a query.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a node may take to make a cluster or to take an order.
+/// Timeout for creating a cluster or submitting a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
-/// How often jobs are looked at while they are waited for.
+/// The poll interval while waiting for jobs.
 const LOOK: Duration = Duration::from_millis(250);
-/// Each look asks all nodes, so each node adds this to the pause.
+/// Added to the poll interval for each node, because each poll queries all nodes.
 const LOOK_PER_NODE: Duration = Duration::from_millis(3);
-/// How often their progress is shown, and a watched status.
+/// How often job progress or a watched status is redrawn.
 const REDRAW: Duration = Duration::from_secs(1);
 
-/// A command line of `kvorum cluster`.
+/// The parsed arguments of `kvorum cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterOptions {
     pub(super) command: ClusterCommand,
-    /// `HOST:PORT` of the node that is asked.
+    /// `HOST:PORT` of the node to contact.
     pub(super) node: String,
     pub(super) credentials: Credentials,
 }
@@ -48,7 +48,7 @@ pub(super) enum ClusterCommand {
     Resume,
 }
 
-/// A command that begins jobs.
+/// A subcommand that starts jobs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Add(Vec<String>),
@@ -62,7 +62,7 @@ pub(super) enum Change {
         new: String,
     },
     Drain(String),
-    /// `None` lets the number follow the nodes.
+    /// `None` means that the cluster chooses the number of shards.
     Shards(Option<u16>),
 }
 
@@ -74,10 +74,10 @@ pub(super) enum Mode {
 }
 
 impl ClusterOptions {
-    /// Does what is asked for; returns what to print, and the exit code.
+    /// Runs the subcommand. Returns the text to print, and the exit code.
     ///
     /// # Errors
-    /// When a node cannot be reached or refuses.
+    /// If a node is unreachable or rejects the request.
     pub fn execute(&self) -> Result<(String, u8), AdminError> {
         let order = |args: &[&str], done: &str| self.call(args, CHANGE_TIMEOUT).map(|_| (format!("{done}\n"), EXIT_OK));
         match &self.command {
@@ -124,7 +124,8 @@ impl ClusterOptions {
             .map_err(|error| AdminError::Strange { address: self.node.clone(), message: error.to_string() })
     }
 
-    /// Refreshes the output until its reader goes away. The node may reboot in the meantime.
+    /// Refreshes the output until stdout is closed. Connection errors are displayed but not fatal, because the node may
+    /// be rebooting.
     fn watch(&self, subcommand: &str, json: bool) -> Result<(String, u8), AdminError> {
         let mut out = std::io::stdout();
         let (before, after) = match (json, out.is_terminal()) {
@@ -183,14 +184,14 @@ impl ClusterOptions {
         Ok((text, code))
     }
 
-    /// Waits until none of some jobs runs, and returns their last lines.
+    /// Waits until none of these jobs is running, and returns their final status lines.
     fn follow(&self, numbers: &[u64], mode: Mode) -> Result<(String, u8), AdminError> {
         let mut member: Option<String> = None;
         let (mut shown, mut next_at) = (String::new(), clock::instant());
         loop {
             let answer = self.parse(&self.show("STATUS", true)?)?;
             let Some(all) = answer["jobs"].as_array() else {
-                // The node that is asked has left.
+                // The contacted node has left the cluster. Continue with another member.
                 let Some(node) = member else {
                     return Ok((String::new(), if answer["removed"] == true { EXIT_OK } else { EXIT_ERROR }));
                 };
@@ -204,11 +205,11 @@ impl ClusterOptions {
             let text: String =
                 own.iter().filter_map(|job| job["text"].as_str()).flat_map(|line| [line, "\n"]).collect();
             let any_is = |state: &str| own.iter().any(|job| job["state"] == state);
-            // The newest job is never forgotten. A node that lacks it has old metadata.
+            // The newest job is never dropped from the list, so a node that lacks it has stale metadata.
             let is_current = all.last().and_then(|job| job["job"].as_u64()).as_ref() >= numbers.iter().max();
             if mode == Mode::NoWait || (is_current && !any_is("running")) {
                 let must_stay = |node| answer["must_stay"].as_array().is_some_and(|nodes| nodes.contains(node));
-                // `drain && reboot` must not cost a shard its majority.
+                // Fail, so that `drain && reboot` cannot cost a shard its majority.
                 if own.iter().any(|job| job["state"] == "drained" && must_stay(&job["node"])) {
                     return Ok((text, EXIT_UNHEALTHY));
                 }
@@ -227,24 +228,24 @@ fn shard_count(shards: Option<u16>) -> String {
     shards.map_or_else(|| "AUTO".to_owned(), |count| count.to_string())
 }
 
-/// A node as it describes itself.
+/// A node's reply to CLUSTER DESCRIBE.
 struct Described<'a> {
     address: &'a str,
-    /// Name, host, port, and the port of the bus.
+    /// Name, host, port and bus port.
     record: [String; 4],
-    /// The cluster that it is in.
+    /// The ID of its cluster, if it is in one.
     cluster: Option<String>,
     zone: String,
 }
 
 impl Described<'_> {
-    /// Whether it is a standalone server, or the node that one has become.
+    /// Returns whether it is a standalone server, or a node that was converted from one.
     fn began_standalone(&self) -> bool {
         NodeId::STANDALONE.is_named(&self.record[0])
     }
 }
 
-/// The data of two servers cannot be merged.
+/// Rejects standalone servers as new nodes, because the data of two servers cannot be merged.
 fn refuse_standalone(newcomers: &[Described<'_>]) -> Result<(), AdminError> {
     let Some(node) = newcomers.iter().find(|node| node.began_standalone() && node.cluster.is_none()) else {
         return Ok(());
@@ -254,7 +255,7 @@ fn refuse_standalone(newcomers: &[Described<'_>]) -> Result<(), AdminError> {
     Err(AdminError::Refused { address: node.address.to_owned(), message: message.to_owned() })
 }
 
-/// Makes the first node, a standalone server, a cluster, and adds the others. Both steps can be repeated.
+/// Converts the first node, a standalone server, to a cluster, and adds the other nodes. Both steps are safe to repeat.
 fn convert(nodes: &[Described<'_>], replicas: u16, credentials: &Credentials) -> Result<String, AdminError> {
     let (first, others) = (&nodes[0], &nodes[1..]);
     if let Some(other) = others.iter().find(|other| other.cluster.is_some() && other.cluster != first.cluster) {
@@ -308,7 +309,7 @@ fn create(
     credentials: &Credentials,
 ) -> Result<String, AdminError> {
     let described = describe_all(nodes, credentials)?;
-    // All of those that are in a cluster must be in the same.
+    // The nodes that are already in a cluster must all be in the same one.
     let mut members = described.iter().filter_map(|node| Some((node.address, node.cluster.as_ref()?)));
     let first = members.next();
     if let Some((first_address, first_cluster)) = first
@@ -328,7 +329,7 @@ fn create(
         }
         return convert(&described, replicas, credentials);
     }
-    // One that has begun before goes on, or the two attempts would make two clusters.
+    // Let a node from an earlier, interrupted attempt continue. Otherwise the two attempts would create two clusters.
     let maker = first.map_or(described[0].address, |(address, _)| address);
     let (shards, replicas) = (shard_count(shards), replicas.to_string());
     let mut args = vec!["CLUSTER", "CREATE", &shards, &replicas];

@@ -28,7 +28,7 @@ fn operand(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).required(true).help(help)
 }
 
-/// A number of shards, or `None` for `auto`.
+/// Parses a number of shards. `auto` gives `None`.
 fn parse_shards(word: &str) -> Result<Option<u16>, String> {
     match word.parse() {
         Ok(count) if (1..=SHARDS_MAX).contains(&usize::from(count)) => Ok(Some(count)),
@@ -37,13 +37,13 @@ fn parse_shards(word: &str) -> Result<Option<u16>, String> {
     }
 }
 
-/// A subcommand that is sent to one node.
+/// Declares a subcommand that is sent to one node.
 fn asking(name: &'static str, about: &'static str) -> Command {
     let node = Arg::new("node").long("node").value_name("HOST:PORT").env("KVORUM_NODE").default_value("127.0.0.1:6379");
     Command::new(name).about(about).arg(node.help("Any node of the cluster"))
 }
 
-/// A subcommand that begins jobs.
+/// Declares a subcommand that starts jobs.
 fn changing(name: &'static str, about: &'static str) -> Command {
     asking(name, about)
         .arg(flag("dry-run", "Show the planned moves and their reasons without changing anything"))

@@ -1,4 +1,4 @@
-//! A connection to a node that waits for each answer.
+//! A blocking connection to a node.
 
 use std::io::{BufReader, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -9,56 +9,44 @@ use super::credentials::{Credentials, Transport};
 use crate::resp::client::{ReplyDecoder, ReplyLimits, Value, push_request};
 use crate::types::text;
 
-/// How long it may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node is waited for that loads its data, and how often it is asked meanwhile.
+/// How long to wait for a node that is still loading its data.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(600);
 const LOADING_RETRY: Duration = Duration::from_millis(50);
-/// The largest reply to an administrative command.
+/// The limits for replies to administrative commands.
 pub(super) const REPLY_LIMITS: ReplyLimits =
     ReplyLimits { line_max_bytes: 64 << 10, bulk_max_bytes: 256 << 20, depth_max: 8 };
 
-/// Why a node did not do what it was asked to.
+/// The error of a CLI command.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
-    /// The address cannot be used.
     #[error("'{0}' is not a valid address; expected HOST:PORT")]
     BadAddress(String),
-    /// The node cannot be talked to.
     #[error("connection to {address} failed: {source}")]
     Io {
-        /// The node.
         address: String,
-        /// Why.
         source: std::io::Error,
     },
-    /// The node said no.
+    /// The node replied with an error, or the operation is not allowed.
     #[error("{address} rejected the request: {message}")]
     Refused {
-        /// The node.
         address: String,
-        /// Its words.
         message: String,
     },
     /// A file cannot be read or written.
     #[error("{}: {message}", path.display())]
     File {
-        /// The file.
         path: PathBuf,
-        /// Why.
         message: String,
     },
-    /// What answers is not a node of a cluster.
+    /// The response is malformed or unexpected.
     #[error("unexpected response from {address}: {message}")]
     Strange {
-        /// The node.
         address: String,
-        /// What is wrong.
         message: String,
     },
 }
 
-/// A connection to a node.
 pub struct Connection {
     address: String,
     stream: BufReader<Box<dyn Transport>>,
@@ -66,7 +54,7 @@ pub struct Connection {
     may_need_tls: bool,
 }
 
-/// Host and port of an address.
+/// Splits an address into host and port.
 pub(super) fn split(address: &str) -> Result<(&str, u16), AdminError> {
     let bad = || AdminError::BadAddress(address.to_owned());
     let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
@@ -79,9 +67,6 @@ pub(super) fn split(address: &str) -> Result<(&str, u16), AdminError> {
 
 impl Connection {
     /// Connects, and authenticates if there is a password.
-    ///
-    /// # Errors
-    /// When the node cannot be reached or refuses.
     pub fn open(address: &str, credentials: &Credentials, timeout: Duration) -> Result<Self, AdminError> {
         let io_error = |source| AdminError::Io { address: address.to_owned(), source };
         let (host, port) = split(address)?;
@@ -115,10 +100,10 @@ impl Connection {
         Err(io_error(problem))
     }
 
-    /// Sends a command and waits for its reply, and before that for the node to have loaded its data.
+    /// Sends a command and waits for its reply. Retries while the node replies LOADING.
     ///
     /// # Errors
-    /// When the connection fails, or the reply is an error.
+    /// If the connection fails, or the reply is an error.
     pub fn call(&mut self, args: &[&str]) -> Result<Value, AdminError> {
         let mut request = Vec::new();
         push_request(&mut request, args);
@@ -135,12 +120,12 @@ impl Connection {
         }
     }
 
-    /// An error about what the node answers.
+    /// Builds the error for an unexpected response.
     pub fn strange(&self, message: &str) -> AdminError {
         AdminError::Strange { address: self.address.clone(), message: message.to_owned() }
     }
 
-    /// An error for a request that the node has refused.
+    /// Builds the error for a rejected request.
     pub(super) fn refused(&self, mut message: String) -> AdminError {
         if message.starts_with("NOAUTH") {
             message += " Set KVORUM_PASSWORD, or pass --password.";

@@ -1,4 +1,4 @@
-//! The options by which every command gets into a node: user, password and TLS. They have redis-cli's names.
+//! The options with which every subcommand connects to a node: user, password and TLS. They are named as in redis-cli.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -16,20 +16,19 @@ pub(super) trait Transport: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Transport for T {}
 
-/// The credentials for a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
     pub(super) user: Option<String>,
     pub(super) password: Option<String>,
     pub(super) uses_tls: bool,
     pub(super) authority: Option<PathBuf>,
-    /// The files of the certificate and of its key.
+    /// The paths of the client certificate and its key.
     pub(super) identity: Option<(PathBuf, PathBuf)>,
     pub(super) server_name: Option<String>,
 }
 
 impl Credentials {
-    /// The options of the command line.
+    /// Declares the command-line options.
     pub(super) fn arguments() -> [Arg; 7] {
         let option = |name: &'static str, help: &'static str| {
             let variable = format!("KVORUM_{}", name.to_ascii_uppercase());
@@ -50,7 +49,7 @@ impl Credentials {
         ]
     }
 
-    /// The values of those options.
+    /// Reads the values of the options.
     pub(super) fn of(matches: &ArgMatches) -> Self {
         let text = |name| matches.get_one::<String>(name).cloned();
         let file = |name| matches.get_one::<PathBuf>(name).cloned();
@@ -59,7 +58,7 @@ impl Credentials {
         Self { user: text("user"), password: text("password"), uses_tls, authority, identity, server_name }
     }
 
-    /// Puts TLS on a connection to a host, if that is asked for.
+    /// Wraps a connection to `host` in TLS, if that is enabled.
     pub(super) fn secure(&self, host: &str, mut tcp: TcpStream) -> io::Result<Box<dyn Transport>> {
         if !self.uses_tls {
             return Ok(Box::new(tcp));

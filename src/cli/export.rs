@@ -1,8 +1,8 @@
-//! `kvorum export`: all keys of a server or a cluster, written to an RDB file.
+//! `kvorum export`: writes all keys of a server or a cluster to an RDB file.
 //!
-//! Keys are found with SCAN and read with DUMP while clients go on. Each key is as it was at some moment: its expiry is
-//! asked for before and after its value, and both are asked for again if it has changed. The file as a whole is
-//! of no single moment; SAVE writes one that is.
+//! Keys are listed with SCAN and read with DUMP while clients keep writing. Each key is consistent in itself: its
+//! expiry is read before and after its value, and the key is read again if the expiry changed. The file as a whole is
+//! not a point-in-time snapshot; SAVE writes one that is.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -20,27 +20,25 @@ use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::{self, Dialect, value_of};
 use crate::types::{Db, UnixMs, human, text};
 
-/// How often a key is read again that changes while it is read.
+/// Maximum number of attempts to read a key whose expiry keeps changing.
 const ATTEMPTS_MAX: usize = 100;
-/// The commands for each key.
+/// The commands that read one key.
 const READS: [&[u8]; 3] = [b"PEXPIRETIME", b"DUMP", b"PEXPIRETIME"];
 
-/// What to export, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportOptions {
-    /// The file to write; `-` is the standard output.
+    /// The file to write; `-` is stdout.
     pub file: PathBuf,
-    /// `file` is a Redis server's directory, which gets an RDB file and append-only files.
+    /// If set, `file` is a Redis server's directory, which gets an RDB file and append-only files.
     pub is_redis_dir: bool,
-    /// Where from.
     pub node: Node,
-    /// Only this database.
+    /// Export only this database.
     pub db: Option<u16>,
-    /// Whether a file that is there is replaced.
+    /// Overwrite an existing file.
     pub force: bool,
-    /// Which server is to load the file.
+    /// The kind of server that will load the file.
     pub dialect: Dialect,
-    /// Whether values that only kvorum can load are written too.
+    /// Also write the values that only kvorum can load.
     pub is_for_kvorum: bool,
 }
 
@@ -58,10 +56,10 @@ struct Export<W: Write> {
     modules: BTreeSet<&'static str>,
 }
 
-/// Exports to a file; returns what to print, and whether no key was skipped.
+/// Runs the export. Returns the text to print, and `true` if no key was skipped.
 ///
 /// # Errors
-/// When the server or the file fails. Then there is no file, or the one that was there before.
+/// If the server or the file system fails. No partial file is left, and an existing file is unchanged.
 pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     let in_file = |error: std::io::Error| AdminError::File { path: options.file.clone(), message: error.to_string() };
     let is_piped = options.file.as_os_str() == "-" && !options.is_redis_dir;
@@ -78,7 +76,8 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     let redis_dir =
         options.is_redis_dir.then(|| RedisDir::new(&options.file, &mut peer.connection, options.force)).transpose()?;
     let databases = match databases(&mut peer, options.db) {
-        // A script may ask for every database that a server could have.
+        // A database that the server does not have counts as empty, because a script may export every possible
+        // database.
         Err(AdminError::Refused { message, .. })
             if message.contains("out of range") || message.contains("in cluster mode") =>
         {
@@ -86,13 +85,13 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
         }
         found => found?,
     };
-    // The check needs a key that the user may read.
+    // Select the fullest database: the check needs a key that the user may read.
     databases.iter().max_by_key(|(_, keys)| keys).map_or(Ok(()), |&(db, _)| peer.select(db))?;
     check_lists_all_keys(&mut peer)?;
     let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
     let mut progress = Progress::begin(Some(total), Unit::Keys);
     if is_piped {
-        // The header's version is known only at the end.
+        // Use a temporary file, because the RDB version in the header is known only at the end.
         let (mut file, summary, is_complete) =
             write(peer, tempfile::tempfile().map_err(in_file)?, options, &databases, &mut progress)?;
         let mut out = std::io::stdout().lock();
@@ -123,7 +122,7 @@ pub fn export(options: &ExportOptions) -> Result<(String, bool), AdminError> {
     Ok((summary, is_complete))
 }
 
-/// Fails if the node sends clients to other nodes, or may begin to.
+/// Fails unless SCAN on this node covers all keys: a node that redirects clients, or may start to, lists only its own.
 fn check_lists_all_keys(peer: &mut Peer) -> Result<(), AdminError> {
     let mut has = |name, value| peer.connection.setting(name).map(|found| found.is_some_and(|found| found == value));
     let redirects = has("cluster-routing", "redirect")? && has("cluster-enabled", "yes")?;
@@ -138,7 +137,7 @@ fn check_lists_all_keys(peer: &mut Peer) -> Result<(), AdminError> {
     Err(peer.connection.refused(problem.to_owned()))
 }
 
-/// Returns the file, what to print, and whether no key was skipped.
+/// Writes the RDB file. Returns the file, the text to print, and `true` if no key was skipped.
 fn write(
     peer: Peer,
     file: File,
@@ -177,7 +176,7 @@ fn write(
     Ok((file, format!("exported {} keys, {bytes}, in {elapsed}\n{note}", export.keys), export.skipped == 0))
 }
 
-/// A line that says which servers load a file, unless all do.
+/// Returns a line that says which servers can load this RDB version. Empty if all can.
 fn version_note(version: u16) -> String {
     const NOT_VALKEY: &str = "Valkey cannot load it; for Valkey, use --format valkey";
     let (needed, advice) = match version {
@@ -192,7 +191,7 @@ fn version_note(version: u16) -> String {
 }
 
 impl<W: Write + Seek> Export<W> {
-    /// Lines about who can load the file, and what it lacks.
+    /// Returns notes on which servers can load the file, and on skipped keys.
     fn notes(&self) -> String {
         if self.is_for_kvorum {
             return String::new();
@@ -204,7 +203,7 @@ impl<W: Write + Seek> Export<W> {
     }
 
     fn about(&mut self) -> std::io::Result<()> {
-        // By the IDs of the node and its cluster, a server knows its own export in its `dir`.
+        // Record the node and cluster IDs, so that a server recognizes its own export in its `dir`.
         if let Ok(Value::Array(fields)) = self.peer.connection.call(&[b"CLUSTER", b"DESCRIBE"])
             && let [_, node, _, cluster, ..] = &fields[..]
         {
@@ -231,14 +230,13 @@ impl<W: Write + Seek> Export<W> {
                 progress.update(self.keys, self.keys);
             }
         }
-        // Clients may go on writing, so this is no proof of a loss.
+        // Only a warning: clients may have deleted keys during the scan.
         if let Some(shortfall) = scan.finish(&mut self.peer)? {
             terminal::print_error(format_args!("warning: {shortfall}\n"));
         }
         Ok(())
     }
 
-    /// Writes keys to the file.
     fn dump(&mut self, batch: Batch<'_>) -> Result<(), AdminError> {
         let (keys, replies) = match batch {
             Batch::Small(keys) => {
@@ -268,7 +266,7 @@ impl<W: Write + Seek> Export<W> {
         keys.iter().map(|_| Ok([connection.reply()?, connection.reply()?, connection.reply()?])).collect()
     }
 
-    /// Sends no command while the server holds the value as a reply.
+    /// Reads a key without pipelining, so that no command is sent while the server is buffering the large reply.
     fn read_alone(&mut self, key: &[u8]) -> Result<[Value; 3], AdminError> {
         let mut ask = |command| {
             self.peer.connection.push(&[command, key]);
@@ -277,7 +275,8 @@ impl<W: Write + Seek> Export<W> {
         Ok([ask(READS[0])?, ask(READS[1])?, ask(READS[2])?])
     }
 
-    /// Writes a key from its replies to [`READS`]; returns whether it was left alone meanwhile.
+    /// Writes a key from its replies to [`READS`]. Returns `false`, and writes nothing, if its expiry changed during
+    /// the read.
     fn store(&mut self, key: &[u8], [before, value, after]: [Value; 3]) -> Result<bool, AdminError> {
         for reply in [&before, &value, &after] {
             if let Value::Error(message) = reply {
@@ -313,7 +312,7 @@ impl<W: Write + Seek> Export<W> {
         Ok(true)
     }
 
-    /// Reads a key again until it is left alone for that long.
+    /// Reads a key again until its expiry is stable during a read.
     fn insist(&mut self, key: &[u8]) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS_MAX {
             let replies = self.read(&[key])?.remove(0);

@@ -1,4 +1,4 @@
-//! The definitions of search indexes, which RDB files do not have.
+//! Reads and recreates the definitions of search indexes, which RDB files do not contain.
 
 use super::AdminError;
 use super::pipeline::Pipeline;
@@ -7,7 +7,7 @@ use crate::search::command_from_info;
 
 type Command = Vec<Vec<u8>>;
 
-/// How servers say that they lack a command, and that they deny it to the user.
+/// Error phrases with which servers report an unknown command. `DENIES` has those for a forbidden one.
 const LACKS: [&str; 5] = ["unknown command", "unsupported", "not support", "invalid command", "needs feature level"];
 const DENIES: [&str; 3] = ["noperm", "not allowed", "disabled"];
 
@@ -16,7 +16,7 @@ fn says(message: &str, phrases: &[&str]) -> bool {
     phrases.iter().any(|phrase| message.contains(phrase))
 }
 
-/// The words of a reply. A server without search has none.
+/// Sends a command and returns the strings of its reply. The list is empty if the server lacks or denies the command.
 fn listed(node: &mut Pipeline, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, AdminError> {
     match node.insist(args, true) {
         Ok(Value::Array(all)) => {
@@ -33,7 +33,7 @@ fn listed(node: &mut Pipeline, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, AdminErro
     }
 }
 
-/// The commands that define a server's indexes and aliases.
+/// Returns the commands that recreate a server's indexes and aliases.
 pub(super) fn definitions(node: &mut Pipeline) -> Result<Vec<Command>, AdminError> {
     let mut commands = Vec::new();
     for name in listed(node, &[b"FT._LIST"])? {
@@ -45,7 +45,7 @@ pub(super) fn definitions(node: &mut Pipeline) -> Result<Vec<Command>, AdminErro
     Ok(commands)
 }
 
-/// Drops a server's indexes, and defines others.
+/// Drops all of a server's indexes, and runs `commands` to define new ones.
 pub(super) fn replace(node: &mut Pipeline, commands: &[Command]) -> Result<(), AdminError> {
     for name in listed(node, &[b"FT._LIST"])? {
         node.insist(&[b"FT.DROPINDEX", &name], false)?;
@@ -55,7 +55,7 @@ pub(super) fn replace(node: &mut Pipeline, commands: &[Command]) -> Result<(), A
         .try_for_each(|command| node.insist(&Vec::from_iter(command.iter().map(Vec::as_slice)), false).map(drop))
 }
 
-/// Lines that say what a file lacks, in the syntax of redis-cli's input.
+/// Returns a note that lists the commands to recreate the indexes, quoted for redis-cli.
 pub(super) fn note(commands: &[Command]) -> String {
     let word = |word: &Vec<u8>| match word.escape_ascii().to_string() {
         plain if plain.len() == word.len() && !plain.is_empty() && !plain.contains(' ') => plain,

@@ -27,21 +27,19 @@ pub use credentials::Credentials;
 pub use export::{ExportOptions, export};
 pub use import::{ImportOptions, import};
 
-/// Exit code when the server ran and ended as it was asked to.
+/// Exit code for success, including a clean shutdown of the server.
 pub const EXIT_OK: u8 = 0;
-/// Exit code when something went wrong.
 pub const EXIT_ERROR: u8 = 1;
-/// Exit code when the command line is wrong.
+/// Exit code for an invalid command line.
 pub const EXIT_USAGE: u8 = 2;
-/// Exit code of `kvorum cluster status` when the cluster is not healthy, of `drain` when the node has to stay up, and of
-/// `kvorum backup status` when backups do not work.
+/// Exit code of `kvorum cluster status` if the cluster is unhealthy, of `drain` if the node must stay up, and of
+/// `kvorum backup status` if backups are failing.
 pub const EXIT_UNHEALTHY: u8 = 3;
 
-/// A node and its credentials.
+/// A node's address and credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     /// `HOST:PORT`
     pub address: String,
-    /// User, password and TLS.
     pub credentials: Credentials,
 }

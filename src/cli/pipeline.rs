@@ -7,40 +7,38 @@ use super::credentials::Credentials;
 use super::{AdminError, Connection};
 use crate::resp::client::{ReplyLimits, Value, push_request};
 
-/// How long a reply may take: that of a huge value takes long to make.
+/// Generous, because the reply for a huge value takes long to produce.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Longest string that makes sense as a reply.
+/// The maximum length of a string in a reply.
 const STRING_MAX_BYTES: u64 = 8 << 30;
-/// How often a request is repeated that the server could not take for the moment.
+/// Maximum number of attempts after transient errors.
 pub(super) const ATTEMPTS_MAX: usize = 150;
-/// How long it is waited between.
 pub(super) const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
-/// Whether an error says that the request was not executed, and may be soon.
+/// Returns whether an error means that the request was not executed and can be retried.
 pub(super) fn is_transient(message: &str) -> bool {
     matches!(message.split(' ').next(), Some("CLUSTERDOWN" | "TRYAGAIN" | "LOADING"))
 }
 
-/// Whether an error says that the server lacks a command or option, or denies it to the user.
+/// Returns whether an error may mean that the server lacks a command or option, or denies it to the user.
 pub(super) fn is_unavailable(message: &str) -> bool {
     matches!(message.split(' ').next(), Some("ERR" | "NOPERM" | "NOPROTO"))
 }
 
-/// A connection to a node.
 pub(super) struct Pipeline {
     connection: Connection,
     unsent: Vec<u8>,
 }
 
 impl Pipeline {
-    /// The texts of the node's libraries of functions.
+    /// Returns the source code of the node's function libraries.
     pub(super) fn libraries(&mut self) -> Result<Vec<Vec<u8>>, AdminError> {
         match self.insist(&[b"FUNCTION", b"DUMP"], true) {
             Ok(Value::Bytes(payload)) => {
                 crate::storage::rdb::functions::restore(&payload).map_err(|error| self.strange(&error.to_string()))
             }
             Ok(_) => Err(self.strange("the reply to FUNCTION DUMP is not a string")),
-            // A server may lack functions, or only this subcommand, as Kvrocks does.
+            // A server may lack functions altogether, or only FUNCTION DUMP, as Kvrocks does.
             Err(AdminError::Refused { message, .. }) if message.starts_with("ERR") => {
                 match self.ask(&[b"FUNCTION", b"LIST"])? {
                     Some(Value::Array(libraries)) if !libraries.is_empty() => {
@@ -53,13 +51,13 @@ impl Pipeline {
         }
     }
 
-    /// The value of a setting; `None` if the node lacks it, or does not let this user read it.
+    /// Returns the value of a setting, or `None` if the node lacks it or denies access.
     pub(super) fn setting(&mut self, name: &str) -> Result<Option<String>, AdminError> {
         let Some(Value::Array(pair)) = self.ask(&[b"CONFIG", b"GET", name.as_bytes()])? else { return Ok(None) };
         Ok(pair.get(1).map(Value::text))
     }
 
-    /// The reply to a read; `None` if the node lacks the command, or denies it to this user.
+    /// Sends a read command. Returns `None` if the node lacks the command, or denies it to this user.
     pub(super) fn ask(&mut self, args: &[&[u8]]) -> Result<Option<Value>, AdminError> {
         match self.insist(args, true) {
             Ok(reply) => Ok(Some(reply)),
@@ -72,39 +70,38 @@ impl Pipeline {
     pub(super) fn open(address: &str, credentials: &Credentials) -> Result<Self, AdminError> {
         let mut pipeline =
             Self { connection: Connection::open(address, credentials, REPLY_TIMEOUT)?, unsent: Vec::new() };
-        // Only the order for each key matters. Other servers refuse this.
+        // Only the order per key matters. Other servers reject this command, so the reply is ignored.
         pipeline.push(&[b"CLIENT", b"ORDERED", b"OFF"]);
         pipeline.send()?;
         pipeline.reply()?;
         Ok(pipeline)
     }
 
-    /// An error about what the node answers.
+    /// Builds the error for an unexpected response.
     pub(super) fn strange(&self, message: &str) -> AdminError {
         self.connection.strange(message)
     }
 
-    /// An error for a request that the node has refused.
+    /// Builds the error for a rejected request.
     pub(super) fn refused(&self, message: String) -> AdminError {
         self.connection.refused(message)
     }
 
-    /// Adds a request to those that are sent next.
+    /// Buffers a request.
     pub(super) fn push(&mut self, args: &[&[u8]]) {
         push_request(&mut self.unsent, args);
     }
 
-    /// Adds requests that were made by [`push_request`].
+    /// Buffers requests that were encoded by [`push_request`].
     pub(super) fn push_raw(&mut self, requests: &[u8]) {
         self.unsent.extend_from_slice(requests);
     }
 
-    /// Bytes that are not yet sent.
     pub(super) fn unsent_bytes(&self) -> usize {
         self.unsent.len()
     }
 
-    /// Sends what was added.
+    /// Sends the buffered requests.
     pub(super) fn send(&mut self) -> Result<(), AdminError> {
         self.connection.send(&self.unsent)?;
         self.unsent.clear();
@@ -121,12 +118,13 @@ impl Pipeline {
         }
     }
 
-    /// The same, but repeats a request that was not executed. An idempotent one is also repeated after an unknown outcome.
+    /// Like `call`, but retries after a transient error. An idempotent request is also retried after an unknown
+    /// outcome.
     pub(super) fn insist(&mut self, args: &[&[u8]], is_idempotent: bool) -> Result<Value, AdminError> {
         self.repeat(is_idempotent, |node| node.call(args))
     }
 
-    /// The same for any exchange.
+    /// Runs an arbitrary exchange with the retries of `insist`.
     pub(super) fn repeat<T>(
         &mut self,
         is_idempotent: bool,
@@ -143,12 +141,10 @@ impl Pipeline {
         exchange(self)
     }
 
-    /// Changes a setting.
     pub(super) fn set(&mut self, name: &str, value: &str) -> Result<(), AdminError> {
         self.insist(&[b"CONFIG", b"SET", name.as_bytes(), value.as_bytes()], true).map(drop)
     }
 
-    /// The next reply.
     pub(super) fn reply(&mut self) -> Result<Value, AdminError> {
         self.connection.read(ReplyLimits { bulk_max_bytes: STRING_MAX_BYTES, ..REPLY_LIMITS })
     }

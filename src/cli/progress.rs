@@ -1,4 +1,4 @@
-//! A bar that shows on a terminal how far something has come.
+//! Progress bars and status lines on stderr.
 
 use std::fmt::Display;
 use std::io::{IsTerminal, Write};
@@ -10,14 +10,13 @@ use crate::clock;
 use crate::types::human::{bytes, duration};
 use crate::types::text::one_line;
 
-/// How often it is drawn.
 const REDRAW: Duration = Duration::from_millis(200);
-/// How often a status is printed where there is no terminal.
+/// How often a status line is printed if stderr is not a terminal.
 const RELOG: Duration = Duration::from_secs(10);
-/// Cells of the bar.
+/// The width of the bar, in characters.
 const CELLS: u64 = 24;
 
-/// Draws to the standard error stream, if that is a terminal.
+/// A progress bar. It is drawn only if stderr is a terminal.
 pub(super) struct Progress {
     total: Option<u64>,
     unit: Unit,
@@ -26,7 +25,6 @@ pub(super) struct Progress {
     shown: bool,
 }
 
-/// What is counted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
     Bytes,
@@ -34,17 +32,16 @@ pub(super) enum Unit {
 }
 
 impl Progress {
-    /// Begins; `total` is how much there is to do, if that is known.
+    /// `total` is the amount of work, if known.
     pub(super) fn begin(total: Option<u64>, unit: Unit) -> Self {
         Self { total, unit, started: clock::instant(), drawn: None, shown: std::io::stderr().is_terminal() }
     }
 
-    /// Time since the beginning.
     pub(super) fn elapsed(&self) -> Duration {
         clock::instant() - self.started
     }
 
-    /// So much is done, with so many keys.
+    /// Redraws the bar, at most once per `REDRAW`. `done` is in the unit of `total`.
     pub(super) fn update(&mut self, done: u64, keys: u64) {
         let now = clock::instant();
         if !self.shown || self.drawn.is_some_and(|drawn| now - drawn < REDRAW) {
@@ -52,11 +49,11 @@ impl Progress {
         }
         self.drawn = Some(now);
         let line = line(self.total, self.unit, done, keys, now - self.started);
-        // A terminal that is gone is no reason to stop.
+        // A closed terminal is no reason to stop.
         let _ = write!(std::io::stderr(), "\r\x1b[K{line}");
     }
 
-    /// Takes the bar away.
+    /// Erases the bar.
     pub(super) fn end(&mut self) {
         if self.drawn.take().is_some() {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
@@ -67,7 +64,7 @@ impl Progress {
 /// Shows the progress of a long step: as one redrawn line on a terminal, and as periodic lines elsewhere.
 pub(super) struct StatusLine {
     is_terminal: bool,
-    /// When it was last drawn or begun.
+    /// When the line was last drawn, or created.
     drawn: Mutex<Instant>,
 }
 

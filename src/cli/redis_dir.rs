@@ -1,4 +1,4 @@
-//! `kvorum export --redis-dir`: makes an export the data that Redis loads from a directory, whatever its `appendonly` says.
+//! `kvorum export --redis-dir`: installs an export in a directory so that Redis loads it, with or without `appendonly`.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,7 +12,7 @@ use super::pipeline::Pipeline;
 use crate::disk::sync_dir;
 use crate::settings::Setting;
 
-/// A directory, and the names under which Redis looks for its data there.
+/// A directory, and the file names under which Redis looks for its data there.
 pub(super) struct RedisDir {
     dir: PathBuf,
     /// `dbfilename`, `appenddirname` and `appendfilename`.
@@ -20,7 +20,8 @@ pub(super) struct RedisDir {
 }
 
 impl RedisDir {
-    /// Takes the names from the server's settings. Refuses a directory with such files, unless they `may_move`.
+    /// Takes the names from the server's settings. Fails if the directory already has such files, unless `may_move` is
+    /// set.
     pub(super) fn new(dir: &Path, node: &mut Pipeline, may_move: bool) -> Result<Self, AdminError> {
         let mut name = |setting: Setting| {
             let spec = setting.spec();
@@ -43,7 +44,8 @@ impl RedisDir {
         Ok(this)
     }
 
-    /// Several instances may share `appenddirname`, so only the files of this `appendfilename` count.
+    /// Returns Redis's existing files. Several instances may share `appenddirname`, so only the files of this
+    /// `appendfilename` count.
     fn existing(&self) -> Vec<PathBuf> {
         let [rdb, folder, aof] = &self.names;
         let entries = fs::read_dir(self.dir.join(folder)).into_iter().flatten().flatten();
@@ -61,7 +63,7 @@ impl RedisDir {
         single.chain(parts.map(|name| Path::new(folder).join(name))).collect()
     }
 
-    /// Installs a synced RDB file that is in the directory. Returns what to print.
+    /// Installs an RDB file that is already synced and in the directory. Returns the text to print.
     pub(super) fn install(&self, export: TempPath) -> io::Result<String> {
         let [rdb, folder, aof] = &self.names;
         let (existing, mut text) = (self.existing(), String::new());
@@ -77,7 +79,7 @@ impl RedisDir {
         let (base, manifest) = (folder.join(&base_name), folder.join(format!("{aof}.manifest")));
         export.persist_noclobber(&rdb)?;
         crate::disk::create_dir_all(&folder)?;
-        // Redis replaces both files, and never changes them in place.
+        // A hard link is safe: Redis replaces both files, and never modifies them in place.
         fs::hard_link(&rdb, &base).or_else(|_| create(&base, &mut File::open(&rdb)?))?;
         create(&manifest, &mut format!("file \"{}\" seq 1 type b\n", base_name.as_bytes().escape_ascii()).as_bytes())?;
         if rustix::process::geteuid().is_root() {

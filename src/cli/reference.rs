@@ -1,4 +1,4 @@
-//! `kvorum completions` and `kvorum man`: files that are generated from the command line's declaration.
+//! `kvorum completions` and `kvorum man`: files generated from the command-line definition.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,16 +6,13 @@ use std::path::PathBuf;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
 
-/// What to generate.
 #[derive(Debug)]
 pub enum Reference {
-    /// A shell's completion script.
     Completions(Shell),
     /// A man page for each subcommand, in this directory.
     ManPages(PathBuf),
 }
 
-/// The man pages cannot be written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write man pages to {}: {cause}", directory.display())]
 pub struct ManError {
@@ -47,10 +44,7 @@ impl Reference {
         Self::ManPages(matches.get_one::<PathBuf>("directory").expect("required").clone())
     }
 
-    /// Generates the reference of `command`, and returns the text to print.
-    ///
-    /// # Errors
-    /// When a file cannot be written.
+    /// Generates the reference for `command`, and returns the text to print.
     pub fn generate(&self, mut command: Command) -> Result<String, ManError> {
         match self {
             Self::Completions(shell) => {

@@ -7,16 +7,16 @@ use clap::error::{ContextKind, ContextValue};
 use super::import::url::is_url;
 use crate::settings::Setting;
 
-/// Whether a flag, given without its dashes, takes a secret.
+/// Returns whether a flag, given without its dashes, takes a secret.
 fn is_secret_flag(name: &[u8]) -> bool {
     let setting = str::from_utf8(name).ok().and_then(Setting::named);
     name == b"password" || name == b"source-password" || setting.is_some_and(|setting| setting.spec().sensitive)
 }
 
-/// The arguments that hold a secret: the index of each, and the offset at which the secret begins.
+/// Finds the arguments that contain a secret. Returns the index of each, and the offset at which the secret starts.
 fn find(args: &[OsString]) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
-    // Elsewhere, `--user` takes only a name.
+    // For the other subcommands, `--user` takes only a name.
     let is_server = args.iter().take(2).any(|arg| arg == "server");
     let is_secret_directive =
         |name: &[u8]| name.eq_ignore_ascii_case(b"user") || name.eq_ignore_ascii_case(b"rename-command");
@@ -33,7 +33,7 @@ fn find(args: &[OsString]) -> Vec<(usize, usize)> {
         let name = flag.split(|byte| b"= \t".contains(byte)).next().unwrap_or(flag);
         let is_secret = is_secret_flag(name) || (is_server && is_secret_directive(name));
         needs_value = is_secret && name.len() == flag.len();
-        // The words after `--password` are operands, such as the file to import.
+        // `--password` takes exactly one value. The words after it are operands, such as the file to import.
         takes_more = is_secret && !name.ends_with(b"password");
         if is_secret && !needs_value {
             found.push((index, "--".len() + name.len() + 1));
@@ -42,15 +42,15 @@ fn find(args: &[OsString]) -> Vec<(usize, usize)> {
     found
 }
 
-/// Overwrites the secrets in the process's arguments, which every user of the machine can read in `/proc`. `args` is a copy of
-/// those arguments. Call this before starting a thread.
+/// Overwrites the secrets in the process's arguments, which every user of the machine can read in `/proc`. `args` is a
+/// copy of those arguments. Must be called before any thread is started.
 pub fn hide_from_process_list(args: &[OsString]) {
     if !find(args).into_iter().all(|(index, offset)| argv::overwrite(index, offset)) {
         super::terminal::print_error("kvorum: warning: a secret on the command line is visible in the process list\n");
     }
 }
 
-/// The text of a usage error. It does not quote an argument that may be part of a secret.
+/// Renders a usage error, without quoting an argument that may be part of a secret.
 pub fn usage_error(error: &clap::Error, args: &[OsString]) -> String {
     let quotes_secret = match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(quoted)) if error.kind() == clap::error::ErrorKind::UnknownArgument => {
@@ -67,7 +67,7 @@ pub fn usage_error(error: &clap::Error, args: &[OsString]) -> String {
         .to_owned()
 }
 
-/// The arguments as the kernel passed them; the standard library only offers copies.
+/// Access to the original `argv`. The standard library only offers copies.
 mod argv {
     #![allow(unsafe_code, reason = "the process list shows the memory that argv points to")]
 
@@ -90,7 +90,7 @@ mod argv {
         remember
     };
 
-    /// Fills an argument with asterisks from `offset` on. Returns false if the C library did not pass the arguments.
+    /// Overwrites an argument with asterisks from `offset` on. Returns `false` if the C library did not provide `argv`.
     pub(super) fn overwrite(index: usize, offset: usize) -> bool {
         if index >= COUNT.load(Relaxed) {
             return false;

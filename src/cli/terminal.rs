@@ -7,12 +7,10 @@ use std::io::{self, Write};
 
 use crate::types::text;
 
-/// Writes to standard output.
 pub fn print(message: impl Display) {
     let _ = io::stdout().write_all(text::lines(message).to_string().as_bytes());
 }
 
-/// Writes to standard error.
 pub fn print_error(message: impl Display) {
     let _ = io::stderr().write_all(text::lines(message).to_string().as_bytes());
 }

@@ -1,4 +1,5 @@
-//! The process's part when a standalone server becomes a cluster ([`crate::cluster::conversion`]). No connection is touched.
+//! The server's side of converting a standalone server to a cluster ([`crate::cluster::conversion`]). Client
+//! connections stay open.
 
 use std::sync::{Arc, OnceLock};
 
@@ -21,7 +22,8 @@ use crate::settings::{Setting, Settings};
 
 const NEEDS_RESTART: &str = "the server was converted to a cluster node; restart it to complete the conversion";
 
-/// The threads of the bus, which a standalone server has not started. They last as long as the process.
+/// Returns the runtime for raft and the bus, starting it on the first call: a standalone server has none. It lives as
+/// long as the process.
 fn raft_threads(settings: &Settings) -> std::io::Result<Handle> {
     static THREADS: OnceLock<Runtime> = OnceLock::new();
     if let Some(threads) = THREADS.get() {
@@ -32,14 +34,14 @@ fn raft_threads(settings: &Settings) -> std::io::Result<Handle> {
 }
 
 impl Server {
-    /// Makes this server the only node of a new cluster, unless it is the node of that `record` already. It must not be
-    /// cancelled.
+    /// Makes this server the only node of a new cluster. A no-op if it already is the node named in `record`. Not
+    /// cancel-safe.
     pub(super) async fn convert(self: &Arc<Self>, record: NodeRecord, replicas: usize) -> anyhow::Result<()> {
-        // One conversion at a time. Users stay as the cluster gets them.
+        // The lock serializes conversions, and keeps the users from changing while the cluster takes them over.
         let _users_turn = self.acl.changing.lock().await;
         if let Some(node) = self.cluster.as_ref() {
             ensure!(node.name == record.name && node.state().is_some(), "this node is not a standalone server");
-            // The last step that can fail.
+            // Sharing the users is the last fallible step, so it shows whether the earlier conversion completed.
             ensure!(self.acl.shared.get().is_some(), NEEDS_RESTART);
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! The server's part of eviction: it passes the settings on, and disconnects clients above `maxmemory-clients`.
+//! Applies the eviction settings, and disconnects clients when `maxmemory-clients` is exceeded.
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,10 +11,10 @@ use crate::settings::Setting;
 use crate::storage::hash::{Tracking, track_accesses};
 use crate::types::eviction::{Order, Policy};
 
-/// Logs that are kept in memory only take this part of `maxmemory` together.
+/// All in-memory raft logs together get `maxmemory` divided by this.
 const MEMORY_LOG_DIVISOR: u64 = 256;
 
-/// The memory of a client that counts towards the limit.
+/// Returns the bytes of a client that count towards `maxmemory-clients`.
 fn evictable_bytes(client: &Client) -> usize {
     let is_exempt = client.no_evict.load(Relaxed) || client.is_killed();
     if is_exempt { 0 } else { client.memory_bytes().saturating_sub(CLIENT_UNCOUNTED_BYTES) }
@@ -46,7 +46,8 @@ impl Server {
         self.evict_clients();
     }
 
-    /// Gives each shard its part of the memory for logs. Replicas come and go, so the housekeeper calls this.
+    /// Divides the memory for in-memory logs among the replicas. The housekeeper calls this periodically, because the
+    /// set of replicas changes.
     pub(super) fn limit_memory_logs(&self) {
         let replicas = self.replicas();
         let share_bytes = match self.limits.memory_max_bytes.load(Relaxed) {
@@ -58,7 +59,7 @@ impl Server {
         }
     }
 
-    /// Takes in the memory that a client has now, and evicts clients if all together have too much.
+    /// Records a client's current memory usage, and evicts clients if the total exceeds `maxmemory-clients`.
     pub(super) fn note_client_memory(&self, client: &Client) {
         let bytes = evictable_bytes(client);
         if bytes == client.counted_bytes.load(Relaxed) {
@@ -72,7 +73,7 @@ impl Server {
         }
     }
 
-    /// Counts the memory of all clients, and disconnects the largest until the rest is within the limit.
+    /// Recounts the memory of all clients, and disconnects the largest until the total is within the limit.
     pub(super) fn evict_clients(&self) {
         let max_bytes @ 1.. = self.client_memory.max_bytes.load(Relaxed) else { return };
         let mut sum = self.client_memory.counted_bytes.lock();

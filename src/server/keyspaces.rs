@@ -1,7 +1,8 @@
-//! What this node knows of the lists of keyspaces.
+//! The lists of keyspace rules that may be in effect.
 //!
-//! Its own configuration says what it would have. The shards say what is in force: while a changed list is carried out, that
-//! is two of them. A command goes alone to its shard if any list says that it may read one engine and change another.
+//! The node's configuration has the desired list, and the shards have the effective ones: both the old and the new list
+//! while keys move between engines. A command is sent to its shard in a batch of its own if, under any of these lists,
+//! it may read one engine and change another.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,14 +14,13 @@ use crate::command::{CommandSpec, split_keys};
 use crate::storage::{EngineKind, KeyspaceLists, KeyspaceRules};
 use crate::types::Db;
 
-/// All lists that may be in force somewhere.
+/// All lists of keyspace rules that may be in effect on some shard.
 pub struct KnownKeyspaces {
     lists: RwLock<Arc<KeyspaceLists>>,
     several_engines: AtomicBool,
 }
 
 impl KnownKeyspaces {
-    /// Those of one configuration.
     pub fn new(configured: &Arc<KeyspaceRules>) -> Self {
         let lists = KeyspaceLists::new(vec![Arc::clone(configured)]);
         Self { several_engines: AtomicBool::new(!lists.single_engine()), lists: RwLock::new(Arc::new(lists)) }
@@ -28,7 +28,7 @@ impl KnownKeyspaces {
 }
 
 impl Server {
-    /// Takes note of the lists of this node's shards, and of others.
+    /// Rebuilds the known lists from the configuration, this node's shards and `others`.
     pub fn know_keyspaces(&self, others: &[Arc<KeyspaceRules>]) {
         let mut known = vec![Arc::clone(&self.rules)];
         let of_shards: Vec<_> = self.router().shards().map(|shard| shard.keyspaces.lists()).collect();
@@ -42,12 +42,12 @@ impl Server {
         *self.keyspaces.lists.write() = Arc::new(lists);
     }
 
-    /// Whether keys may be in more than one engine.
     pub fn has_several_engines(&self) -> bool {
         self.keyspaces.several_engines.load(Ordering::Relaxed)
     }
 
-    /// Whether there are several engines, and the declared keys of a script do not show that it runs in memory.
+    /// Returns whether a script may touch a disk engine: there are several engines, and the script declares either no
+    /// keys or a key that may be on disk.
     pub fn may_run_on_disk(&self, db: Db, args: &[&[u8]]) -> bool {
         let is_on_disk =
             |key: &&[u8]| self.keyspaces.lists.read().engines_for(db, key).with(EngineKind::Hash).are_several();
@@ -55,14 +55,14 @@ impl Server {
             && split_keys(args).is_ok_and(|(keys, _)| keys.is_empty() || keys.iter().any(is_on_disk))
     }
 
-    /// Forgets the old list when a server outside any cluster has carried out a new one.
+    /// On a standalone server, drops the old list once the keys have been moved according to the new one.
     pub fn forget_keyspaces(&self) {
         if self.cluster.is_none() && self.keyspaces.lists.read().iter().count() > 1 {
             self.know_keyspaces(&[]);
         }
     }
 
-    /// Whether a write may read one engine and change another, so that it cannot be in the log as it is.
+    /// Returns whether a write may read one engine and change another. Such a command cannot be logged verbatim.
     #[inline]
     pub fn spans_engines(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
         self.keyspaces.several_engines.load(Ordering::Relaxed) && {
@@ -71,7 +71,7 @@ impl Server {
         }
     }
 
-    /// The list by which keys are kept, or are about to be.
+    /// Returns the rules by which keys are stored, or the target rules during a change.
     pub fn keyspace_rules(&self) -> Arc<KeyspaceRules> {
         let router = self.router();
         let shard = router.shards().next();

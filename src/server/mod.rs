@@ -1,24 +1,38 @@
-//! The server: a process, its connections, and how a request becomes a reply.
+//! The server process: it accepts connections, and turns each request into a reply.
 //!
+//! # Requests
 //! A connection is one task. It parses **all** complete requests in its buffer, executes reads and session commands
-//! immediately, gathers writes into one batch for each shard, and sends all replies with one system call.
+//! immediately, collects writes into one batch per shard, and sends all replies with one system call. [`Server`]
+//! (`state.rs`) holds the state that connections share.
 //!
-//! [`Server`] (`state.rs`) holds what all connections share.
+//! [`network`] owns the ports and TLS. **The port decides whether a client sees one server or a Redis Cluster**
+//! (`network/member_ports.rs`). [`connection`] owns sockets and sessions, and [`access`] users and authentication.
+//! [`dispatch`] gives each request a plan and executes it. **`dispatch/plan/` reads no server state:** all its inputs
+//! are arguments. Commands about the session or the process, such as CONFIG and INFO, need no plan and are in
+//! [`commands`]. `search` runs `FT.*` queries on all shards (`docs/internals/search.md`).
 //!
-//! | folder | what it is |
-//! |---|---|
-//! | [`process`] | startup, threads, signals and shutdown |
-//! | [`network`] | ports, TLS, and the addresses that clients are sent to |
-//! | [`connection`] | sockets and sessions |
-//! | [`access`] | users and authentication |
-//! | [`dispatch`] | decides where a command is executed |
-//! | [`commands`] | the commands about the session or the process |
-//! | `cross_shard` | the driver of transactions across shards |
-//! | [`persistence`] | RDB files, backups, disk space and repair |
-//! | [`restore`] | replays a backup archive outside any server |
-//! | `search` | definitions of search indexes, and queries across shards |
-//! | `import` | live import from Redis |
-//! | [`monitoring`], `console` | health checks, metrics, logs and the web console |
+//! `cross_shard` drives transactions across shards (`docs/internals/cross-shard.md`). **A transaction is committed
+//! exactly when all its shards have prepared it.** The driver stores nothing durable, so the shards' leaders can finish
+//! without it.
+//!
+//! # Moving data in and out
+//! [`persistence`] handles RDB files, backups, disk space and log repair. **It never overwrites another server's file.
+//! Append-only files never reach the log:** `persistence/save/replay/` executes them on an in-memory store, and the
+//! result is loaded as an RDB file. `import` implements REPLICAOF, a live import from Redis. [`restore`] replays a
+//! backup archive outside any cluster, so **the target is untouched until the whole result is verified.**
+//!
+//! # Operation
+//! [`process`] starts and stops the server. With `daemonize`, `process/daemon.rs` forks **before any thread starts.**
+//! [`monitoring`] has the health checks, metrics and logs. `console` is the web console, which is read-only.
+//!
+//! **There is one list of problems** (`stats/problems.rs`, `docs/operate/problems.md`), and two kinds of problem need
+//! not be reported by the code that causes them. Rejected writes are found because `monitoring/problems.rs` runs a SET
+//! through the real admission checks. Failing tasks are found because `monitoring/failures.rs` sees every logged
+//! warning that has an `error` field.
+//!
+//! # Locking
+//! - **No blocking lock is held across an await.**
+//! - **Only `shard/read/together.rs` holds the locks of several stores at once.**
 
 pub mod access;
 pub mod commands;
@@ -46,7 +60,7 @@ pub use persistence::repair::repair;
 pub use process::threads::serve;
 pub use state::Server;
 
-// Paths of 0.5.0.
+// Re-exports that keep the public paths of version 0.5.0 working.
 #[doc(hidden)]
 pub use access::registry;
 #[doc(hidden)]

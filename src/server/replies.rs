@@ -1,4 +1,4 @@
-//! Replies that come later, and texts of errors, for both the dispatcher and the handlers.
+//! Deferred replies and error texts, shared by the dispatcher and the handlers.
 
 use std::borrow::Cow;
 use std::future::Future;
@@ -7,19 +7,16 @@ use std::pin::Pin;
 use crate::command::CommandError;
 use crate::resp::{Protocol, Reply};
 
-/// The error while the server loads its data.
 pub(super) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 
-/// The reply to a command that had to wait for something.
+/// The reply to a command that completes asynchronously.
 pub struct LateReply {
-    /// As the client is sent it.
+    /// The RESP-encoded reply.
     pub bytes: Vec<u8>,
-    /// Whether it is an error.
     pub is_error: bool,
 }
 
 impl LateReply {
-    /// An error.
     pub fn error(text: &str, protocol: Protocol) -> Self {
         let mut bytes = Vec::new();
         Reply::new(&mut bytes, protocol).error(text);
@@ -28,29 +25,29 @@ impl LateReply {
 }
 
 impl From<Vec<u8>> for LateReply {
-    /// The reply to a command that did what it does.
+    /// Wraps an encoded success reply.
     fn from(bytes: Vec<u8>) -> Self {
         Self { bytes, is_error: false }
     }
 }
 
-/// A reply that is still to come.
+/// A future that resolves to a command's reply.
 pub type Pending = Pin<Box<dyn Future<Output = LateReply> + Send>>;
 
-/// This node cannot read a shard now.
+/// The error when this node cannot currently read a shard.
 pub const CANNOT_SERVE_TEXT: &str = "CLUSTERDOWN this node cannot serve the shard now";
 
-/// This node has no metadata. `redis-cli --cluster add-node` shows this error.
+/// The error when this node has no cluster metadata. `redis-cli --cluster add-node` displays it.
 pub const NO_CLUSTER: CommandError = CommandError::Static(
     "CLUSTERDOWN this node is not in a cluster yet; use 'kvorum cluster create' or 'kvorum cluster add-node'",
 );
 
-/// Text of an argument for error messages.
+/// Converts an argument to text for an error message.
 pub fn lossy(arg: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(arg)
 }
 
-/// The answer while a script or a function runs long.
+/// Returns the error for commands that are rejected during a long-running script or function.
 pub fn busy_error(is_function: bool) -> CommandError {
     let kind = if is_function { "FUNCTION" } else { "SCRIPT" };
     CommandError::Text(format!(

@@ -1,4 +1,4 @@
-//! The routing table that is in force, and whether requests may cross its shards.
+//! The current routing table, and the settings for cross-shard requests.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,10 +8,10 @@ use parking_lot::RwLock;
 
 use crate::cluster::node::router::Router;
 
-/// The current [`Router`]. Each connection keeps a reference of its own, and checks it without taking the lock.
+/// The current [`Router`]. Each connection caches its own `Arc`, and checks it for staleness without taking the lock.
 pub(super) struct RoutingTable {
     router: RwLock<Arc<Router>>,
-    /// The epoch of `router`.
+    /// The epoch of `router`, readable without the lock.
     epoch: AtomicU64,
     /// `cross-shard-transactions`
     pub(super) has_transactions: AtomicBool,
@@ -32,13 +32,12 @@ impl RoutingTable {
         }
     }
 
-    /// The shards as they are now.
     #[inline]
     pub(super) fn current(&self) -> Arc<Router> {
         Arc::clone(&self.router.read())
     }
 
-    /// Puts another table in force. Requests in flight keep the one they began with, except those that block.
+    /// Installs a newer table. Requests in flight keep the table they began with, except for blocking commands.
     pub(super) fn replace(&self, router: Router) {
         let mut current = self.router.write();
         assert!(router.epoch() > current.epoch(), "epochs grow");
@@ -46,7 +45,7 @@ impl RoutingTable {
         *current = Arc::new(router);
     }
 
-    /// Replaces a connection's table if there is a newer one.
+    /// Updates a connection's cached table if it is stale.
     #[inline]
     pub(super) fn refresh(&self, router: &mut Arc<Router>) {
         if router.epoch() != self.epoch.load(Relaxed) {

@@ -1,13 +1,13 @@
-//! The scripts and libraries of the process.
+//! The compiled scripts and function libraries of the process.
 //!
-//! Libraries are in the metadata. In a cluster, so are the scripts of SCRIPT LOAD. This is their compiled form, which follows
-//! the metadata when somebody asks for it.
+//! The source of libraries is stored in the metadata. In a cluster, so is the source of scripts from SCRIPT LOAD. The
+//! compiled forms here are updated from the metadata lazily, on access.
 //!
-//! | name in the metadata | value |
+//! | metadata key | value |
 //! |---|---|
-//! | `lua/library/NAME` | the text |
-//! | `lua/script/SHA1` | the text |
-//! | `lua/flushed` | a random number of the last SCRIPT FLUSH |
+//! | `lua/library/NAME` | the source |
+//! | `lua/script/SHA1` | the source |
+//! | `lua/flushed` | a random number that each SCRIPT FLUSH replaces |
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -33,27 +33,26 @@ use crate::types::Db;
 pub(super) const LIBRARY: &str = "lua/library/";
 pub(super) const SCRIPT: &str = "lua/script/";
 const FLUSHED: &str = "lua/flushed";
-/// How long a change may take.
+/// Timeout for a metadata change, including retries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(20);
 
-/// What clients can call.
+/// The compiled scripts and libraries.
 #[derive(Default)]
 pub(super) struct Known {
     pub(super) scripts: Catalog,
     pub(super) libraries: Libraries,
-    /// The metadata that it has followed.
+    /// The metadata epoch that these reflect.
     epoch: u64,
     pub(super) flushed: Option<Vec<u8>>,
 }
 
-/// The server's part in scripts.
 #[derive(Default)]
 pub struct Scripts {
     known: RwLock<Known>,
-    /// The metadata of a server that is in no cluster.
+    /// The metadata of a standalone server.
     alone: OnceLock<Arc<Metadata>>,
-    /// Changes of this node wait for each other, and so do not conflict.
+    /// Serializes this node's metadata changes, so that they do not conflict with each other.
     changing: tokio::sync::Mutex<()>,
     steps: AtomicU64,
     memory_bytes: AtomicUsize,
@@ -72,14 +71,15 @@ impl Scripts {
     }
 }
 
-/// Begins the time in which this thread may load the texts of one request. The result says when that is over.
+/// Starts the time limit for loading the Lua sources of one request on this thread. The returned closure reports
+/// whether the limit is exceeded.
 pub(super) fn load_timer() -> impl Fn() -> bool {
     let (allowed, begun, used) = (Duration::from_millis(SCRIPT_LOAD_MAX_MS), clock::instant(), clock::processor_time());
-    // The second clock takes a system call.
+    // Check elapsed time first: reading the CPU time takes a system call.
     move || begun.elapsed() > allowed && clock::processor_time() > used + allowed
 }
 
-/// Why a change of the metadata has an unknown outcome.
+/// A failed metadata commit. The outcome is unknown.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommitError {
     #[error(transparent)]
@@ -136,7 +136,7 @@ impl Server {
         self.scripts.alone.get().or_else(|| self.cluster.as_ref()?.metadata())
     }
 
-    /// The scripts and libraries, as this node's metadata has them.
+    /// Returns the scripts and libraries, after updating them from this node's metadata.
     pub(super) fn known_scripts(&self) -> RwLockReadGuard<'_, Known> {
         let known = self.scripts.known.read();
         let Some(metadata) = self.metadata().filter(|metadata| metadata.epoch() != known.epoch) else { return known };
@@ -146,7 +146,7 @@ impl Server {
         RwLockWriteGuard::downgrade(known)
     }
 
-    /// Finds or compiles a script, and keeps it. `is_loaded` says that it comes by SCRIPT LOAD.
+    /// Returns the cached script with this source, or compiles and caches it. `is_loaded` is true for SCRIPT LOAD.
     pub(super) fn script_with_text(&self, text: &[u8], is_loaded: bool) -> Result<Arc<Program>, CommandError> {
         let known = self.known_scripts().scripts.with_text(text).cloned();
         let script = match known {
@@ -168,7 +168,7 @@ impl Server {
         })
     }
 
-    /// Gives a script to all nodes of the cluster. Others make room for it, as in any cache.
+    /// Stores a script in the metadata for all nodes, evicting other scripts if the shared cache is full.
     pub(super) async fn share_script(&self, script: &Program) -> Result<(), CommandError> {
         let (name, text) = (format!("{SCRIPT}{}", script.name), &script.source.text);
         if self.metadata().is_some_and(|metadata| metadata.get(&name).is_some()) {
@@ -178,7 +178,7 @@ impl Server {
             let others = metadata.map_prefixed(SCRIPT, |other, text| (format!("{SCRIPT}{other}"), text.len()));
             let (before, behind) = others.split_at(others.partition_point(|(other, _)| *other < name));
             let (mut changes, mut bytes) = (Changes::new(), text.len());
-            // The neighbours of a digest are as good as a random choice.
+            // Evict by digest order, starting from the new script. This is as good as random eviction.
             for (index, (other, length)) in behind.iter().chain(before).enumerate() {
                 bytes += length;
                 if index + 1 >= SHARED_SCRIPTS_MAX || bytes > SHARED_SCRIPTS_MAX_BYTES {
@@ -191,7 +191,7 @@ impl Server {
         .await
     }
 
-    /// Empties the cache of scripts on all nodes.
+    /// Clears the script cache on all nodes.
     pub(super) async fn flush_scripts(&self) -> Result<(), CommandError> {
         if self.cluster.is_none() {
             self.scripts.known.write().scripts = Catalog::default();
@@ -205,7 +205,8 @@ impl Server {
         .await
     }
 
-    /// Changes the libraries of all nodes. `edit` sees those that `select` returns, and may be called several times.
+    /// Changes the libraries on all nodes. `edit` receives the libraries that `select` returns, and is called again
+    /// after a conflict.
     pub(super) async fn change_libraries(
         &self,
         select: impl Fn(&Libraries) -> Libraries,
@@ -226,7 +227,7 @@ impl Server {
         .await
     }
 
-    /// Commits what `decide` makes of the current metadata.
+    /// Commits the changes that `decide` computes from the current metadata, and retries after a conflict.
     pub(super) async fn change_metadata(
         &self,
         decide: impl Fn(&Metadata) -> Result<Changes, CommandError>,
@@ -243,7 +244,8 @@ impl Server {
                         tokio::time::sleep(RETRY).await;
                     }
                 }
-                // A transaction whose answer was lost is sent again, and conflicts with itself.
+                // If the response was lost, the resent transaction conflicts with its own first attempt. That counts as
+                // success.
                 if !proposed.is_empty() && proposed.iter().all(|(name, value)| metadata.get(name) == *value) {
                     return Ok(());
                 }
@@ -263,7 +265,7 @@ impl Server {
         })
     }
 
-    /// Returns false after a conflict. After an error the outcome is unknown.
+    /// Commits a metadata transaction. Returns `false` on a conflict. After an error the outcome is unknown.
     pub(super) async fn commit_metadata(
         &self,
         metadata: &Metadata,
@@ -291,7 +293,7 @@ impl ScriptObserver for Observer {
 
     fn denied(&self, user: &[u8], denial: &Denial) {
         if let Some(server) = self.0.upgrade() {
-            // Libraries parse this field, and fail on an empty one.
+            // Client libraries parse the `client-info` field, and fail if it is empty.
             server.log_denial_of("id=0", user, denial, Context::Lua);
         }
     }

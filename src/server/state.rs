@@ -1,4 +1,4 @@
-//! What all connections of the process share.
+//! The state shared by all connections.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -39,7 +39,7 @@ use crate::storage::KeyspaceRules;
 use crate::types::Db;
 use crate::types::ReadPolicy;
 
-/// Settings that are looked at in every turn of a connection, copied out of [`Settings`] when they change.
+/// Settings that connections read on the hot path. They are copied from [`Settings`] on every change.
 #[derive(Default)]
 pub struct HotLimits {
     /// `proto-max-bulk-len`
@@ -50,96 +50,86 @@ pub struct HotLimits {
     pub normal_output: OutputLimit,
     /// `client-output-buffer-limit pubsub`
     pub pubsub_output: OutputLimit,
-    /// Most bytes of replies that are made before any is sent: the hard limit or, without one, half of the
-    /// memory that the process may use.
+    /// Maximum size of the replies that are buffered before any is sent: the hard output limit or, if there is none,
+    /// half of the memory available to the process.
     pub replies_max_bytes: AtomicUsize,
-    /// `maxmemory`; 0 for none.
+    /// `maxmemory`; 0 means no limit.
     pub memory_max_bytes: AtomicU64,
     /// `maxclients`
     pub clients_max: AtomicUsize,
-    /// `timeout` in ms; 0 for none.
+    /// `timeout`; 0 means no timeout.
     pub idle_ms: AtomicI64,
     /// The default user has a password or is disabled.
     pub password_required: AtomicBool,
-    /// Commands for keys that another node leads are not executed: `cluster-routing redirect`.
+    /// `cluster-routing redirect`: commands for keys that another node leads are redirected instead of forwarded.
     pub redirects: AtomicBool,
-    /// The number of `read-policy`.
+    /// `read-policy`, as the number of its `ReadPolicy`.
     pub read_policy: AtomicU8,
 }
 
 impl HotLimits {
-    /// The output limit of a client's class.
+    /// Returns the output limit for the client's class.
     pub fn output_of(&self, client: &Client) -> &OutputLimit {
         if client.inbox.is_subscribed() { &self.pubsub_output } else { &self.normal_output }
     }
 }
 
-/// The unsent bytes that a class of clients may have.
+/// The output buffer limits of a client class.
 #[derive(Default)]
 pub struct OutputLimit {
-    /// The hard limit; 0 for none.
+    /// 0 means no limit.
     pub hard_bytes: AtomicUsize,
-    /// The soft limit; 0 for none.
+    /// 0 means no limit.
     pub soft_bytes: AtomicUsize,
     /// How long the soft limit may be exceeded.
     pub soft_ms: AtomicI64,
 }
 
-/// How often a waiting client checks whether the node has got its cluster's users, or a long script has ended.
+/// How often a paused client polls for the arrival of the cluster's users, or for the end of a long-running script.
 const USERS_LOOK: Duration = Duration::from_millis(10);
 
-/// The shards, and what they have in common.
+/// The shards and the state that they share.
 pub struct Data {
-    /// Which shard has which slots.
     pub router: Router,
-    /// The keyspaces in this node's configuration.
+    /// The keyspace rules in this node's configuration.
     pub rules: Arc<KeyspaceRules>,
-    /// Where all shards count commands.
     pub counters: Arc<Counters>,
-    /// Where all shards publish.
     pub pubsub: Arc<PubSub>,
-    /// This node's part in a cluster, if it has one.
+    /// `None` on a standalone server.
     pub cluster: Option<Arc<ClusterNode>>,
 }
 
-/// The process.
+/// The state of the server process.
 pub struct Server {
-    /// All settings.
     pub settings: Arc<Settings>,
-    /// Those looked at often.
     pub limits: HotLimits,
     pub(super) routing: RoutingTable,
-    /// The keyspaces in this node's configuration.
+    /// The keyspace rules in this node's configuration.
     pub rules: Arc<KeyspaceRules>,
-    /// Those that may be in force.
+    /// All keyspace rules that may be in effect.
     pub keyspaces: KnownKeyspaces,
-    /// What is counted of commands.
     pub counters: Arc<Counters>,
-    /// This node's part in a cluster, if it has one.
+    /// Empty on a standalone server.
     pub cluster: OptionalNode,
     /// The write-ahead log.
     pub log: Arc<SharedLog>,
-    /// The data directory, locked.
+    /// Holds the lock on the data directory.
     pub data_dir: DataDir,
-    /// The users.
     pub acl: UserRegistry,
-    /// Scripts and functions.
     pub scripts: super::scripts::Scripts,
     pub(super) search: super::search::Search,
-    /// Connections.
     pub clients: Clients,
     pub(super) drain: super::connection::draining::Drain,
-    /// Clients that are shown all commands.
+    /// The clients in MONITOR mode.
     pub monitors: Monitors,
-    /// Clients that are sent pushes.
+    /// The clients that receive push messages.
     pub pubsub: Arc<PubSub>,
-    /// A client has sent SENTINEL.
+    /// Whether any client has sent SENTINEL.
     pub(super) has_sentinel_clients: AtomicBool,
-    /// The number of the node that Sentinel clients were last sent to, or 0.
+    /// The ID of the node most recently announced to Sentinel clients as the master, or 0.
     pub(super) last_master: AtomicU64,
-    /// Counters.
     pub stats: Stats,
-    /// 40 hex digits that change with every start.
+    /// 40 random hex digits, generated at each start.
     pub run_id: String,
     /// When the process started, in ms since the Unix epoch.
     pub started_ms: i64,
@@ -147,30 +137,29 @@ pub struct Server {
     pub startup_memory: u64,
     /// Bytes in use, sampled ten times a second.
     pub used_memory: AtomicU64,
-    /// The port that clients connect to; that for TLS if there is no other.
+    /// The plain client port, or the TLS port if there is no plain one.
     pub port: u16,
-    /// Certificates, and the port for TLS.
+    /// The certificates and the TLS port.
     pub tls: Arc<Tls>,
     pub(super) client_memory: ClientMemory,
     pub(super) compactor: super::monitoring::compaction::Compactor,
     pub(super) audit: Arc<super::access::audit::Audit>,
     pub(super) snapshot_flags: SnapshotFlags,
-    /// The RDB files that were written.
+    /// The state of RDB saves.
     pub saves: Saves,
     pub(super) remote_counts: RemoteCounts,
-    /// Its part in backups, if it has a `backup-url`.
+    /// Set if `backup-url` is configured.
     pub backups: OnceLock<Arc<Backups>>,
     pub(super) import: Import,
     pub(super) pause: Pause,
     pub(super) shutdown: Shutdown,
     pub(super) driver: Driver,
     pub(super) overload: Arc<super::monitoring::overload::Overload>,
-    /// Clients that wait for keys in several slots.
+    /// Clients that are blocked on keys in several slots.
     pub(super) wait_queues: super::dispatch::blocking::queues::WaitQueues,
 }
 
 impl Server {
-    /// Puts the parts together.
     pub fn new(
         settings: Arc<Settings>,
         Data { router, rules, counters, pubsub, cluster }: Data,
@@ -182,7 +171,7 @@ impl Server {
     ) -> Arc<Self> {
         let random = [clock::entropy(), clock::entropy(), clock::entropy()];
         let run_id = format!("{:016x}{:016x}{:08x}", random[0], random[1], random[2] as u32);
-        // Those that were made again from the log.
+        // The changes that were replayed from the log at startup.
         let changes = router.shards().map(|shard| shard.stats.dirty.load(Ordering::Relaxed)).sum();
         let server = Self {
             settings,
@@ -232,13 +221,13 @@ impl Server {
         Arc::new(server)
     }
 
-    /// Why a write may not be executed on a shard now, if it may not.
+    /// Returns the error with which a write must be rejected now, or `None` if it may proceed.
     #[inline]
     pub fn write_refusal(&self, write @ (spec, _, args): Write<'_>, target: Option<&Target>) -> Option<CommandError> {
         if self.counters.import.is_held() && spec.is_write() {
             return Some(CommandError::Static(crate::stats::import_hold::IMPORTING));
         }
-        // That leader would refuse the whole batch, including its deletions.
+        // Reject it here: the remote leader would reject the whole batch, including its deletions.
         if target.is_some_and(Target::is_over_memory_elsewhere) && spec.judged_as(args).flags.has(Flags::DENYOOM) {
             return Some(CommandError::Static(OUT_OF_MEMORY));
         }
@@ -246,7 +235,7 @@ impl Server {
         Admission { budget: Some(&self.counters.budget), shard }.refusal(write).map(CommandError::Static)
     }
 
-    /// The same for a write whose keys are not known.
+    /// Like `write_refusal`, for a write whose keys are not known.
     pub fn refusal_without_keys(&self, spec: &CommandSpec, target: Option<&Target>) -> Option<CommandError> {
         self.write_refusal(
             (&CommandSpec { keys: &[], databases: Databases::Selected, ..*spec }, Db(0), &[spec.name.as_bytes()]),
@@ -254,13 +243,13 @@ impl Server {
         )
     }
 
-    /// How reads make sure that they miss nothing, where neither the connection nor the keyspace says.
+    /// Returns the default read policy, used when neither the connection nor the keyspace sets one.
     #[inline]
     pub fn read_policy(&self) -> ReadPolicy {
         ReadPolicy::from_number(self.limits.read_policy.load(Ordering::Relaxed)).unwrap_or_default()
     }
 
-    /// Takes a sample of the memory in use and compares it with `maxmemory`.
+    /// Samples the memory usage and compares it with `maxmemory`.
     pub fn sample_memory(&self) {
         let usage @ memory::AllocatorUsage { allocated: used, retained, .. } = memory::allocator();
         self.compactor.note_sample(&usage);
@@ -276,13 +265,13 @@ impl Server {
         });
     }
 
-    /// Whether a pause holds this command up.
+    /// Returns whether the current pause blocks this command.
     #[inline]
     pub fn pause_concerns(&self, spec: &CommandSpec) -> bool {
         self.pause.concerns(spec, || self.replicas())
     }
 
-    /// Waits until a pause is over, or may be.
+    /// Waits until the pause may have ended. The caller must check again.
     pub async fn wait_unpaused(&self) {
         if self.acl.is_awaited() || self.counters.scripts.any_long() {
             return tokio::time::sleep(USERS_LOOK).await;
@@ -290,20 +279,20 @@ impl Server {
         self.pause.wait(|| self.replicas()).await;
     }
 
-    /// Whether a client may run commands: it has authenticated, or the password was taken away.
+    /// Returns whether a client may run commands: it has authenticated, or no password is required.
     #[inline]
     pub fn admits(&self, client: &Client) -> bool {
         client.authenticated.load(Ordering::Relaxed) || !self.limits.password_required.load(Ordering::Relaxed)
     }
 
-    /// Whether something may be written into the log about a client: about unauthenticated clients, once a minute. Returns how often it
-    /// was not since the last time.
+    /// Rate-limits log messages about unauthenticated clients to one a minute. Returns `None` to suppress the message,
+    /// otherwise the number of messages suppressed since the last one. Authenticated clients always get `Some(0)`.
     pub fn may_say(&self, client: &Client) -> Option<u64> {
         if self.admits(client) { Some(0) } else { self.stats.strangers.say(clock::now().0) }
     }
 
-    /// Wakes the clients that seem to have been idle for longer than `timeout`, or to have left many replies unread: each
-    /// connection looks for itself. Who waits for a key, for the end of a pause, or for pushes is not idle.
+    /// Wakes the clients that appear to be idle for longer than `timeout`, or above their soft output limit. Each
+    /// connection then checks the limits itself. A client that is blocked, paused or waiting for pushes is not idle.
     pub fn wake_silent_clients(&self) {
         let idle_ms = self.limits.idle_ms.load(Ordering::Relaxed);
         let soft_bytes = self.limits.normal_output.soft_bytes.load(Ordering::Relaxed);

@@ -1,7 +1,6 @@
-//! The versions that clients and files are told.
+//! The versions reported to clients and written to files.
 
-/// The version of Redis whose commands and replies are offered; clients choose features by it.
+/// The Redis version whose commands and replies kvorum implements. Clients use it for feature detection.
 pub const REDIS_VERSION: &str = "7.4.0";
 
-/// Our own version.
 pub const KVORUM_VERSION: &str = env!("CARGO_PKG_VERSION");

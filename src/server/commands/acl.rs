@@ -21,7 +21,7 @@ use crate::server::connection::clients::Client;
 use crate::server::replies::{LateReply, lossy};
 use crate::settings::{Setting, replace_file};
 
-/// Entries that ACL LOG answers without a count.
+/// The number of entries that ACL LOG returns when no count is given.
 const LOG_DEFAULT_ENTRIES: i64 = 10;
 const GENPASS_DEFAULT_BITS: i64 = 256;
 const GENPASS_MAX_BITS: i64 = 4096;
@@ -31,7 +31,6 @@ const NO_FILE: CommandError = CommandError::Static(
      users in the configuration file.",
 );
 
-/// `ACL subcommand …`
 pub(super) fn acl(call: &mut Call<'_>) -> Executed {
     let users = call.server.acl.users();
     match (call.subcommand().as_str(), call.args.len()) {
@@ -71,7 +70,7 @@ fn fields(reply: &mut Reply<'_>, fields: &[(&str, impl AsRef<[u8]>)]) {
     }
 }
 
-/// Answers when some work is done. Its error has no code yet.
+/// Replies with the result of `work` when it completes. Prefixes an error with `ERR`.
 fn later<F>(call: &Call<'_>, work: impl FnOnce(Arc<Server>, Arc<Client>) -> F) -> Executed
 where
     F: Future<Output = Result<LateReply, UsersError>> + Send + 'static,
@@ -122,7 +121,6 @@ fn deluser(call: &Call<'_>) -> Executed {
     })
 }
 
-/// `ACL LOAD`
 fn load(call: &Call<'_>) -> Executed {
     acl_file(&call.server.settings).ok_or(NO_FILE)?;
     later(call, |server, client| async move {
@@ -137,7 +135,6 @@ fn load(call: &Call<'_>) -> Executed {
     })
 }
 
-/// `ACL SAVE`
 fn save(call: &Call<'_>) -> Executed {
     let path = acl_file(&call.server.settings).ok_or(NO_FILE)?;
     later(call, |server, _| async move {
@@ -177,7 +174,7 @@ fn getuser(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// `ACL DRYRUN username command [arg …]`, in the caller's database.
+/// `ACL DRYRUN username command [arg …]`, checked against the caller's selected database.
 fn dryrun(call: &mut Call<'_>) -> Executed {
     let (name, request) = (call.args[2], &call.args[3..]);
     let not_found = |kind: &str, name| CommandError::Text(format!("ERR {kind} '{:.128}' not found", lossy(name)));
@@ -252,7 +249,8 @@ impl Server {
         self.log_denial_of(&described, user, denial, context);
     }
 
-    /// The same for a client in words. That of a script is not known where the script runs.
+    /// Like `log_denial`, with the client given as a description. For scripts, whose client is not known where they
+    /// run.
     pub fn log_denial_of(&self, described: &str, user: &[u8], denial: &Denial, context: Context) {
         let counter = match denial.reason {
             Reason::Auth => &self.stats.auth_failures,

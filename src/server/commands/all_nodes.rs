@@ -1,4 +1,5 @@
-//! On the plain port, CLIENT LIST, KILL and UNBLOCK, MONITOR and the script cache cover all nodes.
+//! Makes CLIENT LIST, KILL and UNBLOCK, MONITOR and the script cache cover all nodes, for clients that see the cluster
+//! as one server.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -24,14 +25,15 @@ use crate::types::{NodeId, ReadPolicy};
 use crate::{clock, runtime};
 
 pub(super) const NO_SUCH_CLIENT: &str = "ERR No such client";
-/// How long a question for MONITOR's lines waits for the first.
+/// Long-poll timeout of a request for MONITOR lines.
 const LINES_WAIT: Duration = Duration::from_millis(100);
-/// How often the nodes to be monitored are listed again.
+/// How often the list of nodes to monitor is refreshed.
 const MONITOR_ROUND: Duration = Duration::from_secs(1);
-/// Lines are collected for so long after a node's last question.
+/// MONITOR lines are collected for a peer until this long after its last request.
 const MONITOR_LEASE_MS: i64 = 5000;
 
-/// Stands for a client of another node. It is not listed, and nothing that it asks for or hears goes any further.
+/// Creates a stand-in for a client of another node. It is not listed in CLIENT LIST, and it is local: its requests and
+/// its MONITOR feed cover only this node.
 fn remote_client() -> Arc<Client> {
     let nowhere = std::net::SocketAddr::from(([0; 4], 0));
     let client = Client::new(0, nowhere, nowhere, -1, clock::now().0, true);
@@ -39,7 +41,8 @@ fn remote_client() -> Arc<Client> {
     client
 }
 
-/// Executes a subcommand of CLIENT here and on the other nodes, and merges the replies.
+/// Executes a CLIENT subcommand on this node and, if the client sees the cluster as one server, on all other nodes.
+/// Merges the replies.
 pub(super) fn everywhere(call: &mut Call<'_>, execute: fn(&mut Call<'_>) -> Executed) -> Executed {
     let Some(node) = call.server.whole_cluster(call.session) else { return execute(call) };
     let mut own = ReplyBuffer::default();
@@ -70,17 +73,18 @@ pub(super) fn everywhere(call: &mut Call<'_>, execute: fn(&mut Call<'_>) -> Exec
 }
 
 impl Server {
-    /// This node, if a client takes the whole cluster for one server.
+    /// Returns the cluster node if this client sees the whole cluster as one server.
     pub(in crate::server) fn whole_cluster(&self, session: &Session) -> Option<Arc<ClusterNode>> {
         self.cluster.as_ref().filter(|_| !self.redirects(session) && Level::ALL_CLIENTS.is_in_force()).cloned()
     }
 
-    /// Whether a client is told that this is a node of a cluster.
+    /// Returns whether this server presents itself to the client as a cluster node.
     pub(super) fn says_cluster(&self, session: &Session) -> bool {
         self.cluster.is_some() && (self.redirects(session) || self.settings.word(Setting::ClusterIdentity) == "cluster")
     }
 
-    /// Decides whether a client hears what happens on other nodes. One that reads from replicas has to.
+    /// Sets whether the client receives events from other nodes. A client that follows redirects does not, unless it
+    /// reads from replicas.
     pub(super) fn note_listener(&self, session: &Session) {
         let is_local = self.redirects(session) && !session.read_policy.is_some_and(ReadPolicy::any_replica);
         session.client.inbox.is_local.store(is_local, Relaxed);
@@ -119,7 +123,7 @@ impl Server {
         }
     }
 
-    /// Caches the scripts that other nodes have under these names.
+    /// Fetches the scripts with these SHA1 names from the other nodes, and caches them.
     pub(in crate::server) async fn fetch_scripts(self: Arc<Self>, node: Arc<ClusterNode>, mut names: Vec<Vec<u8>>) {
         names.cold_sort();
         names.dedup();
@@ -128,19 +132,19 @@ impl Server {
             if self.known_scripts().flushed != flushed {
                 return;
             }
-            // If it does not compile here, it stays unknown.
+            // A script that does not compile here stays unknown.
             let _ = self.script_with_text(&text, false);
         }
     }
 
-    /// Has the other nodes collect lines from now on.
+    /// Makes the other nodes start collecting MONITOR lines for this node.
     pub(in crate::server) async fn announce_monitor(self: Arc<Self>, node: Arc<ClusterNode>) {
         if !self.monitors.any_of_all_nodes() {
             ask_all(&node, &ClientQuestion::BeginMonitor).await;
         }
     }
 
-    /// Shows the commands of the other nodes to all monitors here, while there are any.
+    /// Relays the commands of the other nodes to this node's cluster-wide monitors, for as long as there are any.
     pub(super) async fn follow_nodes(self: Arc<Self>, node: Arc<ClusterNode>) {
         let (monitors, node) = (&self.monitors, &node);
         while monitors.any_of_all_nodes() && !monitors.is_following.swap(true, Relaxed) {
@@ -158,7 +162,7 @@ impl Server {
         }
     }
 
-    /// The monitor that collects lines for another node.
+    /// Returns the stand-in monitor that collects lines for `node`, creating it if necessary, and renews its lease.
     fn monitor_for(self: &Arc<Self>, node: NodeId) -> Arc<Client> {
         let mut of_nodes = self.monitors.of_nodes.lock();
         let client = of_nodes.entry(node).or_insert_with(|| {

@@ -1,4 +1,4 @@
-//! `CLUSTER BALANCE` and `KEYSPACE HOT`. The coordinator has the answers to both.
+//! `CLUSTER BALANCE` and `KEYSPACE HOT`. The coordinator computes both replies.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The argument and the result of every handler in this folder.
+//! The argument and result types of the handlers in this folder.
 
 use std::sync::Arc;
 
@@ -11,13 +11,12 @@ use crate::server::replies::{CANNOT_SERVE_TEXT, LateReply, Pending, lossy};
 use crate::settings::Origin;
 use crate::types::number::parse_i64;
 
-/// What a command comes to: its reply is written, or comes from the future, or is the error.
+/// A handler's result: `Ok(None)` if it has written its reply, `Ok(Some(_))` if a future will produce the reply.
 pub type Executed = Result<Option<Pending>, CommandError>;
 
-/// The reply is written.
+/// The handler has written its reply.
 pub(super) const DONE: Executed = Ok(None);
 
-/// One command being executed.
 pub(super) struct Call<'a> {
     pub(super) server: &'a Arc<Server>,
     pub(super) session: &'a mut Session,
@@ -26,71 +25,67 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// Where the reply goes.
     pub(super) fn reply(&mut self) -> Reply<'_> {
         self.out.reply(self.session.protocol)
     }
 
-    /// Answers `+OK`.
     pub(super) fn ok(&mut self) -> Executed {
         self.reply().ok();
         DONE
     }
 
-    /// Answers an integer.
     pub(super) fn integer(&mut self, value: i64) -> Executed {
         self.reply().integer(value);
         DONE
     }
 
-    /// Answers a text for people.
+    /// Replies with human-readable text, as a verbatim string.
     pub(super) fn text(&mut self, text: &str) -> Executed {
         self.reply().verbatim("txt", text.as_bytes());
         DONE
     }
 
-    /// Answers the help of a container, made from the table of commands.
+    /// Replies with the help of a container command, generated from the command table.
     pub(super) fn help(&mut self, container: &str) -> Executed {
         crate::command::docs::help(container, &mut self.reply());
         DONE
     }
 
-    /// The subcommand in upper case.
+    /// Returns the subcommand in upper case.
     pub(super) fn subcommand(&self) -> String {
         self.args.get(1).map(|name| lossy(name).to_ascii_uppercase()).unwrap_or_default()
     }
 
-    /// Whether the argument is there and is this word in any case.
+    /// Returns whether the argument exists and equals `word`, ignoring case.
     pub(super) fn is_word(&self, index: usize, word: &str) -> bool {
         self.args.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
 
-    /// The argument as an integer, or Redis's error.
+    /// Parses the argument as an integer.
     pub(super) fn integer_at(&self, index: usize) -> Result<i64, CommandError> {
         parse_i64(self.args[index]).ok_or(NOT_INTEGER)
     }
 
-    /// Where the client is.
     pub(super) fn origin(&self) -> Origin {
         if self.session.client.peer.ip().to_canonical().is_loopback() { Origin::Local } else { Origin::Remote }
     }
 
-    /// The answer to a subcommand that is unknown or has too many or too few arguments.
+    /// Returns the error for an unknown subcommand or a wrong number of arguments.
     pub(super) fn wrong_subcommand(&self) -> CommandError {
         wrong_subcommand(self.args)
     }
 }
 
-/// Appends an error that is part of a future's reply, and counts it.
+/// Builds a deferred error reply, and counts it in the error statistics.
 pub(super) fn late_error(server: &Server, protocol: Protocol, text: &str) -> LateReply {
     server.counters.errors.count(text);
     LateReply::error(text, protocol)
 }
 
-/// `+OK` as a future's reply.
+/// Builds a deferred `+OK`.
 pub(super) fn late_ok() -> LateReply {
     b"+OK\r\n".to_vec().into()
 }
 
-/// This node cannot read its store now.
+/// The error when this node cannot currently read its store.
 pub(super) const CANNOT_READ: CommandError = CommandError::Static(CANNOT_SERVE_TEXT);

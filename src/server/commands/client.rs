@@ -1,4 +1,4 @@
-//! `CLIENT`: what a connection says of itself, and what it does to others.
+//! `CLIENT`: connection attributes, pausing and unblocking.
 
 pub(super) mod filter;
 
@@ -21,7 +21,6 @@ use crate::server::connection::session::{ReplyMode, Session};
 use crate::server::replies::lossy;
 use crate::types::number::parse_i64;
 
-/// `CLIENT subcommand …`
 pub(super) fn client(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "CACHING" => client_tracking::caching(call),
@@ -55,17 +54,16 @@ pub(super) fn client(call: &mut Call<'_>) -> Executed {
     }
 }
 
-/// The connection's id as replies have it.
 pub(super) fn id(session: &Session) -> i64 {
     i64::try_from(session.client.id).unwrap_or(i64::MAX)
 }
 
-/// Whether a text may stand in a line of `CLIENT LIST`.
+/// Returns whether the text is printable ASCII without spaces, as a field of `CLIENT LIST` must be.
 fn is_plain(text: &[u8]) -> bool {
     text.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
-/// Refuses texts that are too long to be kept forevery client, and copied wherever it is named.
+/// Limits the length of a label, because it is stored for each client and copied wherever the client is described.
 fn check_length(text: &[u8]) -> Result<(), CommandError> {
     if text.len() <= CLIENT_LABEL_MAX_BYTES {
         return Ok(());
@@ -73,7 +71,7 @@ fn check_length(text: &[u8]) -> Result<(), CommandError> {
     Err(CommandError::Text(format!("ERR client and library names are limited to {CLIENT_LABEL_MAX_BYTES} bytes")))
 }
 
-/// A connection's name, if it may be one.
+/// Validates a connection name.
 pub(super) fn checked_name(name: &[u8]) -> Result<&str, CommandError> {
     check_length(name)?;
     std::str::from_utf8(name)
@@ -123,7 +121,7 @@ fn setinfo(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// Capabilities that this server does not know are ignored, as in Valkey.
+/// Unknown capabilities are ignored, as in Valkey.
 fn capa(call: &mut Call<'_>) -> Executed {
     if call.args[2..].iter().any(|name| name.eq_ignore_ascii_case(b"redirect")) {
         call.session.client.follows_redirects.store(true, Ordering::Relaxed);
@@ -131,7 +129,7 @@ fn capa(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// `ON` or `OFF`.
+/// Parses `ON` or `OFF`.
 fn is_on(call: &Call<'_>) -> Result<bool, CommandError> {
     Some(call.is_word(2, "on")).filter(|&on| on || call.is_word(2, "off")).ok_or(SYNTAX)
 }
@@ -170,8 +168,8 @@ fn pause(call: &mut Call<'_>) -> Executed {
     if timeout_ms > 0 { change_pause(call, Some(ClientPause { until_ms, holds_reads })) } else { call.ok() }
 }
 
-/// Begins or ends a pause on all nodes, or on this one for a client that sees a Redis Cluster. A copy that is made after the
-/// reply to a pause has every acknowledged write.
+/// Begins or ends a pause on all nodes, or only on this node for a client that sees a Redis Cluster. The reply waits
+/// for writes in flight, so that a copy made afterwards contains every acknowledged write.
 fn change_pause(call: &mut Call<'_>, pause: Option<ClientPause>) -> Executed {
     let server = Arc::clone(call.server) as Arc<dyn Subscriber>;
     let is_for_all = !call.server.redirects(call.session) && Level::CLUSTER_PAUSE.is_in_force();
@@ -191,7 +189,7 @@ fn change_pause(call: &mut Call<'_>, pause: Option<ClientPause>) -> Executed {
     })))
 }
 
-/// A timeout in milliseconds, or Redis's errors.
+/// Parses a timeout in milliseconds, with Redis's error texts.
 pub(super) fn timeout_ms(arg: &[u8]) -> Result<i64, CommandError> {
     match parse_i64(arg) {
         None => Err(CommandError::Static("ERR timeout is not an integer or out of range")),
@@ -207,7 +205,7 @@ fn unblock(call: &mut Call<'_>) -> Executed {
     }
     let id = call.integer_at(2)?;
     let client = u64::try_from(id).ok().and_then(|id| call.server.clients.get(id));
-    // Its connection still has to know that it waits.
+    // Skip a wait that has already ended, even if its connection has not noticed yet.
     let waiter = client.and_then(|client| client.waiter.lock().clone()).filter(|waiter| !waiter.has_ended());
     if let Some(waiter) = &waiter {
         waiter.end(call.is_word(3, "error"));

@@ -16,7 +16,7 @@ pub(super) fn kill(call: &mut Call<'_>) -> Executed {
             call.session.closing = true;
         } else {
             client.kill();
-            // From now on it is not listed, although its task may take a moment to end.
+            // Unlist the client now: its task may take a moment to end.
             call.server.clients.remove(client.id);
         }
         killed += 1;

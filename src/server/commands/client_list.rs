@@ -16,12 +16,12 @@ use crate::server::replies::lossy;
 use crate::types::number::parse_i64;
 use crate::types::text::one_line;
 
-/// Output that fits into a client's fixed buffer in Redis, which its fields tell from the rest.
+/// The size of Redis's fixed reply buffer. Output up to this size is reported in `obl`, larger output in `oll` and
+/// `omem`.
 const FIXED_OUTPUT_BYTES: usize = 16 * 1024;
 
 const INVALID_ID: CommandError = CommandError::Static("ERR Invalid client ID");
 
-/// `CLIENT INFO`
 pub(super) fn info(call: &mut Call<'_>) -> Executed {
     note_own_request(call);
     let mut text = String::new();
@@ -34,7 +34,7 @@ pub(super) fn list(call: &mut Call<'_>) -> Executed {
     note_own_request(call);
     let now_ms = clock::now().0;
     let clients = if call.args.len() > 3 && call.is_word(2, "id") {
-        // Redis's form, with nothing but IDs, lists clients in their order and accepts any number.
+        // Redis's form, with only IDs, lists the clients in the given order and accepts any integer.
         match call.args[3..].iter().map(|arg| parse_i64(arg)).collect::<Option<Vec<_>>>() {
             Some(ids) => {
                 let mut named = BTreeSet::new();
@@ -55,7 +55,7 @@ pub(super) fn list(call: &mut Call<'_>) -> Executed {
     for client in clients {
         describe(&mut text, &client, now_ms, client.id == call.session.client.id);
         if text.len() > bytes_max {
-            // It will not be sent.
+            // The reply already exceeds the limit and will not be sent.
             break;
         }
     }
@@ -67,8 +67,8 @@ fn filtered(call: &Call<'_>, now_ms: i64) -> Result<Vec<Arc<Client>>, CommandErr
     Ok(call.server.clients.all().into_iter().filter(|client| filter.fits(client, now_ms)).collect())
 }
 
-/// The request being executed is still in the buffer, as in Redis; the connection notes the sizes
-/// of its buffers only when it waits.
+/// Counts the current request in the client's query buffer size, as Redis does. The connection itself updates its
+/// buffer sizes only when it waits.
 fn note_own_request(call: &Call<'_>) {
     let header = |number: usize| number.to_string().len() + 3;
     let framing: usize = call.args.iter().map(|arg| header(arg.len()) + 2).sum();
@@ -78,7 +78,8 @@ fn note_own_request(call: &Call<'_>) {
     client.argument_bytes.store(arguments, Relaxed);
 }
 
-/// Appends the line that describes a client. `is_executing` says that its last command has not ended, and so does not count yet.
+/// Appends the client's `CLIENT LIST` line. `is_executing` means that its last command is still running and is left out
+/// of `tot-cmds`.
 pub(super) fn describe(text: &mut String, client: &Client, now_ms: i64, is_executing: bool) {
     let (flags, redirect) = (client.flags(), client.redirect());
     let commands = client.commands.load(Relaxed).saturating_sub((is_executing || client.waits.load(Relaxed)).into());

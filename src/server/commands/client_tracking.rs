@@ -43,7 +43,7 @@ pub(super) fn tracking(call: &mut Call<'_>) -> Executed {
     turn_on(call, options)
 }
 
-/// Reads the options, and all modes that they name.
+/// Parses the options, and returns them with every mode that they name.
 fn parse(call: &Call<'_>) -> Result<(TrackingOptions, Vec<TrackingMode>), CommandError> {
     let (mut options, mut modes) = (TrackingOptions::default(), Vec::new());
     let mut indexes = 3..call.args.len();
@@ -70,7 +70,7 @@ fn parse(call: &Call<'_>) -> Result<(TrackingOptions, Vec<TrackingMode>), Comman
     Ok((options, modes))
 }
 
-/// The mode that the options name, if it is one and may follow the client's current one.
+/// Returns the requested mode. Fails if the named modes conflict with each other or with the client's current mode.
 fn checked_mode(named: &[TrackingMode], before: Option<TrackingMode>) -> Result<TrackingMode, CommandError> {
     let switch = |what: &str| {
         CommandError::Text(format!(
@@ -88,7 +88,7 @@ fn checked_mode(named: &[TrackingMode], before: Option<TrackingMode>) -> Result<
     }
 }
 
-/// Adds prefixes to those that a client has. No prefix at all stands for the empty one.
+/// Adds `new` to the client's prefixes, rejecting overlaps. An empty `new` means the empty prefix.
 fn joined_prefixes(mut old: Vec<Vec<u8>>, new: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, CommandError> {
     if old.len() + new.len() > TRACKING_PREFIXES_MAX {
         return Err(CommandError::Text(format!("ERR a client may track up to {TRACKING_PREFIXES_MAX} prefixes")));
@@ -122,7 +122,8 @@ fn turn_on(call: &mut Call<'_>, options: TrackingOptions) -> Executed {
     }
     let mut is_listening = tracking.is_listening.subscribe();
     Ok(Some(Box::pin(async move {
-        // Each leader that is first heard after the reply costs the client its cache.
+        // Wait until this node is subscribed to the leaders' invalidations: a subscription that starts after the reply
+        // flushes the client's cache.
         let _ = tokio::time::timeout(TRACKING_SILENCE_MAX, is_listening.wait_for(|is| *is)).await;
         tracker.has_begun.store(true, Relaxed);
         late_ok()
@@ -146,12 +147,10 @@ pub(super) fn caching(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// `CLIENT GETREDIR`
 pub(super) fn getredir(call: &mut Call<'_>) -> Executed {
     call.integer(call.session.client.redirect())
 }
 
-/// `CLIENT TRACKINGINFO`
 pub(super) fn trackinginfo(call: &mut Call<'_>) -> Executed {
     let (tracker, has_opted) = (call.session.tracker.as_ref(), call.session.has_opted);
     let options = tracker.map(|tracker| tracker.options()).unwrap_or_default();

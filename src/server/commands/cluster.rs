@@ -1,4 +1,5 @@
-//! `CLUSTER` and the commands of clients that know Redis Cluster. [`cluster_topology`] describes the nodes to them.
+//! `CLUSTER` and the other commands of Redis Cluster clients. [`cluster_topology`] has the subcommands that describe
+//! the nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,9 +24,9 @@ use crate::types::number::parse_i64;
 use crate::types::slot::slot_of;
 use crate::types::{NodeId, ReadPolicy, ShardId, Slot};
 
-/// How long a change of leaders by hand may take.
+/// Timeout of CLUSTER FAILOVER.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same where replicas have to be opened first, and leaders to be elected.
+/// Timeout of CLUSTER FAILOVER TAKEOVER, which may first have to open replicas and elect leaders.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const DISABLED: CommandError = CommandError::Static("ERR This instance has cluster support disabled");
 const PLACED: CommandError = CommandError::Static(
@@ -42,13 +43,12 @@ fn node<'c>(call: &Call<'c>) -> Result<&'c Arc<ClusterNode>, CommandError> {
     call.server.cluster.as_ref().ok_or(DISABLED)
 }
 
-/// `ASKING` changes nothing: no slot is half migrated.
+/// `ASKING` is a no-op, because a slot is never partly migrated.
 pub(super) fn asking(call: &mut Call<'_>) -> Executed {
     node(call)?;
     call.ok()
 }
 
-/// `READONLY`
 pub(super) fn readonly(call: &mut Call<'_>) -> Executed {
     node(call)?;
     call.session.read_policy = Some(ReadPolicy::Follower);
@@ -56,7 +56,6 @@ pub(super) fn readonly(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// `READWRITE`
 pub(super) fn readwrite(call: &mut Call<'_>) -> Executed {
     node(call)?;
     call.session.read_policy = None;
@@ -64,7 +63,7 @@ pub(super) fn readwrite(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// `CLIENT READ-POLICY [policy]`: what this connection's reads need, from now on or now.
+/// `CLIENT READ-POLICY [policy]`: sets the connection's read policy, or returns it if none is given.
 pub(super) fn read_policy(call: &mut Call<'_>) -> Executed {
     node(call)?;
     if call.args.len() > 3 {
@@ -82,7 +81,6 @@ pub(super) fn read_policy(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// `CLUSTER subcommand …`
 pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
     let subcommand = call.subcommand();
     if subcommand == "HELP" {
@@ -92,7 +90,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "CONVERT" => return cluster_orders::convert(call),
         "DESCRIBE" => return describe(call),
         "STATUS" => return cluster_orders::show(call),
-        // Clients detect a cluster by these.
+        // Clients use these subcommands to detect cluster mode.
         "INFO" | "KEYSLOT" | "MYID" | "NODES" | "SHARDS" | "SLOTS" if !call.server.says_cluster(call.session) => {
             return Err(DISABLED);
         }
@@ -121,7 +119,8 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
         "GETKEYSINSLOT" => keys_of_slot(call),
         "BALANCE" => super::balance::balance(call, node),
         "ACCEPT-LOSS" => cluster_orders::ok_after(call, async move {
-            // It is in force even while the metadata is closed, which may open only after other nodes have accepted too.
+            // The acceptance takes effect even while the metadata group is unavailable, so that is not an error. The
+            // group may open only after other nodes have accepted the loss too.
             let has_metadata = node.state().is_some();
             node.accept_losses(clock::instant()).await.or_else(|error| if has_metadata { Err(error) } else { Ok(()) })
         }),
@@ -154,7 +153,7 @@ pub(super) fn cluster(call: &mut Call<'_>) -> Executed {
     }
 }
 
-/// The node that the third argument names, if there is one.
+/// Looks up the node that the third argument names.
 fn known(call: &Call<'_>, node: &ClusterNode) -> Result<NodeId, CommandError> {
     let name = lossy(call.args[2]);
     let state = node.state();
@@ -162,8 +161,8 @@ fn known(call: &Call<'_>, node: &ClusterNode) -> Result<NodeId, CommandError> {
     found.ok_or_else(|| CommandError::Text(format!("ERR Unknown node {name}")))
 }
 
-/// Visits keys of a slot, and returns how many. Every node with a replica has them, but a client that is redirected
-/// finds them only on the primary, unless it has sent READONLY.
+/// Visits up to `most` keys of a slot, and returns their number. Any replica can serve this, but a client that follows
+/// redirects sees the keys only on the primary, unless it has sent READONLY.
 fn keys_in_slot(
     server: &Server,
     session: &Session,
@@ -174,7 +173,7 @@ fn keys_in_slot(
     const STEP_KEYS: usize = 1000;
     let router = server.router();
     let target = (!router.is_empty()).then(|| router.target(router.position_of(slot)));
-    // The table may be behind the replicas, or ahead of them.
+    // Ask the replicas which of them owns the slot: the routing table may be behind or ahead of them.
     let owner = router.shards().filter(|shard| shard.slots.owns(slot)).map(|shard| (shard, shard.replica())).next();
     let Some((shard, store)) = owner.filter(|(_, store)| store.owns(slot)) else {
         let is_expected = target.is_some_and(|target| target.local().is_some() && !target.heard().is_in_transit());
@@ -221,7 +220,7 @@ fn keys_of_slot(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// A standalone server describes the node that it would become.
+/// `CLUSTER DESCRIBE`. A standalone server describes the node that it would become.
 fn describe(call: &mut Call<'_>) -> Executed {
     let server = call.server;
     let (name, cluster, bus_port) = match server.cluster.as_ref() {
@@ -281,9 +280,10 @@ fn links(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
     DONE
 }
 
-/// `CLUSTER FAILOVER [FORCE | TAKEOVER]`: this node takes the leadership of all shards it has a replica of. With
-/// TAKEOVER leaders are also elected where entries may be lost with a node that does not come back, forgotten votes are done without that
-/// only such a node knows, and damage to the log is put up with where no other node has a replica.
+/// `CLUSTER FAILOVER [FORCE | TAKEOVER]`: makes this node the leader of every shard of which it has a replica.
+///
+/// TAKEOVER also accepts the loss of acknowledged writes: elections and vote recovery proceed without unreachable
+/// nodes, and log damage is tolerated in shards that have no other replica.
 fn failover(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     let takeover = match call.args.get(2) {
         None => false,
@@ -300,7 +300,7 @@ fn failover(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
             if let Err(error) = node.accept_losses(deadline).await {
                 return late_error(&server, protocol, &format!("ERR {error}"));
             }
-            // Those that are closed, too.
+            // Include the replicas that are not open yet.
             let state = node.state();
             let all = state.iter().flat_map(|state| &state.shards);
             shards = all.filter(|(_, shard)| shard.replicas.contains(&node.number)).map(|(id, _)| *id).collect();
@@ -316,7 +316,7 @@ fn failover(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     })))
 }
 
-/// Has a shard's leader hand over to this node. Returns whether this node leads in time.
+/// Requests a leadership transfer to this node. Returns whether this node became the leader before the deadline.
 async fn lead(node: &ClusterNode, id: ShardId, deadline: Instant) -> bool {
     loop {
         let shard = node.shard(id);

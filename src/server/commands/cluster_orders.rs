@@ -1,4 +1,4 @@
-//! The subcommands of CLUSTER that `kvorum cluster` sends: creation, orders, status and jobs.
+//! The CLUSTER subcommands that `kvorum cluster` sends: cluster creation, membership changes, status and jobs.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::runtime;
 use crate::settings::Setting;
 use crate::types::number::parse_i64;
 
-/// Longest host name that DNS has.
+/// Maximum length of a DNS host name.
 const HOST_MAX_BYTES: usize = 255;
 
 fn text(arg: &[u8]) -> String {
@@ -27,7 +27,7 @@ fn number<T: TryFrom<i64>>(arg: &[u8]) -> Result<T, CommandError> {
     parse_i64(arg).and_then(|number| T::try_from(number).ok()).ok_or(NOT_INTEGER)
 }
 
-/// `name host port bus-port`
+/// Parses `name host port bus-port`.
 fn record([name, host, port, bus_port]: &[&[u8]; 4]) -> Result<NodeRecord, CommandError> {
     let is_word = |word: &[u8]| (1..=HOST_MAX_BYTES).contains(&word.len()) && word.iter().all(u8::is_ascii_graphic);
     if !is_word(name) || !is_word(host) {
@@ -43,7 +43,7 @@ fn records(args: &[&[u8]]) -> Result<Vec<NodeRecord>, CommandError> {
     }
 }
 
-/// `count` or `AUTO`
+/// Parses a shard count. `AUTO` gives `None`.
 fn shard_count<T: TryFrom<i64>>(arg: &[u8]) -> Result<Option<T>, CommandError> {
     (!arg.eq_ignore_ascii_case(b"AUTO")).then(|| number(arg)).transpose()
 }
@@ -62,7 +62,7 @@ pub(super) fn convert(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
         let converted = Arc::clone(&server);
-        // A task of its own: it goes on when the client leaves.
+        // Spawn a task, so that the conversion is not cancelled if the client disconnects.
         let converting = runtime::spawn(async move { converted.convert(record, replicas).await });
         match converting.await.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => late_ok(),
@@ -71,7 +71,8 @@ pub(super) fn convert(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// An order. The reply lists the numbers of its jobs; with DRY-RUN it is a text.
+/// Handles the subcommands that submit an `Order`. Replies with the IDs of the resulting jobs or, with DRY-RUN, with
+/// the plan as text.
 pub(super) fn order(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     let subcommand = call.subcommand();
     let (mut is_dry_run, mut are_dead, mut is_forced, mut zones) = (false, false, false, Vec::new());
@@ -80,7 +81,7 @@ pub(super) fn order(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
         let mut behind = behind;
         match (&option.to_ascii_uppercase()[..], subcommand.as_str()) {
             (b"DRY-RUN", _) => is_dry_run = true,
-            // A node's name may begin with these four digits.
+            // "dead" is also a valid hex prefix of a node's name, so it is an option only if more arguments follow.
             (b"DEAD", "REMOVE-NODE") if !behind.is_empty() => are_dead = true,
             (b"FORCE", "REMOVE-NODE") => is_forced = true,
             (b"ZONE", _) if is_dry_run => zones.push(text(behind.split_off_first().ok_or(SYNTAX)?)),
@@ -159,7 +160,7 @@ pub(super) fn unset(call: &mut Call<'_>, node: Arc<ClusterNode>) -> Executed {
     ok_after(call, async move { node.unset_cluster_wide(&*server, setting).await })
 }
 
-/// Answers OK, or the error, when some work is done.
+/// Replies `OK` or the error when `work` completes.
 pub(super) fn ok_after<T, E: Display>(
     call: &Call<'_>,
     work: impl Future<Output = Result<T, E>> + Send + 'static,

@@ -1,6 +1,6 @@
 //! `CLUSTER SLOTS`, `SHARDS`, `NODES`, `REPLICAS`, `INFO` and `MYSHARDID`: the cluster as Redis Cluster clients see it.
 //!
-//! [`Roles`] says who is a primary or a replica, and [`Topology`] where the nodes are.
+//! [`Roles`] determines which nodes are primaries and replicas, and [`Topology`] has their addresses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::server::Server;
 use crate::server::network::topology::{Address, EndpointType, Topology};
 use crate::types::{NodeId, SLOT_COUNT, ShardId};
 
-/// How often a reply that waits for the ports of nodes looks for them.
+/// Poll interval of a reply that waits for the member ports of other nodes.
 const LISTINGS_POLL: Duration = Duration::from_millis(10);
 
 /// The first and the last slot of a range.
 type Range = (u16, u16);
 
-/// What this node knows at one moment.
+/// This node's view of the cluster at one moment.
 struct View {
     topology: Topology,
     /// All slots in order, with their shards.
@@ -37,7 +37,7 @@ struct Group {
     ranges: Vec<Range>,
     master: Option<NodeId>,
     nodes: Vec<(NodeId, Address)>,
-    /// The log entries of its shards that this node has applied.
+    /// The number of log entries that this node has applied, summed over the group's shards.
     offset: u64,
 }
 
@@ -51,7 +51,7 @@ impl View {
         Some(Self { topology, owners, roles })
     }
 
-    /// All slots in order, with their primaries. Neighbours of one primary are one range.
+    /// Returns the slot ranges in order, with their primaries. Adjacent ranges of one primary are merged.
     fn ranges(&self) -> Vec<(Range, NodeId)> {
         let mut ranges: Vec<(Range, NodeId)> = Vec::new();
         for &((first, last), shard) in &self.owners {
@@ -64,15 +64,16 @@ impl View {
         ranges
     }
 
-    /// The primary of which a node is listed as a replica.
+    /// Returns the primary under which `node` is listed as a replica.
     fn followed(&self, node: NodeId) -> Option<NodeId> {
         self.roles.follows.get(&node).copied().filter(|_| self.topology.is_partitioned)
     }
 
-    /// The running nodes that CLUSTER SLOTS lists behind a primary, after the primaries `listed`.
+    /// Returns the live nodes that CLUSTER SLOTS lists as replicas of `primary`. `listed` is true for the primaries
+    /// that are already in the reply.
     ///
-    /// Where every port answers for all keys, any node with the shards will do. But some clients keep the role in which they
-    /// meet a node first, so no primary is named before its own first range.
+    /// If every port serves all keys, any node with copies of the shards qualifies. But some clients keep the role in
+    /// which they first see a node, so a primary is never listed as a replica before its own first range.
     fn readers(&self, primary: NodeId, listed: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = if self.topology.is_partitioned {
             self.roles.replicas(primary).collect()
@@ -86,7 +87,7 @@ impl View {
 
     fn write_slots(&self, reply: &mut Reply<'_>) {
         let ranges = self.ranges();
-        // All ranges of a primary have the same nodes: clients keep one list, or one counter, for each primary.
+        // List the same nodes for all ranges of a primary: clients keep one replica list, or one counter, per primary.
         let mut rows: VecMap<NodeId, Vec<Address>> = VecMap::new();
         reply.array(ranges.len());
         for ((first, last), primary) in ranges {
@@ -122,7 +123,7 @@ impl View {
         self.topology.node.shard(shard).map_or(0, |shard| shard.applied_index().0)
     }
 
-    /// Each Raft group that owns slots, with the main ports of its nodes.
+    /// Returns each raft group that owns slots, with the main ports of its nodes.
     fn raft_groups(&self) -> Vec<Group> {
         let mut ranges: VecMap<ShardId, Vec<Range>> = VecMap::new();
         self.owners.iter().for_each(|(range, shard)| ranges.entry(*shard).or_default().push(*range));
@@ -136,7 +137,8 @@ impl View {
         groups.collect()
     }
 
-    /// Each master with its replicas. Every node is in one group, since clients index the groups by their masters.
+    /// Returns each master with its replicas. Every node is in exactly one group, because clients index the groups by
+    /// master.
     fn groups(&self) -> Vec<Group> {
         let ranges = self.ranges();
         let address = |node: NodeId| Some((node, self.topology.address(node)?));
@@ -184,7 +186,7 @@ impl View {
         }
     }
 
-    /// A node's line of CLUSTER NODES, without its end.
+    /// Returns a node's CLUSTER NODES line, without the newline.
     fn line(&self, number: NodeId, ranges: &[(Range, NodeId)]) -> Option<String> {
         let Topology { node, state, .. } = &self.topology;
         let Address { id, ip, hostname, port, bus_port, .. } = self.topology.address(number)?;
@@ -205,7 +207,7 @@ impl View {
     }
 }
 
-/// Answers from a view that has the ports of all running nodes; the view is `None` before the node is in a cluster.
+/// Calls `write` once the ports of all live nodes are known. The view is `None` if this node is not in a cluster yet.
 fn answer(call: &mut Call<'_>, write: impl FnOnce(Option<View>, &mut Reply<'_>) + Send + 'static) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let is_tls = server.is_tls_client(&call.session.client);
@@ -228,7 +230,6 @@ fn view(call: &Call<'_>) -> Option<View> {
     View::of(call.server, call.server.is_tls_client(&call.session.client))
 }
 
-/// `CLUSTER SLOTS`
 pub(super) fn slots(call: &mut Call<'_>) -> Executed {
     answer(call, |view, reply| match view {
         Some(view) => view.write_slots(reply),
@@ -255,7 +256,6 @@ pub(super) fn shards(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// `CLUSTER NODES`
 pub(super) fn nodes(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
     let client = &call.session.client;
     let (port, number) = (client.local.port(), client.commands.load(Relaxed));
@@ -284,7 +284,6 @@ pub(super) fn replicas(call: &mut Call<'_>, primary: NodeId) -> Executed {
     })
 }
 
-/// `CLUSTER INFO`
 pub(super) fn info(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
     let view = view(call);
     let (assigned, led, known, size, epoch) = view.as_ref().map_or((0, 0, 1, 0, 0), |view| {
@@ -295,7 +294,8 @@ pub(super) fn info(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
         (assigned, led, view.topology.state.nodes.len(), view.roles.shards.len(), view.topology.state.epoch)
     });
     let state = if assigned == u32::from(SLOT_COUNT) && led == assigned { "ok" } else { "fail" };
-    // A client that scans a node starts again if this number changes, so it must change when the node gains a shard.
+    // A client that is scanning a node restarts if `cluster_my_epoch` changes, so it must change when the node gains a
+    // shard.
     let terms: u64 = node.shards.all().iter().map(|shard| shard.leadership().borrow().term).sum();
     let uses_member_ports = view.is_some_and(|view| view.topology.uses_member_ports);
     let peers = node.bus.peers();
@@ -322,7 +322,6 @@ pub(super) fn info(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
     call.text(&text)
 }
 
-/// `CLUSTER MYSHARDID`
 pub(super) fn my_shard(call: &mut Call<'_>, node: &ClusterNode) -> Executed {
     let name = view(call).and_then(|View { topology, roles, .. }| {
         let primary = roles.follows.get(&node.number).copied().unwrap_or(node.number);

@@ -17,7 +17,6 @@ use crate::settings::{Group, Setting, SettingError};
 use crate::shard::{encoding, fsync_policy};
 use crate::types::ReadPolicy;
 
-/// `CONFIG subcommand …`
 pub(super) fn config(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "GET" => get(call),
@@ -61,7 +60,7 @@ pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
     }
     let server = call.server;
     let in_cluster = server.cluster.as_ref().is_some_and(|node| node.state().is_some());
-    // Also those that have the value here: other nodes may have another.
+    // Include settings whose local value is unchanged: other nodes may have a different value.
     let named = || texts.iter().filter_map(|(name, _)| Setting::named(name));
     let shared = || named().filter(|setting| in_cluster && setting.spec().cluster_wide);
     if let Some(node) = server.cluster.as_ref() {
@@ -85,7 +84,7 @@ pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
             }
             server.reload_tls(&texts)?;
             server.apply_settings();
-            // Now, while no change from another node can replace the values.
+            // Read the values inside the callback, where a change from another node cannot replace them.
             cluster_wide.extend(shared().map(|setting| (setting, server.settings.get(setting))));
             Ok(())
         })
@@ -95,7 +94,8 @@ pub(super) fn set(call: &mut Call<'_>, args: &[&[u8]]) -> Executed {
         tracing::warn!("CONFIG SET stored settings that have no effect in this server: {}", ignored.join(", "));
     }
     let sets_encoding = changed.iter().any(|it| it.spec().cluster_wide && it.spec().group == Group::Encodings);
-    // An empty password that is only written back must not take away one that ACL SETUSER or another node has set.
+    // Setting an already empty `requirepass` to empty must not remove a password that ACL SETUSER or another node has
+    // set.
     let sets_password = changed.contains(&Setting::Requirepass)
         || (named().any(|setting| setting == Setting::Requirepass)
             && !server.settings.string(Setting::Requirepass).is_empty());
@@ -128,7 +128,7 @@ fn rewrite(call: &mut Call<'_>) -> Executed {
     Ok(Some(Box::pin(async move { rewritten(server, protocol).await })))
 }
 
-/// Rewrites the configuration file, off the runtime's workers.
+/// Rewrites the configuration file on a blocking thread, and returns the reply.
 pub(super) async fn rewritten(server: Arc<Server>, protocol: crate::resp::Protocol) -> LateReply {
     if let Err(problem) = server.store_users_in_settings() {
         return late_error(&server, protocol, &format!("ERR Rewriting config file: {problem}"));
@@ -148,7 +148,8 @@ pub(super) async fn rewritten(server: Arc<Server>, protocol: crate::resp::Protoc
 }
 
 impl Server {
-    /// Reads the certificates again if a setting of TLS is named. Its value may be the old one, and the file new.
+    /// Reloads the certificates if any TLS setting is named, even with an unchanged value: the file's contents may have
+    /// changed.
     fn reload_tls(&self, pairs: &[(&str, &str)]) -> Result<(), (Setting, String)> {
         let mut named = pairs.iter().filter_map(|(name, _)| Setting::named(name));
         let Some(setting) = named.find(|setting| setting.spec().name.starts_with("tls-")) else { return Ok(()) };
@@ -156,7 +157,7 @@ impl Server {
         reloaded.map_err(|error| (setting, format!("Unable to update TLS configuration: {error:#}")))
     }
 
-    /// Refuses more clients than there are file descriptors for.
+    /// Rejects a `maxclients` that exceeds the file descriptor limit.
     fn check_maxclients(&self) -> Result<(), (Setting, String)> {
         let asked = self.settings.unsigned(Setting::Maxclients);
         Descriptors::of(&self.settings).allow(asked).map_err(|possible| {
@@ -167,7 +168,7 @@ impl Server {
         })
     }
 
-    /// Applies the settings to the process: called at the start and after every change.
+    /// Applies the settings to the process. Called at startup and after every change.
     pub fn apply_settings(&self) {
         let settings = &*self.settings;
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
@@ -195,7 +196,8 @@ impl Server {
         self.pubsub.tracking.set_keys_max(size(settings.unsigned(Setting::TrackingTableMaxKeys)));
         let replies_max_bytes = match output.normal.hard_bytes {
             0 => memory::allowed_total() / 2,
-            // As in Redis, what fits into the first buffer may always be made; otherwise nobody could see what is wrong.
+            // As in Redis, always allow a reply that fits in the first buffer. Otherwise a tiny limit could not even be
+            // diagnosed.
             bytes => bytes.max(OUTPUT_CHUNK_BYTES as u64),
         };
         limits.replies_max_bytes.store(size(replies_max_bytes), Ordering::Relaxed);
@@ -230,7 +232,7 @@ impl Server {
         let entries = snapshot_log_entries(settings);
         for shard in self.replicas() {
             shard.set_shared(self.shared());
-            // A node does this when the metadata has the change.
+            // A cluster node applies the encoding settings when the change reaches the metadata.
             if self.cluster.as_ref().is_none() {
                 encoding::set(&shard, &settings.encoding());
             }
@@ -239,7 +241,7 @@ impl Server {
         self.log.set_policy(fsync_policy(settings.is_durable(), settings.word(Setting::Appendfsync)));
         logging::apply_level(settings);
         self.apply_eviction_settings();
-        // Whether a new `maxmemory` is exceeded shows at the next write, not at the next sample.
+        // Sample now, so that a new `maxmemory` already applies to the next write.
         self.sample_memory();
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> Executed {
     if let Some(protocol) = protocol {
         call.session.set_protocol(protocol);
         if call.session.reply_mode == ReplyMode::On {
-            // Those in the old version belong before the reply.
+            // Pushes that were encoded in the old protocol version must precede the reply.
             call.session.take_pushes(call.server, call.out);
         }
     }
@@ -118,7 +118,6 @@ pub(super) fn hello(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// `ECHO message`
 pub(super) fn echo(call: &mut Call<'_>) -> Executed {
     let message = call.args[1];
     call.reply().bulk(message);
@@ -142,14 +141,12 @@ pub(super) fn ping(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// `QUIT`
 pub(super) fn quit(call: &mut Call<'_>) -> Executed {
     call.session.closing = true;
     call.session.client.inbox.close();
     call.ok()
 }
 
-/// `MONITOR`
 pub(super) fn monitor(call: &mut Call<'_>) -> Executed {
     call.server.note_listener(call.session);
     call.server.monitors.add(&call.session.client);
@@ -160,7 +157,6 @@ pub(super) fn monitor(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// `RESET`
 pub(super) fn reset(call: &mut Call<'_>) -> Executed {
     call.session.end_pushes(call.server);
     call.server.monitors.remove(&call.session.client);
@@ -171,7 +167,6 @@ pub(super) fn reset(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// `SELECT index`
 pub(super) fn select(call: &mut Call<'_>) -> Executed {
     let number = parse_i64(call.args[1]).filter(|&number| i32::try_from(number).is_ok()).ok_or(NOT_INTEGER)?;
     let db = database(number, call.server.shared().databases)?;

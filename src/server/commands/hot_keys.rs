@@ -10,7 +10,6 @@ use crate::resp::Reply;
 use crate::stats::hot_keys::{CPU, HotKeys, HotKeysOptions, NET};
 use crate::types::SLOT_COUNT;
 
-/// `HOTKEYS subcommand …`
 pub(super) fn hotkeys(call: &mut Call<'_>) -> Executed {
     let (server, led) = (call.server, led_slots(&call.server.router()));
     server.counters.traffic.with_hot_keys(|tracking| {
@@ -41,7 +40,7 @@ fn refuse<T>(text: &'static str) -> Result<T, CommandError> {
     Err(CommandError::Static(text))
 }
 
-/// The argument as a number from 1 to `max`.
+/// Parses the argument as an integer from 1 to `max`.
 fn positive(call: &Call<'_>, index: usize, max: i64, error: &'static str) -> Result<usize, CommandError> {
     let number = call.integer_at(index).ok().filter(|number| (1..=max).contains(number));
     number.map(|number| number as usize).ok_or(CommandError::Static(error))

@@ -1,7 +1,7 @@
-//! `KEYSPACE`: which engine keeps which keys.
+//! `KEYSPACE`: reports which engine stores which keys.
 //!
-//! Beside the configured keyspaces, each database has one for all keys that no rule takes. It is
-//! called `default:<database>`, which no configured name can be.
+//! In addition to the configured keyspaces, each database has a default one for the keys that match no rule. Its name
+//! is `default:<database>`, which is not a valid name for a configured keyspace.
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ use crate::storage::value::EngineUsage;
 use crate::storage::{Address, EngineKind, KeyspaceRules, ScanCursor, StorageResult};
 use crate::types::Db;
 
-/// Keys that are counted under one hold of the store's lock.
+/// Keys counted per acquisition of the store's lock.
 const COUNT_STEP_KEYS: usize = 1000;
 
-/// A keyspace, configured or a database's default.
+/// A configured keyspace, or a database's default keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Keyspace {
     name: String,
@@ -32,7 +32,8 @@ struct Keyspace {
     configured: bool,
 }
 
-/// All keyspaces: the configured ones by name, then the defaults of databases that no rule takes whole.
+/// Returns the configured keyspaces sorted by name, then the default keyspace of each database that no rule covers
+/// entirely.
 fn keyspaces(rules: &KeyspaceRules, databases: u16) -> Vec<Keyspace> {
     let mut all: Vec<Keyspace> = rules
         .rules()
@@ -60,7 +61,6 @@ fn keyspaces(rules: &KeyspaceRules, databases: u16) -> Vec<Keyspace> {
     all
 }
 
-/// `KEYSPACE subcommand …`
 pub(super) fn keyspace(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "HELP" => call.help("KEYSPACE"),
@@ -100,7 +100,6 @@ fn identify(reply: &mut Reply<'_>, keyspace: &Keyspace) {
     reply.bulk(keyspace.engine.name().as_bytes());
 }
 
-/// What is counted.
 #[derive(Default)]
 struct Figures {
     keys: u64,
@@ -148,7 +147,6 @@ fn info(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// Settings that the engine uses.
 fn settings_of(engine: EngineKind) -> &'static [Setting] {
     match engine {
         EngineKind::Hash => &[Setting::HashMaxListpackEntries, Setting::HashMaxListpackValue],
@@ -157,7 +155,7 @@ fn settings_of(engine: EngineKind) -> &'static [Setting] {
     }
 }
 
-/// Counts the keys of all shards.
+/// Counts the keyspace's keys in all local shards.
 fn count(server: &Server, keyspace: &Keyspace) -> Result<Figures, CommandError> {
     let mut all = Figures::default();
     let rules = server.keyspace_rules();
@@ -171,12 +169,12 @@ fn count(server: &Server, keyspace: &Keyspace) -> Result<Figures, CommandError> 
     Ok(all)
 }
 
-/// Counts the keys of a shard: at once when the engine keeps no other keys of the database, else by a walk that
-/// lets go of the store's lock between its steps.
+/// Counts the keyspace's keys in one shard. Uses the engine's counters if the engine has no other keys of the database.
+/// Otherwise it scans, releasing the store's lock between steps.
 fn count_in(shard: &Shard, rules: &KeyspaceRules, keyspace: &Keyspace) -> Result<Figures, CommandError> {
     let is_settled = shard.keyspaces.progress().is_none();
     let mut all = Figures::default();
-    // While keys move, those of a keyspace may be in any engine.
+    // While keys move between engines, a keyspace's keys may be in any of them.
     for kind in EngineKind::ALL.into_iter().filter(|&kind| kind == keyspace.engine || !is_settled) {
         let Figures { keys, expires, usage } = count_in_engine(shard, rules, keyspace, kind, is_settled)?;
         all.keys += keys;

@@ -1,4 +1,4 @@
-//! `LATENCY`: events that took longer than `latency-monitor-threshold`, and the distribution of all commands.
+//! `LATENCY`: events that exceeded `latency-monitor-threshold`, and latency histograms of commands.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,6 @@ use crate::stats::counters::{BUCKETS, bucket_bound};
 use crate::stats::latency::Series;
 use crate::stats::waits::Wait;
 
-/// `LATENCY subcommand …`
 pub(super) fn latency(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "DOCTOR" => doctor(call),
@@ -78,7 +77,7 @@ fn doctor(call: &mut Call<'_>) -> Executed {
     call.text(&text)
 }
 
-/// The samples as columns, highest where it took longest.
+/// Draws the samples as an ASCII bar chart.
 fn graph(event: &str, series: &Series) -> String {
     const ROWS: u64 = 4;
     let millis = || series.samples.iter().map(|sample| sample.millis);
@@ -101,7 +100,8 @@ fn graph(event: &str, series: &Series) -> String {
     text
 }
 
-/// `LATENCY HISTOGRAM [command …]`: a container stands for its subcommands. Waits are shown only when they are named.
+/// `LATENCY HISTOGRAM [command …]`. A container command selects all its subcommands. Wait events are shown only if
+/// named.
 fn histogram(call: &mut Call<'_>) -> Executed {
     let names: Vec<String> = call.args[2..].iter().map(|name| lossy(name).to_ascii_lowercase()).collect();
     let wanted = |name: &str| {
@@ -136,14 +136,14 @@ fn histogram(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// Bounds in microseconds, from 1 on, with the number of executions that did not exceed them; bounds
-/// at which the number does not grow are left out.
+/// Returns the cumulative histogram as pairs of an upper bound in microseconds (at least 1) and a count. Empty buckets
+/// are omitted.
 fn cumulative(histogram: &[u64; BUCKETS]) -> Vec<(u64, u64)> {
     let mut points: Vec<(u64, u64)> = Vec::new();
     let mut sum = 0;
     for (bucket, &count) in histogram.iter().enumerate().filter(|&(_, &count)| count > 0) {
         sum += count;
-        // Redis's bounds end where those of its finer buckets do: 33 and not 32 after 16.
+        // Match Redis's bounds, which are the ends of its finer buckets: 16 is followed by 33, not 32.
         let bound = bucket_bound(bucket);
         let micros = ((bound + bound / 128 - 1) / 1000).max(1);
         match points.last_mut() {

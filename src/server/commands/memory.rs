@@ -13,14 +13,13 @@ use crate::server::monitoring::memory as process_memory;
 use crate::storage::Address;
 use crate::types::{ReadPolicy, ShardId};
 
-/// Below so many bytes there is nothing to judge.
+/// MEMORY DOCTOR does not analyze a server that uses less than this.
 const JUDGED_BYTES_MIN: u64 = 5 << 20;
-/// Bytes by which memory must be in excess to be worth a word.
+/// MEMORY DOCTOR reports an overhead only if it exceeds this.
 const EXCESS_BYTES_MIN: i64 = 10 << 20;
-/// Bytes per client, on average, that are unusual.
+/// MEMORY DOCTOR reports an average client size above this.
 const CLIENT_BYTES_MAX: u64 = 200 * 1024;
 
-/// `MEMORY subcommand …`
 pub(super) fn memory(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "DOCTOR" => {
@@ -53,12 +52,13 @@ fn usage(call: &mut Call<'_>) -> Executed {
         None => reply.null(),
     };
     let target = router.target(position);
-    // Other nodes may be of a build that does not know the question.
+    // Older nodes may not support the `MemoryUsage` request.
     let is_known = Level::VALUE_CONDITIONS.is_in_force();
     let (here, at) = (target.serving().or_else(|| target.local().filter(|_| !is_known)), Address::new(db, key));
     let policy = server.policy_for(call.session, db, [key]);
     let trusts_lease = policy != ReadPolicy::ReadIndex || !is_known;
-    // The client of a transaction may have its reply already.
+    // Do not read a locked slot directly: the transaction that holds it may already have been acknowledged to its
+    // client.
     let here = here.filter(|shard| server.cluster.is_none() || (trusts_lease && !shard.locks.is_locked(at.slot)));
     if let Some(bytes) = here.and_then(|shard| shard.memory_usage(at, samples)) {
         write(&mut call.reply(), bytes?);
@@ -137,7 +137,7 @@ fn stats(call: &mut Call<'_>) -> Executed {
     figures(&mut reply, &before);
     for database in &report.databases {
         reply.bulk_display(format_args!("db.{}", database.number));
-        // Engines keep no account of tables and expiries apart from the data.
+        // Engines do not account for tables and expiries separately from the data.
         reply.map(3);
         for part in ["overhead.hashtable.main", "overhead.hashtable.expires", "overhead.hashtable.slot-to-keys"] {
             reply.bulk(part.as_bytes());
@@ -152,7 +152,7 @@ fn stats(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// What is unusual, one sentence each.
+/// Returns the MEMORY DOCTOR report.
 fn doctor(report: &MemoryReport, clients: u64) -> String {
     if report.used < JUDGED_BYTES_MIN {
         return "This server uses too little memory for a meaningful analysis.\n".to_owned();

@@ -1,4 +1,4 @@
-//! What the process uses of memory, put together for INFO and MEMORY.
+//! The memory figures of the process, collected for INFO and MEMORY.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -8,13 +8,12 @@ use crate::server::monitoring::memory;
 use crate::storage::EngineKind;
 use crate::types::Db;
 
-/// One database's share.
 pub(super) struct DatabaseReport {
     pub(super) number: u16,
     pub(super) keys: u64,
 }
 
-/// All figures, in bytes where nothing else is said.
+/// Memory figures. Sizes are in bytes.
 pub(super) struct MemoryReport {
     pub(super) used: u64,
     pub(super) peak: u64,
@@ -22,23 +21,22 @@ pub(super) struct MemoryReport {
     pub(super) resident: u64,
     pub(super) allocator: memory::AllocatorUsage,
     pub(super) machine: u64,
-    /// Buffers of connections.
+    /// Connection buffers.
     pub(super) clients: u64,
-    /// Commands that wait for the next log entry.
+    /// Commands queued for the next log entries.
     pub(super) log_queue: u64,
-    /// Everything that is not data of the hash engine.
+    /// Used memory other than `dataset`.
     pub(super) overhead: u64,
     /// Data of the hash engine.
     pub(super) dataset: u64,
-    /// Databases that hold keys.
+    /// Only the databases that have keys.
     pub(super) databases: Vec<DatabaseReport>,
     pub(super) keys: u64,
-    /// By engine, what it knows of its own memory.
+    /// The memory usage that each engine reports.
     pub(super) engines: Vec<(EngineKind, u64)>,
 }
 
 impl MemoryReport {
-    /// Takes all figures now.
     pub(super) fn take(server: &Server) -> Self {
         server.sample_memory();
         let allocator = memory::allocator();
@@ -54,7 +52,7 @@ impl MemoryReport {
         }
         let engines: Vec<(EngineKind, u64)> =
             server.engine_usage().into_iter().map(|(kind, _, usage)| (kind, usage.memory_bytes)).collect();
-        // Engines on disk keep their caches outside the allocator whose figures these are.
+        // Disk engines keep their caches outside the measured allocator, so only the hash engine counts.
         let dataset =
             engines.iter().find(|(kind, _)| *kind == EngineKind::Hash).map_or(0, |(_, bytes)| *bytes).min(used);
         Self {
@@ -74,29 +72,26 @@ impl MemoryReport {
         }
     }
 
-    /// Used memory without what was used before there was any data.
+    /// Returns the used memory minus the usage at startup, and at least 1.
     pub(super) fn net(&self) -> u64 {
         self.used.saturating_sub(self.startup).max(1)
     }
 
-    /// Net memory per key.
     pub(super) fn per_key(&self) -> u64 {
         self.net().checked_div(self.keys).unwrap_or(0)
     }
 
-    /// The data's share of the net memory, in percent.
+    /// Returns `dataset` as a percentage of the net memory.
     pub(super) fn dataset_percent(&self) -> f64 {
         100.0 * ratio(self.dataset, self.net())
     }
 
-    /// Used memory as a share of its peak, in percent.
     pub(super) fn peak_percent(&self) -> f64 {
         100.0 * ratio(self.used, self.peak)
     }
 
-    /// Ratio and difference of two sizes that follow from each other, in the order in which
-    /// Redis reports them: the allocator's pages to its allocations, its resident memory to its pages,
-    /// the process's resident memory to the allocator's, and to its allocations.
+    /// Returns the ratio and the difference of four pairs, in Redis's order: allocator active to allocated, allocator
+    /// resident to active, process RSS to allocator resident, and process RSS to allocated.
     pub(super) fn overheads(&self) -> [(f64, i64); 4] {
         let allocator = &self.allocator;
         [
@@ -109,7 +104,6 @@ impl MemoryReport {
     }
 }
 
-/// Bytes that a connection takes.
 fn client_bytes(client: &Client) -> u64 {
     let buffers = [&client.query_bytes, &client.query_free_bytes, &client.argument_bytes, &client.output_bytes];
     (buffers.iter().map(|bytes| bytes.load(Relaxed)).sum::<usize>() + size_of::<Client>()) as u64
@@ -119,7 +113,7 @@ fn ratio(whole: u64, part: u64) -> f64 {
     if part == 0 { 0.0 } else { whole as f64 / part as f64 }
 }
 
-/// A size with its unit, as INFO writes it for people.
+/// Formats a size as in the `_human` fields of INFO.
 pub(super) fn human(bytes: u64) -> String {
     const UNITS: [char; 5] = ['K', 'M', 'G', 'T', 'P'];
     if bytes < 1024 {

@@ -1,8 +1,8 @@
-//! `MIGRATE`: keys go to another server.
+//! `MIGRATE`: moves keys to another server.
 //!
-//! Redis stands still while it migrates; here other clients go on writing. So the keys are watched before they are dumped,
-//! and deleted by a transaction that depends on the watch. If one has changed, they are sent again. Keys of several
-//! slots are dumped and deleted by transactions across shards.
+//! Redis blocks all clients during MIGRATE, but here other clients keep writing. So the keys are watched before they
+//! are dumped, and deleted by a transaction that is conditional on the watch. If any key has changed, the keys are sent
+//! again. Keys in several slots are dumped and deleted by cross-shard transactions.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -28,16 +28,16 @@ use crate::storage::rdb::{self, Dialect};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, ShardId};
 
-/// How often keys are sent that keep changing.
+/// Maximum number of attempts when the keys keep changing.
 const ATTEMPTS_MAX: usize = 5;
-/// The time-out of a request that names none.
+/// Used if the timeout argument is not positive.
 const TIMEOUT_DEFAULT_MS: u64 = 1000;
 
 const KEY_AND_KEYS: &str = "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string";
 const KEEP_CHANGING: CommandError = CommandError::Static(
     "TRYAGAIN the keys kept changing during MIGRATE; none were deleted here, and the target has stale copies",
 );
-/// How Redis and Valkey refuse a payload that is too new for them.
+/// The start of the error with which Redis and Valkey reject a payload of a newer RDB version.
 const UNKNOWN_VERSION: &str = "ERR DUMP payload version";
 const CANNOT_CONNECT: CommandError = CommandError::Static("IOERR error or timeout connecting to the client");
 const CANNOT_WRITE: CommandError = CommandError::Static("IOERR error or timeout writing to target instance");
@@ -52,21 +52,21 @@ struct Migration {
     host: String,
     port: Option<u16>,
     timeout: Duration,
-    /// AUTH and SELECT.
+    /// The AUTH and SELECT commands to send after connecting.
     greeting: Vec<Vec<Vec<u8>>>,
     keys: BTreeSet<Vec<u8>>,
     copies: bool,
     replaces: bool,
-    /// The keys that the target has taken.
+    /// The keys that the target has accepted.
     sent: BTreeSet<Vec<u8>>,
 }
 
 /// Where the keys are dumped and deleted.
 #[derive(Clone, Copy)]
 enum Place<'a> {
-    /// At their shard. The deletion depends on the watch.
+    /// On their shard. The deletion is conditional on the watch.
     Shard(&'a Target, Option<WatchId>),
-    /// At the driver of transactions. The deletion depends on the watches.
+    /// Through the cross-shard driver. The deletion is conditional on the watches.
     Driver(&'a Watches),
 }
 
@@ -160,7 +160,7 @@ impl Migration {
                 Err(_) => return Err(CommandError::Static(CANNOT_SERVE_TEXT)),
             };
             let has_moved = self.attempt(Place::Shard(&owner, Some(WatchId { origin, number }))).await;
-            // If this is lost, the leader forgets the watch in time.
+            // If this request is lost, the watch eventually expires on the leader.
             let unwatch = ask::Question::Unwatch { shard: owner.id().0, watch: (origin, number) };
             drop(self.server.ask_leader(&owner, &unwatch).await);
             if has_moved? {
@@ -193,7 +193,7 @@ impl Migration {
         Err(KEEP_CHANGING)
     }
 
-    /// Sends the keys and deletes those that the target took. Answers `false` if one has changed meanwhile.
+    /// Sends the keys, and deletes those that the target accepted. Returns `false` if a key changed in the meantime.
     async fn attempt(&mut self, place: Place<'_>) -> Result<bool, CommandError> {
         if self.mailbox.requester().is_some_and(|requester| !requester.make_unstoppable()) {
             return Err(CommandError::Static(CLIENT_LEFT));
@@ -222,7 +222,7 @@ impl Migration {
         refusal.map_or(Ok(true), Err)
     }
 
-    /// Sends the keys as they are now. Returns the first refusal of one.
+    /// Sends the current values of the keys. Returns the target's first error reply, if any.
     async fn send(&mut self, place: Place<'_>) -> Result<Option<CommandError>, CommandError> {
         let mut batch = CommandBatch::default();
         batch.push_transaction(2 * self.keys.len());
@@ -241,7 +241,7 @@ impl Migration {
             }
             let (is_here, was_sent) = (!dump.is_nil(), self.sent.remove(key));
             if is_here {
-                // To RESTORE, 0 means that the key stays.
+                // A TTL of 0 tells RESTORE that the key does not expire.
                 let ttl_ms = u64::try_from(ttl.integer()).map_or(0, |ms| ms.max(1)).to_string();
                 let mut restore =
                     vec![b"RESTORE".into(), key.clone().into(), ttl_ms.into_bytes().into(), dump.bulk().into()];
@@ -255,7 +255,7 @@ impl Migration {
             return Ok(None);
         }
         let (mut remote, mut refusal) = (self.connect().await?, None);
-        // The target's version is unknown, so a value that it cannot read is offered in the other dialects.
+        // The target's version is unknown, so a payload that it cannot read is retried in the other RDB dialects.
         let mut dialects: &[Dialect] = &[Dialect::Valkey, Dialect::Redis70];
         while !requests.is_empty() {
             let (mut bytes, next_dialect) = (Vec::new(), dialects.split_off_first());

@@ -1,4 +1,4 @@
-//! Small commands about the server.
+//! TIME, LOLWUT, MODULE, PFSELFTEST and COMMAND.
 
 use super::call::{Call, DONE, Executed};
 use crate::clock;
@@ -10,7 +10,6 @@ use crate::server::dispatch::renames;
 use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::types::EXTENSIONS;
 
-/// `TIME`
 pub(super) fn time(call: &mut Call<'_>) -> Executed {
     const MICROS_PER_SECOND: i64 = 1_000_000;
     let now = clock::now_micros();
@@ -21,7 +20,7 @@ pub(super) fn time(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// `LOLWUT [VERSION version]`: two of three are a quorum.
+/// `LOLWUT [VERSION version]`: draws a raft on which two of three form a quorum.
 pub(super) fn lolwut(call: &mut Call<'_>) -> Executed {
     const RAFT: &str = "  \\o/ \\o/  o\n __|___|__/|\\__\n~(_)(_)(_)(_)(_)~";
     if call.args.len() > 2 && call.is_word(1, "version") {
@@ -30,7 +29,6 @@ pub(super) fn lolwut(call: &mut Call<'_>) -> Executed {
     call.text(&format!("{RAFT}\nkvorum {KVORUM_VERSION}, Redis ver. {REDIS_VERSION}\n"))
 }
 
-/// `MODULE subcommand …`
 pub(super) fn module(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "HELP" => call.help("MODULE"),
@@ -42,7 +40,7 @@ pub(super) fn module(call: &mut Call<'_>) -> Executed {
     }
 }
 
-/// The names and versions of the Redis modules whose commands can be used now.
+/// Returns the names and versions of the Redis modules whose commands are available at the current feature level.
 pub(super) fn modules() -> Vec<(&'static str, i64)> {
     let is_usable = |id| table::all().any(|spec| spec.group == Group::Extension(id) && spec.level.is_in_force());
     let search = crate::level::Level::SEARCH.is_in_force().then_some(("search", 80000));
@@ -54,7 +52,7 @@ pub(super) fn modules() -> Vec<(&'static str, i64)> {
         .collect()
 }
 
-/// The reply of MODULE LIST, which is also a part of HELLO's.
+/// Writes the reply of MODULE LIST, which is also part of HELLO's reply.
 pub(super) fn list_modules(reply: &mut Reply<'_>) {
     let modules = modules();
     reply.array(modules.len());
@@ -67,7 +65,6 @@ pub(super) fn list_modules(reply: &mut Reply<'_>) {
     }
 }
 
-/// `PFSELFTEST`
 pub(super) fn pfselftest(call: &mut Call<'_>) -> Executed {
     match crate::types::hll::selftest() {
         Ok(()) => call.ok(),
@@ -75,7 +72,6 @@ pub(super) fn pfselftest(call: &mut Call<'_>) -> Executed {
     }
 }
 
-/// `COMMAND …`
 pub(super) fn command(call: &mut Call<'_>) -> Executed {
     let (args, mut reply) = (call.args, call.reply());
     crate::command::docs::command(renames::of_node().unwrap_or(&Renames::default()), args, &mut reply)?;

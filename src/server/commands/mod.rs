@@ -1,12 +1,12 @@
 //! The commands that concern the session or the process.
 //!
-//! One file per family; [`execute`] is the only way in. A command answers at once, or returns a
-//! future with its reply when it must wait for the shard, a timer or the disk. Arity of command and
-//! subcommand was checked by the dispatcher, so handlers index the arguments that the arity promises.
+//! There is one file per command family, and [`execute`] is the only entry point. A handler replies immediately, or
+//! returns a future if it must wait for a shard, a timer or the disk. The dispatcher has already checked the arity of
+//! the command and subcommand, so handlers index the required arguments directly.
 //!
 //! # Invariants
-//! - Nothing here blocks a worker: files are written and whole databases walked off the runtime.
-//! - The store is read under [`crate::shard::Shard::read`], whose guard never lives across an await, and changed
+//! - No handler blocks a worker thread: file writes and scans of whole databases run outside the runtime.
+//! - The store is read under [`crate::shard::Shard::read`], whose guard is never held across an await. It is changed
 //!   only through the log.
 
 mod acl;
@@ -60,7 +60,7 @@ pub use call::Executed;
 /// Executes one command; see [`Executed`].
 ///
 /// # Errors
-/// What the client is to be told; whatever was appended to `out` is to be taken back.
+/// The error to send to the client. The caller must discard anything that was appended to `out`.
 pub fn execute(
     server: &Arc<Server>,
     session: &mut Session,
@@ -157,7 +157,7 @@ fn run(call: &mut Call<'_>, command: ServerCommand) -> Executed {
         ServerCommand::Unsubscribe => pubsub::unsubscribe(call, Subscription::Channel),
         ServerCommand::Wait => replication::wait(call),
         ServerCommand::Waitaof => replication::waitaof(call),
-        // The dispatcher executes them; UNWATCH comes here from a transaction.
+        // The dispatcher executes these itself. Only an UNWATCH queued in a transaction gets here.
         ServerCommand::Discard
         | ServerCommand::Exec
         | ServerCommand::Multi
@@ -166,7 +166,7 @@ fn run(call: &mut Call<'_>, command: ServerCommand) -> Executed {
     }
 }
 
-/// Remembers the subcommand for `CLIENT LIST`.
+/// Records the subcommand for `CLIENT LIST`.
 fn note_subcommand(session: &Session, args: &[&[u8]]) {
     if args.len() < 2 {
         return;

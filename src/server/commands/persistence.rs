@@ -1,4 +1,4 @@
-//! Snapshots, and the end of the process.
+//! SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE and SHUTDOWN.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -24,7 +24,6 @@ fn occasion(call: &Call<'_>) -> Occasion {
     if call.server.redirects(call.session) { Occasion::Redirected } else { Occasion::Plain }
 }
 
-/// `SAVE`
 pub(super) fn save(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let occasion = occasion(call);
@@ -54,7 +53,7 @@ pub(super) fn bgsave(call: &mut Call<'_>) -> Executed {
     in_background(call, true, "Background saving started", SAVE_IN_PROGRESS)
 }
 
-/// `BGREWRITEAOF`: a snapshot is what lets the log be shortened.
+/// `BGREWRITEAOF`: takes a snapshot, which allows the log to be truncated.
 pub(super) fn bgrewriteaof(call: &mut Call<'_>) -> Executed {
     in_background(
         call,
@@ -64,7 +63,8 @@ pub(super) fn bgrewriteaof(call: &mut Call<'_>) -> Executed {
     )
 }
 
-/// Starts a snapshot, with an RDB file or without, and replies once it is running, so that INFO shows it from then on.
+/// Starts a snapshot, optionally with an RDB file. Replies only after it has started, so that a following INFO reports
+/// it.
 fn in_background(call: &mut Call<'_>, with_file: bool, started: &'static str, in_progress: &'static str) -> Executed {
     let is_under_way = if with_file { call.server.is_saving() } else { call.server.is_rewriting() };
     if is_under_way {
@@ -96,7 +96,6 @@ fn log_failure(result: &SaveResult) {
     }
 }
 
-/// `LASTSAVE`
 pub(super) fn lastsave(call: &mut Call<'_>) -> Executed {
     let at_ms = call.server.saves.last_ms.load(Ordering::Relaxed);
     call.integer(at_ms / 1000)
@@ -110,7 +109,7 @@ pub(super) fn shutdown(call: &mut Call<'_>) -> Executed {
         match lossy(option).to_ascii_lowercase().as_str() {
             "save" => save = true,
             "nosave" => no_save = true,
-            // There are no replicas to wait for.
+            // NOW has no effect: SHUTDOWN never waits for replicas.
             "now" => now = true,
             "force" => force = true,
             "abort" => abort = true,
@@ -143,7 +142,7 @@ pub(super) fn shutdown(call: &mut Call<'_>) -> Executed {
     Ok(Some(Box::pin(async move {
         match server.save_and_end(need, occasion).await {
             Err(error) => tracing::error!(%error, "SHUTDOWN failed; the server keeps running"),
-            // Usually nothing is answered: the connection ends with the process.
+            // There is a reply only if the shutdown is aborted. Otherwise the connection closes when the process exits.
             Ok(()) => {
                 client.awaits_exit.store(true, Ordering::Relaxed);
                 server.shutdown_aborted().await;

@@ -1,4 +1,4 @@
-//! The commands that subscribe and publish, and `PUBSUB`.
+//! The subscribe and publish commands, and `PUBSUB`.
 
 use std::sync::Arc;
 
@@ -42,7 +42,8 @@ pub(super) fn unsubscribe(call: &mut Call<'_>, kind: Subscription) -> Executed {
     announce(call, kind, Unannounced::Counts)
 }
 
-/// Holds the confirmations back until the other nodes know of a change. The connection waits once for a whole pipeline.
+/// Delays the confirmations until the other nodes have been notified of the change. Outside a transaction, the
+/// connection waits only once for a whole pipeline.
 fn announce(call: &mut Call<'_>, kind: Subscription, change: Unannounced) -> Executed {
     let is_counted_elsewhere = kind == ShardChannel || !call.server.redirects(call.session);
     let Some(node) = call.server.cluster.as_ref().filter(|_| is_counted_elsewhere) else { return DONE };
@@ -57,8 +58,8 @@ fn announce(call: &mut Call<'_>, kind: Subscription, change: Unannounced) -> Exe
     })))
 }
 
-/// Confirms a change of subscriptions. The confirmation is a push: it keeps its place among the messages, and
-/// `CLIENT REPLY OFF` does not drop it. In a transaction it is an element of the reply to EXEC.
+/// Confirms a subscription change. The confirmation is a push, so it stays in order with the messages and `CLIENT REPLY
+/// OFF` does not suppress it. In a transaction it is an element of EXEC's reply instead.
 fn confirm(call: &mut Call<'_>, kind: Subscription, name: Option<&[u8]>) {
     let inbox = &call.session.client.inbox;
     let count = match kind {
@@ -89,7 +90,7 @@ impl Server {
         if self.cluster.is_none() || self.redirects(session) { 0 } else { self.pubsub.remote_receivers(channel) }
     }
 
-    /// The reply to a PUBLISH or SPUBLISH whose message was sent elsewhere.
+    /// Counts the receivers for the reply to a PUBLISH or SPUBLISH, without sending the message.
     pub(in crate::server) fn receivers(
         &self,
         session: &Session,
@@ -106,7 +107,8 @@ impl Server {
     }
 }
 
-/// `SPUBLISH shardchannel message` counts the subscribers of all nodes: in Redis Cluster they would all be on this one.
+/// `SPUBLISH shardchannel message`. Counts the subscribers on all nodes, because in Redis Cluster they would all be on
+/// this one.
 pub(super) fn spublish(call: &mut Call<'_>) -> Executed {
     let (server, channel, protocol) = (call.server, call.args[1], call.session.protocol);
     let here = server.pubsub.publish_to(true, channel, call.args[2]);
@@ -120,7 +122,6 @@ pub(super) fn spublish(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// `PUBSUB subcommand …`
 pub(super) fn pubsub(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "CHANNELS" if call.args.len() <= 3 => channels(call, Channel),
@@ -157,7 +158,8 @@ fn numsub(call: &mut Call<'_>, kind: Subscription) -> Executed {
     })
 }
 
-/// Answers from the subscribers of all nodes. Clients that are redirected ask every node, so they get this one's alone.
+/// Calls `answer` with the subscriber counts of all nodes. A client that follows redirects queries every node itself,
+/// so it gets only this node's counts.
 fn with_subscribers(
     call: &mut Call<'_>,
     kind: Subscription,

@@ -1,7 +1,8 @@
 //! `CLIENT TRACKING … REDIRECT` to a client of another node, as happens behind a load balancer.
 //!
-//! The tracker writes to a stand-in for the target, and a task relays that. If a message may be lost, the tracker's node closes the
-//! tracking connection. Soon after, the target's node notices the silence and tells the target to drop its whole cache.
+//! The tracker writes invalidations to a local stand-in for the target, and a task relays them to the target's node. If
+//! an invalidation may have been lost, the tracker's node closes the tracking connection. Soon afterwards the relay's
+//! lease expires on the target's node, which tells the target to flush its cache.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +22,13 @@ use crate::server::connection::clients::Client;
 use crate::types::NodeId;
 use crate::{clock, runtime};
 
-/// The longest time between two messages of a relay.
+/// Maximum interval between two messages of a relay.
 const HEARTBEAT: Duration = Duration::from_secs(1);
-/// After such a silence the tracking connection is closed, so it cannot refill the cache.
+/// After this long without a message, the tracking connection has certainly been closed, so it cannot refill the
+/// target's cache.
 const LEASE: Duration = HEARTBEAT.saturating_mul(2).saturating_add(TIMEOUT);
 
-/// The ID that a CLIENT command names as the target of invalidations.
+/// Returns the client ID after REDIRECT in a CLIENT TRACKING command.
 pub(in crate::server) fn named_target(args: &[&[u8]]) -> Option<u64> {
     let mut options = args.get(3..).filter(|_| args[1].eq_ignore_ascii_case(b"TRACKING"))?.iter();
     while let Some(option) = options.next() {
@@ -39,7 +41,8 @@ pub(in crate::server) fn named_target(args: &[&[u8]]) -> Option<u64> {
     None
 }
 
-/// Finds the node of a target and begins its lease, ahead of the command that names it.
+/// Finds the node of the target client and starts the lease there. Called before the command that names the target is
+/// executed.
 pub(in crate::server) async fn locate_target(node: Arc<ClusterNode>, client: Arc<Client>, target: u64) {
     let (node, relay) = (&node, clock::entropy());
     let question = &ClientQuestion::Redirected(Redirected { target, relay, pushes: Vec::new(), is_last: false });
@@ -49,7 +52,7 @@ pub(in crate::server) async fn locate_target(node: Arc<ClusterNode>, client: Arc
     client.remote_targets.lock().extend(found);
 }
 
-/// A stand-in for a target that was [located](locate_target). It is relayed until it is dropped.
+/// Returns a stand-in inbox for a target that was [located](locate_target). Its pushes are relayed until it is dropped.
 pub(super) fn stand_in(call: &Call<'_>, target: u64) -> Option<Arc<Inbox>> {
     let (node, client) = (call.server.whole_cluster(call.session)?, Arc::clone(&call.session.client));
     let (peer, relay) = *client.remote_targets.lock().get(&target)?;
@@ -65,7 +68,7 @@ struct Relay {
     node: Arc<ClusterNode>,
     peer: NodeId,
     target: u64,
-    /// The one that tracks.
+    /// The client that has tracking enabled.
     client: Arc<Client>,
     inbox: Arc<Inbox>,
     pushed: Arc<Notify>,
@@ -86,7 +89,8 @@ impl Relay {
         }
     }
 
-    /// `None` if an invalidation may be lost.
+    /// Relays pushes until the stand-in is dropped or the target disconnects. Returns `None` if an invalidation may
+    /// have been lost.
     async fn send_all(&self, relay: u64) -> Option<()> {
         loop {
             let (is_last, pushes) = (!self.is_in_use(), self.inbox.take().ok()?);
@@ -97,7 +101,7 @@ impl Relay {
                 self.inbox.close();
                 let tracker = self.client.tracker.lock().clone();
                 if let Some(tracker) = tracker.filter(|_| self.is_in_use() && (had_pushes || self.inbox.has_pushes())) {
-                    // It finds the stand-in closed, and tells its client.
+                    // This makes the tracker find the stand-in closed, and report the broken redirect to its client.
                     tracker.invalidate(None);
                 }
                 return Some(());
@@ -107,7 +111,8 @@ impl Relay {
     }
 }
 
-/// Delivers a message of a relay. `None` if its target is gone.
+/// Delivers a relayed message to its target, and renews or ends the lease. Returns `None` if the target has
+/// disconnected.
 pub(super) fn deliver(server: &Server, Redirected { target, relay, pushes, is_last }: Redirected) -> Option<()> {
     let (client, mut pushes) = (server.clients.get(target)?, ReplyReader::new(&pushes));
     while !pushes.rest().is_empty() {

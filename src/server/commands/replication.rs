@@ -1,4 +1,4 @@
-//! Redis's commands about replication, answered by raft and by the live import and export.
+//! Redis's replication commands, mapped to raft and to the live import and export.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,10 +19,11 @@ use crate::server::dispatch::blocking::{CALLED_OFF, Shown};
 use crate::server::import::status::Phase;
 use crate::server::replies::lossy;
 
-/// The first and the longest pause between two counts of replicas.
+/// Bounds of the exponential backoff between two counts of replicas.
 const COUNT_PAUSE_MIN: Duration = Duration::from_millis(1);
 const COUNT_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// The first count waits so long for a node. Each further one waits twice as long, so that a slow disk is counted too.
+/// Timeout for a node's response in the first count. It doubles with each count, so that a node with a slow disk is
+/// eventually counted.
 const ANSWER_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
@@ -70,7 +71,7 @@ pub(super) fn replconf(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// `SYNC`, `PSYNC replicationid offset`: the session ends, and the live export takes its connection.
+/// `SYNC` and `PSYNC replicationid offset`: ends the session and hands its connection to the live export.
 pub(super) fn sync(call: &mut Call<'_>) -> Executed {
     if call.args.len() > 3 {
         return Err(CommandError::Static("ERR PSYNC FAILOVER is not supported: leaders are elected by Raft"));
@@ -83,8 +84,8 @@ pub(super) fn sync(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]` fails as in Redis, and also where Redis would begin one:
-/// this server cannot continue the stream of its Redis replica.
+/// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`. Always fails: with Redis's error where Redis has
+/// one, and otherwise because this server cannot continue the replication stream of its Redis replica.
 pub(super) fn failover(call: &mut Call<'_>) -> Executed {
     let refuse = |text| Err(CommandError::Static(text));
     if call.server.cluster.is_some() {
@@ -121,7 +122,7 @@ pub(super) fn failover(call: &mut Call<'_>) -> Executed {
     })
 }
 
-/// `ROLE`: lists the [`connected_followers`]. Offsets count log entries.
+/// `ROLE`: lists the [`connected_followers`]. Offsets are in log entries.
 pub(super) fn role(call: &mut Call<'_>) -> Executed {
     let is_tls = call.server.is_tls_client(&call.session.client);
     let (server, mut reply) = (call.server, call.reply());
@@ -152,8 +153,11 @@ pub(super) fn role(call: &mut Call<'_>) -> Executed {
     DONE
 }
 
-/// As many other nodes as WAIT can count now, because clients pass that number to it. They hold the shard with the fewest
-/// running replicas. Each comes with the entries that it lacks of the shards that this node leads.
+/// Returns the other nodes to report as connected replicas, each with its lag in log entries, summed over the shards
+/// that this node leads.
+///
+/// Clients pass the number of replicas to WAIT, so it must not exceed what WAIT can count now. The nodes are therefore
+/// taken from the shard with the fewest live replicas.
 pub(super) fn connected_followers(server: &Server, is_tls: bool) -> Vec<(NodeRecord, u64)> {
     let Some((node, state)) = server.cluster.as_ref().and_then(|node| Some((node, node.state()?))) else {
         return Vec::new();
@@ -170,19 +174,19 @@ pub(super) fn connected_followers(server: &Server, is_tls: bool) -> Vec<(NodeRec
     running.into_iter().filter(|other| **other != node.number).take(count).filter_map(describe).collect()
 }
 
-/// The followers of the shard that has the fewest.
+/// Returns the smallest number of followers that any shard has.
 fn followers(server: &Server) -> usize {
     let state = server.cluster.as_ref().and_then(|cluster| cluster.state());
     let replicas = state.iter().flat_map(|state| state.shards.values()).map(|shard| shard.replicas.len());
     replicas.min().unwrap_or(0).saturating_sub(1)
 }
 
-/// `WAIT numreplicas timeout`: nobody waits for replicas that do not exist.
+/// `WAIT numreplicas timeout`. `numreplicas` is capped at the number of followers that exist.
 pub(super) fn wait(call: &mut Call<'_>) -> Executed {
     let followers = followers(call.server);
     let wanted = usize::try_from(call.integer_at(1)?).unwrap_or(0).min(followers);
     let timeout_ms = client::timeout_ms(call.args[2])?;
-    // Every acknowledged write is on a majority.
+    // Every acknowledged write is already on a majority.
     let certain = followers.div_ceil(2);
     if wanted <= certain {
         return call.integer(certain as i64);
@@ -190,7 +194,7 @@ pub(super) fn wait(call: &mut Call<'_>) -> Executed {
     wait_for_copies(call, (0, certain), (0, wanted), timeout_ms, false)
 }
 
-/// `WAITAOF numlocal numreplicas timeout`: the logs are synced now. The local copy is the leader's.
+/// `WAITAOF numlocal numreplicas timeout`: triggers an fsync of the logs. The "local" copy is the leader's.
 pub(super) fn waitaof(call: &mut Call<'_>) -> Executed {
     let Ok(local @ 0..=1) = usize::try_from(call.integer_at(1)?) else {
         return Err(CommandError::Static("ERR value is out of range, value must between 0 and 1"));
@@ -207,12 +211,12 @@ pub(super) fn waitaof(call: &mut Call<'_>) -> Executed {
     wait_for_copies(call, (0, 0), (local, wanted.min(followers(call.server))), timeout_ms, true)
 }
 
-/// Numbers of leaders and of followers.
+/// The number of leaders and the number of followers that have the writes.
 type Copies = (usize, usize);
 
 fn wait_for_copies(call: &Call<'_>, mut known: Copies, wanted: Copies, timeout_ms: i64, on_disk: bool) -> Executed {
     let (server, client, protocol) = (Arc::clone(call.server), Arc::clone(&call.session.client), call.session.protocol);
-    // Nothing blocks in a transaction: the first count is the answer.
+    // A transaction must not block, so it gets the result of the first count.
     let wanted = if call.session.is_in_exec { (0, 0) } else { wanted };
     Ok(Some(Box::pin(async move {
         let waiter = Arc::new(Waiter::default());

@@ -1,4 +1,4 @@
-//! `RESTORING`: how `kvorum restore` closes and opens its target.
+//! `RESTORING`: used by `kvorum restore` to close its target to other clients and to reopen it.
 
 use std::sync::Arc;
 
@@ -12,10 +12,9 @@ use crate::server::persistence::restoring::RestoringError;
 use crate::server::replies::{LateReply, lossy};
 use crate::types::text;
 
-/// The longest description of a backup.
+/// Maximum length of the backup description.
 const SOURCE_MAX_BYTES: usize = 1024;
 
-/// `RESTORING subcommand …`
 pub(super) fn restoring(call: &mut Call<'_>) -> Executed {
     match call.subcommand().as_str() {
         "BEGIN" => begin(call),
@@ -69,7 +68,6 @@ fn end(call: &Call<'_>) -> Executed {
     })
 }
 
-/// `RESTORING STATUS`
 fn status(call: &Call<'_>) -> Executed {
     let protocol = call.session.protocol;
     later(call, |server, _| async move {

@@ -15,7 +15,6 @@ use crate::stats::scripts::Kill;
 use crate::storage::rdb::functions;
 use crate::types::glob;
 
-/// `SCRIPT subcommand …`
 pub(super) fn script(call: &mut Call<'_>) -> Executed {
     let (server, protocol, args) = (Arc::clone(call.server), call.session.protocol, call.args);
     match call.subcommand().as_str() {
@@ -38,7 +37,7 @@ pub(super) fn script(call: &mut Call<'_>) -> Executed {
         "LOAD" => {
             let script = server.script_with_text(args[2], true)?;
             Ok(Some(Box::pin(async move {
-                // The client can go on with this node, and others answer NOSCRIPT.
+                // Not an error for the client: the script works on this node, and other nodes reply NOSCRIPT.
                 if server.cluster.is_some()
                     && let Err(error) = server.share_script(&script).await
                 {
@@ -51,7 +50,6 @@ pub(super) fn script(call: &mut Call<'_>) -> Executed {
     }
 }
 
-/// `FUNCTION subcommand …`
 pub(super) fn function(call: &mut Call<'_>) -> Executed {
     match (call.subcommand().as_str(), call.args.len()) {
         ("DUMP", _) => {
@@ -69,7 +67,7 @@ pub(super) fn function(call: &mut Call<'_>) -> Executed {
     }
 }
 
-/// Whether the arguments of a flush are valid.
+/// Returns whether the arguments are a valid flush mode: none, `SYNC` or `ASYNC`.
 pub(in crate::server) fn is_mode(args: &[&[u8]]) -> bool {
     args.len() <= 1 && args.iter().all(|mode| mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async"))
 }
@@ -78,13 +76,14 @@ fn late_bulk(text: &str) -> LateReply {
     format!("${}\r\n{text}\r\n", text.len()).into_bytes().into()
 }
 
-/// Changes the libraries. What holds up or refuses the write `like` does so here too.
+/// Changes the libraries. The change is paused or rejected whenever the write command `like` would be.
 fn change(call: &mut Call<'_>, like: &[u8]) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let like = find(like).expect("it is in the table");
     server.refusal_without_keys(like, None).map_or(Ok(()), Err)?;
     let change = LibraryChange::parse(&server, call.args)?;
-    // A cluster client sends the change to every primary, and the first makes it for all.
+    // A cluster client sends the change to every primary. The first request applies it everywhere, so the repeats must
+    // succeed as no-ops.
     let is_repeated = call.session.kind.is_member();
     Ok(Some(Box::pin(async move {
         while server.pause_concerns(like) {
@@ -107,7 +106,7 @@ pub(in crate::server) enum LibraryChange {
 }
 
 impl LibraryChange {
-    /// Reads a request, and compiles its libraries.
+    /// Parses a request, and compiles its libraries.
     pub(in crate::server) fn parse(server: &Server, args: &[&[u8]]) -> Result<Self, CommandError> {
         let (is_late, mut bytes) = (load_timer(), 0);
         let mut load = |text: &[u8]| {
@@ -147,7 +146,7 @@ impl LibraryChange {
         }
     }
 
-    /// The libraries that it may replace or collide with.
+    /// Returns the libraries that this change may replace or conflict with.
     pub(in crate::server) fn select(&self, all: &Libraries) -> Libraries {
         match self {
             Self::Delete(name) => all.concerning(name, &[]),
@@ -254,7 +253,6 @@ fn bulks(reply: &mut Reply<'_>, texts: &[&str]) {
     texts.iter().for_each(|text| reply.bulk(text.as_bytes()));
 }
 
-/// `FUNCTION STATS`
 fn stats(call: &mut Call<'_>) -> Executed {
     let running = call.server.counters.scripts.long().into_iter().find(|script| script.is_function);
     let known = call.server.known_scripts();

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use super::call::{Call, Executed, late_error, late_ok};
 use crate::cluster::scrub::start_everywhere;
 
-/// `SCRUB`. In a cluster all nodes start a pass. A node that is in the middle of one starts another after it.
+/// Starts a pass, on all nodes in a cluster. A node that is in the middle of a pass starts another one afterwards.
 pub(super) fn scrub(call: &mut Call<'_>) -> Executed {
     let Some(node) = call.server.cluster.as_ref().map(Arc::clone) else {
         call.server.counters.scrub.is_requested.store(true, SeqCst);

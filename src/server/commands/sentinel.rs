@@ -1,7 +1,7 @@
-//! `SENTINEL`: the subcommands with which clients find their master. Every node is a sentinel.
+//! `SENTINEL`: the subcommands that clients use to find their master. Every node acts as a sentinel, and
 //! [`crate::server::network::sentinel`] chooses the master.
 //!
-//! No replicas are listed: clients check a replica with ROLE, which every node answers with `master`.
+//! No replicas are listed, because clients verify a replica with ROLE, and every node replies `master`.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -18,7 +18,6 @@ const NO_MASTER: CommandError =
 
 type Fields = Vec<(&'static str, String)>;
 
-/// One node.
 struct Instance {
     id: String,
     host: String,
@@ -34,7 +33,7 @@ impl Instance {
     }
 }
 
-/// All nodes, and the positions of two among them.
+/// All nodes. `own` and `master` are indexes into `all`.
 struct Instances {
     all: Vec<Instance>,
     own: Option<usize>,
@@ -73,7 +72,7 @@ impl Instances {
         })
     }
 
-    /// The master. While there is none, this node takes its place and is flagged as down.
+    /// Returns the index of the master. While there is none, this node is shown in its place and flagged as down.
     fn shown_master(&self) -> usize {
         self.master.or(self.own).unwrap_or(0)
     }
@@ -101,7 +100,7 @@ impl Instances {
     }
 }
 
-/// A standalone server is where it announces itself, or else where the client has reached it.
+/// Describes a standalone server by its announced address, or else by the address that the client connected to.
 fn standalone(call: &Call<'_>, is_tls: bool) -> Instance {
     let (settings, local) = (&call.server.settings, call.session.client.local);
     let announced = |setting| settings.string(setting).split_whitespace().next().map(str::to_owned);
@@ -117,7 +116,6 @@ fn standalone(call: &Call<'_>, is_tls: bool) -> Instance {
     }
 }
 
-/// `SENTINEL subcommand …`
 pub(super) fn sentinel(call: &mut Call<'_>) -> Executed {
     let subcommand = call.subcommand();
     if subcommand == "HELP" {

@@ -1,6 +1,6 @@
-//! `CLUSTER SLOT-STATS`: keys and load of the slots that this node leads.
+//! `CLUSTER SLOT-STATS`: key counts and load of the slots that this node leads.
 //!
-//! The keys are walked, off the workers, so that no write pays for a count of its slot.
+//! Keys are counted by a scan on a blocking thread, so that writes need not maintain per-slot counters.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use crate::types::number::parse_i64;
 use crate::types::slot::slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet};
 
-/// All but the first need `cluster-slot-stats-enabled`.
+/// All metrics but the first require `cluster-slot-stats-enabled`.
 const METRICS: &[&str] = &["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
 const KEY_COUNT: usize = 0;
 const LIMIT_DEFAULT: usize = 16;
-/// Keys that are counted before writes get the store again.
+/// Keys counted per acquisition of the store's lock.
 const STEP_KEYS: usize = 1000;
 const INVALID_SLOT: CommandError = CommandError::Static("ERR Invalid or out of range slot");
 const INVALID_LIMIT: CommandError =
@@ -40,13 +40,13 @@ enum Choice {
     Order { metric: usize, limit: usize, ascends: bool },
 }
 
-/// The argument as a slot.
+/// Parses the argument as a slot number.
 pub(super) fn slot_at(call: &Call<'_>, index: usize) -> Result<Slot, CommandError> {
     let number = parse_i64(call.args[index]).ok_or(INVALID_SLOT)?;
     u16::try_from(number).ok().filter(|&slot| slot < SLOT_COUNT).map(Slot).ok_or(INVALID_SLOT)
 }
 
-/// The slots of the shards that this node leads, in order.
+/// Returns the slots of the shards that this node leads, in order.
 pub(super) fn led_slots(router: &Router) -> Vec<u16> {
     let leads: Vec<bool> =
         router.targets().iter().map(|target| target.local().is_some_and(|shard| shard.is_leader())).collect();
@@ -58,13 +58,14 @@ pub(super) fn slot_stats(call: &mut Call<'_>) -> Executed {
     let metrics = if call.server.settings.bool(Setting::ClusterSlotStatsEnabled) { METRICS } else { &METRICS[..1] };
     let choice = parse(call, metrics)?;
     let (server, db, protocol) = (Arc::clone(call.server), call.session.db, call.session.protocol);
-    // A request outlives its connection, so `maxclients` does not bound them.
+    // A request can outlive its connection, so `maxclients` does not bound the number of waiting requests.
     static WAITING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(SLOT_STATS_WAITING_MAX);
     let place =
         WAITING.try_acquire().or(Err(CommandError::Static("TRYAGAIN too many SLOT-STATS commands are in progress")))?;
     Ok(Some(Box::pin(async move {
         let _place = place;
-        // Any user may ask. Many walks at once would take the threads that snapshots and files need.
+        // Any user may run this command. Many concurrent scans would occupy the threads that snapshots and file I/O
+        // need.
         static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _turn = ONE_AT_A_TIME.lock().await;
         let walking = Arc::clone(&server);
@@ -139,7 +140,7 @@ fn rows(server: &Server, db: Db, choice: &Choice) -> StorageResult<Vec<Row>> {
     };
     let mut rows: Vec<Row> = led_slots(&router).into_iter().map(row).collect();
     if !matches!(choice, Choice::Order { metric: KEY_COUNT, .. }) {
-        // The keys of the other slots need no walk.
+        // Select the slots first, to avoid scanning the others.
         choose(&mut rows);
     }
     let position = |row: &Row| router.position_of(Slot(row.0));
@@ -154,7 +155,8 @@ fn rows(server: &Server, db: Db, choice: &Choice) -> StorageResult<Vec<Row>> {
     Ok(rows)
 }
 
-/// Counts the keys of neighbouring slots. Those that the shard does not own meanwhile are added to `gone`.
+/// Counts the keys of a run of consecutive slots. Slots that the shard does not own at some point of the scan are added
+/// to `gone`.
 fn count_keys(shard: &Shard, db: Db, run: &mut [Row], gone: &mut SlotSet) -> StorageResult<()> {
     let (first, last) = (run[0].0, run[run.len() - 1].0);
     let slots = SlotSet::range(Slot(first), Slot(last));

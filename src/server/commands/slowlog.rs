@@ -1,4 +1,4 @@
-//! `SLOWLOG`, and `COMMANDLOG`, which has the same log and two more.
+//! `SLOWLOG`, and `COMMANDLOG`, which adds the logs of large requests and large replies.
 
 use super::call::{Call, DONE, Executed};
 use crate::command::CommandError;
@@ -6,10 +6,9 @@ use crate::stats::command_log::CommandLog;
 use crate::stats::waits::Wait;
 use crate::types::number::parse_i64;
 
-/// Entries that GET returns when it is not told how many.
+/// The number of entries that GET returns when no count is given.
 const ENTRIES_DEFAULT: i64 = 10;
 
-/// `SLOWLOG subcommand …`
 pub(super) fn slowlog(call: &mut Call<'_>) -> Executed {
     let slowlog = &call.server.counters.slowlog;
     match call.subcommand().as_str() {
@@ -56,7 +55,7 @@ fn get(call: &mut Call<'_>, log: &CommandLog) -> Executed {
             .filter(|&count| count >= -1)
             .ok_or(CommandError::Static("ERR count should be greater than or equal to -1"))?,
     };
-    // -1 stands for all.
+    // -1 means all entries.
     let entries = log.newest(usize::try_from(count).unwrap_or(usize::MAX));
     let mut reply = call.reply();
     reply.array(entries.len());

@@ -1,8 +1,8 @@
-//! The commands of transactions where they are executed like any other: in a transaction.
+//! Transaction commands that are queued inside a transaction like ordinary commands.
 
 use super::call::{Call, Executed};
 
-/// `UNWATCH`: what was watched is forgotten with EXEC.
+/// A no-op: EXEC clears the watches anyway.
 pub(super) fn unwatch(call: &mut Call<'_>) -> Executed {
     call.ok()
 }

@@ -1,4 +1,5 @@
-//! Which peers the console serves. The HTTP port is often open to more machines than the client port, and has no TLS.
+//! Decides which peers the console serves. The HTTP port is often open to more machines than the client port, and has
+//! no TLS.
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,7 +11,6 @@ use crate::server::Server;
 use crate::server::network::listeners;
 use crate::settings::Setting;
 
-/// Why a request is not answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("The server is loading its dataset.")]
@@ -55,7 +55,6 @@ impl Refusal {
     }
 }
 
-/// The settings that decide.
 #[derive(Clone, Copy)]
 struct Policy {
     has_password: bool,
@@ -65,7 +64,7 @@ struct Policy {
     is_forced: bool,
 }
 
-/// Checks a peer and its `Host` header, before any password is asked for.
+/// Checks a peer and its `Host` header. Called before authentication.
 pub(super) fn check(server: &Server, peer: IpAddr, host: &str) -> Result<(), Refusal> {
     if server.acl.shared.get().is_some_and(|users| users.is_awaited() || (users.is_unknown() && users.is_member())) {
         return Err(Refusal::UsersUnknown);
@@ -92,7 +91,8 @@ impl Policy {
     }
 }
 
-/// Any other name may belong to a web site that resolves it to this machine (DNS rebinding).
+/// Returns whether the host is `localhost` or an IP address. Any other name may belong to a web site that resolves it
+/// to this machine (DNS rebinding).
 fn is_literal(host: &str) -> bool {
     host.parse::<Authority>().is_ok_and(|authority| {
         let name = authority.host();

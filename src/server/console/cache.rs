@@ -1,4 +1,4 @@
-//! Runs the work of a panel on the workers, once at a time, and shares the result among all viewers.
+//! Computes a panel on the worker threads, one computation at a time, and shares the result among all viewers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,10 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long the work may wait for other nodes.
 const WORK_MAX: Duration = Duration::from_secs(4);
 
-/// The last result as JSON, with its time.
+/// The latest result as JSON, and when it was computed.
 type Last = Option<(Instant, Arc<str>)>;
 
-/// The result of one panel.
+/// The cached result of one panel.
 pub(super) struct Cache {
     workers: Handle,
     last: Arc<Mutex<Last>>,
@@ -31,14 +31,15 @@ impl Cache {
         Self { workers, last: Arc::default() }
     }
 
-    /// A fresh result, or an object with an `error`.
+    /// Returns the cached result if it is fresh, and otherwise runs `work`. On a timeout, returns an object with an
+    /// `error` field.
     pub(super) async fn get(&self, work: impl Future<Output = Value> + Send + 'static) -> Arc<str> {
         let result = async {
             let mut last = Arc::clone(&self.last).lock_owned().await;
             if let Some((_, text)) = last.as_ref().filter(|(time, _)| time.elapsed() < FRESH) {
                 return Some(Arc::clone(text));
             }
-            // The task keeps the lock, so requests that give up leave no further tasks behind.
+            // The task holds the lock, so requests that time out cannot pile up further tasks.
             let task = spawn_on(&self.workers, async move {
                 let value =
                     timeout(WORK_MAX, work).await.unwrap_or_else(|_| error("other nodes did not answer in time"));
@@ -53,7 +54,7 @@ impl Cache {
     }
 }
 
-/// A panel that has no content, and why.
+/// Returns a panel that shows only an error.
 pub(super) fn error(why: impl ToString) -> Value {
     json!({ "error": why.to_string() })
 }

@@ -1,4 +1,4 @@
-//! This node's throughput and latency over the last hour, from the differences of its counters.
+//! This node's throughput and latency over the last hour, computed from the deltas of its counters.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -13,7 +13,7 @@ use crate::stats::waits::Wait;
 
 type Histogram = [u64; BUCKETS];
 
-/// The counters at one time.
+/// A snapshot of the counters.
 pub(super) struct Totals {
     taken: Instant,
     time_ms: i64,
@@ -38,11 +38,11 @@ fn sum<'s>(all: impl Iterator<Item = &'s CommandStats>) -> Histogram {
     all.map(CommandStats::histogram).fold([0; BUCKETS], |sum, one| std::array::from_fn(|at| sum[at] + one[at]))
 }
 
-/// One step of the history.
 struct Point {
     time_ms: i64,
     commands_per_second: f64,
-    /// Median and 99th percentile of executions, and 99th percentile of waits; `None` if there were none.
+    /// The median and 99th percentile of execution times, and the 99th percentile of wait times. `None` if there were
+    /// no samples.
     nanos: [Option<u64>; 3],
 }
 
@@ -54,7 +54,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// The step in which `CONFIG RESETSTAT` was run gets no point.
+    /// Adds a point, unless `CONFIG RESETSTAT` has reset the counters since the last call.
     pub(super) fn record(&mut self, now: Totals) {
         self.points.extend(self.last.as_ref().and_then(|before| Point::between(before, &now)));
         if self.points.len() > CONSOLE_HISTORY_POINTS {
@@ -63,7 +63,7 @@ impl History {
         self.last = Some(now);
     }
 
-    /// Each point is an array: time, commands a second, and the three durations in nanoseconds.
+    /// Encodes each point as an array: time, commands per second, and the three durations in nanoseconds.
     pub(super) fn json(&self) -> Value {
         let points = self.points.iter().map(|Point { time_ms, commands_per_second, nanos: [median, p99, wait] }| {
             json!([time_ms, (commands_per_second * 10.0).round() / 10.0, median, p99, wait])

@@ -1,6 +1,7 @@
-//! The load of the slots, and the busiest keys.
+//! The load of the slots, and the hot keys.
 //!
-//! In a cluster both come from the coordinator, which samples all the time. A standalone server samples only while somebody looks.
+//! In a cluster both come from the coordinator, which samples continuously. A standalone server samples only while the
+//! console is open.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +18,15 @@ use crate::stats::load::Samples;
 use crate::types::{SLOT_COUNT, ShardId, Slot};
 
 const CELLS: usize = SLOT_COUNT as usize / LOAD_MAP_CELL_SLOTS;
-/// The shortest window. Each begins by sampling every command, so shorter ones would cost more.
+/// The minimum sampling window. Each window starts by sampling every command, so shorter windows would cost more.
 const WINDOW: Duration = Duration::from_secs(5);
 /// The first window is short, so that the page fills soon.
 const FIRST_WINDOW: Duration = Duration::from_secs(1);
-/// Sampling stops when nobody has asked for so long.
+/// Sampling stops after this long without a new window.
 const UNWATCHED: Duration = Duration::from_secs(15);
 const STARTING: &str = "sampling has just begun";
 
-/// The sampling of a standalone server: when its window opened, and the results of the one before.
+/// The sampling state of a standalone server: when the current window opened, and the results of the previous one.
 #[derive(Default)]
 pub(super) struct Sampling(Mutex<Option<(Instant, Option<Arc<Samples>>)>>);
 
@@ -41,7 +42,8 @@ impl Sampling {
         window.as_ref()?.1.clone()
     }
 
-    /// A server that has become a cluster node leaves the sampler to the coordinator.
+    /// Stops sampling if the console is no longer polled. After a conversion to a cluster the sampler keeps running,
+    /// because the coordinator uses it.
     pub(super) fn stop_if_unwatched(&self, server: &Server) {
         let mut window = self.0.lock();
         if window.take_if(|(opened, _)| opened.elapsed() > UNWATCHED).is_some() && server.cluster.is_none() {
@@ -49,7 +51,8 @@ impl Sampling {
         }
     }
 
-    /// For each run of slots: commands a second, its shards, and how many of its slots have yet to migrate.
+    /// Returns, for each cell of consecutive slots, the commands per second, the owning shards, and the number of slots
+    /// that have yet to migrate.
     pub(super) async fn map(&self, server: &Server) -> Value {
         let operations = match server.cluster.as_ref() {
             Some(node) => node.load_map().await.map_err(|why| why.to_string()),
@@ -79,7 +82,7 @@ impl Sampling {
         })
     }
 
-    /// The busiest keys, in that order.
+    /// Returns the hot keys, busiest first.
     pub(super) async fn hot_keys(&self, server: &Server) -> Value {
         let keys = match server.cluster.as_ref() {
             Some(node) => match node.busy_keys().await {
@@ -107,7 +110,7 @@ fn by_cell(samples: &Samples) -> Vec<f64> {
     cells
 }
 
-/// A key's rate is estimated from its share of its slot's time, as in a cluster.
+/// Estimates each key's command rate from its share of its slot's time, as in a cluster.
 fn busiest(samples: &Samples) -> Vec<Value> {
     let all_nanos = samples.slots.values().map(|work| work.leader_nanos).sum::<u64>().max(1);
     let keys = samples.keys.iter().take(HOT_KEYS_SHOWN_MAX).filter_map(|(slot, key, nanos)| {

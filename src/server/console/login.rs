@@ -1,7 +1,7 @@
-//! Logins. A token is `name.expiry.signature`, and the server stores nothing about it.
+//! Console logins. A token is `name.expiry.signature`, and the server keeps no state for it.
 //!
-//! The signature covers the user's password hashes, so a changed password ends the login. The page sends the token in a header:
-//! a cookie would also go to every other port of the host.
+//! The signature covers the user's password hashes, so a password change invalidates the token. The page sends the
+//! token in a header, because a cookie would also be sent to every other port of the host.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::limits::{CONSOLE_LOGIN_MS, HTTP_REQUEST_MAX_BYTES};
 use crate::server::Server;
 use crate::server::access::audit::{Entry, Outcome};
 
-/// Signs tokens with a key that ends with the process.
+/// Signs tokens with a random key, so they do not survive a restart.
 pub(super) struct Tokens(hmac::Key);
 
 impl Tokens {
@@ -32,7 +32,7 @@ impl Tokens {
         key.map(Self).map_err(|_| anyhow::anyhow!("the operating system gives no random numbers for console logins"))
     }
 
-    /// Checks a password, and answers a token. A failure is counted and logged like one of AUTH.
+    /// Checks the password and returns a token. A failure is counted and logged like a failed AUTH.
     pub(super) async fn log_in(
         &self,
         server: &Server,
@@ -54,7 +54,8 @@ impl Tokens {
         }
     }
 
-    /// The user of an `Authorization` header. Without a token it is the default user, if that one needs no password.
+    /// Returns the user that an `Authorization` header identifies. Without a token that is the default user, if it
+    /// needs no password.
     pub(super) fn user_of(&self, server: &Server, authorization: &str) -> Result<Arc<User>, Refusal> {
         let users = server.acl.users();
         let user = match authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) {
@@ -78,12 +79,13 @@ impl Tokens {
     }
 }
 
-/// A name has no spaces, so no two logins have the same text.
+/// Returns the message to sign. It is unambiguous, because a user name contains no spaces.
 fn signed(user: &User, expiry_ms: i64) -> Vec<u8> {
     [user.name(), format!(" {expiry_ms} {} {}", user.is_nopass(), user.hashes().join(" ")).as_bytes()].concat()
 }
 
-/// A page of another origin cannot send this content type without a preflight request, which is refused.
+/// Parses the login body. It must be `application/json`, which a cross-origin page cannot send without a preflight
+/// request, and preflights are rejected.
 async fn credentials(request: Request<Incoming>) -> Option<(String, String)> {
     let kind = request.headers().get(CONTENT_TYPE)?.to_str().ok()?.split(';').next()?;
     kind.trim().eq_ignore_ascii_case("application/json").then_some(())?;

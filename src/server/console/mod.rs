@@ -1,17 +1,14 @@
 //! The web console under `/console/` on the HTTP port: a static page, and the JSON that it polls.
 //!
-//! | file | job |
-//! |---|---|
-//! | `routes` | paths, headers and the embedded `assets/` |
-//! | `access`, `login` | which peers are served; which user a request acts as |
-//! | `panels` | the state, as far as that user may see it |
-//! | `cache` | runs a panel's work on the workers, once for all viewers |
-//! | `status`, `load`, `history`, `slow_log` | the content of the panels |
+//! `routes` serves the embedded `assets/` and the API. `access` decides which peers are served, and `login` which user
+//! a request acts as. `panels` assembles the state that this user may see. `cache` computes the expensive panels on the
+//! worker threads, once for all viewers.
 //!
 //! # Invariants
 //! - No request changes data, settings or users.
-//! - Every request is checked against the users in force. A panel needs the permission of the command with the same content.
-//! - The HTTP thread waits for no store and no other node, so the health checks stay responsive.
+//! - Every API request is checked against the current users. A panel requires permission for the command that returns
+//!   the same content.
+//! - The HTTP thread never blocks on a store or another node, so the health checks stay responsive.
 //! - The page inserts the server's strings as text, never as markup.
 
 mod access;
@@ -36,7 +33,6 @@ use crate::limits::CONSOLE_HISTORY_STEP;
 use crate::metrics::Pages;
 use crate::server::monitoring::health::Health;
 
-/// The console of a process.
 pub(super) struct Console {
     health: Arc<Health>,
     tokens: login::Tokens,
@@ -49,7 +45,7 @@ pub(super) struct Console {
 }
 
 impl Console {
-    /// Must be called on the workers' runtime.
+    /// Must be called on the worker runtime, because the caches spawn their work on the current runtime.
     pub(super) fn new(health: Arc<Health>) -> anyhow::Result<Arc<Self>> {
         let cache = || cache::Cache::new(Handle::current());
         Ok(Arc::new(Self {

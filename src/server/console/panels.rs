@@ -1,4 +1,4 @@
-//! The state that the page shows, as far as a user may see it.
+//! The state that the page displays, filtered by the user's permissions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +16,7 @@ use crate::server::Server;
 use crate::server::version::KVORUM_VERSION;
 use crate::types::Db;
 
-/// A JSON object. A panel that the user may not see is `{"denied": command}`.
+/// Returns all panels as a JSON object. A panel that the user may not see is `{"denied": command}`.
 pub(super) async fn state(console: &Arc<Console>, server: &Arc<Server>, user: &User) -> String {
     let is_cluster = server.cluster.is_some();
     let handles = || (Arc::clone(console), Arc::clone(server));
@@ -54,7 +54,7 @@ pub(super) async fn state(console: &Arc<Console>, server: &Arc<Server>, user: &U
     )
 }
 
-/// A panel that is the same for all users who may see it.
+/// Returns a cached panel whose content is the same for all permitted users.
 async fn shared(
     user: &User,
     command: &str,
@@ -67,7 +67,8 @@ async fn shared(
     }
 }
 
-/// It is not added to ACL LOG, which polling would flood.
+/// Returns the placeholder panel if the user may not run `command`. The denial is not added to ACL LOG, which polling
+/// would flood.
 fn denial(user: &User, command: &str) -> Option<Value> {
     let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
     let is_allowed = find(args[0]).is_some_and(|spec| user.permissions().check(spec, Db(0), &args).is_ok());
@@ -85,7 +86,7 @@ fn node(console: &Console, server: &Server) -> Value {
     })
 }
 
-/// The first search indexes that a user may read, as this node's replicas have them.
+/// Lists the first search indexes that the user may read, with figures from this node's replicas.
 fn indexes(server: &Server, user: &User) -> Value {
     const SHOWN_MAX: usize = 100;
     let (catalog, replicas, list) =

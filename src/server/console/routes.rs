@@ -1,4 +1,4 @@
-//! The console's paths, and the headers of its responses.
+//! The console's routes and response headers.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ("/console/format.js", SCRIPT, include_str!("assets/format.js")),
 ];
 
-/// Trusted Types without a policy make the browser reject any string that a script assigns as markup.
+/// The Content Security Policy. Requiring Trusted Types while allowing no policy makes the browser reject any string
+/// that a script assigns as markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
@@ -33,7 +34,8 @@ pub(super) fn header<'r>(request: &'r Request<Incoming>, name: &HeaderName) -> &
     request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// `/` leads to the console for browsers only, so a health check with a wrong path still fails.
+/// Returns whether the console handles this request. `/` redirects to it only for browsers, so that a health check with
+/// a wrong path still fails.
 pub(super) fn serves(request: &Request<Incoming>) -> bool {
     match request.uri().path() {
         "/" => request.method() == Method::GET && header(request, &header::ACCEPT).contains("text/html"),
@@ -72,7 +74,7 @@ async fn route(console: &Arc<Console>, peer: IpAddr, request: Request<Incoming>)
         }
         (&Method::GET | &Method::HEAD, "/" | "/console") => {
             let mut response = respond(StatusCode::FOUND, "text/plain", String::new());
-            // Relative, for a proxy that adds a prefix.
+            // The location is relative, so that it works behind a proxy that adds a path prefix.
             response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("console/"));
             return Ok(response);
         }

@@ -1,4 +1,4 @@
-//! This node's newest slow commands, without the arguments that a user's key patterns do not cover.
+//! This node's latest slow commands. Arguments are hidden unless the user may read the command's keys.
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ use crate::settings::Setting;
 use crate::stats::command_log::{ENTRY_ARG_BYTES_MAX, ENTRY_ARGS_MAX};
 use crate::types::text::one_line;
 
-/// A client's name has no bound of its own.
+/// Client names are truncated to this length.
 const CLIENT_NAME_MAX_BYTES: usize = 128;
 
 pub(super) fn of(server: &Server, permissions: &Permissions) -> Value {
@@ -32,7 +32,8 @@ pub(super) fn of(server: &Server, permissions: &Permissions) -> Value {
     json!({ "threshold_micros": server.settings.int(Setting::SlowlogLogSlowerThan), "entries": Value::from_iter(entries) })
 }
 
-/// An entry that was shortened may have lost keys, and a command without keys may name any.
+/// A truncated entry may have lost keys, and the arguments of a keyless command may mention any key. Both require
+/// permission to read all keys.
 fn may_see_arguments(permissions: &Permissions, args: &[&[u8]]) -> bool {
     let may_read = |key: &[u8]| key.len() <= ENTRY_ARG_BYTES_MAX && permissions.allows_reading(Some(key));
     let spec = args.first().and_then(|name| find(name));
@@ -41,7 +42,7 @@ fn may_see_arguments(permissions: &Permissions, args: &[&[u8]]) -> bool {
         || keys.is_some_and(|keys| !keys.is_empty() && keys.iter().all(|&(index, _)| may_read(args[index])))
 }
 
-/// Keeps the letters of all alphabets, and escapes backslashes, control characters and bytes that are not UTF-8.
+/// Escapes backslashes, control characters and invalid UTF-8, but not other non-ASCII text.
 pub(super) fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {

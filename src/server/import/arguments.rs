@@ -1,4 +1,4 @@
-//! Rewrites the commands that Redis replicates and logs, where the handlers here would read them differently.
+//! Rewrites commands from Redis's replication stream or AOF that kvorum's handlers would interpret differently.
 
 use std::collections::BTreeMap;
 
@@ -6,21 +6,21 @@ use crate::command::{CommandSpec, Group};
 use crate::types::json::path::Path;
 use crate::types::number::parse_i64;
 
-/// The command, whose name is in upper case, as it has the same effect here.
+/// Rewrites a command so that it has the same effect here as in Redis. Its name must be in upper case.
 pub(in crate::server) fn normalize(args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     match &args[0][..] {
         b"XADD" | b"XTRIM" => without_trim_limit(args),
-        // Redis 8.8 accepts their options on either side of the fields, and keeps the client's order.
+        // Redis 8.8 accepts the options before or after the fields, and replicates them in the client's order.
         b"HSETEX" => options_first(args, 2),
         b"HPEXPIREAT" => options_first(args, 1),
         _ => args,
     }
 }
 
-/// Why a command of Redis or Valkey must not be executed here, if so.
+/// Returns the reason why a command from Redis or Valkey must not be executed here, if there is one.
 ///
-/// On a Bloom filter that was skipped, BF.ADD would create one that lacks the earlier items. Even a complete history is not
-/// enough: with another hash function, a filter becomes full at another item.
+/// If a Bloom filter was skipped, BF.ADD would create a new one without the earlier items. Even replaying the complete
+/// history is not enough: with a different hash function, a filter fills up at a different item.
 pub(in crate::server) fn refusal(spec: &CommandSpec, args: &[&[u8]]) -> Option<String> {
     let Group::Extension(id) = spec.group else { return None };
     let is_adapted = spec.name == "BF.INSERT" && matches!(args[2], b"SEED" | b"NOCREATE");
@@ -31,7 +31,8 @@ pub(in crate::server) fn refusal(spec: &CommandSpec, args: &[&[u8]]) -> Option<S
     ))
 }
 
-/// Valkey replicates the creation of a filter as a BF.INSERT with its seed. No other command may create one here.
+/// Rewrites a Bloom filter write as BF.INSERT. Valkey replicates the creation of a filter as a BF.INSERT with its seed.
+/// Every other write gets NOCREATE.
 fn adapt_valkey_filter(args: &mut Vec<Vec<u8>>) {
     const CREATION: [&[u8]; 4] = [b"CAPACITY", b"ERROR", b"TIGHTENING", b"SEED"];
     let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
@@ -49,7 +50,7 @@ fn adapt_valkey_filter(args: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// Adapts a command of Valkey's JSON or Bloom module, or says why it has no equivalent.
+/// Adapts a command of Valkey's JSON or Bloom module. Returns the reason if it has no equivalent here.
 pub(in crate::server) fn adapt_valkey(args: &mut Vec<Vec<u8>>) -> Result<(), &'static str> {
     let is_negative = |index: &[u8]| parse_i64(index).is_some_and(i64::is_negative);
     let paths = match &args[0][..] {
@@ -58,7 +59,7 @@ pub(in crate::server) fn adapt_valkey(args: &mut Vec<Vec<u8>>) -> Result<(), &'s
     };
     let is_common =
         |path: &Vec<u8>| Path::parse(path).is_ok_and(|it| it.is_static() && it.is_legacy() != path.starts_with(b"$"));
-    // Without a path, the value of JSON.STRAPPEND is in its place.
+    // The path of JSON.STRAPPEND is optional. Without it, the value is in the path's position.
     let has_path = args[0] != b"JSON.STRAPPEND" || args.len() > 3;
     if has_path && !args.iter().skip(2).step_by(3).take(paths).all(is_common) {
         return Err("Valkey may evaluate this path differently; only paths of names and indexes can be imported");
@@ -72,7 +73,7 @@ pub(in crate::server) fn adapt_valkey(args: &mut Vec<Vec<u8>>) -> Result<(), &'s
             args.push("KEEPEMPTY".into());
             Ok(())
         }
-        // Valkey does not count these indexes from the end.
+        // Valkey does not count negative indexes from the end here.
         [name, _, _, start, stop] if name == b"JSON.ARRTRIM" => {
             if is_negative(stop) {
                 (*start, *stop) = ("1".into(), "0".into());
@@ -88,7 +89,8 @@ pub(in crate::server) fn adapt_valkey(args: &mut Vec<Vec<u8>>) -> Result<(), &'s
     }
 }
 
-/// The commands that must follow one of Valkey. There, replacing the root of a document removes the key's expiry.
+/// Returns the extra commands to run after a Valkey command. In Valkey, replacing the root of a JSON document removes
+/// the key's TTL.
 pub(in crate::server) fn valkey_follow_ups(args: &[Vec<u8>]) -> Vec<Vec<Vec<u8>>> {
     if !matches!(&args[0][..], b"JSON.SET" | b"JSON.MSET") {
         return Vec::new();
@@ -97,7 +99,7 @@ pub(in crate::server) fn valkey_follow_ups(args: &[Vec<u8>]) -> Vec<Vec<Vec<u8>>
     replaced.map(|triple| vec!["PERSIST".into(), triple[0].clone()]).collect()
 }
 
-/// One JSON.MSET for each key of one, so that the keys may be in any slots.
+/// Splits a JSON.MSET into one command per key, so that the keys may be in different slots.
 pub(super) fn split_json_mset(args: &[Vec<u8>]) -> impl Iterator<Item = Vec<Vec<u8>>> {
     let mut commands = BTreeMap::new();
     for triple in args[1..].chunks(3) {
@@ -106,7 +108,8 @@ pub(super) fn split_json_mset(args: &[Vec<u8>]) -> impl Iterator<Item = Vec<Vec<
     commands.into_values()
 }
 
-/// The source makes an approximate trim an exact one, and leaves its LIMIT in the command. That must not count again.
+/// Removes LIMIT from XADD and XTRIM. The source replicates an approximate trim as an exact one but leaves its LIMIT in
+/// the command, where it must not apply again.
 fn without_trim_limit(mut args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let mut at = 2;
     while let [option, value, ..] = args.get(at..).unwrap_or_default() {
@@ -114,7 +117,7 @@ fn without_trim_limit(mut args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
             b"LIMIT" => drop(args.drain(at..at + 2)),
             b"MAXLEN" | b"MINID" => at += 2 + usize::from(value == b"="),
             word @ (b"IDMP" | b"IDMPAUTO") => {
-                // The source has decided whether this is a duplicate.
+                // The source has already done the deduplication.
                 args.insert(at, "REPLICATED".into());
                 at += if word == b"IDMP" { 4 } else { 3 };
             }
@@ -125,10 +128,10 @@ fn without_trim_limit(mut args: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     args
 }
 
-/// Moves `FIELDS count …` to the end of a command that has `width` arguments for each field, and drops repeated options.
-/// A malformed command is left to its handler.
+/// Moves the `FIELDS count …` block, which has `width` arguments per field, to the end, and drops repeated options. A
+/// malformed command is returned unchanged, for its handler to reject.
 fn options_first(mut args: Vec<Vec<u8>>, width: usize) -> Vec<Vec<u8>> {
-    // After the key, only keywords and numbers can precede the block.
+    // Only keywords and numbers can stand between the key and the block, so the first `FIELDS` starts it.
     let Some(start) = (2..args.len()).find(|&at| args[at].eq_ignore_ascii_case(b"FIELDS")) else { return args };
     let count = args.get(start + 1).and_then(|count| usize::try_from(parse_i64(count)?).ok());
     let end = count.and_then(|count| count.checked_mul(width)?.checked_add(start + 2));

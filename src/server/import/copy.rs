@@ -1,4 +1,4 @@
-//! The full copy: a master's RDB file, turned into commands while it arrives, or staged on disk first.
+//! The full sync: a master's RDB file is converted to commands as it arrives, or staged on disk first.
 //!
 //! ```text
 //! copy := "$" length CRLF file  |  "$EOF:" mark CRLF file mark         the second is diskless; the mark has 40 bytes
@@ -20,18 +20,18 @@ use crate::server::network::remote::{Remote, within};
 use crate::storage::rdb::file::{FileError, FileReader, Record};
 use crate::types::{Db, text};
 
-/// The time between two signs of life while a staged file waits or loads. A master drops a silent replica.
+/// Keepalive interval while a staged file waits or loads. A master disconnects a silent replica.
 const KEEPALIVE: Duration = Duration::from_millis(500);
 
-/// Turns a file into chunks.
+/// Converts an RDB file to chunks of commands.
 pub(super) struct Parser {
     pub(super) master: usize,
-    /// Without a receiver, the file is only checked.
+    /// If `None`, the file is only validated.
     pub(super) chunks: Option<mpsc::Sender<Chunk>>,
     pub(super) value_max_bytes: u64,
 }
 
-/// Receives a copy, parses it, and writes it to `stage`. Returns how many pieces of modules' data it has left out.
+/// Receives and parses an RDB file, and copies its bytes to `stage`. Returns the number of module data records skipped.
 pub(super) async fn receive(
     remote: &mut Remote,
     parser: Parser,
@@ -40,11 +40,11 @@ pub(super) async fn receive(
     let (pieces, received) = mpsc::channel(IMPORT_CHUNKS_MAX);
     let parsing = parser.run(Box::new(Pieces { received, piece: Bytes::new(), stage }));
     let downloading = async { download(remote, pieces).await.map_err(Fault::from) };
-    // The parser may fail while the source is silent.
+    // Run both concurrently, so that a parse error is reported even while the source is silent.
     tokio::try_join!(downloading, parsing).map(|((), skipped)| skipped)
 }
 
-/// Receives and checks a copy, and sends nothing on until the other masters' copies are complete too.
+/// Receives and validates an RDB file into a temporary file. Loads it only after all masters' files are complete.
 pub(super) async fn receive_staged(
     remote: &mut Remote,
     parser: Parser,
@@ -64,7 +64,7 @@ pub(super) async fn receive_staged(
         while remote.stream.write_all(b"\n").await.is_ok() && remote.stream.flush().await.is_ok() {
             tokio::time::sleep(KEEPALIVE).await;
         }
-        // The file is loaded even if the master is gone.
+        // Keep loading even if the master has disconnected.
         std::future::pending().await
     };
     tokio::select! {
@@ -80,7 +80,7 @@ fn cannot_stage(error: io::Error) -> io::Error {
     ))
 }
 
-/// Reads the file and nothing behind it. Ends early when the parser has.
+/// Reads exactly the RDB file from the connection. Stops early if the parser has stopped.
 async fn download(remote: &mut Remote, pieces: mpsc::Sender<Bytes>) -> io::Result<()> {
     remote.skip_keepalives().await?;
     let header = remote.line().await?;
@@ -88,7 +88,7 @@ async fn download(remote: &mut Remote, pieces: mpsc::Sender<Bytes>) -> io::Resul
     let length = if mark.is_empty() { header.strip_prefix('$').and_then(|it| it.parse().ok()) } else { Some(u64::MAX) };
     let mut file = (&mut remote.stream).take(length.ok_or_else(|| io::Error::other(header.clone()))?);
     let mut piece = Vec::new();
-    // Behind a mark the master sends nothing until it is acknowledged.
+    // This cannot read past the end mark: after it, the master sends nothing until it gets an acknowledgement.
     while file.limit() > 0 && (mark.is_empty() || piece != mark) {
         piece.reserve(IMPORT_CHUNK_BYTES);
         if within(remote.timeout, file.read_buf(&mut piece)).await? == 0 {
@@ -102,7 +102,7 @@ async fn download(remote: &mut Remote, pieces: mpsc::Sender<Bytes>) -> io::Resul
     Ok(())
 }
 
-/// The file, for a thread that may block.
+/// A blocking reader over the downloaded pieces, which also copies them to `stage`.
 struct Pieces<W> {
     received: mpsc::Receiver<Bytes>,
     piece: Bytes,
@@ -120,10 +120,10 @@ impl<W: Write> Read for Pieces<W> {
     }
 }
 
-/// A file whose records have a size limit.
+/// A reader that limits the size of each record.
 struct Bounded<'r> {
     file: Box<dyn Read + Send>,
-    /// The bytes that the current record may still have.
+    /// The bytes that the current record may still use.
     room: &'r Cell<u64>,
 }
 
@@ -137,7 +137,8 @@ impl Read for Bounded<'_> {
 }
 
 impl Parser {
-    /// Once begun, this reads to the end of the file even if the future is dropped, so a staged copy is never half loaded.
+    /// Parses the file on a blocking thread. Once started, parsing continues even if the future is dropped, so
+    /// cancellation never leaves a staged file half loaded.
     async fn run(self, file: Box<dyn Read + Send>) -> Result<u64, Fault> {
         runtime::run_blocking(move || parse(self, file)).await.map_err(|error| Fault::Stop(error.to_string()))?
     }

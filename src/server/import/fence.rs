@@ -1,14 +1,15 @@
-//! Keeps a write of unknown outcome from being executed behind later ones.
+//! Prevents a write with an unknown outcome from being executed after later writes.
 //!
-//! A request that the bus has given up may still reach its shard. So each batch is a transaction that depends on a watch
-//! of no keys. Once the shard's leader says that the watch is gone, the batch is in the log or never will be.
+//! A request that has failed on the bus may still reach its shard. So each batch is a transaction that is conditional
+//! on a watch of no keys. Once the shard's leader confirms that the watch is gone, the batch is either in the log or
+//! never will be.
 
 use crate::cluster::node::ask::{Question, Reply};
 use crate::cluster::node::router::Target;
 use crate::server::Server;
 use crate::shard::WatchId;
 
-/// The permission for one batch.
+/// The watch that one batch is conditional on.
 pub(super) struct FencingToken<'t> {
     server: &'t Server,
     target: &'t Target,
@@ -20,7 +21,7 @@ fn watch_nothing(target: &Target, to: Option<(u64, u64)>) -> Question {
 }
 
 impl<'t> FencingToken<'t> {
-    /// `None` if no leader answers.
+    /// Returns `None` if no leader responds.
     pub(super) async fn acquire(server: &'t Server, target: &'t Target) -> Option<Self> {
         match server.ask_leader(target, &watch_nothing(target, None)).await {
             Ok(Reply::Watch(origin, number)) => Some(Self { server, target, watch: WatchId { origin, number } }),
@@ -28,13 +29,13 @@ impl<'t> FencingToken<'t> {
         }
     }
 
-    /// Gives it back. If the message is lost, the leader forgets the watch in time.
+    /// Removes the watch. If the request is lost, the watch eventually expires on the leader.
     pub(super) async fn release(&self) {
         let question = Question::Unwatch { shard: self.target.id().0, watch: (self.watch.origin, self.watch.number) };
         let _ = self.server.ask_leader(self.target, &question).await;
     }
 
-    /// Gives it back, and returns whether the leader confirms that.
+    /// Removes the watch, and returns whether the leader confirms that it is gone.
     pub(super) async fn revoke(&self) -> bool {
         self.release().await;
         let question = watch_nothing(self.target, Some((self.watch.origin, self.watch.number)));

@@ -1,6 +1,6 @@
-//! Copies the definitions of search indexes. Redis's RDB form of them is undocumented, so they are read with FT.INFO.
+//! Imports the definitions of search indexes. Their RDB format in Redis is undocumented, so they are read with FT.INFO.
 //!
-//! An index is derived data, so one that cannot be copied is counted and logged, and the import goes on.
+//! An index is derived data, so one that cannot be imported is only counted and logged, and the import continues.
 
 use super::source::Fault;
 use crate::level::Level;
@@ -16,7 +16,7 @@ async fn ask(remote: &mut Remote, args: &[&[u8]]) -> Result<Value, Fault> {
     Ok(remote.value(REPLY_DEPTH_MAX).await?)
 }
 
-/// The words of a reply. An error has none.
+/// Sends a command and returns the strings of its array reply. An error reply gives an empty list.
 async fn listed(remote: &mut Remote, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Fault> {
     let reply = ask(remote, args).await?;
     if let Value::Error(error) = &reply
@@ -40,19 +40,19 @@ pub(super) async fn copy(server: &Server, mut remote: Remote) -> Result<(), Faul
     Ok(())
 }
 
-/// Whether a replicated command concerns definitions.
+/// Returns whether a replicated command changes an index definition or an alias.
 pub(in crate::server) fn is_definition(name: &[u8]) -> bool {
     public_name(name).is_some()
 }
 
-/// Redis replicates internal forms, such as `FT._CREATEIFNX`.
+/// Maps a replicated command name to its public name. Redis replicates internal forms, such as `FT._CREATEIFNX`.
 fn public_name(name: &[u8]) -> Option<&'static str> {
     let name = str::from_utf8(name).ok()?.trim_start_matches('_').strip_prefix("FT.")?.trim_start_matches('_');
     let all = ["FT.CREATE", "FT.ALTER", "FT.DROP", "FT.ALIASADD", "FT.ALIASUPDATE", "FT.ALIASDEL"];
     all.into_iter().find(|public| name.starts_with(&public["FT.".len()..]))
 }
 
-/// Changes a definition. The copy, or another master of a cluster, may have done so already.
+/// Applies a definition change. It may have been applied already, by the full sync or by another master's stream.
 pub(super) async fn apply(server: &Server, args: &[&[u8]]) {
     let command = [&[public_name(args[0]).unwrap_or_default().as_bytes()], &args[1..]].concat();
     let applied = match server.catalog().plan(&command, 0) {

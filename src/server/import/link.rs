@@ -1,4 +1,4 @@
-//! The replication link to one master: PSYNC, acknowledgements, and a new connection when one breaks.
+//! The replication link to one master: PSYNC, acknowledgements and reconnection.
 
 use std::convert::Infallible;
 use std::io;
@@ -17,27 +17,26 @@ use crate::server::Server;
 use crate::server::network::remote::{Remote, within};
 use crate::settings::Setting;
 
-/// The pause before a new connection. The master's backlog must hold what is written meanwhile.
+/// The delay before reconnecting. The master's backlog must hold the writes made in the meantime.
 const RECONNECT: Duration = Duration::from_millis(100);
-/// The longest time between two acknowledgements.
+/// Maximum interval between two acknowledgements.
 const ACKNOWLEDGE: Duration = Duration::from_millis(250);
 
-/// One master's part in an import.
 pub(super) struct Link<'a> {
     pub(super) server: &'a Server,
     pub(super) source: &'a Source,
     pub(super) master: &'a Master,
-    /// The master's place among all.
+    /// The master's index in the list of masters.
     pub(super) number: usize,
     pub(super) chunks: &'a mpsc::Sender<Chunk>,
-    /// The position that the sink has reached.
+    /// The position up to which the sink has applied the stream.
     pub(super) applied: &'a watch::Sender<Position>,
-    /// Where the links wait with their complete files, if this server has keys to lose.
+    /// Set if this server has keys to replace. The links wait here until all of them have a complete RDB file.
     pub(super) all_received: Option<&'a Barrier>,
 }
 
 impl Link<'_> {
-    /// Follows the master for as long as its stream has no gap.
+    /// Replicates from the master, reconnecting for as long as the stream can be resumed without a gap.
     pub(super) async fn follow(self) -> Fault {
         let mut decoder = None;
         loop {
@@ -54,7 +53,8 @@ impl Link<'_> {
         let mut remote = self.source.connect(&self.master.address).await?;
         let port = self.server.port.to_string();
         ask(&mut remote, &["REPLCONF", "listening-port", &port, "capa", "eof", "capa", "psync2"]).await?;
-        // Valkey sends hashes whose fields expire only to a replica of this version. Redis refuses the option.
+        // Valkey sends hashes with field expiry only to a replica that announces this version. Redis rejects the
+        // option.
         let is_valkey = remote.call(&["REPLCONF", "version", "9.0.0"]).await?.is_ok();
         let (history, next) = match decoder {
             Some(decoder) => (decoder.position.history.clone(), (decoder.position.offset + 1).to_string()),
@@ -88,7 +88,7 @@ impl Link<'_> {
                     tracing::warn!(skipped, "import: skipped auxiliary module data");
                     self.server.import.status.lock().skipped_module_data += skipped;
                 }
-                // Definitions are auxiliary data, so a source without any has no index.
+                // Index definitions are stored as auxiliary module data, so a source without such data has no indexes.
                 if skipped > 0 && self.number == 0 {
                     let copying = async {
                         super::indexes::copy(self.server, self.source.connect(&self.master.address).await?).await
@@ -109,7 +109,8 @@ impl Link<'_> {
         let (mut input, mut output) = tokio::io::split(remote.stream);
         let reading = async {
             loop {
-                // Nothing is awaited between decoding and sending: a failed acknowledgement would drop the chunk.
+                // Reserve before decoding. With an await between decoding and sending, a failed acknowledgement could
+                // cancel this future and lose the chunk.
                 let room = self
                     .chunks
                     .reserve()
@@ -124,7 +125,7 @@ impl Link<'_> {
                 }
             }
         };
-        // Only what the shards have executed is acknowledged, so WAIT at the source means what it says.
+        // Acknowledge only what the shards have executed, so that WAIT on the source stays reliable.
         let acknowledging = async {
             let mut applied = self.applied.subscribe();
             loop {

@@ -1,19 +1,20 @@
-//! Live import: this server follows a Redis server, or all masters of a Redis Cluster, until an operator switches over.
+//! Live import: this server replicates from a Redis server, or from all masters of a Redis Cluster, until an operator
+//! switches over.
 //!
 //! ```text
-//! master ─► link ─┐ copy, then stream
+//! master ─► link ─┐ full sync, then stream
 //! master ─► link ─┴─► chunks of commands ─► sink ─► shards, through the log like any write
 //!    ▲
-//!    └── survey: how far are the masters, and do they still have the same slots?
+//!    └── survey: polls the masters' offsets, and checks that their slots have not changed
 //! ```
 //!
 //! # Invariants
-//! - **Every write of the source is executed once, or the import says that it is not level.** After an unknown outcome
-//!   the full sync restarts. After an error that would come again the import stops.
-//! - **Only the import changes keys.** Clients cannot write, and the shards' time waits for the import
-//!   ([`ImportHold`](crate::stats::import_hold::ImportHold)).
-//! - **Keys are deleted only when their replacement is here:** the complete files of all masters.
-//! - **The hold outlives the process.** After a restart nobody takes half an import for a whole one.
+//! - **Every write of the source is executed exactly once, or the import does not report that it has caught up.** After
+//!   an unknown outcome the full sync restarts. After a permanent error the import stops.
+//! - **Only the import changes keys.** The import hold ([`ImportHold`](crate::stats::import_hold::ImportHold)) rejects
+//!   client writes, and keeps the shards' time from passing the point that the import has reached.
+//! - **Existing keys are deleted only after their replacement has arrived:** the complete RDB files of all masters.
+//! - **The hold survives a restart,** so a partial import is never mistaken for a complete one.
 
 pub(super) mod arguments;
 mod copy;
@@ -45,17 +46,16 @@ use crate::limits::IMPORT_CHUNKS_MAX;
 use crate::runtime::{self, block_in_place};
 use crate::settings::Setting;
 
-/// Copies that are begun before the import gives up. Each costs the source a fork.
+/// Maximum number of full syncs before the import stops. Each costs the source a fork.
 const COPIES_MAX: u64 = 10;
-/// The pause before the next copy, and between two steps of the shards' time.
+/// The delay before the next full sync, and the interval at which the shards' time is advanced.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Why an import cannot begin or end.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ImportError {
     #[error("this server has keys, which an import would replace; delete them with FLUSHALL first")]
     HasKeys,
-    /// Another node imports. The text is the problem in its status.
+    /// Another node runs the import. The text is `Status::problem`.
     #[error("{0}")]
     Elsewhere(String),
     #[error("the import may be incomplete: {0}; REPLICAOF NO ONE FORCE ends the import and keeps the data as it is")]
@@ -73,7 +73,7 @@ pub(super) enum ImportError {
 }
 
 impl Server {
-    /// The state of the import, if one holds this server.
+    /// Returns the import's status, or `None` if there is no import hold.
     pub(super) fn import_status(&self) -> Option<Status> {
         let own = self.import.status.lock().clone();
         let Some(node) = self.cluster.as_ref() else {
@@ -110,11 +110,12 @@ impl Server {
         if let Some(running) = running.take() {
             running.abandon().await;
         }
-        // A hold whose outcome is unknown must not find the status of an earlier, complete import.
+        // Reset the status first: if setting the hold has an unknown outcome, the status of an earlier, complete import
+        // must not remain.
         let problem = "the import has not started".to_owned();
         *self.import.status.lock() = Status { host: host.clone(), port, problem, ..Status::default() };
         self.hold_for_import(Some((&host, port))).await?;
-        // Clients could write until now.
+        // Check again: clients could write until the hold was set.
         if before.is_none()
             && let Err(problem) = Sink::new(self).check_empty().await
         {
@@ -127,7 +128,8 @@ impl Server {
         Ok(())
     }
 
-    /// Switches over when every write is here that the source has taken before this call.
+    /// Ends the import. Unless `is_forced`, it first waits for every write that the source accepted before this call,
+    /// and fails if that is not achieved.
     pub(super) async fn end_import(&self, is_forced: bool) -> Result<(), ImportError> {
         let mut running = self.import.running.lock().await;
         let Some(status) = self.import_status() else { return Ok(()) };
@@ -149,7 +151,7 @@ impl Server {
         Ok(())
     }
 
-    /// Asks the survey to end the import when it is level, and waits for that up to `repl-timeout`.
+    /// Asks the survey to complete the import once it has caught up, and waits for that for up to `repl-timeout`.
     async fn until_switched(&self) {
         const LOOK: Duration = Duration::from_millis(5);
         let (asked, timeout) = (clock::instant(), Duration::from_secs(self.settings.unsigned(Setting::ReplTimeout)));
@@ -158,7 +160,8 @@ impl Server {
         loop {
             tokio::time::sleep(LOOK).await;
             let mut status = self.import.status.lock();
-            // The survey takes the request away when it grants it.
+            // The survey clears `switch_asked` when it accepts the switchover. After that the timeout no longer
+            // applies.
             let is_overdue = asked.elapsed() > timeout && status.switch_asked.is_some();
             if is_overdue || !status.phase.has_copy() {
                 status.switch_asked = None;
@@ -167,7 +170,7 @@ impl Server {
         }
     }
 
-    /// Notes durably that an import holds the data, or that none does.
+    /// Durably sets the import hold, or clears it if `source` is `None`.
     async fn hold_for_import(&self, source: Option<(&str, u16)>) -> Result<(), ImportError> {
         let since_ms = clock::now().0 - CLOCK_MARGIN_MS;
         if let Some(node) = self.cluster.as_ref() {
@@ -175,7 +178,7 @@ impl Server {
                 |(host, port): (&str, u16)| ImportRecord { node: node.number, host: host.into(), port, since_ms };
             return Ok(node.set_import(source.map(record)).await?);
         }
-        // A power loss must not keep the end of the import and lose its last writes.
+        // Sync the log first: a power loss must not preserve the end of the import but lose its last writes.
         block_in_place(|| self.log.sync())?;
         block_in_place(|| self.data_dir.note_import(source.is_some()))?;
         self.counters.import.set(source.map(|_| since_ms));
@@ -183,7 +186,7 @@ impl Server {
     }
 }
 
-/// Copies and follows until the switch, or until that cannot go on.
+/// Runs the import until the switchover or a permanent failure, restarting the full sync when necessary.
 async fn run(server: Arc<Server>, mut source: Source, mut abandoned: watch::Receiver<()>) {
     let status = &server.import.status;
     let problem = loop {
@@ -204,7 +207,7 @@ async fn run(server: Arc<Server>, mut source: Source, mut abandoned: watch::Rece
     status.lock().enter(Phase::Stopped, problem);
 }
 
-/// One copy of all masters, and their streams behind it. `Ok` is the switch.
+/// Performs one full sync from all masters, then applies their streams. Returns `Ok` at the switchover.
 async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch::Receiver<()>) -> Result<(), Fault> {
     let ended = || Fault::Stop("the import was cancelled by an operator".to_owned());
     let masters = tokio::select! {
@@ -235,7 +238,7 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
             () = chunks.closed() => Err(ended()),
         }
     };
-    // It is never cancelled: a write in flight could overtake the next round's FLUSHALL.
+    // This future is never cancelled, because a write left in flight could be executed after the next round's FLUSHALL.
     let applying = async move {
         let mut is_first = true;
         while let Some(chunk) = received.recv().await {
@@ -253,7 +256,8 @@ async fn round(server: &Arc<Server>, source: &mut Source, abandoned: &mut watch:
     applied.and(received)
 }
 
-/// Lets the shards' time go on to the last moment of the source that is here. Ends when another node lifts the hold.
+/// Keeps advancing the shards' time to the point that the import has caught up to. Returns when another node releases
+/// the hold.
 async fn let_time_follow(server: &Server) {
     while server.counters.import.is_held() {
         let level_ms = server.import.status.lock().level_ms;

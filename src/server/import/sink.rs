@@ -1,7 +1,7 @@
 //! Executes the writes of an import on the shards, wherever their leaders are.
 //!
-//! A chunk becomes one command batch for each shard. So a transaction of the source is atomic on each shard, unless one
-//! of its commands spans engines or shards. A command that spans shards runs alone, as a transaction across them.
+//! A chunk becomes one command batch per shard. So a transaction of the source is atomic on each shard, unless one of
+//! its commands spans engines or shards. A command that spans shards runs by itself, as a cross-shard transaction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::shard::{Admission, CommandBatch, ExecuteOptions, Mailbox, Moved};
 use crate::storage::rdb;
 use crate::types::{Db, ReadPolicy, SlotSet};
 
-/// How often a batch is sent to a shard that has no leader, and the pause between.
+/// Maximum number of attempts to reach a shard that has no leader.
 const ATTEMPTS_MAX: usize = 20;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
@@ -36,20 +36,18 @@ const NOT_REVOKED: &str = "a write is still in flight to a shard whose leader is
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: true };
 
-/// A command with its database.
 type Write<'c> = (&'static CommandSpec, Db, Args<'c>);
 /// The writes for one shard.
 type Part<'c> = Vec<Write<'c>>;
 
-/// A shard, and the scope of a write about all keys.
+/// A shard and, for a write that affects all keys, the slots to apply it to.
 type Destination<'t> = (&'t Target, Option<SlotSet>);
 
-/// The receiving end of an import.
 pub(super) struct Sink<'s> {
     server: &'s Arc<Server>,
 }
 
-/// The fault that follows from an error of a write.
+/// Classifies a write's error: a transient error restarts the full sync, and any other stops the import.
 pub(super) fn refused(args: &[&[u8]], why: &str) -> Fault {
     const SHOWN_BYTES: usize = 64;
     if [UNKNOWN, "CLUSTERDOWN", "TRYAGAIN"].iter().any(|passing| why.starts_with(passing)) {
@@ -59,13 +57,13 @@ pub(super) fn refused(args: &[&[u8]], why: &str) -> Fault {
     Fault::Stop(format!("the source's {} cannot be executed here: {why}", shown.collect::<Vec<_>>().join(" ")))
 }
 
-/// Whether a write may use several slots, and does not divide by key.
+/// Returns whether a write may touch several slots and cannot be split by key.
 fn needs_driver(router: &Router, spec: &'static CommandSpec, args: &[&[u8]]) -> bool {
     let swaps = spec.is_swap() && Level::LONG_TRANSACTIONS.is_in_force();
     !router.is_undivided() && (swaps || spec.is_sort() || matches!(router.route(spec, args), Route::CrossSlot))
 }
 
-/// Adds a write to the parts of its shards.
+/// Adds a write to the part of each shard that it touches.
 fn place<'c>(router: &Router, parts: &mut [Part<'c>], (spec, db, args): Write<'c>) -> Result<(), Fault> {
     match router.route(spec, &args) {
         Route::One(position) => parts[position].push((spec, db, args)),
@@ -82,12 +80,10 @@ impl<'s> Sink<'s> {
         Self { server }
     }
 
-    /// Fails if a database has a key.
     pub(super) async fn check_empty(&self) -> Result<(), ImportError> {
         if self.server.count_all_keys().await? == 0 { Ok(()) } else { Err(ImportError::HasKeys) }
     }
 
-    /// Deletes all keys.
     pub(super) async fn clear(&self) -> Result<(), Fault> {
         self.apply(&Chunk { master: 0, writes: vec![(Db(0), vec!["FLUSHALL".into()])], reaches: None }).await
     }
@@ -134,7 +130,8 @@ impl<'s> Sink<'s> {
                 self.transact((spec, *db, args)).await?;
                 continue;
             }
-            // Writes with keys may be divided again, and must not pass one about all keys then.
+            // A keyless write goes in its own batch in a cluster: keyed writes may be rerouted and retried, and must
+            // not be reordered with it.
             let goes_alone =
                 server.spans_engines(spec, *db, &args) || (spec.keys.is_empty() && server.cluster.is_some());
             if goes_alone {
@@ -157,7 +154,7 @@ impl<'s> Sink<'s> {
         Ok(())
     }
 
-    /// Executes a write as a transaction across shards.
+    /// Executes a write as a cross-shard transaction.
     async fn transact(&self, (spec, db, args): Write<'_>) -> Result<(), Fault> {
         if !Level::TRANSACTIONS.is_in_force() {
             return Err(refused(&args, "its keys are in different slots; upgrade all nodes first"));
@@ -172,7 +169,7 @@ impl<'s> Sink<'s> {
             let reply = self.server.transact(job).await.bytes.into_vec();
             match ReplyReader::new(&reply).error().map(lossy) {
                 None => return Ok(()),
-                // Nothing was written.
+                // Nothing was written, so it is safe to retry.
                 Some(error) if error.starts_with("TRYAGAIN") || error.starts_with("CLUSTERDOWN") => {}
                 Some(error) => return Err(refused(&args, &error)),
             }
@@ -188,7 +185,7 @@ impl<'s> Sink<'s> {
         }
     }
 
-    /// Executes FUNCTION. Every master of a cluster sends the same change, so a repeated one is no error.
+    /// Executes FUNCTION. Every master of a cluster sends the same change, so a repeat is not an error.
     async fn change_libraries(&self, args: &[&[u8]]) -> Result<(), Fault> {
         let mut change = LibraryChange::parse(self.server, args).map_err(|error| refused(args, &error.to_string()))?;
         if let LibraryChange::Load { replaces, .. } | LibraryChange::Restore { replaces, .. } = &mut change {
@@ -204,8 +201,8 @@ impl<'s> Sink<'s> {
         changing.await.map_err(|error| refused(args, &error.to_string()))
     }
 
-    /// Executes the parts concurrently, and empties them. Those that were not executed are divided again: their slots may have
-    /// migrated.
+    /// Executes the parts concurrently, and empties them. A part that was not executed is routed again, because its
+    /// slots may have migrated.
     async fn submit(&self, router: &Arc<Router>, parts: &mut [Part<'_>], is_copy: bool) -> Result<(), Fault> {
         let (mut router, mut parts) = (Arc::clone(router), parts.iter_mut().map(std::mem::take).collect::<Vec<_>>());
         for _ in 0..ATTEMPTS_MAX {
@@ -235,7 +232,7 @@ impl<'s> Sink<'s> {
         Err(Fault::CopyAgain(NO_LEADER.to_owned()))
     }
 
-    /// Executes a write about all keys, once for each slot.
+    /// Executes a write that affects all keys, exactly once for each slot.
     async fn submit_to_all_slots(&self, write: Write<'_>, is_copy: bool) -> Result<(), Fault> {
         let part = &vec![write];
         let execute = |target: Target, scope: SlotSet| async move {
@@ -251,7 +248,7 @@ impl<'s> Sink<'s> {
         done.try_for_each(|(_, done)| done.unwrap_or_else(|| Err(Fault::CopyAgain(NO_LEADER.to_owned()))))
     }
 
-    /// Answers `false` if the part is to be sent again.
+    /// Returns `false` if the part must be retried.
     async fn execute_part(&self, to: Destination<'_>, part: &Part<'_>, is_copy: bool) -> Result<bool, Fault> {
         self.check_not_cancelled()?;
         let Some(replies) = self.attempt(to, part).await? else { return Ok(false) };
@@ -259,12 +256,12 @@ impl<'s> Sink<'s> {
             .zip(part)
             .find_map(|(reply, (_, _, args))| Some((lossy(ReplyReader::new(reply).error()?), args)));
         let Some((error, args)) = failed else { return Ok(true) };
-        // The commands of a copy may be executed twice, those of a stream may not.
+        // The commands of a full sync are idempotent, but those of the stream are not.
         let may_repeat = error == NO_LEADER || (is_copy && error.starts_with(UNKNOWN));
         if may_repeat {
             return Ok(false);
         }
-        // RESTORE does not say what is wrong with a value.
+        // RESTORE's error does not say what is wrong with the payload, so decode it here to find out.
         let cause = args
             .get(3)
             .filter(|_| args[0] == b"RESTORE")
@@ -273,7 +270,8 @@ impl<'s> Sink<'s> {
         Err(refused(args, &format!("{error}{cause}")))
     }
 
-    /// The replies to a part, or one error for all; `None` if it was not executed. It will not be executed later.
+    /// Submits a part once. Returns its replies or a single error for all of it, or `None` if it was not executed. In
+    /// every case the part cannot be executed later.
     async fn attempt(&self, (target, scope): Destination<'_>, part: &Part<'_>) -> Result<Option<Vec<u8>>, Fault> {
         let mut batch = CommandBatch::default();
         let fill =

@@ -1,4 +1,4 @@
-//! The source of an import: its masters, and the things that come from them.
+//! The source of an import: discovering and connecting to its masters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,19 +15,19 @@ use crate::server::network::remote::Remote;
 use crate::settings::{Setting, Settings};
 use crate::types::{Db, text};
 
-/// By so much the source's clock may be behind this one.
+/// How far the source's clock may be behind this server's.
 pub(super) const CLOCK_MARGIN_MS: i64 = 2_000;
 
-/// A reason why an import does not simply go on.
+/// An import failure, classified by how to recover from it.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum Fault {
-    /// A master cannot be talked to now.
+    /// A master is temporarily unreachable.
     #[error("{0}")]
     Link(String),
-    /// The keys here may differ from the source's. A full sync fixes that.
+    /// The local keys may differ from the source's. A full sync fixes that.
     #[error("{0}")]
     CopyAgain(String),
-    /// Another attempt would end the same way.
+    /// A permanent error.
     #[error("{0}")]
     Stop(String),
 }
@@ -38,10 +38,10 @@ impl From<io::Error> for Fault {
     }
 }
 
-/// A place in a master's stream.
+/// A position in a master's replication stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
-    /// The replication id; empty until the copy is complete.
+    /// The replication ID. Empty until the full sync is complete.
     pub(super) history: String,
     pub(super) offset: u64,
 }
@@ -49,11 +49,11 @@ pub(super) struct Position {
 /// A command with its database.
 pub(super) type Write = (Db, Vec<Vec<u8>>);
 
-/// Commands of one master. No transaction is divided between two chunks.
+/// Commands from one master. A transaction is never split across chunks.
 pub(super) struct Chunk {
     pub(super) master: usize,
     pub(super) writes: Vec<Write>,
-    /// The end of the commands in the stream; `None` for a part of the copy.
+    /// The stream position after these commands, or `None` for a chunk of the full sync.
     pub(super) reaches: Option<Position>,
 }
 
@@ -76,19 +76,18 @@ pub(super) struct Master {
     pub(super) slots: Option<String>,
 }
 
-/// The way to the source.
 pub(super) struct Source {
     pub(super) settings: Arc<Settings>,
-    /// Servers that know the masters.
+    /// The addresses to ask for the list of masters.
     pub(super) seeds: Vec<Address>,
 }
 
-/// Sends a command that the import cannot do without.
+/// Sends a command, and turns an error reply into a `Fault`.
 pub(super) async fn ask(remote: &mut Remote, args: &[&str]) -> Result<String, Fault> {
     remote.call(args).await?.map_err(|error| refusal(args[0], &error.0))
 }
 
-/// The fault that follows from an error of the source.
+/// Classifies an error reply from the source as transient or permanent.
 pub(super) fn refusal(command: &str, error: &str) -> Fault {
     let passes = ["LOADING", "BUSY", "NOMASTERLINK", "ERR max number"].iter().any(|code| error.starts_with(code));
     let problem = format!("the source rejected {command}: {}", text::auth_error(error));
@@ -101,12 +100,12 @@ pub(super) fn refusal(command: &str, error: &str) -> Fault {
     }
 }
 
-/// A field of INFO.
+/// Returns the value of a field in an INFO reply.
 pub(super) fn field<'i>(info: &'i str, name: &str) -> Option<&'i str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
-/// The masters with slots in the reply of `asked` to CLUSTER NODES.
+/// Parses the masters that have slots from the CLUSTER NODES reply of the node at `asked`.
 pub(super) fn masters_in(nodes: &str, asked: &Address) -> Result<Vec<Master>, Fault> {
     let mut masters = Vec::new();
     for line in nodes.lines() {
@@ -119,7 +118,7 @@ pub(super) fn masters_in(nodes: &str, asked: &Address) -> Result<Vec<Master>, Fa
         let Some((host, Ok(port))) = address.map(|(host, port)| (host, port.parse())) else {
             return Err(Fault::Stop(format!("a source master has no valid address in CLUSTER NODES: {line}")));
         };
-        // A node that has met no other does not know its address.
+        // A node that has never met another node reports an empty host for itself.
         let host = if host.is_empty() { &asked.host } else { host }.to_owned();
         masters.push(Master { address: Address { host, port }, slots: Some(slots.to_owned()) });
     }
@@ -137,7 +136,8 @@ impl Source {
         let file = |setting: Setting| {
             (!self.settings.string(setting).is_empty()).then(|| (setting.spec().name, self.settings.path(setting)))
         };
-        // Redis checks no names, so the certificates of its private CAs often have none. A public CA signs for anybody.
+        // Redis does not verify host names, so certificates from its private CAs often lack them. A public CA signs for
+        // anyone, so there the name must be verified.
         let ((setting, path), names) = match (file(Setting::TlsReplicationCaCertFile), file(Setting::TlsCaCertFile)) {
             (Some(own), _) => (own, Names::Checked),
             (None, Some(private)) => (private, Names::Ignored),
@@ -168,7 +168,7 @@ impl Source {
         Ok(remote)
     }
 
-    /// The masters, according to the first seed that answers.
+    /// Returns the masters, according to the first seed that responds.
     pub(super) async fn masters(&self) -> Result<Vec<Master>, Fault> {
         let mut found = self.masters_known_to(&self.seeds[0]).await;
         for seed in &self.seeds[1..] {
@@ -177,7 +177,7 @@ impl Source {
             }
         }
         let masters = found?;
-        // Only the two ends of a move know of it.
+        // Ask every master: only the source and the target of a slot migration report it.
         for Master { address, .. } in masters.iter().filter(|master| master.slots.is_some()) {
             if self.masters_known_to(address).await? != masters {
                 return Err(Fault::Link("the source masters disagree on slot ownership".to_owned()));
@@ -212,7 +212,7 @@ impl Source {
         Ok(vec![Master { address: address.clone(), slots: None }])
     }
 
-    /// Makes the masters seeds, for the case that the first one fails.
+    /// Adds a cluster's masters to the seeds, in case the first seed fails.
     pub(super) fn remember(&mut self, masters: &[Master]) {
         self.seeds.truncate(1);
         self.seeds.extend(masters.iter().filter(|master| master.slots.is_some()).map(|master| master.address.clone()));

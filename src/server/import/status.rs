@@ -1,4 +1,4 @@
-//! The state of an import, as its tasks share it and INFO shows it.
+//! The state of an import, shared by its tasks and reported by INFO.
 
 use std::time::Instant;
 
@@ -6,39 +6,37 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-/// The process's part in an import.
 #[derive(Default)]
 pub(in crate::server) struct Import {
     pub(super) status: Mutex<Status>,
-    /// Locked for the whole of a REPLICAOF.
+    /// Locked for the duration of a REPLICAOF command.
     pub(in crate::server) running: tokio::sync::Mutex<Option<Running>>,
     pub(super) survey_now: Notify,
 }
 
-/// The task of an import.
+/// A handle to the running import task.
 pub(in crate::server) struct Running {
-    /// The task ends when this is dropped.
+    /// Dropping this stops the task.
     pub(super) keep_on: watch::Sender<()>,
     pub(super) task: JoinHandle<()>,
 }
 
 impl Running {
-    /// Ends the task, and waits until it writes no more.
+    /// Stops the task, and waits until it no longer writes.
     pub(super) async fn abandon(self) {
         drop(self.keep_on);
-        // A panic is in the log already.
+        // A panic has already been logged.
         drop(self.task.await);
     }
 }
 
-/// The step that an import is at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Phase {
     Copying,
-    /// The copy is here, and the stream lags or is interrupted.
+    /// The full sync is done, but the stream lags or is interrupted.
     Behind,
     Level,
-    /// The import has all writes up to REPLICAOF NO ONE, and takes no more.
+    /// The import has applied all writes up to REPLICAOF NO ONE, and has stopped replicating.
     Complete,
     Stopped,
     /// Another node of the cluster runs the import.
@@ -57,35 +55,34 @@ impl Phase {
         }
     }
 
-    /// Is true if the copy is here and the stream is followed.
+    /// Returns whether the full sync is done and the stream is being followed.
     pub(in crate::server) fn has_copy(self) -> bool {
         matches!(self, Self::Behind | Self::Level)
     }
 }
 
-/// Facts about an import.
 #[derive(Clone, Debug)]
 pub(in crate::server) struct Status {
     pub(in crate::server) host: String,
     pub(in crate::server) port: u16,
     pub(in crate::server) phase: Phase,
-    /// The last thing that went wrong since the import was level.
+    /// The latest error since the import last caught up.
     pub(in crate::server) problem: String,
     pub(in crate::server) masters: usize,
     pub(in crate::server) copies: u64,
     pub(in crate::server) copied_keys: u64,
-    /// Data of modules that belong to no key, such as the definitions of indexes.
+    /// The number of skipped module data items that belong to no key, such as index definitions.
     pub(in crate::server) skipped_module_data: u64,
-    /// The executed bytes of all masters' streams.
+    /// The sum of the applied offsets of all masters' streams.
     pub(in crate::server) offset: u64,
     pub(in crate::server) lag_bytes: u64,
-    /// Every write that the source took before this Unix time is here.
+    /// Every write that the source accepted before this Unix time has been applied.
     pub(in crate::server) level_ms: Option<i64>,
     pub(super) switch_asked: Option<Instant>,
 }
 
 impl Default for Status {
-    /// The status of a process that finds a hold at its start.
+    /// The status of a process that finds an import hold at startup.
     fn default() -> Self {
         Self {
             host: String::new(),

@@ -1,4 +1,4 @@
-//! From the bytes of a replication stream to the writes that are executed here.
+//! Decodes a replication stream into the writes to execute.
 
 use super::arguments::{adapt_valkey, normalize, split_json_mset, valkey_follow_ups};
 use super::sink::refused;
@@ -11,25 +11,25 @@ use crate::types::{Db, UnixMs, text};
 
 const LIMITS: ParseLimits =
     ParseLimits { max_args: MULTIBULK_MAX_ARGS, max_bulk_bytes: BULK_MAX_BYTES_MAX, authenticated: true };
-/// The memory that keeping an argument takes besides its bytes.
+/// The memory overhead of buffering one argument.
 const ARGUMENT_BYTES: usize = 64;
 const TOO_LARGE: &str = "a command or transaction is too large";
 
 /// Decodes the stream of one master.
 #[derive(Default)]
 pub(super) struct Decoder {
-    /// The end of the last command outside a transaction. A new connection goes on from here.
+    /// The end of the last command outside a transaction. A new connection resumes from here.
     pub(super) position: Position,
     /// The database that is selected at `position`.
     db: Db,
-    /// The bytes behind `position`.
+    /// The bytes received after `position`.
     pub(super) input: Vec<u8>,
     parser: RequestParser,
-    /// The selected database and the writes of a transaction whose EXEC has not come.
+    /// The selected database and the writes of a transaction that still awaits its EXEC.
     open: Option<(Db, Vec<Write>)>,
-    /// The arguments that were parsed behind `position`.
+    /// The number of arguments parsed after `position`.
     arguments: usize,
-    /// Other masters have other keys.
+    /// Whether the source is a cluster, in which case this master has only some of the keys.
     is_of_cluster: bool,
     pub(super) is_valkey: bool,
 }
@@ -39,13 +39,13 @@ impl Decoder {
         Self { position, is_of_cluster, ..Self::default() }
     }
 
-    /// Forgets the bytes that a new connection brings again.
+    /// Prepares for a partial resync: discards the bytes after `position`, which the master will send again.
     pub(super) fn resume(&mut self, history: &str) {
         let position = Position { history: history.to_owned(), offset: self.position.offset };
         *self = Self { db: self.db, is_valkey: self.is_valkey, ..Self::new(position, self.is_of_cluster) };
     }
 
-    /// Takes all complete commands and transactions out of the input.
+    /// Consumes all complete commands and transactions from the input.
     pub(super) fn decode(&mut self, now: UnixMs) -> Result<Vec<Write>, Fault> {
         let damaged =
             |why: &dyn std::fmt::Display| Fault::Stop(format!("the source's replication stream cannot be read: {why}"));
@@ -76,11 +76,11 @@ impl Decoder {
                         done.append(&mut writes);
                     }
                 }
-                // They change no key. Every chunk is acknowledged, so GETACK needs no answer of its own.
+                // These change no keys. Every chunk is acknowledged anyway, so GETACK needs no separate reply.
                 b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" => {}
-                // The source has only cached the count.
+                // The source replicates PFCOUNT only because it cached the cardinality.
                 b"PFCOUNT" => {}
-                // It has succeeded at the source, and only MSET takes keys of several slots.
+                // MSETNX has already succeeded on the source, and only MSET can be split across slots.
                 b"MSETNX" => {
                     args[0] = "MSET".into();
                     writes.push((*db, args));
@@ -91,7 +91,7 @@ impl Decoder {
                         "the source replicates scripts instead of their effects; set its lua-replicate-commands to yes";
                     return Err(Fault::Stop(problem.to_owned()));
                 }
-                // One master's deletion must not hit a key that another master has now.
+                // A deletion on one master must not remove keys that belong to another master.
                 b"FLUSHALL" | b"FLUSHDB" | b"SFLUSH" | b"RESTORE-ASKING" | b"CLUSTER" | b"TRIMSLOTS"
                     if self.is_of_cluster =>
                 {
@@ -122,7 +122,8 @@ impl Decoder {
     }
 }
 
-/// Redis 6 sends times to live. Counted from the shards' time, which lags, they would end too early.
+/// Converts a relative TTL, as Redis 6 replicates it, to an absolute time. The shards' time lags during an import, so a
+/// relative TTL would expire too early.
 fn with_absolute_expiry(mut args: Vec<Vec<u8>>, now: UnixMs) -> Vec<Vec<u8>> {
     let option = |word: &[u8]| (3..args.len()).find(|&at| args[at].eq_ignore_ascii_case(word));
     let found = match &args[0][..] {

@@ -1,7 +1,8 @@
-//! Finds out whether an import is level.
+//! Determines whether an import has caught up with its source.
 //!
-//! A stream does not say how much of it is still to come. So the survey asks all masters for their offsets, and waits
-//! until the sink has reached them. Then every write is here that the source took before the question.
+//! A stream does not tell how much of it is outstanding. So the survey polls all masters for their offsets, and waits
+//! until the sink has reached them. At that point every write that the source accepted before the poll has been
+//! applied.
 
 use std::time::{Duration, Instant};
 
@@ -14,12 +15,12 @@ use crate::runtime::join_all;
 use crate::server::Server;
 use crate::server::network::remote::Remote;
 
-/// The pause between two questions.
+/// The poll interval.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// An import that lags less is called level.
+/// An import that lags less than this is in `Phase::Level`.
 const LEVEL_LAG_MS: i64 = 1000;
 
-/// The ends of all streams, and a moment before the masters were asked for them.
+/// The end offsets of all streams, and a time just before the masters were polled for them.
 struct Goal {
     asked: Instant,
     asked_ms: i64,
@@ -27,14 +28,15 @@ struct Goal {
 }
 
 impl Goal {
-    /// The bytes that are missing; `None` if the positions are of other histories.
+    /// Returns the bytes not yet applied, or `None` if a replication ID differs.
     fn lag_bytes(&self, applied: &[Position]) -> Option<u64> {
         let pairs = self.ends.iter().zip(applied);
         pairs.map(|(end, at)| (end.history == at.history).then(|| end.offset.saturating_sub(at.offset))).sum()
     }
 }
 
-/// Keeps the status up to date. Returns when an operator waits for the switch and the import is level.
+/// Keeps the status up to date. Returns once a switchover was requested and the import has caught up with a poll made
+/// after that request.
 pub(super) async fn until_switch(
     server: &Server,
     source: &Source,
@@ -83,7 +85,7 @@ pub(super) async fn until_switch(
     }
 }
 
-/// The end of a master's stream. The connection is kept unless it fails.
+/// Returns the current end of a master's stream. The connection in `kept` is reused until it fails.
 async fn end_of(
     source: &Source,
     master: &Master,

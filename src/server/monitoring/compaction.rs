@@ -1,6 +1,8 @@
-//! Keeps resident memory close to used memory, by [compacting](crate::types::compaction) the replicas in memory.
+//! Keeps resident memory close to used memory, by [compacting](crate::types::compaction) the in-memory data of the
+//! replicas.
 //!
-//! It has a thread of its own, without an allocator cache: a cache would hand out the block that the last move has freed.
+//! Compaction runs on its own thread with the allocator's thread cache disabled, because the cache would hand back the
+//! block that the previous move has just freed.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -20,22 +22,22 @@ use crate::{clock, runtime};
 
 /// How long a step holds a store's lock.
 const STEP: Duration = Duration::from_micros(800);
-/// How often a pass measures the memory, and returns the pages that it has emptied.
+/// How often a pass measures the memory, and releases the emptied pages to the operating system.
 const PURGE_INTERVAL: Duration = Duration::from_millis(20);
-/// A pass begins when it may free this part of the used memory, and at least [`GAIN_MIN_BYTES`].
+/// A pass starts when it could free more than the used memory divided by this, and more than [`GAIN_MIN_BYTES`].
 const GAIN_DIVISOR: u64 = 16;
 const GAIN_MIN_BYTES: u64 = 1 << 20;
-/// How long fragmentation that a pass has left counts as unavoidable. A snapshot may have shared the data. The time doubles with
-/// each pass in vain.
+/// How long the fragmentation left by a pass is considered unavoidable. It is retried afterwards, because a snapshot
+/// may have been sharing the data. The delay doubles with each unproductive pass.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 
-/// What earlier passes say about the next.
+/// Decides from earlier passes when the next one is due.
 #[derive(Default)]
 struct Schedule {
-    /// The fragmented bytes that another pass would leave too.
+    /// The fragmented bytes that another pass is not expected to free.
     unavoidable_bytes: u64,
-    /// When that is retried, and how long the pause was.
+    /// When `unavoidable_bytes` expires, and the current backoff.
     retry: Option<(Instant, Duration)>,
 }
 
@@ -46,7 +48,8 @@ impl Schedule {
         fragmented_bytes - self.unavoidable_bytes > (used_bytes / GAIN_DIVISOR).max(GAIN_MIN_BYTES)
     }
 
-    /// While passes move much, what they leave may be new.
+    /// Records a finished pass. The bytes that it moved are not counted as unavoidable: after a productive pass, the
+    /// remaining fragmentation may be new.
     fn note_pass(&mut self, now: Instant, moved_bytes: u64, fragmented_bytes: u64) {
         let in_vain = self.retry.filter(|_| moved_bytes < GAIN_MIN_BYTES);
         let pause = in_vain.map_or(RETRY_MIN, |(_, pause)| RETRY_MAX.min(2 * pause));
@@ -55,7 +58,8 @@ impl Schedule {
     }
 }
 
-/// The pause after a step, as a multiple of the step. Compaction takes more than a quarter of the time only to stay near `maxmemory`.
+/// Returns the pause after a step, as a multiple of the step's duration. Compaction takes more than a quarter of the
+/// time only when that is needed to stay near `maxmemory`.
 fn pause_factor(used_bytes: u64, fragmented_bytes: u64, max_bytes: u64) -> f64 {
     match ((used_bytes + fragmented_bytes) * 100).checked_div(max_bytes).unwrap_or(0) {
         _ if fragmented_bytes < used_bytes / GAIN_DIVISOR => 19.0,
@@ -65,20 +69,18 @@ fn pause_factor(used_bytes: u64, fragmented_bytes: u64, max_bytes: u64) -> f64 {
     }
 }
 
-/// The compaction of a process.
 #[derive(Default)]
 pub(in crate::server) struct Compactor {
     schedule: Mutex<Schedule>,
     thread: Mutex<Option<Thread>>,
     is_requested: AtomicBool,
-    /// When the current pass began.
     running_since: Mutex<Option<Instant>>,
-    /// Bytes in the allocator's pages and in slabs that hold nothing, at the last sample.
+    /// Unused bytes in the allocator's active pages and in slabs, at the last sample.
     pub(in crate::server) fragmented_bytes: AtomicU64,
-    /// Allocations that were moved, and those that were left in place.
+    /// The numbers of allocations that were moved, and that were left in place.
     pub(in crate::server) moved: AtomicU64,
     pub(in crate::server) kept: AtomicU64,
-    /// The duration of the finished passes.
+    /// The total duration of the finished passes.
     pub(in crate::server) total_ms: AtomicU64,
 }
 
@@ -88,7 +90,6 @@ impl Compactor {
         self.fragmented_bytes.store(unused_bytes, Relaxed);
     }
 
-    /// How long the current pass has run.
     pub(in crate::server) fn running_for(&self) -> Option<Duration> {
         self.running_since.lock().map(|since| since.elapsed())
     }
@@ -99,7 +100,7 @@ impl Compactor {
 }
 
 impl Server {
-    /// Starts a pass if the last sample calls for one.
+    /// Starts a pass if the last sample shows enough fragmentation.
     pub(in crate::server) fn compact_if_due(self: &Arc<Self>) {
         let compactor = &self.compactor;
         let (used_bytes, fragmented_bytes) = (self.used_memory.load(Relaxed), compactor.fragmented_bytes.load(Relaxed));
@@ -110,13 +111,13 @@ impl Server {
         }
     }
 
-    /// Starts a pass, behind the one that is running.
+    /// Requests a pass. It starts after the running one, if any.
     pub(in crate::server) fn compact(self: &Arc<Self>) {
         self.compactor.is_requested.store(true, Relaxed);
         let mut running = self.compactor.thread.lock();
         if running.is_none() {
             let (server, builder) = (Arc::downgrade(self), thread::Builder::new().stack_size(THREAD_STACK_BYTES));
-            // If no thread can be had, the next sample tries again.
+            // If the thread cannot be spawned, the next request retries.
             let spawned = builder.name("kvorum-compact".to_owned()).spawn(move || serve_requests(&server));
             *running = spawned.ok().map(|handle| handle.thread().clone());
         }
@@ -148,7 +149,7 @@ fn run_pass(server: &Server, is_in_sparse_slab: fn(usize) -> bool) {
         pause_factor(usage.allocated, compactor.fragmented_bytes.load(Relaxed), max_bytes)
     };
     let (mut factor, mut purged_at) = (purge(), begun);
-    // A replica that is closed meanwhile must not stay open for this.
+    // Hold weak references, so that the pass does not keep a closed replica alive.
     for shard in Vec::from_iter(server.replicas().iter().map(Arc::downgrade)) {
         compaction.rewind();
         while let Some(held) = shard.upgrade().and_then(|shard| compact_memory(&shard, &mut compaction, STEP)) {

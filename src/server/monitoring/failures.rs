@@ -1,6 +1,7 @@
-//! Finds the background work that keeps failing, from what it logs. So no task has to report to the status itself.
+//! Detects repeatedly failing background tasks from their log events, so that no task has to report its own status.
 //!
-//! A failure is a warning or an error with a field `error`. One with a field `client`, `peer` or `command` concerns a single request.
+//! A failure is a warning or an error with an `error` field. Events with a `client`, `peer` or `command` field concern
+//! a single request, and are ignored.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -14,13 +15,13 @@ use crate::clock;
 use crate::ordered::VecMap;
 use crate::stats::problems::{Code, Problem};
 
-/// Work keeps failing after so many failures, over at least this time.
+/// A task counts as failing after this many failures that span at least `SPAN_MIN`.
 const FAILURES_MIN: u64 = 3;
 const SPAN_MIN: Duration = Duration::from_secs(5);
-/// A failure after a longer pause begins a new series.
+/// A failure after a longer gap starts a new series.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// By the place in the source that logs them, which bounds their number.
+/// Keyed by the source location of the log event, which bounds the map's size.
 static SERIES: Mutex<VecMap<&'static str, Series>> = Mutex::new(VecMap::new());
 
 struct Series {
@@ -40,7 +41,8 @@ impl Series {
         self.count >= FAILURES_MIN && self.last - self.first >= SPAN_MIN
     }
 
-    /// Success is not logged, so a series ends when the next failure is overdue, even for a task that backs off.
+    /// Successes are not logged, so a series ends when its next failure is overdue. The threshold allows for a task
+    /// that backs off.
     fn has_ended(&self, now: Instant) -> bool {
         now - self.last
             > if self.is_established() { PAUSE_MAX.min(2 * self.longest_pause + SPAN_MIN) } else { PAUSE_MAX }
@@ -59,7 +61,7 @@ impl Series {
     }
 }
 
-/// Sees the server's warnings and errors, whatever `loglevel` says.
+/// Receives all of the server's warnings and errors, regardless of `loglevel`.
 pub(super) struct FailureLayer;
 
 impl<S: Subscriber> Layer<S> for FailureLayer {

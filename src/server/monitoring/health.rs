@@ -1,4 +1,4 @@
-//! The answers of the HTTP port: liveness, readiness, and the metrics of the process, its log and its shards.
+//! The endpoints of the HTTP port: liveness, readiness, and the metrics of the process, its log and its shards.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,17 +18,18 @@ use crate::shard::Shard;
 use crate::stats::cpu::CpuTimes;
 use crate::stats::problems::{Code, Problems};
 
-/// For how long scrapes get the same problems, and how long one waits for them.
+/// How long the list of problems is cached for scrapes.
 const PROBLEMS_AGE_MAX: Duration = Duration::from_secs(1);
 const PROBLEMS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The process from its start to its end.
+/// The health state of the process. It exists before the `Server` does.
 #[derive(Default)]
 pub(in crate::server) struct Health {
-    /// Set when clients are served.
+    /// Set once the server serves clients.
     pub(in crate::server) server: OnceLock<Arc<Server>>,
     pub(in crate::server) is_ending: AtomicBool,
-    /// The port has no authentication, so scrapes share one round of questions to the other nodes.
+    /// The cached problems. The port has no authentication, so scrapes must not each trigger requests to the other
+    /// nodes.
     problems: tokio::sync::Mutex<Option<(Instant, Problems)>>,
 }
 
@@ -77,7 +78,8 @@ impl Source for Health {
         self.server.get().filter(|_| !self.is_ending.load(Relaxed)).and_then(|server| why_broken(server))
     }
 
-    /// One shard without a leader does not count: it would take all nodes out of a load balancer at once.
+    /// A single leaderless shard does not make a node unready: that would remove all nodes from a load balancer at
+    /// once.
     fn why_not_ready(&self) -> Option<String> {
         let Some(server) = self.server.get() else { return Some("the dataset is loading".to_owned()) };
         let router = server.router();
@@ -96,8 +98,8 @@ impl Source for Health {
     }
 }
 
-/// The reason why nothing but a restart helps, if that is so. A node of a cluster stays when the replica of one shard has
-/// ended, which is opened again. Without its metadata it would follow no change of the cluster.
+/// Returns the reason if only a restart can fix this server. On a cluster node, a stopped shard replica does not count,
+/// because it is reopened. A stopped metadata replica does, because the node would miss all cluster changes.
 pub(in crate::server) fn why_broken(server: &Server) -> Option<String> {
     if let Some(error) = server.log.failure() {
         return Some(format!("the Raft log is no longer writable: {error}"));
@@ -203,12 +205,12 @@ fn write_shards(page: &mut Exposition, server: &Server) {
     });
 }
 
-/// The locks of transactions across shards, on the shards that this node leads.
+/// The locks held by cross-shard transactions on the shards that this node leads.
 #[derive(Default)]
 pub(in crate::server) struct HeldLocks {
     pub(in crate::server) slots: usize,
     pub(in crate::server) stuck_transactions: usize,
-    /// The longest time for which a transaction with locks has not advanced.
+    /// The longest time that a lock-holding transaction has gone without progress.
     pub(in crate::server) oldest: Duration,
 }
 

@@ -1,14 +1,15 @@
-//! Logs, under Redis's levels.
+//! Logging, with Redis's log levels.
 //!
-//! | `loglevel` | of this server | of the libraries it uses |
+//! | `loglevel` | kvorum | libraries |
 //! |---|---|---|
 //! | `debug` | everything | debug and up; warnings and errors of openraft |
 //! | `verbose` | debug and up | warnings and errors |
-//! | `notice` | information and up | warnings and errors; errors of openraft |
+//! | `notice` | info and up | warnings and errors; errors of openraft |
 //! | `warning` | warnings and errors | errors |
 //! | `nothing` | nothing | nothing |
 //!
-//! openraft warns with every heartbeat that a peer does not answer; `cluster::observer` says that the peer is away.
+//! openraft is filtered more strictly because it warns on every heartbeat to an unreachable peer. `cluster::observer`
+//! reports such a peer instead.
 //!
 //! Every event is one line: control characters in its message and fields are escaped here.
 
@@ -32,7 +33,6 @@ use crate::settings::{Setting, Settings};
 use crate::types::text::{lines, one_line};
 
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
-/// The log file, if there is one.
 static LOG_FILE: OnceLock<LogFile> = OnceLock::new();
 
 struct LogFile {
@@ -41,7 +41,8 @@ struct LogFile {
 }
 
 impl LogFile {
-    /// The file that the path names now. Rotation rules for Redis send no signal, because Redis opens the file for each line.
+    /// Returns the log file, reopening it if it has been rotated. Rotation rules written for Redis send no signal,
+    /// because Redis opens the file for each line.
     fn current(&self) -> Arc<File> {
         let identity = |found: io::Result<std::fs::Metadata>| found.ok().map(|it| (it.dev(), it.ino()));
         let open = identity(self.file.read().metadata());
@@ -55,7 +56,7 @@ impl LogFile {
     fn reopen(&self) -> io::Result<()> {
         let is_new = !self.path.exists();
         let file = open(&self.path)?;
-        // A new file is read by those who may read the one before it.
+        // A new file inherits the permissions of the previous one.
         if is_new {
             file.set_permissions(self.file.read().metadata()?.permissions())?;
         }
@@ -64,7 +65,7 @@ impl LogFile {
     }
 }
 
-/// Where a line goes: the log file as it is now, or the standard output.
+/// The destination of a log line: the current log file, or stdout if `None`.
 struct Output(Option<Arc<File>>);
 
 impl Output {
@@ -89,23 +90,18 @@ impl Write for Output {
     }
 }
 
-/// Why there are no logs.
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
-    /// The log file cannot be opened.
     #[error("cannot open the log file '{path}'")]
     File {
-        /// The value of `logfile`.
         path: String,
-        /// Why.
         source: io::Error,
     },
-    /// Something else has set up logging in this process.
     #[error("logging is already initialized")]
     Twice,
 }
 
-/// Starts logging to `logfile`, or the standard output, at `loglevel`. Once in a process.
+/// Starts logging to `logfile`, or to stdout. Can be called only once per process.
 pub fn start(settings: &Settings) -> Result<(), LoggingError> {
     let (filter, handle) = reload::Layer::new(targets(settings.word(Setting::Loglevel)));
     let path = settings.string(Setting::Logfile);
@@ -123,7 +119,7 @@ pub fn start(settings: &Settings) -> Result<(), LoggingError> {
         "message" => write!(out, "{}", one_line(format_args!("{value:?}"))),
         name => write!(out, "{name}={}", one_line(format_args!("{value:?}"))),
     });
-    // Who reads the lines may be gone: that is no reason to write about it.
+    // Do not report write errors: the reader of the log may simply have gone away.
     let layer = fmt::layer().with_target(false).with_ansi(ansi).with_writer(Output::now).log_internal_errors(false);
     let lines = layer.fmt_fields(fields.delimited(" ")).with_filter(filter);
     let failures = FailureLayer.with_filter(Targets::new().with_target(env!("CARGO_PKG_NAME"), LevelFilter::WARN));
@@ -133,11 +129,12 @@ pub fn start(settings: &Settings) -> Result<(), LoggingError> {
     FILTER.set(handle).map_err(|_| LoggingError::Twice)
 }
 
-/// The panic with which tokio ends a task that returns from `block_in_place` after its runtime has shut down, and then waits for a
-/// timer. That is no defect: runtimes shut down only when everything is on disk.
+/// The message with which tokio panics in a task that returns from `block_in_place` after its runtime has shut down,
+/// and then awaits a timer. This is harmless: runtimes shut down only when everything is on disk.
 const RUNTIME_ENDED: &str = "A Tokio 1.x context was found, but it is being shutdown.";
 
-/// Reports panics in the log and on standard error. Rust's own hook would print the data that a message quotes.
+/// Installs a hook that reports panics to the log and to stderr. Rust's default hook would print any user data that a
+/// message quotes.
 fn log_panics() {
     std::panic::set_hook(Box::new(|panic| {
         if panic.payload_as_str() == Some(RUNTIME_ENDED) {
@@ -154,7 +151,8 @@ fn log_panics() {
     }));
 }
 
-/// Cuts a panic message where `Debug` begins a string or a list of bytes, or where `str` quotes the text that it could not slice.
+/// Truncates a panic message before any data that it may quote: a `Debug` string or byte list, or the text in a `str`
+/// slicing error.
 fn without_data(message: &str) -> String {
     let start = ["\"", "[", " of `", " slicing `", " inside '"].iter().filter_map(|mark| message.find(mark)).min();
     start.map_or_else(|| message.to_owned(), |start| format!("{}…", &message[..start]))
@@ -164,14 +162,13 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).open(path)
 }
 
-/// Writes several lines to the log, without a time or level.
+/// Writes raw lines to the log, without a timestamp or level.
 pub fn print(text: &str) {
     let mut output = Output::now();
-    // Nobody may be reading.
+    // Ignore errors: the reader may have gone away.
     let _ = output.write_all(lines(text).to_string().as_bytes()).and_then(|()| output.flush());
 }
 
-/// Reopens the log file, and says so in it.
 pub fn reopen() {
     let Some(log) = LOG_FILE.get() else { return };
     match log.reopen() {
@@ -180,10 +177,10 @@ pub fn reopen() {
     }
 }
 
-/// Applies a changed `loglevel`. Does nothing where [`start`] was not called.
+/// Applies a changed `loglevel`. A no-op if [`start`] was not called.
 pub fn apply_level(settings: &Settings) {
     if let Some(handle) = FILTER.get() {
-        // It fails only when the subscriber is gone, and then nothing logs.
+        // This fails only if the subscriber is gone, in which case nothing is logged anyway.
         let _ = handle.reload(targets(settings.word(Setting::Loglevel)));
     }
 }

@@ -1,4 +1,4 @@
-//! What the process uses of memory, as the allocator and the kernel see it.
+//! The memory usage of the process, as reported by the allocator and the kernel.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -7,7 +7,7 @@ pub use crate::cluster::{AllocatorUsage, allocator};
 pub use crate::stats::machine::{allowed_total, container_limit, machine_total};
 use crate::types::compaction;
 
-/// Resident set size of the process in bytes.
+/// Returns the resident set size of the process in bytes.
 pub fn resident_set() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm")
         .ok()
@@ -16,26 +16,28 @@ pub fn resident_set() -> u64 {
     pages * rustix::param::page_size() as u64
 }
 
-/// Gives the allocator's free pages back to the operating system (`MEMORY PURGE`).
+/// Releases the allocator's free pages to the operating system (`MEMORY PURGE`).
 pub fn purge() {
     crate::runtime::purge_allocator();
 }
 
-/// Disables this thread's cache of free blocks. Returns the test for [`Compaction::new`](compaction::Compaction::new).
+/// Disables the allocator's cache for this thread. Returns the sparse-slab predicate for
+/// [`Compaction::new`](compaction::Compaction::new).
 pub(super) fn prepare_thread_for_compaction() -> fn(usize) -> bool {
-    // A program that embeds the server may have another allocator, whose addresses jemalloc must not be asked about.
+    // A program that embeds the server may use another allocator, whose addresses must not be passed to jemalloc.
     let uses_jemalloc = tikv_jemalloc_ctl::thread::allocatedp::read().is_ok_and(|allocated| {
         let before = allocated.get();
         drop(std::hint::black_box(Box::new(0_u8)));
         allocated.get() != before
     });
     #[expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
-    // SAFETY: the value of this name is a `bool`.
+    // SAFETY: `thread.tcache.enabled` takes a `bool`.
     let disabled = unsafe { tikv_jemalloc_ctl::raw::write(b"thread.tcache.enabled\0", false) };
     if uses_jemalloc && disabled.is_ok() { is_in_sparse_slab } else { |_| false }
 }
 
-/// Asks jemalloc about the slab that has an address of a live allocation.
+/// Returns whether the jemalloc slab that contains `address` is sparsely used. The address must be that of a live
+/// allocation.
 fn is_in_sparse_slab(mut address: usize) -> bool {
     static QUERY: LazyLock<Option<[usize; 3]>> = LazyLock::new(|| {
         let mut query = [0; 3];
@@ -43,13 +45,13 @@ fn is_in_sparse_slab(mut address: usize) -> bool {
         found.ok().map(|()| query)
     });
     let Some(query) = &*QUERY else { return false };
-    // Free regions, all regions, and bytes.
+    // The output: the slab's free regions, total regions, and size in bytes.
     let mut slab = [0_usize; 3];
     let mut slab_bytes = size_of_val(&slab);
     let (answer, question) = (slab.as_mut_ptr().cast(), (&raw mut address).cast());
     #[expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
-    // SAFETY: the query reads one pointer and writes three numbers, and checks both lengths. It looks the pointer up in its own
-    // map of pages, which has every live allocation.
+    // SAFETY: the query reads one pointer and writes three numbers, and checks both lengths. jemalloc looks the pointer
+    // up in its own page map, which covers every live allocation.
     let status = unsafe {
         tikv_jemalloc_sys::mallctlbymib(
             query.as_ptr(),
@@ -63,41 +65,44 @@ fn is_in_sparse_slab(mut address: usize) -> bool {
     status == 0 && compaction::is_sparse(slab[0], slab[1])
 }
 
-/// The read-only parts of the program and of its libraries.
+/// The read-only mappings of the executable and its libraries.
 pub(in crate::server) struct ProgramPages(Vec<Range<usize>>);
 
 impl ProgramPages {
-    /// To be called while no other thread can resolve a name: the C library maps files for that, and unmaps some again.
+    /// Must be called while no other thread can resolve a name: for that the C library maps files, and unmaps some of
+    /// them again.
     pub(in crate::server) fn find() -> Self {
         Self(unchanged_file_mappings(&std::fs::read_to_string("/proc/self/smaps").unwrap_or_default()))
     }
 
-    /// Leaves only those pages resident that are used from now on. Relocation tables, static initialisers and the code that
-    /// reads settings and opens files have run once, and are not needed again.
+    /// Drops these pages from the resident set, so that only those used from now on become resident again. Relocation
+    /// tables, static initialisers and the startup code have run once and are no longer needed.
     ///
-    /// The pages stay in the page cache until the kernel needs the room, so a further use costs no read from the disk.
+    /// The pages stay in the page cache until the kernel evicts them, so using one again needs no disk read.
     pub(in crate::server) fn unmap(self) {
         for range in self.0 {
             let start = std::ptr::without_provenance_mut(range.start);
             #[expect(unsafe_code, reason = "there is no safe interface to madvise")]
-            // SAFETY: the range is a read-only mapping of a file without private copies of pages, so the next access maps the
-            // same bytes again. The dynamic linker made it when the program started, and never removes it.
+            // SAFETY: the range is a read-only file mapping without private copies of pages, so the next access maps
+            // the same bytes again. The dynamic linker created the mapping at program start, and never removes it.
             let _ = unsafe { libc::madvise(start, range.len(), libc::MADV_DONTNEED) };
         }
     }
 }
 
-/// The private read-only mappings of files in which no page was changed, by a relocation or a debugger for instance.
+/// Returns the private read-only file mappings in which no page was modified, for example by a relocation or a
+/// debugger.
 fn unchanged_file_mappings(smaps: &str) -> Vec<Range<usize>> {
     let (mut found, mut candidate) = (Vec::new(), None);
-    // Every process has a stack. An emulated /proc that reports none cannot be trusted about changed pages.
+    // Every process has anonymous pages, if only its stack. An emulated /proc that reports none cannot be trusted about
+    // modified pages.
     if smaps.lines().filter_map(|line| line.strip_prefix("Anonymous:")).all(|size| size.trim() == "0 kB") {
         return found;
     }
     for line in smaps.lines() {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["Anonymous:" | "Swap:", kib, _] if kib != "0" => candidate = None,
-            // The last field of a mapping.
+            // `VmFlags` is the last field of a mapping.
             ["VmFlags:", ..] => found.extend(candidate.take()),
             [addresses, "r--p" | "r-xp", _offset, _device, _inode, path, ..] if path.starts_with('/') => {
                 let parse = |address| usize::from_str_radix(address, 16).ok();

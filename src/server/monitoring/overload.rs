@@ -1,4 +1,5 @@
-//! Notices that requests arrive faster than this process serves them. Nothing is refused for that: the status only warns.
+//! Detects that requests arrive faster than this process serves them. This only raises a warning in the status; no
+//! request is rejected.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,26 +11,27 @@ use crate::clock;
 use crate::runtime::{self, RunQueue};
 use crate::stats::problems::{Code, Problem};
 
-/// A wait for a turn from which it counts as long.
+/// A wait in the run queue counts as long from this duration on.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(100);
-/// Long waits need not be consecutive: the clients of one log entry become ready together, so the backlog comes in bursts.
+/// The window in which long waits are counted. They need not be consecutive: the clients of one log entry become ready
+/// together, so the backlog comes in bursts.
 const WINDOW: Duration = Duration::from_secs(5);
-/// Overload is so many long waits within the window, with this sum. One long command causes only one.
+/// Overload requires this many long waits in the window, totalling at least `LONG_WAITS_SUM_MIN`. A single slow command
+/// causes only one.
 const LONG_WAITS_MIN: usize = 3;
 const LONG_WAITS_SUM_MIN: Duration = Duration::from_secs(1);
-/// The longest that any other queue stands without a warning.
+/// A backlog in any other queue counts as overload from this age on.
 const BACKLOG_AGE_MAX: Duration = Duration::from_secs(1);
-/// How long the warning stays. The backlog comes and goes with the clients' requests.
+/// How long the warning persists, because the backlog fluctuates with the clients' requests.
 const WARNING_LASTS: Duration = Duration::from_secs(3);
 
-/// What the samples have found.
 #[derive(Default)]
 pub(in crate::server) struct Overload {
-    /// The end and the length of each long wait within the window.
+    /// The end time and duration of each long wait in the window.
     long_waits: Mutex<Vec<(Instant, Duration)>>,
-    /// When overload was last seen, and how long requests had been queuing then.
+    /// When overload was last detected, and the queuing delay at that time.
     seen: Mutex<Option<(Instant, Duration)>>,
-    /// Held while a sample waits for its turn.
+    /// Held while a probe task is queued, so that there is only one at a time.
     sampling: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -50,8 +52,8 @@ impl Overload {
         }
     }
 
-    /// Times an empty task in the run queues of connections and of `forwarded` requests, and notes the age of the oldest
-    /// backlog elsewhere.
+    /// Measures how long an empty task waits in the run queues of connections and of `forwarded` requests.
+    /// `backlog_age` is the age of the oldest backlog in any other queue.
     pub(in crate::server) fn sample(
         self: &Arc<Self>,
         forwarded: Option<&Arc<RunQueue>>,
@@ -83,7 +85,7 @@ impl Overload {
 mod tests {
     use super::*;
 
-    /// Samples begin 100 ms after the end of the previous one.
+    /// Simulates samples, each of which starts 100 ms after the previous one ended.
     fn is_overload(waits_ms: &[u64]) -> bool {
         let (overload, mut now) = (Overload::default(), clock::instant());
         for wait in waits_ms.iter().copied().map(Duration::from_millis) {

@@ -1,4 +1,4 @@
-//! The [problems](crate::stats::problems) that a process finds in itself.
+//! Detects the [problems](crate::stats::problems) of this process.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,11 +15,11 @@ use crate::shard::search::Build;
 use crate::stats::problems::{Code, FIRST_INDEX_BUILD, Problem, Problems};
 use crate::types::human;
 
-/// Memory or disk is low when less than this part of it is free.
+/// Memory or disk space is low when less than the total divided by this is free.
 const LOW_DIVISOR: u64 = 10;
 
 impl Server {
-    /// The problems of the whole cluster, or of the standalone server.
+    /// Returns the problems of the whole cluster, or of the standalone server.
     pub(in crate::server) async fn all_problems(&self) -> Problems {
         match self.cluster.as_ref() {
             Some(node) => status::problems(node).await,
@@ -27,7 +27,7 @@ impl Server {
         }
     }
 
-    /// The problems that are known without asking another node.
+    /// Returns the problems that can be determined without contacting another node.
     pub(in crate::server) fn local_problems(&self) -> Problems {
         let shards = self.replicas();
         let is_disk_full = self.log.is_disk_full() || shards.iter().any(|shard| shard.space.is_full());
@@ -53,7 +53,7 @@ impl Server {
         found.into_iter().flatten().chain(own).chain(self.backup_status().coded_problems()).collect()
     }
 
-    /// The problems that a cluster's status cannot derive from the metadata and from the figures in a node's report.
+    /// Returns the problems that the cluster status cannot derive from the metadata and the figures in a node's report.
     pub(in crate::server) fn process_problems(&self) -> Vec<Problem> {
         let found = [
             why_broken(self).map(|why| Code::NotReady.with(why)),
@@ -76,7 +76,7 @@ impl Server {
         found.into_iter().flatten().chain(failures::problems()).collect()
     }
 
-    /// Puts a SET through the checks that a client's would meet, so that no cause of a refusal can be missing from the list.
+    /// Runs a SET through the real admission checks, so that every cause of rejected writes shows up as a problem.
     fn refusal_problem(&self) -> Option<Problem> {
         if self.answers_busy() {
             let text = "a script has run for longer than busy-reply-threshold, and requests get BUSY; wait, or send SCRIPT KILL";

@@ -1,4 +1,4 @@
-//! Tells the marks of backups which users, programs and settings are in force.
+//! Supplies the current users, scripts, libraries and settings that each backup mark records.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::server::Server;
 use crate::server::scripts::{LIBRARY, SCRIPT};
 
 impl Server {
-    /// Lets marks be taken. It does nothing without backups.
+    /// Registers the callback that backups need before they can take marks. A no-op if backups are not configured.
     pub(in crate::server) fn describe_to_backups(self: &Arc<Self>) {
         let Some(backups) = self.backups.get() else { return };
         let (server, cached) = (Arc::downgrade(self), Mutex::new((None, Arc::new(Vec::new()))));
@@ -19,7 +19,7 @@ impl Server {
             let server = server.upgrade().ok_or_else(|| io::Error::other("the server is shutting down"))?;
             let epoch = server.metadata().map_or(0, |metadata| metadata.epoch());
             let clock_step_ms = crate::clock::pending_step_ms() / 1000 * 1000;
-            // Read first, so that a change during the encoding is seen next time.
+            // Read the versions before the data, so that a change during encoding is picked up by the next call.
             let versions =
                 Some((epoch, clock_step_ms, server.settings.generation(), server.acl.generation.load(Relaxed)));
             let mut cached = cached.lock();

@@ -1,4 +1,4 @@
-//! The process's part in backups ([`crate::cluster::backup`]): their start, and their metrics.
+//! Starts backups ([`crate::cluster::backup`]) and exports their metrics.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::metrics::Exposition;
 use crate::server::Server;
 
 impl Server {
-    /// Starts the backup tasks. `standalone` is the metadata of a server that is in no cluster.
+    /// Starts the backup tasks. `standalone` is the metadata of a standalone server.
     pub(in crate::server) fn start_backups(
         self: &Arc<Self>,
         configured: Configured,
@@ -26,13 +26,12 @@ impl Server {
         self.cluster.as_ref().inspect(|node| backups.attach(node));
     }
 
-    /// The state of backups as this node knows it.
     pub fn backup_status(&self) -> BackupStatus {
         self.backups.get().map(|backups| backups.status()).unwrap_or_default()
     }
 }
 
-/// Only a server with a `backup-url` has these metrics.
+/// Writes nothing unless `backup-url` is configured.
 pub(in crate::server) fn write_metrics(page: &mut Exposition, server: &Server) {
     let Some(status) = server.backups.get().map(|backups| backups.status()) else { return };
     for (name, help, time_ms) in [

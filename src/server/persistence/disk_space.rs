@@ -1,12 +1,13 @@
-//! Watches the free disk space, and compacts the node when it runs out.
+//! Monitors free disk space, and compacts the node's files when it runs out.
 //!
-//! Deleting a key frees nothing by itself: the log and the last snapshot still hold it, and so do the files of a row engine. So a
-//! node that is low on disk lends its [reserve](crate::disk::Reserve) to shrink those files, to snapshot every group, and to drop the
-//! log. It does so again whenever entries were applied, until ordinary writes fit. An LSM tree takes longer than such a round, so it
-//! keeps the room for as long as it is compacting.
+//! Deleting a key frees no space by itself: the log, the last snapshot and the files of a row engine still contain it.
+//! So a node that is low on disk uses its [reserve](crate::disk::Reserve) to shrink the engine files, snapshot every
+//! group and purge the log. It repeats this round whenever new entries were applied, until ordinary writes fit again.
+//! An LSM compaction takes longer than a round, so the LSM tree keeps the borrowed space for as long as it is
+//! compacting.
 //!
-//! A node with room does the same when it is nearly idle and those files are much larger than its data: further writes, which
-//! would replace them, may never come.
+//! A node with enough space also takes snapshots and purges the log when it is nearly idle and those files are much
+//! larger than its data, because the writes that would replace them may never come.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,28 +20,31 @@ use crate::runtime::{self, block_in_place};
 use crate::server::Server;
 use crate::shard::{Shard, disk_demand, reclaim_deleted};
 
-/// How often the free space is measured: while it is ample, and otherwise.
+/// How often free space is measured while it is ample. Otherwise `REFRESH` applies.
 const SLOW_REFRESH: Duration = Duration::from_secs(1);
 const REFRESH: Duration = Duration::from_millis(100);
-/// The least pause between two compactions, and the same as a multiple of what the last one took.
+/// The pause between two compactions is at least this long, and at least `PAUSE_FACTOR` times the duration of the last
+/// one.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 4;
-/// When a compaction is repeated although nothing was applied, or an engine is still at work.
+/// The minimum pause instead if no entry was applied since the last compaction, or an engine is still reclaiming space.
 const RETRY: Duration = Duration::from_secs(5);
-/// How often engines are asked for dead space while the disk has room.
+/// How often the engines are asked to release dead space.
 const DEAD_SPACE_PERIOD: Duration = Duration::from_secs(2);
-/// The log and the snapshots are outdated at this many times the size of the data, plus a minimum.
+/// The log and the snapshots count as outdated once they reach this multiple of the data size, plus
+/// `OUTDATED_MIN_BYTES`.
 const OUTDATED_FACTOR: u64 = 4;
 const OUTDATED_MIN_BYTES: u64 = 16 << 20;
-/// A node is nearly idle if it logs in this period at most one entry for so many bytes of the log and the snapshots.
+/// A node is nearly idle if, in this period, it appends at most one entry per `IDLE_BYTES_PER_ENTRY` of log and
+/// snapshots.
 const IDLE_PERIOD: Duration = Duration::from_secs(10);
 const IDLE_BYTES_PER_ENTRY: u64 = 256 << 10;
-/// The pause after a compaction that has left them outdated.
+/// The pause after a round that left the log and the snapshots outdated.
 const FUTILE_PAUSE: Duration = Duration::from_secs(300);
-/// The log deletes its segments within this time after a purge.
+/// The log deletes purged segments within this time.
 const PURGE_DELAY: Duration = Duration::from_millis(500);
 
-/// Runs for as long as the process. `alone` is the metadata of a standalone server.
+/// Runs for the life of the process. `alone` is the metadata of a standalone server.
 pub(in crate::server) async fn watch(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
     runtime::spawn(release_dead_space(Arc::clone(&server)));
     runtime::spawn(release_outdated(Arc::clone(&server), alone.clone()));
@@ -52,7 +56,8 @@ pub(in crate::server) async fn watch(server: Arc<Server>, alone: Option<Arc<Meta
         let was_full = is_full();
         let is_reclaiming = block_in_place(|| refresh_reserve(&server));
         let applied = server.sum(|shard| shard.applied_index().0);
-        // Each round flushes a few more deletions, whose compactions go before those that free the most.
+        // Back off while an engine is reclaiming space: each round flushes a few more deletions, whose compactions
+        // would run before those that free the most.
         let is_due = last.is_none_or(|(ended, pause, seen)| {
             ended.elapsed() >= if applied == seen || is_reclaiming { pause.max(RETRY) } else { pause }
         });
@@ -64,7 +69,7 @@ pub(in crate::server) async fn watch(server: Arc<Server>, alone: Option<Arc<Meta
     }
 }
 
-/// Returns whether an engine is rewriting its files to free space.
+/// Updates the reserve from the engines' needs. Returns whether an engine is rewriting its files to free space.
 fn refresh_reserve(server: &Server) -> bool {
     let reserve = server.log.reserve();
     if reserve.is_tight() {
@@ -85,19 +90,19 @@ async fn release_dead_space(server: Arc<Server>) {
             shards.iter().for_each(|shard| reclaim_deleted(shard));
             shards.iter().filter(|_| has_room).for_each(|shard| shard.release_dead_space());
         };
-        // A panic has been logged, and must not end this task.
+        // A panic has already been logged, and must not end this task.
         drop(runtime::run_blocking(release).await);
     }
 }
 
-/// The bytes of the log and the snapshots, if they are much more than the data and new snapshots fit.
+/// Returns the size of the log and the snapshots, if it far exceeds the data size and there is room for new snapshots.
 fn outdated_bytes(server: &Server) -> Option<u64> {
     let log = server.log.stats();
     let held_bytes = log.bytes + log.spare_bytes + server.sum(|shard| shard.stats.snapshot_bytes());
     let excess_bytes = held_bytes.checked_sub(OUTDATED_MIN_BYTES)?;
     let data_bytes = block_in_place(|| server.sum(Shard::data_bytes));
     let fits = 2 * data_bytes <= server.log.reserve().free_bytes() && !server.log.is_disk_full();
-    // A memtable keeps deleted and overwritten values, so its size says little about the data.
+    // A memtable retains deleted and overwritten values, so it is left out of the data size.
     let unwritten_bytes = block_in_place(|| server.sum(|shard| shard.replica().unwritten_bytes()));
     (fits && excess_bytes >= OUTDATED_FACTOR * data_bytes.saturating_sub(unwritten_bytes)).then_some(held_bytes)
 }
@@ -111,7 +116,7 @@ async fn release_outdated(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
         if !is_due || shards.iter().any(|shard| shard.group().sends_copies() || shard.snapshots.is_running()) {
             continue;
         }
-        // The new segment would otherwise begin in a spare file of full size.
+        // Otherwise the new segment would reuse a full-size spare file.
         block_in_place(|| server.log.drop_spares());
         let (round, costs) = (round_of(&server, alone.as_ref()), block_in_place(|| snapshot_costs(&shards)));
         round.run(costs, Choice::Fitting, &|| u64::MAX).await;
@@ -128,7 +133,7 @@ fn round_of<'a>(server: &'a Server, alone: Option<&'a Arc<Metadata>>) -> Snapsho
     SnapshotRound { log: &server.log, shards: server.replicas(), metadata }
 }
 
-/// The shards whose snapshot is outdated, with the cost of a new one. Blocking.
+/// Returns the shards that have applied entries since their last snapshot, each with the cost of a new one. Blocking.
 fn snapshot_costs(shards: &[Arc<Shard>]) -> Vec<(Arc<Shard>, SnapshotCost)> {
     let with_cost = |shard: &Arc<Shard>| {
         let footprint = shard.footprint();
@@ -141,7 +146,7 @@ fn snapshot_costs(shards: &[Arc<Shard>]) -> Vec<(Arc<Shard>, SnapshotCost)> {
 async fn compact(server: &Server, alone: Option<&Arc<Metadata>>) {
     let (round, reserve) = (round_of(server, alone), server.log.reserve());
     let are_empty = block_in_place(|| round.shards.iter().all(|shard| shard.footprint().is_empty));
-    // While the log waits for room, it would take the last of the reserve for itself.
+    // Do not lend the last of the reserve while the log is stalled: the log would consume it.
     let is_sure = || are_empty && server.log.is_stalled().is_none();
     let room_bytes = || reserve.lend(if is_sure() { Purpose::Recovery } else { Purpose::Compaction });
     let costs = block_in_place(|| {

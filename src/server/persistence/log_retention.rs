@@ -1,4 +1,4 @@
-//! How much of the log a server keeps. All its shards share the log, which is deleted from its oldest end.
+//! Decides how much of the log to retain. All shards share one log, whose segments are deleted oldest first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +10,15 @@ use crate::settings::Setting;
 use crate::settings::descriptors::Descriptors;
 use crate::shard::Shard;
 
-/// A voter that has missed more than this fraction of a shard's size gets a copy instead.
+/// The log is kept for an absent voter up to the shard's size divided by this. A voter that has missed more gets a
+/// snapshot instead.
 const ABSENCE_FRACTION: u64 = 4;
-/// Each segment is an open file. Those for absent voters take at most this fraction of the limit.
+/// Each segment is an open file. Segments kept for absent voters may use at most the file descriptor limit divided by
+/// this.
 const DESCRIPTOR_FRACTION: u64 = 8;
 
-/// Lets groups that write little drop their part of the log when others have dropped theirs: what one group
-/// keeps holds up the deletion of segments for all.
+/// After any group's snapshot, trims the logs of the others too. A group that rarely writes would otherwise prevent the
+/// deletion of shared segments.
 pub(in crate::server) async fn follow_snapshots(server: Arc<Server>, alone: Option<Arc<Metadata>>) {
     let newest = |server: &Server| server.sum(|shard| shard.group().snapshot_index().unwrap_or(0));
     let mut seen = newest(&server);
@@ -39,10 +41,10 @@ pub(in crate::server) async fn follow_snapshots(server: Arc<Server>, alone: Opti
         }
         seen = now;
         for shard in server.replicas() {
-            // A shard that has stopped says so elsewhere.
+            // A stopped shard is reported elsewhere.
             drop(shard.group().trim_log().await);
         }
-        // While the log is held for one shard, it does not get shorter by snapshots of others.
+        // While one shard holds the log, snapshots of other shards cannot shorten it.
         let absence_bytes = if any_group(&server, Group::is_held_for_absent) { absence_max_bytes } else { 0 };
         if !any_group(&server, Group::holds_log)
             && let Some(shard) = straggler(&server, absence_bytes)
@@ -57,7 +59,7 @@ fn any_group(server: &Server, test: fn(&Group) -> bool) -> bool {
     server.replicas().iter().any(|shard| test(shard.group()))
 }
 
-/// Returns by how much the node's log may grow for absent voters.
+/// Sets how much log each group keeps for absent voters, and returns the limit for the whole node.
 fn limit_log_for_absent(server: &Server) -> u64 {
     let own_max_bytes = |shard: &Shard| {
         let usage = shard.usage_about();
@@ -73,18 +75,18 @@ fn limit_log_for_absent(server: &Server) -> u64 {
     shared_max_bytes
 }
 
-/// What the shards may keep of the log for themselves between two snapshots.
+/// Returns the total log size that the shards may accumulate between their snapshots.
 fn own_log_bytes(server: &Server) -> u64 {
     let own = server.settings.unsigned(Setting::SnapshotLogBytes);
     server.sum(|shard| own.max(shard.stats.snapshot_bytes()))
 }
 
-/// The shard that has gone longest without a snapshot, when the log has grown to more than what the shards may
-/// keep of it for themselves, and in a cluster for replicas that are a little behind or away.
+/// Returns the shard that has gone longest without a snapshot, if the log has outgrown its bound. The bound covers the
+/// shards' own limits and, in a cluster, the entries kept for lagging or absent replicas.
 fn straggler(server: &Server, absence_bytes: u64) -> Option<Arc<Shard>> {
     let replicas = server.replicas();
     let tails = if server.cluster.is_some() { 2 } else { 1 };
-    // No snapshot frees what waits for the archive.
+    // A snapshot cannot free entries that have yet to be archived.
     let unarchived_bytes = server.sum(|shard| shard.group().unarchived_bytes());
     let bound = tails * own_log_bytes(server) + 2 * server.log.stats().current_bytes + unarchived_bytes + absence_bytes;
     if replicas.len() == 1 || server.log.stats().bytes <= bound {

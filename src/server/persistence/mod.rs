@@ -1,4 +1,4 @@
-//! The part of the process in keeping data: RDB files, backups, free disk space, and the length and repair of the log.
+//! The server's side of persistence: RDB files, backups, disk space, and log retention and repair.
 
 pub(super) mod backup_meta;
 pub(super) mod backups;

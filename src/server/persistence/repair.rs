@@ -1,8 +1,8 @@
 //! `kvorum repair`: accepts damage to a server's log, marks a directory as restored, or gives a copy a new identity.
 //!
-//! Where other nodes have copies, a damaged log costs nobody's attention (`raft::log`). A server without any does not start: it would
-//! go on without acknowledged writes. An operator who has no sound copy of the file accepts the loss, as `redis-check-aof --fix`
-//! does it for a Redis server.
+//! If other nodes have replicas, a damaged log is recovered automatically (`raft::log`). A server without any refuses
+//! to start, because it would silently lack acknowledged writes. An operator who has no intact copy of the file can
+//! accept the loss, as with `redis-check-aof --fix` for Redis.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ Use --new-identity on a copy that is to run beside its original, before you star
 a cluster the same name. They become a cluster of their own, which writes neither to the original's nodes nor to its \
 backup archive.";
 
-/// `kvorum repair`
+/// Defines the command line of `kvorum repair`.
 pub fn repair_command() -> Command {
     let dir = Arg::new("dir")
         .long("dir")
@@ -59,7 +59,6 @@ fn parse_name(name: &str) -> Result<String, &'static str> {
     is_word.then(|| name.to_owned()).ok_or("expected 1 to 64 ASCII characters without spaces")
 }
 
-/// The arguments of `kvorum repair`.
 #[derive(Debug)]
 pub struct RepairOptions {
     dir: PathBuf,
@@ -74,7 +73,7 @@ impl From<&ArgMatches> for RepairOptions {
     }
 }
 
-/// How the log in a data directory is run.
+/// Returns the options for the log in a data directory.
 pub fn log_options(dir: &Path, policy: FsyncPolicy) -> LogOptions {
     let dir = dir.to_owned();
     let snapshots = move |group: ShardId| {
@@ -86,7 +85,7 @@ pub fn log_options(dir: &Path, policy: FsyncPolicy) -> LogOptions {
     LogOptions { always_synced: Some(METADATA_GROUP), snapshots: Arc::new(snapshots), ..LogOptions::new(policy) }
 }
 
-/// Opens the log in a data directory. The error says what an operator can do.
+/// Opens the log in a data directory. If it is damaged, the error tells the operator what to do.
 pub fn open_log(dir: &Path, options: LogOptions) -> anyhow::Result<Arc<SharedLog>> {
     let has_copies = options.has_copies;
     SharedLog::open(&dir.join("log"), options).map_err(|error| {
@@ -106,7 +105,7 @@ pub fn open_log(dir: &Path, options: LogOptions) -> anyhow::Result<Arc<SharedLog
 /// Runs `kvorum repair`, and returns the text to print.
 ///
 /// # Errors
-/// When the directory is in use, is not of the kind that the repair is for, or cannot be written.
+/// If the directory is in use, cannot be written, or is of the wrong kind for the requested repair.
 pub fn repair(options: &RepairOptions) -> anyhow::Result<String> {
     let found = datadir::data_directories(&options.dir);
     let dir = match &found[..] {
@@ -149,7 +148,7 @@ fn mark_restored(data_dir: &DataDir) -> anyhow::Result<String> {
     Ok(format!("{} is marked as restored.\n{next}\n", data_dir.path().display()))
 }
 
-/// Accepts what damage to the log has taken.
+/// Accepts the loss of the entries that log damage has destroyed.
 fn accept_damage(data_dir: &DataDir) -> anyhow::Result<String> {
     let dir = data_dir.path();
     ensure!(
@@ -167,7 +166,7 @@ fn accept_damage(data_dir: &DataDir) -> anyhow::Result<String> {
         Err(error @ LogError::Io { .. }) if !error.is_damage() => return Err(error.into()),
         Err(error) => error,
     };
-    // Before anything is written: what cannot be repaired is not to look repaired at the next start.
+    // Check before writing anything, so that an unrepairable log does not look repaired at the next start.
     let groups = groups(dir).with_context(|| format!("cannot list {}", dir.display()))?;
     if let Some(group) = SharedLog::without_log(&path, &options(), &groups)?.first() {
         bail!(
@@ -193,7 +192,7 @@ fn accept_damage(data_dir: &DataDir) -> anyhow::Result<String> {
     ))
 }
 
-/// The groups that have a directory.
+/// Returns the metadata group and every shard that has a directory.
 fn groups(dir: &Path) -> std::io::Result<Vec<ShardId>> {
     let mut groups = vec![METADATA_GROUP];
     for entry in std::fs::read_dir(dir)? {

@@ -1,13 +1,14 @@
-//! Keeps a server or cluster closed while a backup is loaded into it. `kvorum restore` does the loading, as a client.
+//! Keeps a server or cluster closed to clients while a backup is loaded into it. `kvorum restore` does the loading, as
+//! a client.
 //!
-//! The metadata has a [`RestoreRecord`] from `RESTORING BEGIN` to `RESTORING END`. It names the one connection that may
-//! reach the data; all others get LOADING.
+//! From `RESTORING BEGIN` to `RESTORING END` the metadata contains a [`RestoreRecord`]. It names the one connection
+//! that may access the data. All others get LOADING.
 //!
 //! # Invariants
-//! - **The record outlives the connection and the process**, so nobody takes half a restore for a whole one.
+//! - **The record survives the connection and the process**, so a partial restore is never mistaken for a complete one.
 //! - **The record is removed only after the loaded keys are on disk.**
-//! - **An open server checks nothing.** While it is closed no session counts as having a current user, and the check is
-//!   part of looking the user up (`dispatch/authorize.rs`).
+//! - **Requests pay nothing for this outside a restore.** During a restore every session's cached user counts as stale,
+//!   and the check is part of the user lookup (`dispatch/authorize.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,14 +29,13 @@ use crate::server::scripts::CommitError;
 use crate::settings::Setting;
 use crate::storage::EngineKind;
 
-/// How long a change of the record may take, and so may a sync of all logs.
+/// Timeout for a change of the record, and for a sync of all logs.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_millis(50);
 
 const CLOSED: &str = "LOADING a backup is being restored; if that was interrupted, repeat 'kvorum restore'";
 const TAKEN_OVER: &str = "ABORTED another connection has taken over this restore";
 
-/// Why a restore cannot begin or end.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum RestoringError {
     #[error("the target is not empty: it has {0} keys")]
@@ -58,7 +58,7 @@ pub(in crate::server) enum RestoringError {
 }
 
 impl Server {
-    /// The restore that has begun and not ended, as far as this node knows.
+    /// Returns the restore in progress, according to this node's metadata.
     pub(in crate::server) fn restore_record(&self) -> Option<RestoreRecord> {
         self.metadata()?.state().restore.clone()
     }
@@ -67,12 +67,12 @@ impl Server {
         format!("{}/{}", self.run_id, client.id)
     }
 
-    /// Whether every request of a client has to pass [`Self::restore_refusal`].
+    /// Returns whether every request of the client must be checked with [`Self::restore_refusal`].
     pub(in crate::server) fn restore_concerns(&self, client: &Client) -> bool {
         client.restores.load(Relaxed) || self.metadata().is_some_and(|metadata| metadata.state().restore.is_some())
     }
 
-    /// The error for a client that may not reach the data.
+    /// Returns the error for a client that may not access the data.
     pub(in crate::server) fn restore_refusal(&self, client: &Client) -> Option<&'static str> {
         match self.restore_record() {
             Some(record) if record.owner == self.owner_name(client) => None,
@@ -81,7 +81,8 @@ impl Server {
         }
     }
 
-    /// Makes the sessions notice a record. Blocked clients are disconnected: they would take the elements that are loaded.
+    /// If a restore is in progress, makes all sessions check for it. Disconnects blocked clients, which would otherwise
+    /// pop the restored elements.
     pub(in crate::server) fn obey_restore(&self) {
         if self.restore_record().is_none() {
             return;
@@ -94,7 +95,8 @@ impl Server {
         }
     }
 
-    /// The most bytes of values that fit, if all values are kept in limited memory. Other nodes are assumed to be alike.
+    /// Estimates the data capacity in bytes, if all keys are in memory and `maxmemory` is set. Assumes that all nodes
+    /// have the same limit.
     pub(in crate::server) fn capacity_bytes(&self) -> Option<u64> {
         let (rules, limit) = (self.keyspace_rules(), self.settings.unsigned(Setting::Maxmemory));
         let state = self.cluster.as_ref().and_then(|node| node.state());
@@ -103,7 +105,8 @@ impl Server {
         (is_in_memory && limit > 0).then(|| limit.saturating_mul(nodes as u64) / copies.min(nodes).max(1) as u64)
     }
 
-    /// Closes the data to all but one client. They must be empty, or left by an earlier restore, unless `replaces`.
+    /// Closes the data to all clients but this one. Unless `replaces` is set, the target must be empty or hold an
+    /// unfinished restore.
     pub(in crate::server) async fn begin_restore(
         self: &Arc<Self>,
         client: &Client,
@@ -119,7 +122,7 @@ impl Server {
         }
         let record = RestoreRecord { owner: self.owner_name(client), source };
         self.change_restore_record(None, Some(&record)).await?;
-        // Clients could write until now.
+        // Check again: clients could write until the record was set.
         if must_be_empty && let Err(error) = self.check_no_keys().await {
             return self.change_restore_record(Some(&record.owner), None).await.and(Err(error));
         }
@@ -128,7 +131,7 @@ impl Server {
         self.sync_all_logs().await
     }
 
-    /// Puts the users of an ACL file in force, and opens the data. Returns whether the default user was kept instead.
+    /// Installs the users of an ACL file, and reopens the data. Returns whether the existing default user was kept.
     pub(in crate::server) async fn end_restore(
         &self,
         client: &Client,
@@ -140,7 +143,7 @@ impl Server {
             return Err(RestoringError::NotOwner);
         }
         let (users, keeps_default) = users.map(|text| self.users_to_restore(text)).transpose()?.unzip();
-        // The new users may lock this client out, so it is disconnected only when nothing is left to wait for.
+        // The new users may lock this client out, so its disconnection is deferred until the end.
         let _turn = self.acl.changing.lock().await;
         let ended = async {
             if let Some(restored) = users.filter(|users| users.text() != self.acl.users().text()) {
@@ -160,7 +163,8 @@ impl Server {
         ended.map(|()| keeps_default.unwrap_or(false))
     }
 
-    /// A backup of a server without a password must not take the password off its target.
+    /// Parses the backup's users, and returns whether the current default user was kept. Restoring a backup of a server
+    /// without a password must not remove the target's password.
     fn users_to_restore(&self, text: &[u8]) -> Result<(Users, bool), RestoringError> {
         let mut users = Users::parse(text, Channels::None, "").map_err(|error| RestoringError::Users(error.into()))?;
         let is_open = users.default_user().is_enabled() && users.default_user().is_nopass();
@@ -192,7 +196,7 @@ impl Server {
         Ok(self.restore_record())
     }
 
-    /// Sets or removes the record; with an `owner`, only if that still has it.
+    /// Sets or removes the record. If `owner` is given, fails unless the current record belongs to that owner.
     async fn change_restore_record(
         &self,
         owner: Option<&str>,
@@ -218,7 +222,7 @@ impl Server {
         Err(unknown(CommitError::TimedOut))
     }
 
-    /// Returns when every shard's acknowledged writes are on the disks of a majority of its replicas.
+    /// Waits until every shard's acknowledged writes are on disk on a majority of its replicas.
     async fn sync_all_logs(&self) -> Result<(), RestoringError> {
         let Some(node) = self.cluster.as_ref() else {
             return block_in_place(|| self.log.sync()).map_err(|error| RestoringError::Sync(error.to_string()));

@@ -1,11 +1,12 @@
-//! SAVE and BGSAVE: an RDB file that Redis loads, and snapshots of the shards.
+//! SAVE and BGSAVE: write an RDB file that Redis can load, and snapshot the shards.
 //!
-//! The file shows all its shards at one moment (`images`). Those without a replica here come from other nodes (`fetching`,
-//! `supplying`). As long as one is not complete, only SAVE writes a file, under another name.
-//! The server never replaces a file that it did not write (`ownership`), and loads one only if it has no data (`startup`).
+//! The file is a point-in-time image of all its shards (`images`). Shards without a local replica are fetched from
+//! other nodes (`fetching`, `supplying`). If a shard is incomplete, only SAVE writes a file, and under a different
+//! name. The server never overwrites a file that it did not write (`ownership`), and loads one only if it has no data
+//! (`startup`).
 //!
-//! With save points (`save`), files are also written when enough was changed, and at the end of the process. There are
-//! none by default: what makes writes durable is the log, and a file is for others to read.
+//! With save points (the `save` setting), a file is also written after enough changes, and at shutdown. There are none
+//! by default: the log makes writes durable, and RDB files exist for other programs to read.
 
 mod contents;
 pub mod error;
@@ -41,7 +42,7 @@ use crate::settings::Setting;
 use crate::shard::Feed;
 use crate::storage::rdb::Dialect;
 
-// Paths of 0.5.0.
+// Re-exports that keep the public paths of version 0.5.0 working.
 #[doc(hidden)]
 pub use self::{error::SaveError, state::Saves};
 
@@ -50,12 +51,12 @@ impl Server {
         self.sum(|shard| shard.stats.dirty.load(Relaxed)) + self.remote_counts.changes()
     }
 
-    /// Changes since the last file.
+    /// Returns the number of changes since the last RDB file.
     pub fn unsaved_changes(&self) -> u64 {
         self.saves.unsaved(self.changes())
     }
 
-    /// Begins to write a file in the background if a save point asks for one.
+    /// Starts a background save if a save point is due.
     pub(in crate::server) fn obey_save_points(self: &Arc<Self>) {
         let points = self.settings.save_points();
         if points.is_empty() || self.snapshot_running() {
@@ -76,7 +77,7 @@ impl Server {
         }
     }
 
-    /// Whether the end of the process writes a file, when it is told to, told not to, or neither.
+    /// Returns whether a shutdown writes an RDB file, given its SAVE and NOSAVE options.
     pub(in crate::server) fn saves_at_end(&self, save: bool, no_save: bool) -> bool {
         save || (!no_save && !self.settings.save_points().is_empty())
     }
@@ -84,7 +85,7 @@ impl Server {
     /// Writes the RDB file, and then takes a snapshot of every replica.
     ///
     /// # Errors
-    /// When one is being taken already, or a file cannot be written.
+    /// If a save is already in progress, or the file cannot be written.
     pub async fn save(self: &Arc<Self>, occasion: Occasion) -> Result<(), SaveError> {
         let saving = self.begin_saving()?;
         self.saves.begin(clock::now().0);
@@ -94,7 +95,7 @@ impl Server {
         let changes = self.changes();
         let written = self.write_rdb(occasion).await;
         self.saves.end(clock::now().0, changes, written.is_ok());
-        // The file is there, and others may write the next one from here on.
+        // The next save may start while the snapshots are being taken.
         drop(saving);
         written?;
         if let Err(error) = self.snapshot_shards().await {
@@ -103,7 +104,7 @@ impl Server {
         Ok(())
     }
 
-    /// Writes a file without a name, for a live export. The feed gets every change that the file lacks.
+    /// Writes an anonymous RDB file for a live export. The feed receives every change that the file lacks.
     pub(in crate::server) async fn copy_for_replica(
         self: &Arc<Self>,
         libraries: Libraries,
@@ -117,13 +118,13 @@ impl Server {
         } else {
             self.complete_images(scope, feed.as_ref()).await.map_err(io::Error::other)?
         };
-        // A Redis replica does not tell its version.
+        // A Redis replica does not announce its version, so use the oldest dialect.
         let dialect = if options.is_valkey { Dialect::Valkey } else { Dialect::Redis70 };
         let server = Arc::clone(self);
         let writing = runtime::run_blocking(move || {
             let _turn = turn;
             let file = tempfile::tempfile_in(server.data_dir.path())?;
-            // Replicas send PSYNC. `redis-cli --rdb` sends SYNC, and its file is a backup.
+            // Replicas send PSYNC. `redis-cli --rdb` sends SYNC, and its file is a backup, so it must include all keys.
             let replica = feed.as_deref().filter(|_| options.is_psync);
             let mut file = write_file(file, ("", dialect), &libraries, images, replica, &server)?;
             file.rewind()?;
@@ -155,21 +156,21 @@ impl Server {
         Ok(())
     }
 
-    /// Writes what the replicas here have, complete or not: a node without a majority may have the only copy. Returns the name
-    /// of the file, which nobody takes for that of a backup.
+    /// Saves whatever the local replicas have, even if it is incomplete: a node without a majority may hold the only
+    /// copy. Returns the file's name, which starts with `incomplete-` so that it is not mistaken for a backup.
     ///
     /// # Errors
-    /// When a file is being written already, or this one cannot be.
+    /// If a save is already in progress, or the file cannot be written.
     pub(in crate::server) async fn save_incomplete(self: &Arc<Self>) -> Result<String, SaveError> {
         let _saving = self.begin_saving()?;
-        // After a restart the replicas have applied less, so each process has a file of its own.
+        // Each process uses its own file name, because after a restart the replicas may have applied fewer entries.
         let name = format!("incomplete-{}-{}", self.saves.started_ms, self.settings.string(Setting::Dbfilename));
         let shards = self.router().shards().cloned().collect();
         let images = self.images(shards, None).await?;
         self.write_images(images, &name).await
     }
 
-    /// Returns the name that the file has got.
+    /// Writes the images to `name` in `dir`. Returns the name actually used.
     async fn write_images(self: &Arc<Self>, images: Images, name: &str) -> Result<String, SaveError> {
         let dir = self.settings.dir();
         let path = dir.join(name);
@@ -188,7 +189,7 @@ impl Server {
         });
         let written = written.await.unwrap_or_else(|error| Err(io::Error::other(error)));
         if written.is_err() {
-            // The error says more than that the rest could not be removed.
+            // Ignore a cleanup failure: the original error matters more.
             let _ = fs::remove_file(&part);
         }
         written.map_err(|error| error.downcast().map_or_else(in_file, SaveError::Images))

@@ -1,11 +1,11 @@
-//! Allows one RDB file and one snapshot of all shards to be in progress at a time.
+//! Allows at most one RDB save and one snapshot of all shards at a time.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::raft::SnapshotError;
 
-/// What is being written. The two flags are independent.
+/// The two flags are independent.
 #[derive(Default)]
 pub(in crate::server) struct SnapshotFlags {
     /// An RDB file is being written.
@@ -23,18 +23,16 @@ impl SnapshotFlags {
         self.rewriting.load(Relaxed)
     }
 
-    /// Fails if an RDB file is being written already.
     pub(in crate::server) fn begin_saving(&self) -> Result<Saving<'_>, SnapshotError> {
         begin(&self.saving)
     }
 
-    /// Fails if a snapshot of all shards is being taken already.
     pub(in crate::server) fn begin_rewriting(&self) -> Result<Saving<'_>, SnapshotError> {
         begin(&self.rewriting)
     }
 }
 
-/// Clears its flag when it is dropped.
+/// A guard that clears its flag on drop.
 pub(in crate::server) struct Saving<'a>(&'a AtomicBool);
 
 impl Drop for Saving<'_> {

@@ -1,4 +1,4 @@
-//! What the server says of itself when it starts: one screen.
+//! The startup banner, which fits on one screen.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -7,25 +7,23 @@ use crate::cluster::node::ClusterNode;
 use crate::settings::{Setting, Settings};
 use crate::types::text::one_line;
 
-/// What the settings do not know.
+/// The banner's inputs that are not in the settings.
 pub struct BannerFacts<'a> {
-    /// The addresses the server listens on.
     pub addresses: &'a [SocketAddr],
-    /// The name of the node, see [`DataDir::node_id`](crate::datadir::DataDir::node_id).
+    /// See [`DataDir::node_id`](crate::datadir::DataDir::node_id).
     pub node_id: &'a str,
-    /// Number of keys found in the data directory, where it is known.
+    /// The number of keys in the data directory, if known.
     pub keys: Option<u64>,
-    /// The node's part in a cluster, if it has one.
     pub cluster: Option<&'a ClusterNode>,
 }
 
-/// The version with the commit, where the build was told it by `KVORUM_GIT_COMMIT`.
+/// Returns the version, with the commit if `KVORUM_GIT_COMMIT` was set at build time.
 pub fn version() -> String {
     let version = env!("CARGO_PKG_VERSION");
     option_env!("KVORUM_GIT_COMMIT").map_or_else(|| version.to_owned(), |commit| format!("{version} ({commit})"))
 }
 
-/// A few lines for the operator, each a label and a fact, with a line break at the end.
+/// Returns the banner, with a trailing newline.
 pub fn banner(settings: &Settings, facts: &BannerFacts<'_>) -> String {
     let mut text = format!("kvorum {}\n", version());
     let mut line = |label: &str, fact: &str| {

@@ -1,4 +1,4 @@
-//! Checks what the settings cannot check by themselves: command names, users, certificates and secrets.
+//! Validates the parts of the configuration that `settings` cannot: command names, users, certificates and secrets.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::server::network::tls::Tls;
 use crate::settings::{Rename, Setting, Settings};
 use crate::types::text::key;
 
-/// Files of Redis's modules, and what kvorum has of each.
+/// The files of Redis modules, each with a note on which of its commands are built in.
 const BUILT_IN_MODULES: [(&str, &str); 3] = [
     ("redisearch.so", "most FT.* commands are built in"),
     ("rejson.so", "the JSON.* commands are built in"),
@@ -24,10 +24,10 @@ const BUILT_IN_MODULES: [(&str, &str); 3] = [
     ),
 ];
 
-/// `kvorum server --check`: the report on a valid configuration. It creates no file and opens no port.
+/// `kvorum server --check`: validates the configuration and returns the report. Creates no file and opens no port.
 ///
 /// # Errors
-/// With the error that a start would give.
+/// The error with which a start would fail.
 pub fn check(settings: Settings) -> anyhow::Result<String> {
     let settings = Arc::new(settings);
     let renames = renames(&settings)?;
@@ -38,7 +38,7 @@ pub fn check(settings: Settings) -> anyhow::Result<String> {
     crate::cluster::backup::Configured::load(&settings)?;
     let mut warnings = warnings(&settings, &renames);
     warnings.extend(tls.problem().map(|problem| problem.text));
-    // Not an error: a supervisor may create it for each start.
+    // Not an error: a supervisor may create the directory at each start.
     if let Some(directory) = crate::server::network::unix_socket::missing_directory(&settings) {
         warnings.push(format!("the server will not start until {} exists (setting unixsocket)", directory.display()));
     }
@@ -46,7 +46,7 @@ pub fn check(settings: Settings) -> anyhow::Result<String> {
     Ok(format!("{warnings}the configuration is valid\n"))
 }
 
-/// Puts `rename-command` in force, and logs what has no effect.
+/// Applies `rename-command`, and logs the configuration warnings.
 pub(in crate::server) fn apply(settings: &Settings) -> anyhow::Result<()> {
     let renames = renames(settings)?;
     warnings(settings, &renames).iter().for_each(|text| tracing::warn!("{text}"));
@@ -65,7 +65,8 @@ fn renames(settings: &Settings) -> anyhow::Result<Renames> {
     Ok(renames)
 }
 
-/// Whether Redis or Valkey has a command that kvorum lacks. ACL rules may name those too.
+/// Returns whether `name` is a Redis or Valkey command that kvorum lacks. The ACL parser is used for this, because
+/// rules may name such commands.
 fn is_absent(name: &[u8]) -> bool {
     let is_name = name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte));
     is_name && find(name).is_none() && Permissions::parse(&[b"-", name].concat()).is_ok()

@@ -1,7 +1,7 @@
-//! `daemonize`: the server goes on in a child process, detached from its terminal.
+//! `daemonize`: the server continues in a child process, detached from the terminal.
 //!
-//! The parent waits until the server is ready or has failed, so that its exit code and standard error tell which. The child
-//! reports over a socket pair: a zero byte for success, or the text of the error.
+//! The parent waits until the server is ready or has failed, and reports that through its exit code and stderr. The
+//! child sends the result over a socket pair: a zero byte for success, or the error text.
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Read, Write};
@@ -15,17 +15,16 @@ use tikv_jemalloc_ctl::background_thread;
 
 use crate::settings::{Setting, Settings};
 
-/// How long the parent waits for a server that is loading its data. Init systems give up on a command after a minute or so.
+/// How long the parent waits for a server that is still loading its data. Init systems time out after about a minute.
 const START_WAIT: Duration = Duration::from_secs(30);
-/// The variable in which a daemon that restarts itself passes on its process ID, so that it does not fork again.
+/// The environment variable in which a restarting daemon passes on its process ID, so that it does not fork again.
 pub(in crate::server) const RESTARTED_DAEMON: &str = "_KVORUM_DAEMON_PID";
 const STARTED: &[u8] = b"\0";
 
 static IS_DAEMON: AtomicBool = AtomicBool::new(false);
-/// The way to the parent, while it waits.
+/// The socket to the waiting parent.
 static PARENT: Mutex<Option<UnixStream>> = Mutex::new(None);
 
-/// Why the daemon does not run.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum DaemonError {
     #[error("cannot daemonize")]
@@ -36,16 +35,15 @@ pub(in crate::server) enum DaemonError {
     Ended,
 }
 
-/// What the calling process is after [`detach`].
+/// The role of the calling process after [`detach`].
 #[derive(PartialEq, Eq)]
 pub(in crate::server) enum Role {
-    /// It runs the server.
     Server,
-    /// Its child runs the server, and it has nothing left to do.
+    /// The child runs the server, and this process should exit.
     Parent,
 }
 
-/// Forks if the settings ask for it. Call this before the program starts a thread.
+/// Forks if `daemonize` is set. Must be called before the program starts any thread.
 pub(in crate::server) fn detach(settings: &Settings) -> Result<Role, DaemonError> {
     if !settings.bool(Setting::Daemonize) {
         return Ok(Role::Server);
@@ -64,7 +62,8 @@ pub(in crate::server) fn detach(settings: &Settings) -> Result<Role, DaemonError
     let null = OpenOptions::new().read(true).write(true).open("/dev/null")?;
     let (to_child, to_parent) = UnixStream::pair()?;
     io::stdout().flush()?;
-    // jemalloc's threads would not survive the fork, so the child starts its own. If that fails, memory is only returned later.
+    // jemalloc's background threads would not survive the fork, so the child starts its own. If that fails, memory is
+    // only released later.
     let has_threads = background_thread::read().unwrap_or(false);
     let _ = background_thread::write(false);
     if !system::fork()? {
@@ -92,17 +91,17 @@ fn wait_for(mut child: UnixStream) -> Result<(), DaemonError> {
     }
 }
 
-/// Whether this process has detached from its terminal.
+/// Returns whether this process has detached from its terminal.
 pub(in crate::server) fn is_daemon() -> bool {
     IS_DAEMON.load(Relaxed)
 }
 
-/// Lets the parent exit with success, if there is one that waits.
+/// Lets the waiting parent, if any, exit successfully.
 pub(in crate::server) fn report_started() {
     report(STARTED);
 }
 
-/// Tells the log and a parent that waits why a daemon ends: it has no standard error.
+/// Reports a daemon's fatal error to the log and to the waiting parent, because a daemon has no stderr.
 pub fn report_failure(error: &anyhow::Error) {
     if is_daemon() {
         tracing::error!("exiting: {error:#}");
@@ -112,7 +111,7 @@ pub fn report_failure(error: &anyhow::Error) {
 
 fn report(text: &[u8]) {
     if let Some(mut parent) = PARENT.lock().take() {
-        // It may have stopped waiting.
+        // The parent may have stopped waiting.
         let _ = parent.write_all(text);
     }
 }
@@ -124,9 +123,9 @@ mod system {
     use std::io;
     use std::os::fd::AsRawFd;
 
-    /// Returns true in the child.
+    /// Returns `true` in the child.
     pub(in crate::server) fn fork() -> io::Result<bool> {
-        // SAFETY: the process has one thread, so the child inherits no lock that nobody will release.
+        // SAFETY: the process is single-threaded, so the child cannot inherit a lock that another thread holds.
         match unsafe { libc::fork() } {
             -1 => Err(io::Error::last_os_error()),
             pid => Ok(pid == 0),

@@ -11,7 +11,8 @@ use crate::level::Level;
 use crate::settings::{Setting, Settings};
 use crate::types::tag_prefixes::TagPrefixes;
 
-/// A cache that cannot write to `dir` gets a temporary directory, because Redis runs there too. Blocking.
+/// Opens the data directory. A cache that cannot write to `dir` gets a temporary directory instead, because Redis also
+/// runs in that case. Blocking.
 pub(super) fn open(settings: &Settings) -> anyhow::Result<DataDir> {
     let dir = settings.dir();
     if rustix::process::geteuid().is_root() && dir.metadata().is_ok_and(|found| found.uid() != 0) {
@@ -32,7 +33,7 @@ pub(super) fn open(settings: &Settings) -> anyhow::Result<DataDir> {
     }
 }
 
-/// Puts `hash-tag-prefixes` in force. No slot may have been computed yet.
+/// Applies `hash-tag-prefixes`. Must be called before any slot is computed.
 pub(super) fn enforce_tag_prefixes(settings: &Settings) -> anyhow::Result<()> {
     let rules = TagPrefixes::parse(&settings.string(Setting::HashTagPrefixes))?;
     if rules != TagPrefixes::default() {

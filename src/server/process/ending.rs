@@ -1,7 +1,7 @@
-//! The end of the process: who asks for it, and the last file, for which clients' writes are held up.
+//! Shutdown requests, and the final RDB file, for which client writes are paused.
 //!
-//! Several shutdowns can be in progress, each with its own file. Writes are paused as long as one of them needs it.
-//! `SHUTDOWN ABORT` takes all of them back, unless the process is ending already.
+//! Several shutdowns can be in progress, each with its own file. Writes stay paused for as long as any of them needs
+//! it. `SHUTDOWN ABORT` cancels all of them, unless the process is already exiting.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,54 +17,52 @@ use crate::server::Server;
 use crate::server::persistence::save::error::{ImageError, SaveError};
 use crate::server::persistence::save::state::Occasion;
 
-/// How often is looked whether something that is in the way is over.
 const POLL: Duration = Duration::from_millis(10);
-/// How long the last file waits for writes that were in flight when the shutdown began.
+/// How long to wait for the writes that were in flight when writes were paused.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
 
-/// How much an end depends on its last file.
+/// Whether a shutdown requires its final RDB file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum FileNeed {
-    /// The process does not end without it (`SHUTDOWN SAVE`).
+    /// The process exits only if the file was written (`SHUTDOWN SAVE`).
     Always,
-    /// The process ends without it if its replicas are not known to be complete. The cluster has the data, and its last nodes
-    /// to end have no majority to ask.
+    /// The file is not required if the replicas are not known to be complete. The cluster has the data, and the last
+    /// nodes to stop have no majority to confirm that.
     IfComplete,
-    /// The process ends whatever becomes of it (`FORCE`).
+    /// The process exits even if the save fails (`FORCE`).
     Never,
 }
 
-/// The shutdown state of the process.
 #[derive(Default)]
 pub(in crate::server) struct Shutdown {
     ends: Mutex<Ends>,
-    /// Notified when the process is asked to end.
+    /// Notified when a shutdown is requested.
     asked: Notify,
 }
 
 /// The shutdowns in progress.
 #[derive(Debug, Default)]
 struct Ends {
-    /// How often they were taken back.
+    /// The number of aborts so far. A save that began before the latest abort is ignored.
     aborts: u64,
-    /// Those whose last file is being written.
+    /// The number of final saves in progress.
     saving: usize,
-    /// A last file is written, and is to have all writes.
+    /// A final file has been written, so writes must stay paused for it to remain complete.
     saved: bool,
-    /// The process is to end.
+    /// An exit is requested, but can still be aborted.
     asked: bool,
-    /// The process ends.
+    /// The exit can no longer be aborted.
     certain: bool,
 }
 
 impl Ends {
-    /// Begins the final RDB file of a shutdown; returns what [`end_file`](Self::end_file) needs.
+    /// Registers a final save. Returns the token for [`end_file`](Self::end_file).
     fn begin_file(&mut self) -> u64 {
         self.saving += 1;
         self.aborts
     }
 
-    /// Notes what became of a last file; returns whether the process ends with it.
+    /// Records the result of a final save. Returns whether the process should now exit.
     fn end_file(&mut self, begun: u64, written: bool, force: bool) -> bool {
         if begun != self.aborts {
             return false;
@@ -75,7 +73,7 @@ impl Ends {
         written || force
     }
 
-    /// Cancels all shutdowns; returns whether any could be cancelled.
+    /// Cancels all shutdowns. Returns whether there was one to cancel.
     fn abort(&mut self) -> bool {
         let could = !self.certain && (self.asked || self.saving > 0);
         if could {
@@ -84,7 +82,7 @@ impl Ends {
         could
     }
 
-    /// Whether the process ends, which from now on cannot be taken back.
+    /// Makes a requested exit irrevocable. Returns whether the process is exiting.
     fn settle(&mut self) -> bool {
         self.certain |= self.asked;
         self.certain
@@ -95,7 +93,7 @@ impl Ends {
     }
 }
 
-/// The last file of an end. Whatever ends the wait for it, writes go on after it.
+/// A guard for a final save in progress. Dropping it counts as a failed save, so that writes do not stay paused.
 struct LastFile<'a> {
     server: &'a Server,
     begun: u64,
@@ -107,12 +105,12 @@ impl<'a> LastFile<'a> {
         Self { server, begun: server.change_ends(Ends::begin_file), is_over: false }
     }
 
-    /// Whether its end was not taken back.
+    /// Returns whether the shutdown has not been aborted.
     fn is_wanted(&self) -> bool {
         self.server.shutdown.ends.lock().aborts == self.begun
     }
 
-    /// Returns whether the process ends.
+    /// Returns whether the process should now exit.
     fn end(&mut self, written: bool, force: bool) -> bool {
         self.is_over = true;
         self.server.change_ends(|ends| ends.end_file(self.begun, written, force))
@@ -135,18 +133,18 @@ impl Server {
         result
     }
 
-    /// Asks the process to end.
+    /// Requests a shutdown without a final save.
     pub fn ask_shutdown(&self) {
         self.change_ends(|ends| ends.asked = true);
         self.shutdown.asked.notify_one();
     }
 
-    /// Cancels the shutdown; returns whether one was in progress.
+    /// Cancels the shutdown. Returns whether one was in progress.
     pub fn abort_shutdown(&self) -> bool {
         self.change_ends(Ends::abort)
     }
 
-    /// Waits until the process is asked to end. From then on that cannot be taken back.
+    /// Waits for a shutdown request. After this returns, the shutdown cannot be aborted.
     pub async fn shutdown_asked(&self) {
         loop {
             self.shutdown.asked.notified().await;
@@ -156,25 +154,27 @@ impl Server {
         }
     }
 
-    /// Waits until an end that was asked for is taken back.
+    /// Waits until a requested shutdown is aborted.
     pub(in crate::server) async fn shutdown_aborted(&self) {
         while self.shutdown.ends.lock().asked {
             tokio::time::sleep(POLL).await;
         }
     }
 
-    /// Writes the last file, and then asks the process to end; `need` says if also without the file. Clients'
-    /// writes are held up from now on; when there is an error, the process goes on, and so do they. (In a cluster other nodes'
-    /// clients write on.)
+    /// Writes the final RDB file, and then requests the exit. `need` decides whether a failed save prevents the exit.
+    ///
+    /// Writes of this node's clients are paused from now on, and resume if an error is returned. Clients of other nodes
+    /// keep writing.
     ///
     /// # Errors
-    /// When the file cannot be written, or the end was taken back.
+    /// If a required file cannot be written, or the shutdown was aborted.
     pub(in crate::server) async fn save_and_end(
         self: &Arc<Self>,
         need: FileNeed,
         occasion: Occasion,
     ) -> Result<(), SaveError> {
-        // Not STOPPING yet: systemd would kill a server that goes on after a failed file or SHUTDOWN ABORT.
+        // Do not report STOPPING yet: systemd would kill a server that keeps running after a failed save or SHUTDOWN
+        // ABORT.
         let saved = supervisor::during(State::Saving, self.save_last_file(need, occasion)).await;
         saved.inspect_err(|_| supervisor::notify(State::Ready))
     }
@@ -209,8 +209,8 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until nothing is applied any more, after writes were held up: clients get answers only to what a copy has that is made now.
-    /// Returns whether it came to that.
+    /// After writes were paused, waits until those in flight have been applied, so that a copy made now contains every
+    /// acknowledged write. Returns `false` on a timeout.
     pub(in crate::server) async fn settle(&self) -> bool {
         let settled = async {
             let mut before = None;

@@ -1,4 +1,4 @@
-//! The process from its start to its end: the configuration, threads, signals, the service manager and the shutdown.
+//! The life cycle of the process: configuration, threads, signals, the service manager and shutdown.
 //!
 //! [`threads::serve`] starts the runtimes, and [`run::run`] opens the data and the ports on them.
 
@@ -15,7 +15,7 @@ pub(super) mod supervisor;
 pub mod threads;
 mod upgrade;
 
-// Paths of 0.5.0.
+// Re-exports that keep the public paths of version 0.5.0 working.
 #[doc(hidden)]
 pub use crate::server::{
     dispatch::pause::PauseMode,

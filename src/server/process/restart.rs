@@ -1,4 +1,4 @@
-//! Restarts the process in place, for findings that only a fresh start can act on.
+//! Restarts the process in place, for conditions that only a fresh start can resolve.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -11,10 +11,11 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use super::{daemon, runtime_files};
 use crate::cluster::restore::Stop;
 
-/// Replaces this process by a new run of `arguments` if the error with which the server ended asks for that. Otherwise, and
-/// if it fails, returns the error to report. `input` is the configuration, if this run read it from standard input.
+/// Re-executes the process with `arguments` if the server's fatal error calls for a restart. Otherwise, or if that
+/// fails, returns the error to report. `input` is the configuration, if it was read from stdin.
 pub fn restart_if_needed(error: anyhow::Error, arguments: &[OsString], input: Option<&[u8]>) -> anyhow::Error {
-    // systemd has been told that the service is stopping, and would kill the new process. It restarts the service itself.
+    // systemd has been notified that the service is stopping, so it would kill the new process. It restarts the service
+    // itself.
     let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some();
     let is_needed = error.downcast_ref::<Stop>().is_some_and(Stop::needs_restart) && !is_supervised;
     let Some((name, rest)) = arguments.split_first().filter(|_| is_needed) else { return error };

@@ -1,4 +1,4 @@
-//! Start and end of the process.
+//! The startup and shutdown sequences of the process.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -50,23 +50,21 @@ use crate::stats::Counters;
 use crate::stats::budget::Budget;
 use crate::types::{NodeId, ShardId};
 
-/// How often memory, rates and idle clients are looked at.
+/// The interval of periodic tasks, such as sampling memory and rates, and checking for idle clients.
 const HOUSEKEEPING: Duration = Duration::from_millis(100);
-/// How often the process checks for a fatal error.
 const FATAL_ERROR_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long Redis replicas get to read the last writes when the process ends.
+/// How long Redis replicas get to read the last writes at shutdown.
 const FAREWELL: Duration = Duration::from_millis(50);
-/// How long one step of the end may take on a disk that does not answer.
+/// Timeout for each shutdown step, in case the disk hangs.
 const SHUTDOWN_STEP_MAX: Duration = Duration::from_secs(20);
-/// How long a node that returns to its cluster waits to hear who leads before it lets clients in.
+/// How long a node that rejoins its cluster waits to learn the shards' leaders before it admits clients.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts the server and runs it until it is asked to end. `raft` is the runtime of the bus and of raft's groups in a
-/// cluster.
+/// Starts the server and runs it until shutdown. `raft` is the runtime for the bus and the raft groups of a cluster.
 ///
 /// # Errors
-/// When the data directory is in use or damaged, or an address cannot be listened on; when the server has to end, because it
-/// cannot serve its data any more; and when the log could not be closed.
+/// If the data directory is in use or damaged, an address cannot be bound, the server can no longer serve its data, or
+/// the log cannot be closed.
 pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let mut signals = Signals::catch()?;
     let program_pages = memory::ProgramPages::find();
@@ -86,7 +84,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     let _http = serve_http(&settings, &health)?;
     let startup_memory = memory::allocator().allocated;
     let data_dir = super::directory::open(&settings)?;
-    // Only now, so that a second start by mistake leaves the file of the running server alone.
+    // Write it only after locking the directory, so that an accidental second start does not overwrite the running
+    // server's file.
     runtime_files::write_pidfile(&settings);
     let planning = runtime::run_blocking({
         let settings = Arc::clone(&settings);
@@ -157,7 +156,8 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
         node.lifecycle.set_loading(true);
         node.serve(Arc::downgrade(&subscriber));
         if node.metadata().is_some() {
-            // A client that came before would be told that its slot is not served, or be sent to who does not lead.
+            // A client admitted earlier would be told that its slot is not served, or be redirected to a node that is
+            // not the leader.
             let informed = async { tokio::join!(server.knows_leaders(), server.acl.confirmed()) };
             let _ = tokio::time::timeout(LEADERS_TIMEOUT, informed).await;
         }
@@ -201,12 +201,12 @@ pub async fn run(settings: Arc<Settings>, raft: Handle) -> anyhow::Result<()> {
     ended.and(closed)
 }
 
-/// A standalone server needs no agreement: no other build has to understand what it writes.
+/// Raises the feature level of a standalone server. It needs no agreement, because no other node reads what it writes.
 fn raise_level_alone(data_dir: &DataDir, level: Level) -> Result<(), datadir::DataDirError> {
     datadir::require_level(data_dir.path(), level).map(|()| level.enforce())
 }
 
-/// What a server is made from besides its settings.
+/// The inputs of `load` other than the settings.
 struct Loading {
     data_dir: DataDir,
     port: u16,
@@ -217,7 +217,7 @@ struct Loading {
     raft: Handle,
 }
 
-/// Reads the log and the snapshots. Answers with the metadata of a server that is in no cluster.
+/// Opens the log and the snapshots, and creates the server. For a standalone server, also returns its metadata.
 async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Server>, Option<Arc<Metadata>>)> {
     let Loading { data_dir, port, tls, access, machine_went_down, startup_memory, raft } = what;
     let started = clock::instant();
@@ -230,11 +230,12 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     if !settings.string(Setting::BackupUrl).is_empty() {
         hold_from_start(&log);
     }
-    // Not before the log has written down what may be missing from it.
+    // Record the boot ID only after the log has persisted which entries it may have lost. A stalled log may not have
+    // yet.
     if log.is_stalled().is_none()
         && let Err(error) = data_dir.note_boot()
     {
-        // The next start may wrongly assume a power loss.
+        // The next start may then wrongly assume a power loss.
         tracing::warn!(%error, "cannot record the machine's boot ID");
     }
     let rules = Arc::new(settings.keyspace_rules());
@@ -269,7 +270,7 @@ async fn load(settings: Arc<Settings>, what: Loading) -> anyhow::Result<(Arc<Ser
     Ok((Server::new(settings, data, log, data_dir, port, tls, startup_memory), alone))
 }
 
-/// Opens the metadata and all shards of a server that is in no cluster.
+/// Opens the metadata and all shards of a standalone server.
 async fn open_alone(settings: &Settings, factory: &ShardFactory) -> anyhow::Result<(Router, Arc<Metadata>)> {
     let node = NodeId::STANDALONE;
     let metadata =
@@ -321,7 +322,7 @@ async fn keep_house(server: Arc<Server>) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        // The tickers of idle shards do this less often.
+        // The shards' tickers also do this, but less often when they are idle.
         clock::pull();
         server.sample_memory();
         let bus = server.cluster.as_ref().map(|node| &node.bus);
@@ -338,7 +339,7 @@ async fn keep_house(server: Arc<Server>) {
     }
 }
 
-/// Waits until the process cannot do its work any more, and says why. Its supervisor should start it again.
+/// Waits for a fatal error, and returns it. The supervisor should then restart the process.
 async fn until_broken(server: &Server) -> anyhow::Error {
     loop {
         tokio::time::sleep(FATAL_ERROR_POLL_INTERVAL).await;
@@ -351,7 +352,7 @@ async fn until_broken(server: &Server) -> anyhow::Error {
     }
 }
 
-/// The result, unless it takes too long.
+/// Runs a shutdown step. Returns `None` on a timeout.
 async fn bounded<T>(work: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(SHUTDOWN_STEP_MAX, work).await.ok()
 }
@@ -370,7 +371,7 @@ async fn shut_down(server: &Arc<Server>, alone: Option<&Metadata>) -> anyhow::Re
     }
     server.drain.run(&server.clients).await;
     server.driver.finish().await;
-    // On a full disk the groups wait for the log, and could not end before it gives up.
+    // On a full disk the groups are blocked on the log, and cannot stop until it is closed.
     let closed_early = if server.log.is_stalled().is_some() { Some(close_log(server).await) } else { None };
     let metadata = async {
         if let Some(node) = server.cluster.as_ref() {

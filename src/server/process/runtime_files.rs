@@ -1,7 +1,7 @@
-//! The files that last as long as the process, which are the PID file, the Unix socket and a cache's temporary
-//! directory; and the umask.
+//! The umask, and the files that exist only while the process runs: the PID file, the Unix socket and a cache's
+//! temporary directory.
 //!
-//! A file is removed at exit only if it is still this process's: another server may have taken its path.
+//! A file is removed at exit only if it still belongs to this process, because another server may have reused its path.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
@@ -28,16 +28,17 @@ static TEMPORARY: Mutex<Option<tempfile::TempDir>> = Mutex::new(None);
 
 enum Created {
     Pidfile(PathBuf),
-    /// The handle keeps the inode's number from being reused.
+    /// The open handle prevents the inode number from being reused.
     Socket(PathBuf, File),
 }
 
-/// From now on, every file and directory that the program or a storage engine creates is for its owner only.
+/// Makes all files and directories that the program or a storage engine creates from now on accessible only to their
+/// owner.
 pub fn restrict_umask() {
     INHERITED_UMASK.get_or_init(|| umask(OWNER_ONLY));
 }
 
-/// Undoes [`restrict_umask`], for a program that replaces this one.
+/// Undoes [`restrict_umask`] before an `exec`.
 pub(in crate::server) fn restore_umask() {
     umask(inherited_umask());
 }
@@ -46,20 +47,20 @@ fn inherited_umask() -> Mode {
     INHERITED_UMASK.get().copied().unwrap_or(OWNER_ONLY)
 }
 
-/// What the umask with which the program was started leaves of a mode.
+/// Applies the umask that the program was started with to `mode`.
 pub(in crate::server) fn masked(mode: u32) -> u32 {
     mode & !inherited_umask().bits()
 }
 
-/// Writes the PID file, if there is to be one. As in Redis, a failure does not stop the server: the stock configuration names a
-/// directory that only root can write to.
+/// Writes the PID file, if there should be one. As in Redis, a failure does not stop the server: the stock
+/// configuration names a directory that only root can write to.
 pub(in crate::server) fn write_pidfile(settings: &Settings) {
     let path = match &*settings.string(Setting::Pidfile) {
         "" if daemon::is_daemon() => PathBuf::from(DAEMON_PIDFILE),
         "" => return,
         name => settings.dir().join(name),
     };
-    // Containers say `pidfile /dev/null` for none.
+    // Containers use `pidfile /dev/null` to disable the file.
     if path.metadata().is_ok_and(|file| file.file_type().is_char_device()) {
         return;
     }
@@ -82,7 +83,7 @@ fn write_pid(path: &Path) -> io::Result<()> {
     file.write_all(format!("{}\n", std::process::id()).as_bytes())
 }
 
-/// The digits in a PID file; `None` for any other file.
+/// Returns the digits in a PID file, or `None` for any other kind of file.
 fn read_pid(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let metadata = path.symlink_metadata()?;
     if !metadata.is_file() || metadata.len() > PIDFILE_MAX_BYTES {
@@ -93,7 +94,7 @@ fn read_pid(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(text.trim_ascii().to_vec()).filter(|digits| digits.iter().all(u8::is_ascii_digit)))
 }
 
-/// Has the socket file that this process has just bound removed at exit.
+/// Registers the socket file that this process has just bound, for removal at exit.
 pub(in crate::server) fn adopt_socket(path: &Path) -> io::Result<()> {
     let handle = OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)?;
     CREATED.lock().push(Created::Socket(path.to_owned(), handle));
@@ -105,7 +106,7 @@ pub(super) fn temporary_directory() -> io::Result<PathBuf> {
     Ok(TEMPORARY.lock().insert(tempfile::TempDir::with_prefix("kvorum-cache-")?).path().to_owned())
 }
 
-/// Removes the files, the newest first.
+/// Removes all registered files, newest first.
 pub(in crate::server) fn remove_all() {
     drop(TEMPORARY.lock().take());
     let created = std::mem::take(&mut *CREATED.lock());

@@ -1,5 +1,5 @@
-//! Signals to the process. They are caught before anything else is done: process 1 of a container has no default action for
-//! them, and would not hear them while it loads its data.
+//! Signal handling. The handlers are installed first of all, because PID 1 of a container has no default signal actions
+//! and would ignore signals while it loads its data.
 
 use std::io;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::server::monitoring::logging;
 use crate::server::persistence::save::state::Occasion;
 use crate::settings::Setting;
 
-/// The signals that ask the process to end.
+/// The signals that request a shutdown.
 pub(in crate::server) struct Signals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl Signals {
-    /// Catches them from now on. SIGHUP reopens the log file.
+    /// Installs the handlers. SIGHUP reopens the log file.
     pub(in crate::server) fn catch() -> io::Result<Self> {
         let mut hangup = signal(SignalKind::hangup())?;
         runtime::spawn(async move {
@@ -40,8 +40,8 @@ impl Signals {
         }
     }
 
-    /// The outcome of loading the data. A signal ends the process at once meanwhile: nothing was acknowledged that is not on
-    /// disk, and what is there already need not be closed.
+    /// Runs a step of loading the data. A signal during it exits the process immediately: no acknowledged write can be
+    /// lost, and nothing needs to be closed yet.
     #[expect(clippy::disallowed_methods, reason = "the log is still being read, so there is nothing to close")]
     pub(in crate::server) async fn unless_asked_to_end<T>(&mut self, loading: impl Future<Output = T>) -> T {
         tokio::select! {
@@ -54,7 +54,8 @@ impl Signals {
         }
     }
 
-    /// Waits until the process is to end, and writes the file that a signal asks for; SHUTDOWN has done so.
+    /// Waits for a shutdown request. On a signal it also starts the final save, if one is configured. SHUTDOWN does its
+    /// own save.
     pub(in crate::server) async fn until_asked(&mut self, server: &Arc<Server>) {
         loop {
             let (name, setting) = tokio::select! {
@@ -68,7 +69,8 @@ impl Signals {
             if !server.saves_at_end(has("save"), has("nosave")) {
                 server.ask_shutdown();
             } else {
-                // Meanwhile a client or another signal may ask for an end without a file.
+                // Save in a separate task, so that a client or another signal can still request a shutdown without a
+                // save.
                 let server = Arc::clone(server);
                 let need = if has("force") { FileNeed::Never } else { FileNeed::IfComplete };
                 runtime::spawn(async move {

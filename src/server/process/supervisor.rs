@@ -1,22 +1,19 @@
-//! What systemd is told of a unit with `Type=notify`: sd_notify(3), which is a datagram.
+//! Status notifications to systemd for a `Type=notify` unit, sent as sd_notify(3) datagrams.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// How often a state that asks for more time is repeated.
+/// How often a timeout extension is repeated.
 const REPEAT: Duration = Duration::from_secs(10);
 
-/// What there is to say.
+/// The state of the service. All states but `Ready` extend systemd's timeout by 30 seconds.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) enum State {
-    /// The data are being loaded: half a minute more.
     Loading,
-    /// Clients are served.
     Ready,
-    /// The last RDB file is being written: half a minute more.
+    /// The final RDB file is being written.
     Saving,
-    /// The process ends: half a minute more.
     Stopping,
 }
 
@@ -31,7 +28,7 @@ impl State {
     }
 }
 
-/// Does some work, and keeps the supervisor from timing out meanwhile.
+/// Runs `work`, and repeats the notification meanwhile so that systemd does not time out.
 pub(in crate::server) async fn during<T>(state: State, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     let mut repeats = tokio::time::interval(REPEAT);
@@ -45,7 +42,7 @@ pub(in crate::server) async fn during<T>(state: State, work: impl Future<Output 
     }
 }
 
-/// Tells the supervisor, if there is one that wants to be told.
+/// Notifies systemd. A no-op unless `NOTIFY_SOCKET` is set.
 pub(in crate::server) fn notify(state: State) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let address = match socket.as_encoded_bytes() {

@@ -1,4 +1,4 @@
-//! The threads of the process, and the server on them from its beginning to its end.
+//! Starts the runtimes, and runs the server on them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +11,16 @@ use crate::runtime::{RunQueue, start_threads};
 use crate::server::monitoring::logging;
 use crate::settings::{Setting, Settings};
 
-/// How long the process waits for its threads when the server has ended.
+/// How long the process waits for each runtime's threads after the server has stopped.
 const LAST_WAIT: Duration = Duration::from_secs(5);
 
-/// Runs the server until it is asked to end. Not `async`, so that its code is made with this crate, and not once more for each
-/// program. With `daemonize`, it returns in the parent process as soon as the server has started.
+/// Runs the server until shutdown. With `daemonize`, it returns in the parent process as soon as the server has
+/// started.
+///
+/// This function is not `async`, so that its code is generated once in this crate instead of again in each binary.
 ///
 /// # Errors
-/// When it cannot start, or had to end.
+/// If the server cannot start, or stops because of a fatal error.
 pub fn serve(settings: Settings) -> anyhow::Result<()> {
     Level(u8::try_from(settings.int(Setting::MaxFeatureLevel)).expect("the table bounds it")).hold();
     logging::start(&settings)?;
@@ -38,12 +40,13 @@ fn run_on_threads(settings: Settings) -> anyhow::Result<()> {
         tracing::warn!("this server was converted to a cluster node and starts as one; set 'cluster-enabled yes'");
         settings.enable_cluster();
     }
-    // A command that takes long must not keep a leader from its followers. A server that has none needs no threads for them.
+    // Raft gets its own threads, so that a slow command cannot delay a leader's heartbeats. A standalone server does
+    // not need them.
     let clustered = settings.bool(Setting::ClusterEnabled);
     let raft = clustered.then(|| crate::raft::start_runtime(settings.raft_threads())).transpose()?;
     let of_raft = raft.as_ref().unwrap_or(&workers).handle().clone();
     let ended = workers.block_on(run(Arc::new(settings), of_raft));
-    // A slow command may still be running. Everything it has to wait for is on disk, or has failed.
+    // A slow command may still be running, so do not wait forever. All writes are on disk by now, or have failed.
     for runtime in [Some(workers), raft].into_iter().flatten() {
         runtime.shutdown_timeout(LAST_WAIT);
     }

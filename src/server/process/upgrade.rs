@@ -1,5 +1,5 @@
-//! The first start on data of 0.6.0, whose search indexes took less memory. If the data no longer fits `maxmemory`, the start
-//! fails before a key is evicted and before the feature level rises.
+//! The memory check at the first start on data from 0.6.0, whose search indexes used less memory. If the data no longer
+//! fits in `maxmemory`, the start fails before any key is evicted and before the feature level is raised.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -10,16 +10,17 @@ use crate::server::state::Server;
 use crate::settings::Setting;
 use crate::stats::budget::slack_bytes;
 
-/// Records a passed check. A full cache that `max-feature-level` holds back must not be refused at a later start. The file names
-/// the last start of this build, so it is void after a rollback.
+/// Records a passed check, so that a full cache that `max-feature-level` keeps at the old level is not rejected at a
+/// later start. The file identifies the last start of this build, so a rollback to 0.6.0 invalidates it.
 const CHECKED_FILE: &str = "kvorum-memory-checked";
-/// An estimate for the default `M`, for the vectors that steady writes keep from being linked.
+/// The estimated graph memory per vector at the default `M`. Used for vectors that are not linked yet because of
+/// continuous writes.
 const LINK_BYTES_PER_VECTOR: u64 = 160;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The check waits for the graphs as long as they advance within this time.
+/// The check waits for the vector graphs for as long as they make progress within this interval.
 const LINKING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether 0.6.0 may have run last. If not, the record of an earlier check is renewed.
+/// Returns whether the previous start may have been by 0.6.0. If not, renews the record of the earlier check.
 pub(super) fn is_check_due(data_dir: &DataDir) -> Result<bool, DataDirError> {
     let has_old_level = datadir::level(data_dir.path())? == Some(Level::SEARCH);
     if has_old_level && data_dir.read(CHECKED_FILE)?.is_none_or(|mark| Some(mark) != data_dir.previous_start_mark) {
@@ -38,13 +39,14 @@ fn record_check(data_dir: &DataDir) {
     }
 }
 
-/// Waits for the indexes if they could cause evictions. The evictor must not run yet.
+/// If the indexes could cause evictions, waits until they are built and checks that they fit. Must be called before the
+/// evictor starts.
 pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
     if could_evict_for_indexes(server) {
         tracing::info!(
             "building the search indexes of 0.6.0 to check that they fit maxmemory; clients wait, and a cluster's majority must be up"
         );
-        // This suspends the limit. Otherwise forwarded writes would wait for the evictor.
+        // This suspends `maxmemory`. Otherwise forwarded writes would wait for the evictor, which is not running yet.
         server.saves.is_loading.store(true, Relaxed);
         server.sample_memory();
     }
@@ -57,9 +59,9 @@ pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
         let index_bytes = server.sum(|replica| replica.search.summary().bytes);
         let used_bytes = server.counters.budget.used_bytes() + unlinked * LINK_BYTES_PER_VECTOR;
         let max_bytes = server.settings.unsigned(Setting::Maxmemory);
-        // Eviction begins this far below the limit, so a full cache does not notice smaller indexes.
+        // Eviction starts this far below the limit, so indexes smaller than this make no difference to a full cache.
         let slack_bytes = slack_bytes(max_bytes);
-        // The advice leaves more room, because the figure varies between starts.
+        // The suggested limit has a margin, because the memory usage varies between starts.
         anyhow::ensure!(
             used_bytes + slack_bytes <= max_bytes || index_bytes <= slack_bytes,
             "search indexes take more memory than in 0.6.0, and this upgrade would evict keys or refuse writes: {used_bytes} bytes are in \
@@ -72,7 +74,7 @@ pub(super) async fn check_memory(server: &Server) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits while the vector graphs advance, and returns the number of vectors that they still lack.
+/// Waits for as long as the vector graphs make progress. Returns the number of vectors that are still not linked.
 async fn wait_for_graphs(server: &Server) -> u64 {
     let mut before = u64::MAX;
     loop {

@@ -1,11 +1,12 @@
-//! Turns an archive into plain keys, outside of any server. `docs/internals/backup.md` describes the design.
+//! Converts a backup archive to an RDB file, without a running server. `docs/internals/backup.md` describes the design.
 //!
-//! Each shard is replayed from its image to its entry in a mark, in a work directory, and its keys go into one RDB file. A shard
-//! whose share depends on the others ([`resolution`](crate::shard::resolution)) waits as a snapshot on disk until all are replayed.
+//! Each shard is replayed in a work directory, from its image to its entry in a mark, and its keys are appended to one
+//! RDB file. If the keys to restore from a shard depend on the other shards ([`resolution`](crate::shard::resolution)),
+//! the shard is kept as a snapshot on disk until all have been replayed.
 //!
 //! # Invariants
-//! - One shard is open at a time.
-//! - The file exists only if it holds the whole state at the mark.
+//! - Only one shard is open at a time.
+//! - The file exists only if it holds the complete state at the mark.
 
 mod error;
 mod output;

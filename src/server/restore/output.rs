@@ -1,4 +1,4 @@
-//! The RDB file of a restore. It gets its name only when it is whole and on disk.
+//! The RDB file that a restore writes. It gets its final name only when it is complete and on disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,15 +11,14 @@ use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::{FIELD_EXPIRY_MAX_MS, SaveOptions};
 use crate::types::{Db, UnixMs};
 
-/// Progress is reported after so many keys.
 const KEYS_PER_REPORT: u64 = 4096;
 
 /// The keys to restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// Only those of this database.
+    /// Only keys of this database.
     pub db: Option<Db>,
-    /// Only those that begin with this.
+    /// Only keys with this prefix.
     pub prefix: Option<Vec<u8>>,
 }
 
@@ -29,10 +28,10 @@ impl Selection {
     }
 }
 
-/// What becomes of expiry times.
+/// How expiry times are translated.
 #[derive(Clone, Copy)]
 pub(super) struct Expiries {
-    /// The time of the mark. What had expired by then is left out, although no sweep may have removed it yet.
+    /// The time of the mark. Keys that had expired by then are left out, even if they were not deleted yet.
     pub(super) now: UnixMs,
     pub(super) shift_ms: i64,
 }
@@ -43,14 +42,14 @@ impl Expiries {
     }
 }
 
-/// A file that is being written. Dropping it removes it.
+/// The file being written. Dropping this deletes it.
 pub(super) struct Output {
     path: PathBuf,
     writer: FileWriter<NamedTempFile>,
     expiries: Expiries,
     pub(super) selection: Selection,
     pub(super) keys: u64,
-    /// One more than the highest database with a key.
+    /// One more than the highest database number that has a key.
     pub(super) databases: u16,
 }
 
@@ -74,7 +73,7 @@ impl Output {
         Ok(Self { path: path.to_owned(), writer, expiries, selection: Selection::default(), keys: 0, databases: 0 })
     }
 
-    /// Adds the keys of a shard. `report` is told how many have been read.
+    /// Appends the selected keys of a shard. Calls `report` periodically with the number of keys read.
     pub(super) fn add(&mut self, mut image: ShardImage, report: &dyn Fn(u64)) -> io::Result<()> {
         let (encoding, expiries, mut read) = (image.encoding().clone(), self.expiries, 0u64);
         let options = SaveOptions { encoding: &encoding, compress: true };
@@ -99,7 +98,7 @@ impl Output {
         self.writer.portability_warning()
     }
 
-    /// Gives the file its name, and returns its size in bytes.
+    /// Syncs the file, renames it to its final name, and returns its size in bytes.
     pub(super) fn finish(self) -> io::Result<u64> {
         let file = self.writer.finish()?;
         file.as_file().sync_all()?;

@@ -11,46 +11,42 @@ use crate::ordered::IntoTree;
 use crate::shard::resolution::{Share, Standing, resolve};
 use crate::types::UnixMs;
 
-/// Where and how the file is written.
 #[derive(Clone, Debug)]
 pub struct RdbOptions {
     /// The file, which must not exist.
     pub path: PathBuf,
     /// An existing directory for temporary files.
     pub work_dir: PathBuf,
-    /// The keys to write.
     pub selection: Selection,
     /// The expiry clock at the mark.
     pub expiry_time: UnixMs,
     /// Added to the expiry times of keys and hash fields.
     pub shift_expiry_ms: i64,
-    /// The texts of the function libraries.
+    /// The source code of the function libraries.
     pub libraries: Vec<Vec<u8>>,
 }
 
-/// What the file contains.
+/// A summary of the written file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The number of keys.
     pub keys: u64,
-    /// Its size.
     pub bytes: u64,
-    /// One more than the highest database with a key.
+    /// One more than the highest database number that has a key.
     pub databases: u16,
-    /// Prepared transactions that were committed.
+    /// The number of prepared transactions that were committed.
     pub committed: usize,
-    /// Prepared transactions that were dropped, because they lacked a vote.
+    /// The number of prepared transactions that were dropped because a shard's vote was missing.
     pub dropped: usize,
-    /// What the operator should know, besides the warnings of the plan.
+    /// Warnings for the operator, in addition to those of the plan.
     pub warnings: Vec<String>,
-    /// Why Redis and Valkey cannot load the file, if so.
+    /// The reason why Redis and Valkey cannot load the file, if there is one.
     pub portability_warning: Option<String>,
 }
 
-/// Writes the keys that were live at a plan's mark. Replaying blocks the calling task.
+/// Writes the keys that were live at the plan's mark. The replay blocks the calling task.
 ///
 /// # Errors
-/// When an object is missing, damaged or too new, or local files cannot be written. No file is left then.
+/// If an object is missing, corrupt or too new, or a local file cannot be written. No output file is left in that case.
 pub async fn write_rdb(
     archive: &Archive,
     plan: &Plan,

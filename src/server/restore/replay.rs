@@ -15,31 +15,26 @@ use crate::shard::offline::{OfflineShard, Origin};
 use crate::types::ShardId;
 use crate::types::tag_prefixes::TagPrefixes;
 
-/// What is being done with a shard.
+/// The current step of restoring a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Its image is downloaded; counted in bytes.
+    /// Downloading its image. Progress is in bytes.
     Image,
-    /// Its log is replayed; counted in entries.
+    /// Replaying its log. Progress is in entries.
     Log,
-    /// Its keys are written; counted in keys.
+    /// Writing its keys. Progress is in keys.
     Keys,
 }
 
-/// How far a replay is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// The shard that is open.
+    /// The shard being replayed.
     pub shard: ShardId,
-    /// The number of shards that are finished.
     pub shards_done: usize,
-    /// The number of all shards.
     pub shards: usize,
-    /// What is being done.
     pub stage: Stage,
-    /// How much of that is done.
+    /// The progress of `stage`, in that stage's unit.
     pub done: u64,
-    /// How much there is.
     pub total: u64,
 }
 
@@ -61,7 +56,7 @@ impl fmt::Display for Progress {
     }
 }
 
-/// Does blocking work on a thread with a server's stack size, which scripts rely on.
+/// Runs blocking work on a thread with the server's stack size, which scripts rely on.
 pub(super) fn on_large_stack<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     block_in_place(|| {
         std::thread::scope(|scope| {
@@ -74,15 +69,15 @@ pub(super) fn on_large_stack<T: Send>(work: impl FnOnce() -> io::Result<T> + Sen
     })
 }
 
-/// A shard with its files, which are removed after it is closed.
+/// An open shard, and its files, which are deleted after it is closed.
 pub(super) struct Opened {
     pub(super) shard: OfflineShard,
-    /// Describes the shard as it is now.
+    /// Describes the shard's current state. Updated as entries are applied.
     pub(super) header: ImageHeader,
     pub(super) files: TempDir,
 }
 
-/// The work directory and the counters of one run.
+/// The work directory and the counters of one restore or verification.
 pub(super) struct Replayer<'r> {
     archive: &'r Archive,
     work: TempDir,
@@ -109,7 +104,7 @@ impl<'r> Replayer<'r> {
         (self.progress)(Progress { shard, shards_done: self.shards_done, shards: self.shards, stage, done, total });
     }
 
-    /// The file in which a shard's snapshot waits to be opened.
+    /// Returns the path at which a shard's snapshot is kept until it is opened.
     pub(super) fn body_of(&self, shard: ShardId) -> PathBuf {
         self.work.path().join(format!("shard-{}.snapshot", shard.0))
     }
@@ -129,7 +124,7 @@ impl<'r> Replayer<'r> {
         self.open(header)
     }
 
-    /// Opens the snapshot at [`body_of`](Self::body_of), and removes it.
+    /// Opens the snapshot at [`body_of`](Self::body_of), and deletes that file.
     pub(super) fn open(&self, header: ImageHeader) -> Result<Opened, RestoreError> {
         let ImageHeader { shard: id, last, one_shard, in_cluster, databases, .. } = header;
         let origin = Origin { id, first_slots: header.first_slots.clone(), one_shard, in_cluster, databases };
@@ -146,7 +141,8 @@ impl<'r> Replayer<'r> {
         Ok(Opened { shard, header, files })
     }
 
-    /// Applies the entries up to the end of a plan. The archive's reader checks their levels and log IDs.
+    /// Applies the log entries up to the end of the plan. The archive's reader validates their feature levels and log
+    /// IDs.
     pub(super) async fn replay(&mut self, opened: &mut Opened, plan: &ShardPlan) -> Result<(), RestoreError> {
         let (id, from) = (opened.header.shard, opened.header.last);
         let done = |last: EntryId| last.index.0.saturating_sub(from.index.0);
@@ -167,7 +163,7 @@ impl<'r> Replayer<'r> {
     }
 }
 
-/// The work directory holds all data, and may be inside a directory that every user can read.
+/// Returns owner-only permissions. The work directory holds all the data, and may be inside a world-readable directory.
 fn private() -> std::fs::Permissions {
     std::os::unix::fs::PermissionsExt::from_mode(0o700)
 }

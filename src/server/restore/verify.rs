@@ -1,4 +1,4 @@
-//! Proves that an archive can be replayed: the log from each image must lead to the next image.
+//! Verifies that an archive can be replayed: replaying the log from each image must yield the next image.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,22 +10,21 @@ use crate::shard::resolution::Standing;
 use crate::storage::digest::Digest;
 use crate::types::ShardId;
 
-/// What a verification has done.
+/// The result of a verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replayed {
-    /// The number of images that were compared with a replay of the image before.
+    /// The number of images that were compared with a replay from the previous image.
     pub compared: usize,
     /// The number of log entries that were applied.
     pub entries: u64,
-    /// What the operator should know.
     pub warnings: Vec<String>,
 }
 
-/// Loads every image of the shards in full backups, and replays it up to the next image or to the end of the log. Replaying
+/// Loads every image of the shards in full backups, and replays the log up to the next image or to its end. The replay
 /// blocks the calling task.
 ///
 /// # Errors
-/// When a replay fails, or yields other keys, slots or transactions than the next image has.
+/// If a replay fails, or its keys, slots or transactions differ from those of the next image.
 pub async fn verify_replay(
     archive: &Archive,
     work_dir: &Path,
@@ -42,7 +41,7 @@ pub async fn verify_replay(
         compared += loop {
             let oldest = images_with_log(archive, chain, shard).await?.into_iter().next();
             let outcome = verify_shard(archive, &mut replayer, chain, shard).await;
-            // Retention may have deleted the oldest image and its log meanwhile.
+            // Retry if retention has deleted the oldest image and its log in the meantime.
             let is_missing = matches!(outcome, Err(RestoreError::Archive(ArchiveError::Missing(_))));
             if !is_missing || images_with_log(archive, chain, shard).await?.first() == oldest.as_ref() {
                 break outcome?;
@@ -53,13 +52,14 @@ pub async fn verify_replay(
     Ok(Replayed { compared, entries: replayer.entries, warnings: replayer.warnings.into_iter().collect() })
 }
 
-/// An image before the oldest full backup belongs to a kept mark, and the log after that is gone.
+/// Returns the images from the oldest full backup on. An earlier image belongs to a kept mark, and the log after it has
+/// been deleted.
 async fn images_with_log(archive: &Archive, chain: ChainId, shard: ShardId) -> Result<Vec<ImageRef>, ArchiveError> {
     let first = archive.manifests(chain).await?.first().and_then(|full| full.images.get(&shard).copied());
     Ok(archive.images(chain, shard).await?.into_iter().filter(|image| Some(image.index) >= first).collect())
 }
 
-/// Returns the number of comparisons.
+/// Returns the number of images compared.
 async fn verify_shard(
     archive: &Archive,
     replayer: &mut Replayer<'_>,
@@ -77,7 +77,7 @@ async fn verify_shard(
             compared += 1;
         }
         let Some(log_end) = log_end.filter(|end| end.index > image.index) else { continue };
-        // The log may not have reached the image of a running backup yet.
+        // The archived log may not have reached the image of a running backup yet.
         let next = images.get(position + 1).filter(|next| next.index <= log_end.index);
         let end = if let Some(&next) = next { archive.image_header(next).await?.last } else { log_end };
         replayer.replay(&mut opened, &archive.plan_shard(image, end).await?).await?;

@@ -1,4 +1,4 @@
-//! The client of an `FT.*` command, or of the block or script that has it.
+//! The client of an `FT.*` command, or of the MULTI block or script that contains it.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -10,6 +10,7 @@ pub(in crate::server) struct Caller {
     pub(super) client: Arc<Client>,
     pub(super) user: Arc<User>,
     pub(super) context: Context,
-    /// Its transaction was refused because an index is being built, and can be retried. A script could imitate the reply.
+    /// Set when the client's transaction was rejected because an index is being built, so it can be retried. The reply
+    /// text cannot signal this, because a script could forge it.
     pub(in crate::server) has_met_build: AtomicBool,
 }

@@ -25,21 +25,20 @@ use crate::shard::{CLIENT_LEFT, CommandBatch, ExecuteOptions};
 use crate::types::{Db, NodeId};
 use crate::{clock, runtime};
 
-/// The keys in one of FT.DROPINDEX's batches.
+/// The number of documents that FT.DROPINDEX deletes per batch.
 const DELETED_PER_BATCH: usize = 1000;
 
-/// A command in progress.
 pub(in crate::server) struct Command {
     server: Arc<Server>,
     spec: &'static CommandSpec,
-    /// The name is the declared one.
+    /// `args[0]` is the command's declared name, even if it was renamed.
     args: Vec<Vec<u8>>,
     caller: Arc<Caller>,
     options: ExecuteOptions,
 }
 
 impl Server {
-    /// The time of a search without TIMEOUT.
+    /// Returns the timeout of a search that has no TIMEOUT option.
     pub(in crate::server) fn search_timeout(&self) -> Duration {
         let time = Duration::from_millis(self.settings.unsigned(Setting::SearchTimeout));
         if time.is_zero() { TIME_MAX } else { time.min(TIME_MAX) }
@@ -69,7 +68,7 @@ pub(in crate::server) fn execute(
     spec.is_write().then(|| server.refusal_without_keys(spec, None)).flatten().map_or(Ok(()), Err)?;
     let options = ExecuteOptions { policy: session.read_policy.unwrap_or(server.read_policy()), ..session.options() };
     let command = Command::new(Arc::clone(server), (spec, args), Caller::of(session), options);
-    // It goes on if its client leaves, because it may hold locks.
+    // Spawn a task, so that the command completes even if its client disconnects: it may hold locks.
     let (server, protocol, running) =
         (Arc::clone(server), session.protocol, runtime::spawn(session.on_behalf(async move { command.run().await })));
     Ok(Box::pin(async move {
@@ -170,7 +169,7 @@ impl Command {
         })
     }
 
-    /// An index that the user may read.
+    /// Looks up an index, and checks that the user may read it.
     pub(in crate::server) async fn index(&self, name: &[u8]) -> Result<Arc<Definition>> {
         let index = match self.server.catalog().find(name) {
             Ok(index) => Arc::clone(index),
@@ -188,7 +187,8 @@ impl Command {
         let (mut command, dialect, begun) =
             (self.args.clone(), self.server.settings.int(Setting::SearchDefaultDialect), clock::instant());
         if dialect > 1 && self.spec.name != "FT.HYBRID" {
-            // The shards get it with the command, whose own DIALECT comes later and so wins.
+            // Pass the default dialect to the shards inside the command. A DIALECT from the client comes later, and so
+            // overrides it.
             command.splice(3..3, ["DIALECT".into(), dialect.to_string().into()]);
         }
         let rounds = Rounds::parse(fan_out.index, command)?;
@@ -218,7 +218,7 @@ impl Command {
         let id = self.server.search.cursors.lock().admit(node, &cursor)?;
         let first = cursor.read(&self.server, self.cursor_request(fan_out.index, id)).await;
         self.server.search.cursors.lock().rewind(id);
-        // An error does not tell the client the ID.
+        // After an error the client does not learn the cursor's ID, so delete the cursor.
         first.inspect_err(|_| self.server.search.cursors.lock().remove(id))
     }
 
@@ -255,10 +255,11 @@ impl Command {
         own
     }
 
-    /// The index is dropped afterwards, so a command that was interrupted can be repeated.
+    /// Deletes an index's documents, if the command asks for that. The index is dropped only afterwards, so an
+    /// interrupted command can be repeated.
     async fn delete_documents(&self, name: &[u8], mut args: Arguments<'_>) -> Result<()> {
         let deletes = if self.spec.name == "FT.DROP" { !args.accept("KEEPDOCS") } else { args.accept("DD") };
-        // Some versions of redis-py send an empty word in place of the option.
+        // Some versions of redis-py send an empty argument in place of the option.
         args.accept("");
         args.end()?;
         let index = match self.index(name).await {

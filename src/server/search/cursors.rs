@@ -1,4 +1,4 @@
-//! The cursors of FT.AGGREGATE. They stay on the node that ran it, and their IDs name that node.
+//! The cursors of FT.AGGREGATE. A cursor stays on the node that ran the command, and its ID identifies that node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::search::{Definition, Limits, Result, Results, SearchError, invalid};
 use crate::server::Server;
 use crate::types::{NodeId, ReadPolicy};
 
-/// An ID is the low 16 bits of a node's number above so many random bits, and fits into a JavaScript number.
+/// A cursor ID is the low 16 bits of the node's ID, followed by this many random bits. It fits in a JavaScript number.
 const RANDOM_BITS: u32 = 36;
 const CURSORS_MAX: usize = 10_000;
 
@@ -22,8 +22,11 @@ fn mark(node: NodeId) -> u64 {
     node.0 & 0xffff
 }
 
-/// The memory of all cursors up to which an unsorted one is a snapshot. It leaves room for streams, and for writes below `maxmemory`.
-/// A cache is always full, so a small share of `maxmemory` is allowed in any case.
+/// Returns the total cursor memory up to which a new unsorted cursor holds a snapshot of its rows instead of streaming
+/// them.
+///
+/// The limit leaves room for streaming cursors, and for writes below `maxmemory`. A cache is always full, so a small
+/// share of `maxmemory` is allowed in any case.
 pub(super) fn snapshots_max_bytes(server: &Server) -> usize {
     let spare_bytes = (server.counters.budget.free_bytes() / 2).max(server.limits.memory_max_bytes.load(Relaxed) / 16);
     (Limits::current().memory_bytes / 8 * 7).min(spare_bytes as usize)
@@ -32,10 +35,10 @@ pub(super) fn snapshots_max_bytes(server: &Server) -> usize {
 pub(super) struct Cursor {
     pub(super) index: Arc<Definition>,
     pub(super) policy: ReadPolicy,
-    /// For each read.
+    /// The timeout for each read.
     pub(super) timeout: Duration,
     pub(super) results: Results,
-    /// `None` if `results` has had all rows from the start.
+    /// `None` if `results` held all rows from the start.
     pub(super) stream: Option<Stream>,
     pub(super) rows_per_read: usize,
     pub(super) idle_max: Duration,
@@ -46,7 +49,7 @@ impl Cursor {
         self.results.bytes() + self.stream.as_ref().map_or(0, Stream::bytes)
     }
 
-    /// Fetches the rows of a read and one more, as far as memory and time allow.
+    /// Fetches rows until there is at least one more than a read returns, as far as the memory and time limits allow.
     async fn fill(&mut self, server: &Arc<Server>) -> Result<()> {
         let Some(stream) = &mut self.stream else { return Ok(()) };
         let deadline = clock::instant() + self.timeout;
@@ -66,7 +69,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Returns the reply. The cursor is kept unless it has ended, also after an error.
+    /// Reads one page, and returns the reply. The cursor is put back unless it is exhausted, even after an error.
     pub(super) async fn read(mut self, server: &Arc<Server>, request: CursorRequest) -> Result<Vec<u8>> {
         self.rows_per_read = request.count.unwrap_or(self.rows_per_read);
         let (filled, mut out) = (self.fill(server).await, Vec::new());
@@ -84,7 +87,8 @@ impl Cursor {
     }
 }
 
-/// Returns the reply. While a cursor is being read, nobody else finds it.
+/// Executes FT.CURSOR READ or DEL on this node. A cursor is removed from the table while it is read, so concurrent
+/// requests do not find it.
 pub(super) async fn serve(server: &Arc<Server>, request: CursorRequest) -> Result<Vec<u8>> {
     let id = request.id;
     let found = server.search.cursors.lock().0.extract_if(id..=id, |_, it| it.0.index.id == request.index).next();
@@ -96,7 +100,7 @@ pub(super) async fn serve(server: &Arc<Server>, request: CursorRequest) -> Resul
 }
 
 impl CursorRequest {
-    /// Rarely, it holds for several nodes.
+    /// Returns whether the cursor may be on `node`. In rare cases this is true for several nodes.
     pub(super) fn may_be_on(&self, node: NodeId) -> bool {
         self.id >> RANDOM_BITS == mark(node)
     }
@@ -110,7 +114,7 @@ impl CursorRequest {
     }
 }
 
-/// Each with the time of its last read.
+/// The open cursors by ID, each with the time of its last read.
 #[derive(Default)]
 pub(super) struct Cursors(BTreeMap<u64, (Cursor, Instant)>);
 
@@ -119,7 +123,8 @@ impl Cursors {
         self.0.len()
     }
 
-    /// Abandoned snapshots must leave room for sorted cursors, which cannot be streamed.
+    /// Returns the bytes available for a new snapshot. Abandoned snapshots must leave room for sorted cursors, which
+    /// cannot be streamed.
     pub(super) fn room_for_snapshot(&self, max_bytes: usize) -> usize {
         let used_bytes = self.bytes();
         if used_bytes > Limits::current().memory_bytes / 2 { 0 } else { max_bytes.saturating_sub(used_bytes) }
@@ -129,19 +134,20 @@ impl Cursors {
         self.0.values().map(|it| it.0.bytes()).sum()
     }
 
-    /// Many clients read only the first page, so a stream keeps no rows until the second is asked for.
+    /// Frees the rows that a streaming cursor has read ahead. Called after the first page, because many clients never
+    /// request a second.
     pub(super) fn rewind(&mut self, id: u64) {
         if let Some((Cursor { stream: Some(stream), results, .. }, _)) = self.0.get_mut(&id) {
             stream.rewind(results);
         }
     }
 
-    /// The open cursors, the most that there can be, and those of an index.
+    /// Returns the number of open cursors, their limit, and the number for this index.
     pub(super) fn counts(&self, index: u64) -> [usize; 3] {
         [self.len(), CURSORS_MAX, self.0.values().filter(|it| it.0.index.id == index).count()]
     }
 
-    /// Returns the ID for a new cursor.
+    /// Checks the limits, and returns an unused ID for a new cursor.
     pub(super) fn admit(&self, node: NodeId, cursor: &Cursor) -> Result<u64> {
         let max_bytes = Limits::current().memory_bytes;
         if self.len() >= CURSORS_MAX || cursor.bytes() + self.bytes() > max_bytes {
@@ -159,7 +165,7 @@ impl Cursors {
         self.0.remove(&id);
     }
 
-    /// Ends the idle cursors, and returns whether others are left.
+    /// Deletes the cursors that have been idle for too long. Returns whether any remain.
     pub(super) fn expire(&mut self) -> bool {
         self.0.retain(|_, (cursor, used)| used.elapsed() < cursor.idle_max);
         !self.0.is_empty()

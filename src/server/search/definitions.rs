@@ -1,4 +1,4 @@
-//! Keeps the catalog in step with the metadata, and the replicas in step with the catalog.
+//! Keeps the catalog in sync with the metadata, and the replicas' indexes in sync with the catalog.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::server::Server;
 use crate::shard;
 use crate::types::Db;
 
-/// How soon a new replica gets its indexes.
+/// The poll interval, which bounds how soon a new replica gets its indexes.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
 const METADATA_WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -23,7 +23,7 @@ impl From<CommandError> for SearchError {
     }
 }
 
-/// The catalog after the changes since an epoch; `None` if there are none.
+/// Returns the catalog with the metadata changes since epoch `since` applied, or `None` if there are none.
 fn followed(catalog: &Catalog, metadata: &Metadata, since: u64) -> Option<Catalog> {
     let (mut next, records) = match metadata.changed_since(since, RECORDS) {
         Some(changed) if changed.is_empty() => return None,
@@ -39,7 +39,7 @@ fn followed(catalog: &Catalog, metadata: &Metadata, since: u64) -> Option<Catalo
 }
 
 impl Server {
-    /// The indexes, as this node's metadata has them.
+    /// Returns the catalog of indexes according to this node's metadata.
     pub(in crate::server) fn catalog(&self) -> Arc<Catalog> {
         let (epoch, catalog) = self.search.catalog.read().clone();
         let Some(metadata) = self.metadata().filter(|metadata| metadata.epoch() != epoch) else { return catalog };
@@ -53,7 +53,7 @@ impl Server {
         Arc::clone(catalog)
     }
 
-    /// The same with all changes that were acknowledged before.
+    /// Like `catalog`, but includes every change acknowledged before this call.
     pub(super) async fn current_catalog(&self) -> Result<Arc<Catalog>> {
         let deadline = clock::instant() + METADATA_WAIT_MAX;
         while let Some(node) = self.cluster.as_ref()
@@ -67,7 +67,8 @@ impl Server {
         Ok(self.catalog())
     }
 
-    /// Executes a command that changes definitions, if `allows` accepts each index concerned. Its name is in upper case.
+    /// Executes a command that changes index definitions, if `allows` accepts each affected index. The command's name
+    /// must be in upper case.
     pub(in crate::server) async fn change_indexes(
         &self,
         command: &[&[u8]],
@@ -86,7 +87,7 @@ impl Server {
         Ok(self.change_metadata(|_| plan().map_err(|error| CommandError::Text(error.to_string()))).await?)
     }
 
-    /// Whether a command empties database 0 while there are indexes, which it then drops as in Redis.
+    /// Returns whether a command flushes database 0 while there are indexes. As in Redis, such a flush drops them.
     pub(in crate::server) fn drops_indexes(&self, command @ (spec, ..): (&CommandSpec, Db, &[&[u8]])) -> bool {
         spec.is_flush()
             && matches!(Replacement::of(command, 1), Some(Replacement::Flush(flushed)) if flushed.start == 0)
@@ -102,7 +103,7 @@ impl Server {
     }
 }
 
-/// Gives all replicas their indexes, and ends idle cursors.
+/// Keeps the indexes of all replicas in sync with the catalog, and expires idle cursors.
 pub(in crate::server) async fn follow_forever(server: Arc<Server>) {
     loop {
         let (changes, catalog) = (server.metadata().map(|metadata| metadata.watch()), server.catalog());

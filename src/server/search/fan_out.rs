@@ -1,7 +1,8 @@
-//! Asks all shards of an index. A part that fails fails the whole.
+//! Sends a task to all shards of an index. If any shard's part fails, the whole request fails.
 //!
-//! A shard's *stamp* changes with each transaction across shards that touches the index. If no stamp has changed since before
-//! the parts were sent, every transaction that one part sees was prepared everywhere by then, and the others have waited for it.
+//! A shard's *stamp* changes with each cross-shard transaction that touches the index. If no stamp has changed since
+//! before the parts were sent, then every transaction that one part sees was already prepared on all shards, and the
+//! other parts have waited for it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,9 +23,9 @@ use crate::shard::search::{Answer, Output, Question, Task, Uncommitted};
 use crate::types::slot::slot_of;
 use crate::types::{NodeId, ReadPolicy, SlotSet};
 
-/// After so many rounds with changed stamps, the slots are locked.
+/// After this many rounds with changed stamps, the search locks the slots instead.
 const UNLOCKED_ROUNDS_MAX: usize = 3;
-/// How often a part that is in flight checks whether its node still leads.
+/// How often a request in flight checks whether its target node is still the leader.
 const LEADER_POLL: Duration = Duration::from_millis(100);
 
 fn unavailable(text: &str) -> SearchError {
@@ -36,17 +37,17 @@ pub(super) struct FanOut<'f> {
     pub(super) index: &'f Arc<Definition>,
     pub(super) policy: ReadPolicy,
     pub(super) deadline: Instant,
-    /// The writes of the transaction that searches, if any does. It has locked all slots.
+    /// The writes of the enclosing transaction, if any. That transaction has locked all slots.
     pub(super) uncommitted: Option<&'f Uncommitted>,
 }
 
 impl FanOut<'_> {
-    /// Whether there may be several parts.
+    /// Returns whether the result may come in several parts.
     pub(super) fn is_divided(&self) -> bool {
         self.uncommitted.is_some() || (!self.server.router().is_undivided() && self.index.slots().len() > 1)
     }
 
-    /// Outputs that show each transaction whole or not at all.
+    /// Runs the task on all shards, so that each transaction is either fully visible or not at all.
     pub(super) async fn consistently(&self, task: Task) -> Result<Vec<Output>> {
         let (task, server) = (Arc::new(task), self.server);
         let checks = self.uncommitted.is_none()
@@ -70,7 +71,7 @@ impl FanOut<'_> {
         Err(SearchError::TimedOut)
     }
 
-    /// Outputs that cover each slot once. If it `checks`, shards whose stamps have changed skip the task.
+    /// Runs the task once for each slot. If `checks` is set, a shard whose stamp has changed skips the task.
     pub(super) async fn round(&self, task: &Arc<Task>, checks: bool) -> Result<Vec<Output>> {
         let (id, slots, stamps) = (self.index.id, self.index.slots(), &self.server.search.stamps);
         let known = stamps.lock().get(&id).cloned().unwrap_or_default();
@@ -105,7 +106,7 @@ impl FanOut<'_> {
         parts.map(|(_, output)| output.unwrap_or_else(|| Err(unavailable(STILL_MIGRATING)))).chain(own).collect()
     }
 
-    /// Asks this node's replica if it may answer, and otherwise whoever leads.
+    /// Asks the local replica if the read policy allows that, and otherwise the leader.
     async fn ask(&self, target: Target, question: &Arc<Question>) -> Answer {
         let (target, node) = (&target, self.server.cluster.as_deref());
         let (mut search, policy) = (LeaderSearch::for_client(node, target), self.policy.stricter(ReadPolicy::Follower));

@@ -1,4 +1,4 @@
-//! The figures of search in INFO and the metrics.
+//! Search statistics for INFO and the metrics.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -6,7 +6,7 @@ use crate::search::Summary;
 use crate::server::Server;
 
 impl Server {
-    /// The name, the meaning and the value of each figure for INFO and the metrics.
+    /// Returns the name, help text and value of each statistic.
     pub(in crate::server) fn search_figures(&self) -> [(&'static str, &'static str, u64); 9] {
         let all: Summary = self.replicas().iter().map(|replica| replica.search.summary()).sum();
         [

@@ -1,4 +1,4 @@
-//! What nodes ask each other for searches.
+//! The search requests that nodes send each other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,25 +26,25 @@ pub(super) struct CursorRequest {
     pub(super) is_resp3: bool,
 }
 
-/// New variants go at the end.
+/// Sent over the bus, so new variants must be added at the end.
 #[derive(Encode, Decode)]
 pub(super) enum Message {
-    /// To a shard's leader, which must confirm its leadership if the flag is set. It gets an [`Answer`].
+    /// For a shard's leader, which must confirm its leadership if the flag is set. The response is an [`Answer`].
     Part(Arc<Question>, bool),
-    /// It gets the reply for the client, or an error.
+    /// The response is the reply for the client, or an error.
     Cursor(CursorRequest),
-    /// Since level 7: to any replica, which answers only if it has built the index.
+    /// For any replica, which responds only if it has built the index. Requires feature level 7.
     IfBuilt(Arc<Question>),
 }
 
 impl Message {
-    /// `None` if the node does not answer.
+    /// Sends the message. Returns `None` if the node does not respond.
     pub(super) async fn send<T: Decode<()>>(&self, node: &ClusterNode, to: NodeId, timeout: Duration) -> Option<T> {
         let question = ClientQuestion::Search(codec::encode(self).ok()?);
         codec::decode_large(ask_within(node, to, &question, Class::Forward, timeout).await?.first()?).ok()
     }
 
-    /// The same, but it does not wait for a node that is down.
+    /// Like `send`, but stops waiting as soon as the node is considered down.
     pub(super) async fn send_while_up<T: Decode<()>>(
         &self,
         node: &ClusterNode,
@@ -62,7 +62,7 @@ impl Message {
     }
 }
 
-/// Asks the other replicas of a shard whose index is not built here, the leader first.
+/// Asks the shard's other replicas, leader first. Used while the index is not built on this node.
 async fn ask_built_replica(node: &ClusterNode, shard: &Shard, question: &Arc<Question>) -> Option<Answer> {
     let mut others =
         Vec::from_iter(shard.status().voters.into_iter().filter(|it| *it != node.number && node.is_connected(*it)));

@@ -1,14 +1,9 @@
-//! The server's part in search. Any node answers for the whole cluster.
+//! The server's side of search: any node serves `FT.*` commands for the whole cluster. See `docs/internals/search.md`.
 //!
-//! | file | purpose |
-//! |---|---|
-//! | `commands.rs`, `caller.rs` | the `FT.*` commands, and their permissions |
-//! | `definitions.rs` | the catalog in the metadata |
-//! | `fan_out.rs` | asks all shards, so that each key counts once and no transaction shows in part |
-//! | `rounds.rs` | what a request asks the shards, and in which order |
-//! | `messages.rs`, `service.rs` | what nodes ask each other |
-//! | `cursors.rs` | the rows of aggregations that clients have yet to read |
-//! | `figures.rs` | INFO and the metrics |
+//! `commands` parses the commands and checks permissions. `definitions` keeps the catalog of indexes in the metadata. A
+//! query takes one or more `rounds`, and in each round `fan_out` asks all shards, so that each key counts once and no
+//! transaction is partly visible. `messages` and `service` carry these requests between nodes. `cursors` holds the
+//! aggregation rows that clients have yet to read.
 
 mod caller;
 mod commands;
@@ -37,9 +32,9 @@ use crate::types::ShardId;
 
 #[derive(Default)]
 pub(super) struct Search {
-    /// With the epoch of the metadata that it has followed.
+    /// The catalog, with the metadata epoch that it reflects.
     catalog: RwLock<(u64, Arc<Catalog>)>,
-    /// The last stamp of each index on each shard.
+    /// The last stamp seen for each index on each shard; see `fan_out`.
     stamps: Mutex<BTreeMap<u64, VecMap<ShardId, u64>>>,
     cursors: Mutex<cursors::Cursors>,
     locked_queries: AtomicU64,

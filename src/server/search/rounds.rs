@@ -1,4 +1,4 @@
-//! The rounds of questions to all shards that a search or an aggregation takes.
+//! The rounds of requests to all shards that make up a search or an aggregation.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,10 +10,11 @@ use crate::runtime::block_in_place;
 use crate::search::{Budget, Definition, Part, Portion, Request, Result, Results, Scale, SearchError, invalid};
 use crate::shard::search::{Output, Task};
 
-/// With more rows or bytes, merging and parsing hand the thread's other tasks over.
+/// Above this many rows, or `QUICK_BYTES_MAX` bytes, merging and parsing run in `block_in_place`, so that other tasks
+/// are not delayed.
 pub(super) const QUICK_ROWS_MAX: usize = 1000;
 const QUICK_BYTES_MAX: usize = 64 << 10;
-/// After so many, a deep page is loaded in one round, with all rows before it.
+/// After this many failed attempts, a deep page is loaded in a single round, together with all rows before it.
 const PAGE_ATTEMPTS_MAX: usize = 3;
 
 pub(super) fn aside<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
@@ -27,7 +28,8 @@ pub(super) fn needs_level<T>(what: &str) -> Result<T> {
     ))
 }
 
-/// `None` past a limit of time or memory. Invalid input has the same kind of error, and fails the stream later.
+/// Maps an exceeded time or memory limit to `None`. Invalid input has the same error variant, and makes the stream fail
+/// later.
 fn within_limits<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(SearchError::TimedOut | SearchError::Invalid(_)) => Ok(None),
@@ -35,23 +37,23 @@ fn within_limits<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// A request, and what its rounds have found out so far.
+/// A request, and the scoring data that its rounds have collected.
 pub(super) struct Rounds {
     command: Vec<Vec<u8>>,
     pub(super) request: Request,
     scale: Scale,
-    /// The level stays the same for all rounds, even if the cluster's rises.
+    /// Fixed for all rounds, even if the cluster's feature level rises.
     level: Level,
 }
 
-/// Where a cursor goes on.
+/// The position of a streaming cursor.
 pub(super) struct Stream {
     rounds: Rounds,
-    /// `None` behind the last row.
+    /// The key at which to continue, or `None` after the last row.
     next_key: Option<Vec<u8>>,
-    /// Of the rows from there on.
+    /// The range of rows to return, counted from `next_key`.
     wanted: Range<usize>,
-    /// How many rows passed its FILTER at the start, if there was time to count them.
+    /// The number of rows that passed FILTER when the cursor was opened, if there was time to count them.
     counted: Option<u64>,
 }
 
@@ -66,19 +68,20 @@ impl Rounds {
         Ok(Self { command, request, scale: Scale::default(), level })
     }
 
-    /// Nodes of level 6 only know whole parts.
+    /// Returns whether shards accept requests for a `Portion`. Nodes at feature level 6 only return whole parts.
     fn has_portions(&self) -> bool {
         self.level >= Level::LARGE_INDEXES
     }
 
-    /// Returns all rows, or the first ones of a cursor and where it goes on. `room` gives the bytes that a snapshot may have.
+    /// Returns all rows or, for a streaming cursor, the first rows and the stream. `room` returns the bytes available
+    /// for a cursor's snapshot.
     pub(super) async fn run(
         mut self,
         fan_out: &FanOut<'_>,
         room: &(dyn Fn() -> usize + Sync),
     ) -> Result<(Results, Option<Stream>)> {
         self.measure(fan_out).await?;
-        // A transaction's writes and locks end before the cursor is read.
+        // Do not stream inside a transaction: its writes and locks are gone by the time the cursor is read.
         if let Some(wanted) =
             self.request.streamed_range().filter(|_| self.has_portions() && fan_out.uncommitted.is_none())
         {
@@ -111,7 +114,7 @@ impl Rounds {
         self.merge(fan_out, parts, |parts, budget| self.request.merge(parts, budget))
     }
 
-    /// A snapshot of an unsorted cursor's rows if they fit, and otherwise the beginning of a stream.
+    /// Returns a snapshot of an unsorted cursor's rows if they fit, and otherwise the first rows of a stream.
     async fn open_cursor(
         self,
         fan_out: &FanOut<'_>,
@@ -132,7 +135,8 @@ impl Rounds {
         Ok((stream.advance(&FanOut { deadline: clock::instant() + timeout, ..*fan_out }).await?, Some(stream)))
     }
 
-    /// The estimate keeps the shards of a large index from loading rows only to discard them.
+    /// Loads all rows if they fit. Asks for a size estimate first, so that the shards of a large index do not load rows
+    /// only to discard them.
     async fn snapshot(&self, fan_out: &FanOut<'_>, room: &(dyn Fn() -> usize + Sync)) -> Result<Option<Results>> {
         let sizes = self.ask(fan_out, Portion::Size).await?.0;
         if sizes.iter().filter_map(Part::figure).sum::<f64>() > room() as f64 {
@@ -141,7 +145,7 @@ impl Rounds {
         Ok(Some(self.whole(fan_out).await?).filter(|all| all.bytes() <= room()))
     }
 
-    /// Learns what the scores depend on.
+    /// Collects the global statistics that scores depend on.
     async fn measure(&mut self, fan_out: &FanOut<'_>) -> Result<()> {
         let request = &self.request;
         let has_several_rounds = request.needs_top_score() || request.has_deep_page() || request.cursor.is_some();
@@ -159,7 +163,8 @@ impl Rounds {
         Ok(())
     }
 
-    /// `None` if the page's documents keep changing between its two rounds.
+    /// Loads a page in two rounds: first the sort keys, then the page's rows. Returns `None` if the documents keep
+    /// changing between the rounds.
     async fn deep_page(&self, fan_out: &FanOut<'_>) -> Result<Option<Results>> {
         for _ in 0..PAGE_ATTEMPTS_MAX {
             let ranks = self.ask(fan_out, Portion::Ranks).await?.0;
@@ -174,7 +179,7 @@ impl Rounds {
         Ok(None)
     }
 
-    /// The parts, and the first key that one of them has left out.
+    /// Runs one round. Returns the shards' parts, and the smallest key that any of them left out.
     async fn ask(&self, fan_out: &FanOut<'_>, portion: Portion) -> Result<(Vec<Part>, Option<Vec<u8>>)> {
         let (command, scale) = (self.command.clone(), self.scale.clone());
         let task = if self.level >= Level::EXACT_ROWS {
@@ -204,12 +209,13 @@ impl Stream {
         self.next_key.is_some() && !self.wanted.is_empty()
     }
 
-    /// An estimate for the command and its parsed form.
+    /// Estimates the memory of the command and its parsed form.
     pub(super) fn bytes(&self) -> usize {
         32 * self.rounds.command.iter().map(Vec::len).sum::<usize>()
     }
 
-    /// Frees the rows that were read ahead, to read them again later. They stay if they are the last, or would be counted twice.
+    /// Frees the rows that were read ahead, so that they are fetched again later. They are kept if they are the last
+    /// rows, or would be counted twice.
     pub(super) fn rewind(&mut self, unread: &mut Results) {
         let count = unread.count();
         if self.has_more()
@@ -220,7 +226,7 @@ impl Stream {
         }
     }
 
-    /// Reads the next rows, which may be none. After an error it can be called again.
+    /// Fetches the next rows, possibly none. Can be called again after an error.
     pub(super) async fn advance(&mut self, fan_out: &FanOut<'_>) -> Result<Results> {
         let (rounds, start, mut wanted) =
             (&self.rounds, self.next_key.clone().unwrap_or_default(), self.wanted.clone());

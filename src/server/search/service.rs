@@ -1,4 +1,4 @@
-//! Answers the messages of other nodes.
+//! Serves the search requests of other nodes.
 
 use std::sync::Arc;
 

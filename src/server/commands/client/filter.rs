@@ -1,4 +1,4 @@
-//! The filters by which `CLIENT KILL` and `CLIENT LIST` choose clients: those of Redis, and Valkey's additions.
+//! The client filters of `CLIENT KILL` and `CLIENT LIST`: Redis's, and Valkey's additions.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,20 +12,18 @@ use crate::server::replies::lossy;
 use crate::settings::Setting;
 use crate::types::number::parse_i64;
 
-/// The letters that a filter may name. No client has some of them here.
+/// The letters that a FLAGS filter accepts. Some of them never apply to a kvorum client.
 const FLAG_LETTERS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
 const CAPABILITY_LETTERS: &[u8] = b"r";
 
-/// The classes of clients.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Class {
-    /// Sends commands and reads replies.
     Normal,
     /// Has a subscription.
     Pubsub,
     /// Has sent SYNC or PSYNC.
     Replica,
-    /// A class that Redis has and we have no members of.
+    /// The `master` type, which no client has here.
     Other,
 }
 
@@ -51,7 +49,7 @@ impl Class {
     }
 }
 
-/// One property of a client.
+/// A condition on one client attribute.
 enum Test<'a> {
     Ids(BTreeSet<u64>),
     Class(Class),
@@ -63,7 +61,7 @@ enum Test<'a> {
     Library(&'a [u8]),
     LibraryVersion(&'a [u8]),
     Db(i64),
-    /// It has all of these.
+    /// The client has all of these flags.
     Flags(BTreeSet<u8>),
     Capabilities(BTreeSet<u8>),
     MinAgeSeconds(i64),
@@ -72,7 +70,7 @@ enum Test<'a> {
 
 impl Test<'_> {
     fn passes(&self, client: &Client, now_ms: i64) -> bool {
-        // A client that has set no label does not have the empty one.
+        // An unset label does not match the empty string.
         let is_label = |label: &str, wanted: &[u8]| !label.is_empty() && label.as_bytes() == wanted;
         let has_all = |found: &str, wanted: &BTreeSet<u8>| wanted.iter().all(|it| found.as_bytes().contains(it));
         match self {
@@ -94,22 +92,22 @@ impl Test<'_> {
     }
 }
 
-/// Chooses the clients that fit all its parts.
+/// Selects the clients that pass all its tests.
 pub(in crate::server::commands) struct Filter<'a> {
-    /// By the option's name, so that the last of a name counts. The flag is set for `NOT-` options.
+    /// Keyed by option name, so that the last occurrence of an option wins. The flag is set for `NOT-` options.
     tests: VecMap<String, (Test<'a>, bool)>,
-    /// The ID of the client that asks.
+    /// The ID of the calling client.
     own_id: u64,
     skips_own: bool,
 }
 
 impl<'a> Filter<'a> {
-    /// The client with this address, which may be the one that asks.
+    /// Selects the client with this address, even if it is the caller.
     pub(in crate::server::commands) fn address(address: &'a [u8]) -> Self {
         Self { tests: [(String::new(), (Test::Address(address), false))].into(), own_id: 0, skips_own: false }
     }
 
-    /// Reads the arguments after the subcommand. `skips_own` is the default of SKIPME.
+    /// Parses the arguments after the subcommand. `skips_own` is the default for SKIPME.
     pub(in crate::server::commands) fn parse(call: &Call<'a>, skips_own: bool) -> Result<Self, CommandError> {
         let mut filter = Self { tests: VecMap::new(), own_id: call.session.client.id, skips_own };
         let mut args = call.args[2..].iter().copied().peekable();

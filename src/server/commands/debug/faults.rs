@@ -1,4 +1,4 @@
-//! `DEBUG` subcommands for the tests that look for faults: clocks that are wrong, and defects on purpose.
+//! `DEBUG` subcommands for fault injection: clock errors, fail points and deliberate bugs.
 
 use std::time::Duration;
 
@@ -12,8 +12,11 @@ use crate::raft;
 use crate::server::commands::call::{Call, Executed};
 use crate::stats::planted::Bug;
 
-/// `DEBUG CLOCK OFFSET ms`: the wall clock is wrong by so much from now on. `DEBUG CLOCK SLEPT ms`: the machine has
-/// just slept for so long. `DEBUG CLOCK HELD ms`: it was held for so long, as a virtual machine, and did not notice.
+/// Simulates a clock fault.
+///
+/// - `DEBUG CLOCK OFFSET ms`: the wall clock is off by `ms` from now on.
+/// - `DEBUG CLOCK SLEPT ms`: the machine has just been suspended for `ms`.
+/// - `DEBUG CLOCK HELD ms`: the machine was paused for `ms` without noticing, as a virtual machine can be.
 pub(super) fn clock(call: &mut Call<'_>) -> Executed {
     let ms = call.integer_at(3)?;
     if call.is_word(2, "OFFSET") {
@@ -56,15 +59,15 @@ pub(super) fn hold_read(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// `DEBUG PANIC`: a command has a defect and panics in the middle of its reply. (In Redis the process ends.)
+/// `DEBUG PANIC`: simulates a handler that panics in the middle of its reply. Unlike in Redis, the process survives.
 pub(super) fn panic(call: &mut Call<'_>) -> Executed {
     call.reply().array(2);
     panic!("panic requested by DEBUG PANIC");
 }
 
-/// `DEBUG PLANT bug [key]`: this node has the bug until it restarts.
+/// `DEBUG PLANT bug [key]`: injects a bug into this node until it restarts.
 ///
-/// The panics of a key are recorded in the log, so they also happen on every replica and in every replay.
+/// A panic tied to a key is recorded in the log, so it also happens on every replica and in every replay.
 pub(super) fn plant(call: &mut Call<'_>) -> Executed {
     if call.server.counters.planted.plant_resend(call.args[2]) {
         tracing::error!(bug = "Resend", "DEBUG PLANT: injected a bug into this node");

@@ -1,8 +1,7 @@
-//! `DEBUG HELP`. DEBUG's subcommands are not in the table of commands, so their help is here.
+//! `DEBUG HELP`. DEBUG's subcommands are not in the command table, so their help is here.
 
 use crate::server::commands::call::{Call, DONE, Executed};
 
-/// Subcommands with their arguments, and what they do.
 const HELP: &[(&str, &str)] = &[
     ("CHANGE-REPL-ID", "No-op: kvorum has no replication IDs."),
     ("CLOCK (OFFSET|SLEPT) <milliseconds>", "Offset the wall clock, or simulate a machine suspend."),
@@ -53,7 +52,6 @@ const HELP: &[(&str, &str)] = &[
     ("STRUCTSIZE", "Return the sizes of some structures."),
 ];
 
-/// `DEBUG HELP`
 pub(super) fn help(call: &mut Call<'_>) -> Executed {
     let mut reply = call.reply();
     reply.array(HELP.len() * 2 + 3);

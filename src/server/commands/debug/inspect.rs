@@ -1,4 +1,4 @@
-//! `DEBUG` subcommands that look at data.
+//! `DEBUG` subcommands that inspect data.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -17,20 +17,20 @@ use crate::storage::{Address, Engine, HashRead, Object, StringValue, digest};
 use crate::types::number::parse_i64;
 use crate::types::{Db, UnixMs};
 
-/// Bits of the clock that Redis's LRU works with.
+/// Redis's LRU clock has 24 bits.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
 
-/// A subcommand whose arguments are keys, on the replica that this node has of them.
+/// A subcommand that inspects keys on this node's replicas.
 type Look = fn(&Keys, &mut Reply<'_>) -> Result<(), CommandError>;
 
-/// The keys that a subcommand looks at.
+/// The key arguments of a subcommand.
 pub(super) struct Keys {
     router: Arc<Router>,
     db: Db,
     names: Vec<Vec<u8>>,
 }
 
-/// Answers once this node's replicas have all that was acknowledged before: a client that has written a key sees it.
+/// Runs `look` once this node's replicas have applied all acknowledged writes, so that a client sees its own writes.
 pub(super) fn look(call: &mut Call<'_>, look: Look) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     let names = call.args[2..].iter().map(|name| name.to_vec()).collect();
@@ -63,7 +63,7 @@ impl Keys {
         true
     }
 
-    /// Looks at the only key, or the first, with its engine.
+    /// Calls `look` with the first key and its engine.
     fn first<T>(
         &self,
         look: impl FnOnce(&dyn Engine, Address<'_>, UnixMs) -> Result<T, CommandError>,
@@ -94,7 +94,7 @@ fn hex(digest: &[u8]) -> String {
     })
 }
 
-/// `DEBUG DIGEST`: walks all data, off the runtime's workers.
+/// `DEBUG DIGEST`: scans all data on a blocking thread.
 pub(super) fn digest(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
@@ -105,8 +105,8 @@ pub(super) fn digest(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// `DEBUG DIGEST REPLICAS`: of each replica that this node has, up to date or not, the shard's number, the last
-/// applied entry and the digest.
+/// `DEBUG DIGEST REPLICAS`: replies with the shard ID, applied index and digest of each replica on this node, even a
+/// stale one.
 pub(super) fn replica_digests(call: &mut Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
@@ -139,8 +139,7 @@ pub(super) fn replica_digests(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// `DEBUG DIGEST-VALUE key …`: zeros for a key that is not there, and for equal values the
-/// same, whatever the keys are called.
+/// `DEBUG DIGEST-VALUE key …`. The digest does not depend on the key's name, and is all zeros for a missing key.
 pub(super) fn digest_value(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), CommandError> {
     let mut digests = Vec::with_capacity(keys.names.len());
     for name in &keys.names {
@@ -159,7 +158,7 @@ pub(super) fn digest_value(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), Com
 /// `DEBUG OBJECT key`
 pub(super) fn object(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), CommandError> {
     let text = keys.first(|engine, at, now| {
-        // It shows a key that waits for the sweep too.
+        // Use the earliest time, to include a key that has expired but is not deleted yet.
         let (object, _) = engine.object(at, UnixMs(i64::MIN))?.ok_or(NO_SUCH_KEY)?;
         let encoding = engine.encoding(at, UnixMs(i64::MIN))?.ok_or(NO_SUCH_KEY)?;
         let idle_seconds = engine.idle_seconds(at, now)?.unwrap_or(0);
@@ -175,13 +174,13 @@ pub(super) fn object(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), CommandEr
     Ok(())
 }
 
-/// Values move, but tests compare where they are: a number that stays with the key.
+/// Returns a fake address derived from the key. Values move in memory, but tests expect a stable address.
 fn address_of(at: Address<'_>) -> u64 {
     const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
     const FNV_PRIME: u64 = 0x0100_0000_01b3;
     let bytes = at.db.0.to_le_bytes().into_iter().chain(at.key.iter().copied());
     let hash = bytes.fold(FNV_OFFSET, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME));
-    // As large as an address of a user's process, and aligned like one.
+    // Give it the size and alignment of a user-space address.
     (hash >> 17) & !0xf
 }
 
@@ -248,7 +247,7 @@ pub(super) fn htstats_key(keys: &Keys, reply: &mut Reply<'_>) -> Result<(), Comm
     Ok(())
 }
 
-/// What is known of a table from its number of elements.
+/// Formats Redis's hash table statistics, of which only the element count applies here.
 fn table_stats(elements: u64) -> String {
     if elements == 0 {
         return "No stats available for empty dictionaries\n".to_owned();
@@ -256,7 +255,6 @@ fn table_stats(elements: u64) -> String {
     format!("Hash table 0 stats (main hash table):\n number of elements: {elements}\n")
 }
 
-/// `DEBUG STRUCTSIZE`
 pub(super) fn structsize(call: &mut Call<'_>) -> Executed {
     let text = format!(
         "bits:{} client:{} object:{} ",

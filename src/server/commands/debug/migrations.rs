@@ -1,4 +1,4 @@
-//! `DEBUG` subcommands for the tests of migrations of slots.
+//! `DEBUG` subcommands for testing slot migrations.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 
 const NO_CLUSTER: CommandError = CommandError::Static("ERR This instance has cluster support disabled");
 
-/// `DEBUG RING first last shard`: the ring wants a range of slots with a shard from now on.
+/// `DEBUG RING first last shard`: assigns a range of slots to a shard in the ring.
 pub(super) fn ring(call: &mut Call<'_>) -> Executed {
     let node = Arc::clone(call.server.cluster.as_ref().ok_or(NO_CLUSTER)?);
     let slot_at = |index| {
@@ -28,7 +28,7 @@ pub(super) fn ring(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// `DEBUG MIGRATIONS`: the holdings of each replica on this node.
+/// `DEBUG MIGRATIONS`: lists the holdings of each replica on this node.
 pub(super) fn holdings(call: &mut Call<'_>) -> Executed {
     let node = call.server.cluster.as_ref().ok_or(NO_CLUSTER)?;
     let shards = node.shards.all();
@@ -46,7 +46,8 @@ pub(super) fn holdings(call: &mut Call<'_>) -> Executed {
     call.text(&text)
 }
 
-/// `DEBUG MIGRATIONS DIGEST 0|1`: whether the sources that this node leads compare digests at each hand-over.
+/// `DEBUG MIGRATIONS DIGEST 0|1`: sets whether the source shards that this node leads compare digests at each
+/// hand-over.
 pub(super) fn compare_digests(call: &mut Call<'_>) -> Executed {
     call.server.counters.migrations.compares_digests.store(call.integer_at(3)? != 0, Relaxed);
     call.ok()

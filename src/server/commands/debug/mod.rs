@@ -1,9 +1,8 @@
-//! `DEBUG`: what test suites and the curious ask a server for. Off unless `enable-debug-command`
-//! allows it.
+//! `DEBUG`: subcommands for testing and inspection. Disabled unless `enable-debug-command` allows it.
 //!
-//! Switches of Redis internals that do not exist here are accepted and do nothing, so that
-//! Redis's own tests can set them; what would crash the process or let replicas differ is refused. PLANT makes a node
-//! defective, so that the fault tests can show that they notice.
+//! Switches for Redis internals that kvorum lacks are accepted as no-ops, so that Redis's own tests can set them.
+//! Redis's subcommands that would crash the process or make replicas diverge are rejected. PLANT injects a bug into a
+//! node, to prove that the fault tests detect it.
 
 mod faults;
 mod help;
@@ -25,12 +24,10 @@ use crate::settings::Setting;
 use crate::types::glob;
 use crate::types::number::{parse_f64, parse_i64};
 
-/// Longest sleep that is accepted, in seconds.
 const SLEEP_MAX_SECONDS: f64 = 1e9;
-/// How often a running snapshot is polled by a caller that waits to take the next.
+/// Poll interval while waiting for a running snapshot to finish.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
 
-/// `DEBUG subcommand …`
 pub(super) fn debug(call: &mut Call<'_>) -> Executed {
     if !call.server.settings.consents(Setting::EnableDebugCommand, call.origin()) {
         return Err(CommandError::Static(
@@ -107,7 +104,7 @@ pub(super) fn debug(call: &mut Call<'_>) -> Executed {
 }
 
 fn sleep(call: &mut Call<'_>) -> Executed {
-    // Like Redis, takes what is no number for 0.
+    // Like Redis, treat a non-numeric argument as 0.
     let seconds = parse_f64(call.args[2]).unwrap_or(0.0).clamp(0.0, SLEEP_MAX_SECONDS);
     Ok(Some(Box::pin(async move {
         tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
@@ -115,7 +112,7 @@ fn sleep(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// Waits for a snapshot of its own, so that everything written before is in it.
+/// Takes a new snapshot, after any running one has finished, so that it contains all earlier writes.
 fn reload(call: &mut Call<'_>, options: &[&str]) -> Executed {
     for index in 2..call.args.len() {
         if !options.iter().any(|option| call.is_word(index, option)) {
@@ -134,7 +131,7 @@ fn reload(call: &mut Call<'_>, options: &[&str]) -> Executed {
     })))
 }
 
-/// Accepted without effect: lists here have no such threshold.
+/// A no-op: lists have no such threshold here.
 fn quicklist_packed_threshold(call: &mut Call<'_>) -> Executed {
     let text = lossy(call.args[2]).to_ascii_lowercase();
     let digits = text.trim_end_matches(|unit: char| unit.is_ascii_alphabetic());
@@ -144,7 +141,7 @@ fn quicklist_packed_threshold(call: &mut Call<'_>) -> Executed {
     call.ok()
 }
 
-/// Accepted: reply buffers are not resized by a timer here.
+/// A no-op: reply buffers are not resized by a timer here.
 fn replybuffer(call: &mut Call<'_>) -> Executed {
     if call.is_word(2, "peak-reset-time") {
         if !call.is_word(3, "never") && !call.is_word(3, "reset") {

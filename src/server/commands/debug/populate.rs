@@ -1,4 +1,4 @@
-//! `DEBUG POPULATE`: many keys, through the log like any client's.
+//! `DEBUG POPULATE`: creates many keys, through the log like any client's writes.
 
 use std::sync::Arc;
 
@@ -15,7 +15,6 @@ use crate::shard::{ExecuteOptions, Mailbox};
 use crate::types::number::parse_i64;
 use crate::types::{Db, ReadPolicy};
 
-/// Commands of one batch.
 const BATCH_COMMANDS_MAX: usize = 1000;
 
 /// `DEBUG POPULATE count [prefix] [size]`
@@ -87,7 +86,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Submits what was gathered and waits for it.
+    /// Submits the pending batches and waits for their replies.
     async fn submit(&mut self) -> Result<(), CommandError> {
         if self.batches.is_empty() {
             return Ok(());

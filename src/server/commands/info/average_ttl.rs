@@ -1,4 +1,4 @@
-//! `avg_ttl` of `INFO keyspace`, estimated from a sample so that writes do not pay for it.
+//! `avg_ttl` of `INFO keyspace`, estimated from a sample so that writes need not maintain it.
 
 use crate::clock;
 use crate::runtime::block_in_place;
@@ -7,12 +7,13 @@ use crate::storage::{Address, Engine, EngineKind, ScanCursor, StorageResult};
 use crate::types::rng::Rng;
 use crate::types::{Db, UnixMs};
 
-/// Keys that are sampled in all shards together.
+/// The sample size, summed over all shards.
 const SAMPLE_KEYS: usize = 64;
-/// No key has expired at this time, so no search for a live one takes long.
+/// No key is expired at this time, so sampling never has to skip expired keys.
 const EARLIEST: UnixMs = UnixMs(i64::MIN);
 
-/// The average TTL of the keys that have one, in one of so many shards. It is 0 if the shard is busy or cannot be read.
+/// Estimates the average TTL of a shard's keys that have one. The sample is split among `shards` shards. Returns 0 if
+/// the shard is busy or cannot be read.
 pub(super) fn average_ttl_ms(shard: &Shard, db: Db, shards: usize) -> u64 {
     let (mut total_ms, mut keys) = (0.0, 0);
     let Some(store) = shard.replica_unless_busy() else { return 0 };
@@ -29,7 +30,8 @@ pub(super) fn average_ttl_ms(shard: &Shard, db: Db, shards: usize) -> u64 {
     (total_ms / keys.max(1) as f64) as u64
 }
 
-/// The expiry times of up to `count` keys. If a sample has none, the earliest ones stand in.
+/// Returns the expiry times of a sample of about `count` keys. Falls back to the earliest expiry times if no sampled
+/// key has one.
 fn sample(kind: EngineKind, engine: &dyn Engine, db: Db, count: usize) -> StorageResult<Vec<UnixMs>> {
     if engine.expires(db) <= count as u64 {
         return engine.first_expiries(db, count);
@@ -38,7 +40,7 @@ fn sample(kind: EngineKind, engine: &dyn Engine, db: Db, count: usize) -> Storag
     if kind == EngineKind::Hash {
         keys.extend((0..count).filter_map(|_| engine.random_key(db, EARLIEST, &mut rng).ok()?));
     } else {
-        // The order of hashes is as good as random, and the same rows stay in the cache.
+        // Take the first keys: hash order is as good as random, and the same rows stay cached.
         engine.scan(db, ScanCursor::START, count, EARLIEST, &mut |key, _| {
             keys.push(key.to_vec());
             true

@@ -1,4 +1,4 @@
-//! Sections of counters: stats, command statistics, error statistics.
+//! The INFO sections `stats`, `commandstats`, `errorstats` and `latencystats`.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -109,7 +109,7 @@ pub(super) fn commandstats(out: &mut Writer, server: &Server) {
 pub(super) fn errorstats(out: &mut Writer, server: &Server) {
     out.title("Errorstats");
     for (code, count) in server.counters.errors.by_code() {
-        // These characters separate names, values and lines here.
+        // These characters are delimiters in INFO.
         let code = code.replace(['#', ':', '\n', '\r'], "_");
         out.field(format_args!("errorstat_{code}"), format_args!("count={count}"));
     }
@@ -135,8 +135,7 @@ pub(super) fn latencystats(out: &mut Writer, server: &Server) {
     }
 }
 
-/// The duration that `percentile` percent of the executions did not exceed, read off their bucket as
-/// if they were spread evenly over it.
+/// Returns the duration at `percentile`, interpolated linearly within its bucket.
 fn percentile_nanos(histogram: &[u64; BUCKETS], percentile: f64) -> f64 {
     let total: u64 = histogram.iter().sum();
     let wanted = (percentile / 100.0 * total as f64).max(1.0);

@@ -1,4 +1,4 @@
-//! Sections about the data and its log: persistence, replication, raft, engines.
+//! The INFO sections about the data and its log: persistence, replication, shards, cluster, raft and engines.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,7 +13,7 @@ use crate::settings::Setting;
 use crate::shard::disk_demand;
 use crate::types::ReadPolicy;
 
-/// The raft log stands for Redis's append-only file, and snapshots for rewriting it.
+/// The `aof_*` fields describe the raft log, and a snapshot counts as an AOF rewrite.
 pub(super) fn persistence(out: &mut Writer, server: &Server) {
     let router = server.router();
     let now = clock::now();
@@ -74,7 +74,7 @@ pub(super) fn persistence(out: &mut Writer, server: &Server) {
     }
 }
 
-/// Redis replicas come first, and then the followers that ROLE lists.
+/// Lists Redis replicas first, then the followers that ROLE lists.
 pub(super) fn replication(out: &mut Writer, server: &Server) {
     let offset = server.applied_total();
     out.title("Replication");
@@ -106,7 +106,7 @@ pub(super) fn replication(out: &mut Writer, server: &Server) {
     out.zeros(&["repl_backlog_first_byte_offset", "repl_backlog_histlen"]);
 }
 
-/// A live import: first in the words of a Redis replica.
+/// Describes a live import: first with the fields of a Redis replica, then with kvorum's own.
 fn import(out: &mut Writer, status: &Status) {
     out.field("role", "slave");
     out.field("master_host", &status.host);
@@ -128,7 +128,6 @@ fn import(out: &mut Writer, status: &Status) {
     out.field("import_lag_ms", status.level_ms.map_or(-1, |at| clock::now().0 - at));
 }
 
-/// A line for every shard.
 pub(super) fn shards(out: &mut Writer, server: &Server) {
     out.title("Shards");
     let router = server.router();
@@ -150,7 +149,6 @@ pub(super) fn shards(out: &mut Writer, server: &Server) {
     }
 }
 
-/// Whether this is a node of a cluster, and what it has to do with the others.
 pub(super) fn cluster(out: &mut Writer, server: &Server) {
     out.title("Cluster");
     out.field("cluster_enabled", u8::from(out.says_cluster));
@@ -187,14 +185,14 @@ pub(super) fn cluster(out: &mut Writer, server: &Server) {
     out.field("cluster_bus_bytes_out", peers.iter().map(|peer| peer.bytes_out).sum::<u64>());
 }
 
-/// Sums over all shards, and the state of the first one's group.
+/// Writes the raft state of the first shard, totals over all shards, and the statistics of the shared log.
 pub(super) fn raft(out: &mut Writer, server: &Server) {
     let router = server.router();
     out.title("Raft");
     let Some(shard) = router.shards().next() else { return };
     let status = shard.status();
     let log = server.log.stats();
-    // The first entry may have index 0: none yet is -1.
+    // 0 is a valid index, so -1 means none.
     let index = |index: Option<u64>| index.map_or(-1, |index| i64::try_from(index).unwrap_or(i64::MAX));
     out.field("raft_shard", shard.id().0);
     out.field("raft_role", format!("{:?}", status.state).to_ascii_lowercase());
@@ -239,7 +237,7 @@ pub(super) fn engines(out: &mut Writer, server: &Server) {
         "lsm_write_stall_ms",
         replicas.iter().map(|shard| shard.space.stalls().total().as_millis()).sum::<u128>(),
     );
-    // While a changed list of keyspaces is carried out: of the shard that has got least far.
+    // While keys move between engines, report the shard with the least progress.
     let router = server.router();
     let leading = router.shards().filter(|shard| shard.leads());
     let progress = leading.filter_map(|shard| shard.keyspaces.progress()).min_by(|a, b| a.done.total_cmp(&b.done));

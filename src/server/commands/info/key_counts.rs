@@ -1,4 +1,4 @@
-//! The numbers of keys and changes that nodes send each other, for INFO and save points.
+//! The key and change counts that nodes exchange, for INFO and for save points.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use crate::codec::{Decode, Encode};
 use crate::ordered::VecMap;
 use crate::types::{Db, NodeId, ShardId};
 
-/// How often they are fetched for save points.
+/// How often the counts are fetched for save points.
 const PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Default, Encode, Decode)]
@@ -20,15 +20,15 @@ pub(super) struct Count {
     pub(super) ttl_ms: u128,
 }
 
-/// One shard's databases that have keys.
+/// The counts of each non-empty database of one shard.
 pub(super) type Counts = Vec<(Db, Count)>;
 
-/// What a node says of one replica.
+/// A node's report on one replica.
 #[derive(Encode, Decode)]
 pub(super) struct Report {
     pub(super) shard: ShardId,
     pub(super) counts: Counts,
-    /// Since the replica was opened.
+    /// The number of changes since the replica was opened.
     pub(super) changes: u64,
 }
 
@@ -39,7 +39,7 @@ struct State {
     last_turn: Option<Instant>,
 }
 
-/// The last reports of other nodes.
+/// The latest reports from other nodes.
 #[derive(Default)]
 pub(in crate::server) struct RemoteCounts(Mutex<State>);
 
@@ -47,9 +47,10 @@ impl RemoteCounts {
     pub(super) fn note(&self, node: NodeId, report: Report) {
         let mut state = self.0.lock();
         let changes = match state.reports.get(&report.shard).filter(|(before, _)| *before == node) {
-            // Answers can overtake each other, and a replica can be reopened.
+            // The counter can go backwards: responses can be reordered, and a replica can be reopened.
             Some((_, last)) => report.changes.checked_sub(last.changes).unwrap_or(1),
-            // The counters of two replicas do not compare. An early save is better than none.
+            // The counters of different replicas are not comparable. Count all changes: an early save is better than a
+            // missed one.
             None => report.changes,
         };
         state.changes += changes;
@@ -60,12 +61,12 @@ impl RemoteCounts {
         self.0.lock().reports.get(&shard).map(|(_, report)| report.counts.clone())
     }
 
-    /// The changes that all reports so far have shown.
+    /// Returns the total number of changes reported so far.
     pub(in crate::server) fn changes(&self) -> u64 {
         self.0.lock().changes
     }
 
-    /// Returns true once in each period.
+    /// Returns `true` at most once per `PERIOD`.
     pub(in crate::server) fn take_turn(&self) -> bool {
         let mut state = self.0.lock();
         let is_due = state.last_turn.is_none_or(|at| at.elapsed() >= PERIOD);

@@ -1,6 +1,7 @@
-//! `INFO keysizes`: histograms of the sizes of values, by database and type.
+//! `INFO keysizes`: histograms of value sizes, by database and type.
 //!
-//! They come from a walk over all keys, so that writes do not pay for them. Hence the section appears only if it is named.
+//! They are computed by a scan of all keys, so that writes need not maintain them. The section therefore appears only
+//! if it is requested by name.
 
 use super::Writer;
 use crate::clock;
@@ -10,10 +11,10 @@ use crate::shard::Shard;
 use crate::storage::{Address, Engine, EngineKind, Kind, ScanCursor, StorageResult};
 use crate::types::{Db, UnixMs};
 
-/// Keys that are measured under one hold of the store's read lock.
+/// Keys measured per acquisition of the store's read lock.
 const STEP_KEYS: usize = 128;
 
-/// The types that have a histogram, in the order of the reply.
+/// The types that have a histogram, in reply order.
 const HISTOGRAMS: [(Kind, &str); 5] = [
     (Kind::String, "strings_sizes"),
     (Kind::List, "lists_items"),
@@ -22,10 +23,10 @@ const HISTOGRAMS: [(Kind, &str); 5] = [
     (Kind::Hash, "hashes_items"),
 ];
 
-/// The number of values in each bucket. A bucket is the base 2 logarithm of a size, and `None` for empty strings.
+/// The number of values in each bucket. The bucket is the base 2 logarithm of the size, or `None` for an empty string.
 type Histogram = VecMap<Option<u32>, u64>;
 
-/// Writes the section. It blocks for the whole walk.
+/// Writes the section. Blocks for the whole scan.
 pub(super) fn key_sizes(out: &mut Writer, server: &Server) -> StorageResult<()> {
     out.title("Keysizes");
     let shards = out.shards(server);
@@ -68,7 +69,7 @@ fn walk(shard: &Shard, kind: EngineKind, db: Db, histograms: &mut [Histogram]) -
     }
 }
 
-/// The bytes of a string, or the elements of a collection.
+/// Returns the length of a string in bytes, or the number of elements of a collection.
 fn size(engine: &dyn Engine, at: Address<'_>, kind: Kind, now: UnixMs) -> StorageResult<Option<u64>> {
     Ok(match kind {
         Kind::String => engine.read_string(at, now)?.map(|string| string.len() as u64),
@@ -80,7 +81,7 @@ fn size(engine: &dyn Engine, at: Address<'_>, kind: Kind, now: UnixMs) -> Storag
     })
 }
 
-/// The smallest size in a bucket, such as `512` or `2K`.
+/// Formats a bucket's lower bound, such as `512` or `2K`.
 fn label(log: Option<u32>) -> String {
     const UNITS: [&str; 7] = ["", "K", "M", "G", "T", "P", "E"];
     log.map_or_else(|| "0".to_owned(), |log| format!("{}{}", 1 << (log % 10), UNITS[log as usize / 10]))

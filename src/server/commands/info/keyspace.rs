@@ -1,4 +1,5 @@
-//! `INFO keyspace`. It includes the shards of other nodes, but must not fail or wait long when those do not answer.
+//! `INFO keyspace`. It can include the shards of other nodes, but must not fail or wait long when those are
+//! unresponsive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::server::connection::session::Session;
 use crate::shard::Shard;
 use crate::types::{Db, NodeId, ShardId};
 
-/// How long other nodes are waited for if the section is named, and otherwise: clients send a bare INFO as a health check.
+/// How long to wait for other nodes if the section is requested by name. Otherwise the shorter `TIMEOUT` applies,
+/// because clients use a bare INFO as a health check.
 const NAMED_TIMEOUT: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -35,7 +37,7 @@ fn count(server: &Server, shard: &Shard) -> Counts {
 pub(super) fn keyspace(out: &mut Writer, server: &Server) {
     out.title("Keyspace");
     let covers_others = out.own_shards.is_none() && server.covers_other_nodes();
-    // With each sum, the number of keys that its TTLs stand for. A busy shard gives none.
+    // Each sum is paired with the number of keys that its TTL total covers. A busy shard contributes no TTLs.
     let mut sums = BTreeMap::<Db, (Count, u64)>::new();
     for target in server.router().targets() {
         let counts = if covers_others && !server.keeps(target) {
@@ -58,7 +60,7 @@ pub(super) fn keyspace(out: &mut Writer, server: &Server) {
 }
 
 impl Server {
-    /// Asks other nodes for the counts that these sections of INFO need, if there are any.
+    /// Returns a future that fetches the remote counts needed for these INFO sections, or `None` if none are needed.
     pub(in crate::server) fn fetch_counts_for_info(
         self: &Arc<Self>,
         session: &Session,
@@ -71,11 +73,12 @@ impl Server {
             wanted => (wanted.all || wanted.default || is_named(b"persistence")).then_some(TIMEOUT)?,
         };
         let fetching = self.fetch_counts()?;
-        // A late answer serves the next INFO.
+        // The fetch continues after the timeout, and the next INFO uses its result.
         Some(async move { drop(tokio::time::timeout(timeout, crate::runtime::spawn(fetching)).await) })
     }
 
-    /// Asks for reports on the shards that this node lacks, if it is to cover any.
+    /// Returns a future that fetches reports on the shards without a local replica, or `None` if there is nothing to
+    /// fetch.
     pub(in crate::server) fn fetch_counts(self: &Arc<Self>) -> Option<impl Future<Output = ()> + use<>> {
         let node = self.cluster.as_ref().filter(|_| self.covers_other_nodes())?;
         let mut by_peer = VecMap::<NodeId, Vec<ShardId>>::new();
@@ -97,7 +100,7 @@ impl Server {
         (!asking.is_empty()).then_some(async move { drop(join_all(asking).await) })
     }
 
-    /// Answers such a question.
+    /// Serves another node's `KeyCounts` request.
     pub(in crate::server) fn supply_counts(&self, shards: &[ShardId]) -> Vec<Vec<u8>> {
         let router = self.router();
         let targets = router.targets().iter().filter(|target| shards.contains(&target.id()) && self.keeps(target));

@@ -1,7 +1,7 @@
-//! `INFO`: sections of `field:value` lines, with the names that tools read.
+//! `INFO`: sections of `field:value` lines, with the field names that Redis tools read.
 //!
-//! Fields of features that are not here are 0, so that tools find what they expect. What is ours alone
-//! stands in the sections `raft`, `engines`, `scrub`, `backup`, `problems` and `shards` and in the field `kvorum_version`.
+//! Fields for features that kvorum lacks are 0, so that tools still find them. kvorum's own additions include the field
+//! `kvorum_version` and the sections `raft`, `engines`, `scrub`, `backup`, `problems` and `shards`.
 
 mod average_ttl;
 mod counters;
@@ -24,7 +24,7 @@ use crate::stats::problems::Problems;
 use crate::types::ShardId;
 use crate::types::text::one_line;
 
-/// A section: its name in arguments, whether it is shown by default, and what writes it.
+/// An INFO section. `default` is whether INFO without arguments includes it.
 struct Section {
     name: &'static str,
     default: bool,
@@ -35,7 +35,7 @@ const fn section(name: &'static str, default: bool, write: fn(&mut Writer, &Serv
     Section { name, default, write }
 }
 
-/// All sections in the order of the reply.
+/// All sections, in reply order.
 const SECTIONS: &[Section] = &[
     section("server", true, process::server),
     section("tls", true, process::tls),
@@ -72,7 +72,7 @@ fn search(out: &mut Writer, server: &Server) {
     server.search_figures().into_iter().for_each(|(name, _, value)| out.field(name, value));
 }
 
-/// INFO is open to more users than the status, so the texts are left out.
+/// Omits the problem texts, because more users may run INFO than CLUSTER STATUS.
 fn problems(out: &mut Writer, scope: &str, problems: &Problems) {
     out.title("Problems");
     out.field("problems_scope", scope);
@@ -83,7 +83,8 @@ fn problems(out: &mut Writer, scope: &str, problems: &Problems) {
     }
 }
 
-/// `INFO problems` alone asks all nodes, which would make any other INFO wait for a silent one.
+/// Collects the problems of all nodes. Only a plain `INFO problems` does this, so that an unresponsive node cannot
+/// delay other INFO requests.
 fn problems_of_cluster(call: &Call<'_>) -> Executed {
     let (server, protocol) = (Arc::clone(call.server), call.session.protocol);
     Ok(Some(Box::pin(async move {
@@ -94,20 +95,20 @@ fn problems_of_cluster(call: &Call<'_>) -> Executed {
     })))
 }
 
-/// Writes lines.
+/// Builds the INFO text.
 #[derive(Default)]
 struct Writer {
     text: String,
-    /// The shards that this node answers for, if the client adds up the keys of all primaries.
+    /// The shards that this node is the primary of. Set if the client sums the key counts of all primaries.
     own_shards: Option<Vec<ShardId>>,
-    /// The client is told TLS ports.
+    /// Whether to report TLS ports.
     is_tls: bool,
-    /// The client is told that this is a node of a cluster.
+    /// Whether to present this server as a cluster node.
     says_cluster: bool,
 }
 
 impl Writer {
-    /// The replicas whose keys are described.
+    /// Returns the replicas whose keys are reported.
     fn shards(&self, server: &Server) -> Vec<Arc<Shard>> {
         server.router().shards().filter(|shard| self.describes(shard)).cloned().collect()
     }
@@ -116,7 +117,6 @@ impl Writer {
         self.own_shards.as_ref().is_none_or(|own| shard.is_leader() || own.contains(&shard.id()))
     }
 
-    /// Begins a section.
     fn title(&mut self, title: &str) {
         if !self.text.is_empty() {
             self.text.push_str("\r\n");
@@ -125,12 +125,12 @@ impl Writer {
         let _ = write!(self.text, "# {title}\r\n");
     }
 
-    /// One line, whatever characters the name and value contain.
+    /// Writes one line, escaping control characters in the name and the value.
     fn field(&mut self, name: impl Display, value: impl Display) {
         let _ = write!(self.text, "{}:{}\r\n", one_line(name), one_line(value));
     }
 
-    /// Lines of numbers that are 0 because what they count is not here.
+    /// Writes 0 for each of these fields, which have no equivalent in kvorum.
     fn zeros(&mut self, names: &[&str]) {
         for name in names {
             self.field(name, 0);
@@ -142,7 +142,7 @@ impl Writer {
 fn backup(out: &mut Writer, server: &Server) {
     let status = server.backup_status();
     out.title("Backup");
-    // INFO is open to more users than BACKUP STATUS, so the texts that name the storage are left out.
+    // Omit the texts that may name the storage, because more users may run INFO than BACKUP STATUS.
     let is_public =
         |name: &str| !matches!(name, "url" | "last_failure" | "storage_error" | "gap_reason" | "retention_error");
     let fields = status.fields().into_iter().filter(|(name, _)| is_public(name));
@@ -186,7 +186,6 @@ pub(super) fn info(call: &mut Call<'_>) -> Executed {
     })))
 }
 
-/// What was asked for.
 struct Wanted<'a> {
     all: bool,
     default: bool,

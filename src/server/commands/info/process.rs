@@ -1,4 +1,4 @@
-//! Sections about the process: server, clients, memory, CPU.
+//! The INFO sections about the process: server, TLS, clients, memory and CPU.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,7 +12,7 @@ use crate::server::version::{KVORUM_VERSION, REDIS_VERSION};
 use crate::settings::Setting;
 use crate::stats::cpu::CpuTimes;
 
-/// Bits of the clock that Redis's LRU works with.
+/// Redis's LRU clock has 24 bits.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
 
 pub(super) fn server(out: &mut Writer, server: &Server) {
@@ -67,7 +67,7 @@ pub(super) fn server(out: &mut Writer, server: &Server) {
     }
 }
 
-/// The fields about certificates have Valkey's names.
+/// The certificate fields use Valkey's names.
 pub(super) fn tls(out: &mut Writer, server: &Server) {
     out.title("TLS");
     for (file, expiry) in server.tls.expiries() {

@@ -15,7 +15,7 @@ use crate::shard::Feed;
 use crate::storage::rdb::Dialect;
 use crate::storage::rdb::file::FileWriter;
 
-/// A file for a Redis replica lacks the keys that only kvorum can load. Blocking.
+/// Writes the RDB file. If `replica` is set, keys that only kvorum can load are left out. Blocking.
 pub(super) fn write_file(
     file: File,
     (directory_id, dialect): (&str, Dialect),

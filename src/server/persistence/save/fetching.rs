@@ -1,4 +1,4 @@
-//! Fetches the shards of which this node has no replica: their images as fragments of an RDB file, and their later changes.
+//! Fetches the shards that have no local replica: their images as fragments of an RDB file, and their later changes.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Weak};
@@ -28,17 +28,18 @@ use crate::{clock, runtime};
 
 const NO_ROOM: &str = "the keys of all shards do not fit on this node's disk; use the member ports or `kvorum export`, or for SAVE set `cluster-data-scope node`";
 
-/// Another node's part in one export. It lasts while there is a handle to it, or to its feed.
+/// Another node that supplies shards for one export. Its session lasts as long as there is a reference to this value or
+/// to its feed.
 pub(super) struct Source {
     node: Arc<ClusterNode>,
     peer: NodeId,
-    /// At least one.
+    /// Never empty.
     shards: Vec<ShardId>,
     id: String,
 }
 
 impl Source {
-    /// Nodes that have complete replicas of some shards, preferably their leaders.
+    /// Finds nodes with complete replicas of the `targets`, preferably their leaders.
     pub(super) async fn find(server: &Server, targets: &[&Target]) -> Result<Vec<Arc<Self>>, ImageError> {
         let Some(node) = server.cluster.as_ref().filter(|_| !targets.is_empty()) else { return Ok(Vec::new()) };
         if !Level::CLUSTER_SCOPE.is_in_force() {
@@ -87,7 +88,7 @@ impl Source {
         }
     }
 
-    /// Has the node take its images, and returns their slots. The feed gets all later changes.
+    /// Makes the node take its images, and returns their slots. The feed receives all later changes.
     pub(super) async fn open(self: &Arc<Self>, feed: Option<&Arc<Feed>>) -> Result<SlotSet, ImageError> {
         feed.inspect(|feed| feed.note_current(self.peer, clock::instant()));
         let slots = self.ask(Request::Open(self.shards.clone(), feed.map(|feed| feed.max_bytes()))).await?;
@@ -113,11 +114,12 @@ impl Source {
                 }
             }
         }
-        // Otherwise the export times out there.
+        // If this fails, the export times out on the other node.
         drop(self.ask::<()>(Request::Close).await);
     }
 
-    /// Appends the node's values to a file, without the `covered` slots. An error can contain an [`ImageError`]. Blocking.
+    /// Appends the node's keys to the file, except those in the `covered` slots. An error may wrap an [`ImageError`].
+    /// Blocking.
     pub(super) fn copy_to(
         self: Arc<Self>,
         writer: &mut FileWriter<impl Write>,
@@ -137,7 +139,7 @@ impl Source {
         });
         loop {
             match pieces.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?.map_err(io::Error::other)? {
-                // The disk was sized for this node's own shards, which must stay writable.
+                // The disk was sized for this node's own shards, and they must stay writable.
                 Piece::Bytes(bytes) if !reserve.can_spare(bytes.len()) => return Err(io::Error::other(NO_ROOM)),
                 Piece::Bytes(bytes) => writer.splice(&bytes)?,
                 Piece::End(end) => {

@@ -1,4 +1,4 @@
-//! Takes images of several shards at one moment, here and on other nodes.
+//! Takes point-in-time images of several shards, on this node and on others.
 
 use std::io;
 use std::sync::Arc;
@@ -18,32 +18,34 @@ use crate::shard::{Feed, Shard, ShardImage};
 use crate::types::{SLOT_COUNT, ShardId, Slot, SlotSet};
 use crate::{clock, runtime};
 
-/// How long a stopping node tries to do without locks.
+/// How long a stopping node tries to take images without locks.
 const STOPPING_PATIENCE: Duration = Duration::from_millis(200);
-/// How long attempts are repeated while slots or replicas keep moving.
+/// How long to keep retrying while slots or replicas are moving.
 const MOVING_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The shards that a file covers.
 pub(in crate::server) enum Scope {
     All,
-    /// Those of which this node should have a replica.
+    /// The shards of which this node should have a replica.
     Node,
-    /// The same without locks if possible. Nodes that stop together would lose their majorities while they wait for each other.
+    /// Like `Node`, but without locks if possible. Nodes that stop together would lose their majorities while waiting
+    /// for each other.
     StoppingNode,
     Only(Vec<ShardId>),
 }
 
-/// Images in which no slot of a cluster occurs twice.
+/// A set of images in which no slot occurs twice.
 #[derive(Default)]
 pub(super) struct Images {
     pub(super) local: Vec<ShardImage>,
-    /// Each with the slots that it has to leave out.
+    /// Each source is paired with the slots that it must leave out.
     pub(super) remote: Vec<(Arc<Source>, SlotSet)>,
     pub(super) covered: SlotSet,
 }
 
 impl Server {
-    /// Whether RDB files and `INFO keyspace` include the shards of other nodes, for a client that is not redirected.
+    /// Returns whether RDB files and `INFO keyspace` include the shards of other nodes, for clients that are not
+    /// redirected.
     pub(in crate::server) fn covers_other_nodes(&self) -> bool {
         let Some(state) = self.cluster.as_ref().and_then(|node| node.state()) else { return false };
         match self.settings.word(Setting::ClusterDataScope) {
@@ -53,12 +55,12 @@ impl Server {
         }
     }
 
-    /// Whether this server should have a complete replica of a shard.
+    /// Returns whether this server should have a complete replica of the shard.
     pub(in crate::server) fn keeps(&self, target: &Target) -> bool {
         self.cluster.as_ref().is_none_or(|node| target.is_kept_by(node.number))
     }
 
-    /// The replicas of some shards, with all that was acknowledged before.
+    /// Returns the local replicas of the shards, once they have applied all acknowledged writes.
     pub(super) async fn complete_replicas(&self, ids: &[ShardId]) -> Result<Vec<Arc<Shard>>, ImageError> {
         let router = &self.router();
         let caught_up = ids.iter().map(|&id| async move {
@@ -71,7 +73,7 @@ impl Server {
         try_join_all(Vec::from_iter(caught_up)).await
     }
 
-    /// Takes an image of each replica in turn.
+    /// Takes an image of each replica, one after the other.
     pub(super) async fn images(&self, shards: Vec<Arc<Shard>>, feed: Option<Arc<Feed>>) -> Result<Images, ImageError> {
         let taking =
             move || shards.iter().map(|shard| ShardImage::of(shard, feed.as_ref())).collect::<Result<Vec<_>, _>>();
@@ -84,14 +86,14 @@ impl Server {
         Ok(Images { local, remote: Vec::new(), covered })
     }
 
-    /// Images without locks, which count only if no transaction was half executed meanwhile.
+    /// Takes images without locks. Retries until no cross-shard transaction was partly applied while they were taken.
     async fn images_between_commits(&self, shards: Vec<Arc<Shard>>, patience: Duration) -> Result<Images, ImageError> {
         let commits = || shards.iter().map(|shard| shard.locks.commits()).sum::<u64>();
         let own = Vec::from_iter(shards.iter().map(|shard| shard.id()));
         let deadline = clock::instant() + patience;
         while clock::instant() < deadline {
             let before = commits();
-            // Whatever one replica has committed, the others have at least prepared after this.
+            // After catching up, any transaction that one replica has committed is at least prepared on the others.
             self.complete_replicas(&own).await?;
             let open = Vec::from_iter(shards.iter().flat_map(|shard| shard.locks.open_transactions(Duration::ZERO)));
             let ids = |is_in: fn(Phase) -> bool| open.iter().filter(|it| is_in(it.phase)).map(|it| it.id).into_set();
@@ -113,7 +115,8 @@ impl Server {
         let targets = router.targets().iter().filter(|target| wanted.contains(&target.id()));
         let (own, others): (Vec<_>, Vec<_>) = targets.partition(|target| self.keeps(target));
         let own = Vec::from_iter(own.into_iter().map(Target::id));
-        // Locks that wait for an unavailable shard would hold up the clients of all others.
+        // Check availability before locking: locks that wait for an unavailable shard would block the clients of all
+        // other shards.
         let (shards, sources) = try_join(self.complete_replicas(&own), Source::find(self, &others)).await?;
         if matches!(scope, Scope::StoppingNode)
             && let Ok(images) = self.images_between_commits(shards.clone(), STOPPING_PATIENCE).await
@@ -139,7 +142,8 @@ impl Server {
         self.images_between_commits(shards, FORWARD_TIMEOUT).await
     }
 
-    /// Images of one moment, with every slot that the table gives to their shards. The feed gets all later changes.
+    /// Takes point-in-time images that cover every slot that the routing table assigns to the shards in `scope`. The
+    /// feed receives all later changes.
     pub(super) async fn complete_images(
         self: &Arc<Self>,
         scope: &Scope,
@@ -160,7 +164,7 @@ impl Server {
             let mut slots = (0..SLOT_COUNT).map(Slot).filter(|&slot| is_wanted[router.position_of(slot)]);
             let error = match self.atomic_images(&router, (scope, &wanted), feed).await {
                 Ok(images) if slots.all(|slot| images.covered.contains(slot)) => return Ok(images),
-                // During a hand-over a slot is in no replica for a moment.
+                // During a hand-over, a slot briefly belongs to no replica.
                 Ok(_) => ImageError::Migrating,
                 Err(error) => error,
             };
@@ -170,7 +174,7 @@ impl Server {
                 ImageError::Migrating | ImageError::Unavailable(..) => FORWARD_TIMEOUT,
                 _ => Duration::ZERO,
             };
-            // A feed cannot begin twice. The Redis replica asks again.
+            // A feed cannot be restarted. The Redis replica will request a new sync.
             if begun.elapsed() >= patience || feed.is_some_and(|feed| feed.has_begun()) {
                 return Err(error);
             }

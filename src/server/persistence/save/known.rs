@@ -1,7 +1,8 @@
-//! Notices that Redis has written its files since the server loaded them, or was told to ignore them.
+//! Detects that Redis has rewritten its files since this server loaded them, or was told to ignore them.
 //!
-//! `kvorum-redis-files` has a line for each file: its XXH3-64 in hexadecimal, its size, its modification time in nanoseconds, and
-//! its quoted path in `dir`. The time only saves reading the file: a copied directory has other times.
+//! `kvorum-redis-files` has one line per file: its XXH3-64 in hexadecimal, its size, its modification time in
+//! nanoseconds, and its quoted path in `dir`. The checksum decides, because copying a directory changes the times. A
+//! matching size and time only saves reading the file.
 
 use std::fs::File;
 use std::hash::Hasher;
@@ -16,15 +17,15 @@ use crate::disk::own_files;
 use crate::limits::IMPORT_CHUNK_BYTES;
 
 const RECORD: &str = "kvorum-redis-files";
-/// Files whose times differ by less may just have been copied together.
+/// Files whose modification times differ by less than this may have been copied together.
 const COPY_SLACK: Duration = Duration::from_secs(1);
 
-/// Redis's files, compared with the record. All methods block.
+/// The result of comparing Redis's files with the record. All methods block.
 pub(super) struct KnownFiles {
     lines: Vec<String>,
-    /// An earlier start has left a record.
+    /// Whether an earlier start left a record.
     pub(super) was_recorded: bool,
-    /// A file that is new, or has other content.
+    /// The first file that is new or has different content.
     pub(super) changed: Option<PathBuf>,
 }
 
@@ -54,13 +55,13 @@ impl KnownFiles {
         Ok(Self { lines, changed, was_recorded: record.is_some() })
     }
 
-    /// Has later starts accept the files as they were when they were compared.
+    /// Records the files as they were when compared, so that later starts accept them.
     pub(super) fn record(&self, data_dir: &DataDir) -> Result<(), DataDirError> {
         data_dir.update(RECORD, &self.lines.join("\n"))
     }
 }
 
-/// Whether a file was clearly written before another.
+/// Returns whether `path` was written clearly before `other`.
 pub(super) fn is_older(path: &Path, other: &Path) -> bool {
     modified(path) + COPY_SLACK < modified(other)
 }

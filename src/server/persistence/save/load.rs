@@ -1,5 +1,6 @@
-//! Loads Redis's files into a standalone server whose clients reach no data yet. Each key goes through the log as a RESTORE.
-//! For a large collection or string that has only the first part, and ordinary commands add the others.
+//! Loads Redis's files into a standalone server, before its clients can access any data. Each key goes through the log
+//! as a RESTORE. For a large collection or string, the RESTORE carries only the first part, and ordinary commands add
+//! the rest.
 //!
 //! As in Redis, `maxmemory` does not limit the load.
 
@@ -31,12 +32,11 @@ use crate::storage::{Object, aof, rdb};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, text};
 
-/// The most keys that an error names.
+/// Maximum number of keys that an error message names.
 const NAMED_MAX: usize = 20;
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
 
-/// Why a file cannot be loaded whole.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum LoadError {
     #[error("{0}")]
@@ -56,7 +56,7 @@ pub(in crate::server) enum LoadError {
     Store(String),
 }
 
-/// Keys for an error message.
+/// A list of keys for an error message.
 #[derive(Debug, Default)]
 pub(in crate::server) struct KeyList {
     named: Vec<String>,
@@ -90,7 +90,7 @@ fn describe(db: Db, key: &[u8]) -> String {
 type Restore = (Db, Vec<Vec<u8>>);
 
 enum Piece {
-    /// Keys, and the offset in the file behind them.
+    /// Commands, and the file offset after their keys.
     Keys(Vec<Restore>, u64),
     Library(Vec<u8>),
 }
@@ -100,7 +100,7 @@ fn open(file: File) -> Result<FileReader<BufReader<File>>, FileError> {
     Ok(reader.in_parts(IMPORT_CHUNK_BYTES).with_stream_entries_apart())
 }
 
-/// Reads a file to its checksum, so that most refusals come before anything is stored. Blocking.
+/// Validates the whole file, including its checksum, so that most errors are found before anything is stored. Blocking.
 pub(super) fn check(path: &Path, databases: u64) -> Result<(), LoadError> {
     if aof::has_part_name(path) {
         return Err(LoadError::AofBase);
@@ -139,7 +139,7 @@ pub(super) async fn load_rdb(server: &Server, path: &Path) -> Result<(), LoadErr
     store(server, file, progress, "loaded the RDB file").await
 }
 
-/// Stores every key and library that append-only files lead to.
+/// Replays the append-only files, and stores the resulting keys and libraries.
 pub(super) async fn load_aof(server: &Server, files: AofFiles) -> Result<(), LoadError> {
     const REPLAY_SHARE: f64 = 0.5;
     let settings = std::sync::Arc::clone(&server.settings);
@@ -184,7 +184,8 @@ async fn store(server: &Server, file: File, mut progress: Progress, last_message
     Ok(())
 }
 
-/// Sends the file's content until the receiver is gone. Returns the number of expired keys, which it skips.
+/// Sends the file's content until its end, or until the receiver is dropped. Skips expired keys, and returns their
+/// number.
 fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -> Result<u64, LoadError> {
     let (mut restores, mut sent_offset, mut expired) = (Vec::new(), 0, 0);
     let (now, send) = (clock::now(), |piece| drop(pieces.blocking_send(piece)));
@@ -196,7 +197,7 @@ fn read(mut reader: FileReader<BufReader<File>>, pieces: &mpsc::Sender<Piece>) -
             Record::Key(entry) => {
                 let (db, mut restore) = (entry.db, entry.into_restore(false));
                 if reader.has_part() || reader.skipped_entries().is_some() {
-                    // If the key expired in between, the next part would create it again.
+                    // Set the expiry last: if the key expired between two parts, the next part would recreate it.
                     let (key, expiry) = (restore[1].clone(), std::mem::replace(&mut restore[2], "0".into()));
                     send(Piece::Keys(vec![(db, restore)], reader.offset()));
                     send_parts(&mut reader, (db, &key), pieces)?;
@@ -275,7 +276,7 @@ async fn restore(server: &Server, restores: Vec<Restore>) -> Result<(), LoadErro
         }
         execute(server, target, &mut batch).await.map_err(|(position, error)| {
             let Step { db, args, .. } = &batch.requests()[position].steps[0];
-            // RESTORE does not say what is wrong with a value.
+            // RESTORE's error does not say what is wrong with the payload, so decode it here to find out.
             let cause = (args[0] == b"RESTORE").then(|| rdb::restore(&args[3]).err()).flatten();
             unstorable(*db, &args[1], &cause.map_or(error, |cause| cause.to_string()))
         })

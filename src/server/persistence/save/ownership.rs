@@ -1,8 +1,8 @@
-//! Which RDB files the server may replace: only those that it wrote in this data directory.
+//! Decides which RDB files the server may overwrite: only those that it wrote from this data directory.
 //!
-//! A saved file carries the directory's id in the auxiliary field `kvorum-dir`. Redis ignores the field and does not write it
-//! back. Builds of feature level 4 and below wrote no id; their files count as the directory's own unless it has the marker
-//! `RDB-IDS`, which is created with every new directory.
+//! A saved file carries the directory's ID in the auxiliary field `kvorum-dir`. Redis ignores the field and does not
+//! write it back. Builds of feature level 4 and below wrote no ID. Their files count as the directory's own unless it
+//! has the marker `RDB-IDS`, which is created in every new directory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,22 +16,24 @@ use crate::datadir::DataDir;
 use crate::settings::inherit_permissions;
 use crate::storage::rdb::file::{FileReader, Record};
 
-/// The auxiliary field with the directory's id. It is empty in a copy for a replica, which the replica stores as its own file.
+/// The auxiliary field with the directory's ID. It is empty in a file sent to a replica, because the replica stores
+/// that as its own file.
 pub(super) const ID_FIELD: &[u8] = b"kvorum-dir";
-/// Marks a directory in which the server has never saved a file without an id.
+/// Marks a directory in which the server has never saved a file without an ID.
 pub(super) const IDS_MARKER: &str = "RDB-IDS";
-/// The auxiliary fields that kvorum writes lie within this many bytes.
+/// The auxiliary fields that kvorum writes are within this many bytes of the start of the file.
 const HEADER_MAX_BYTES: u64 = 4096;
-/// The leading digits of a node's id, which change when a standalone server becomes a node.
+/// The leading digits of a node ID change when a standalone server becomes a cluster node, so the directory's ID omits
+/// them.
 const NODE_NUMBER_DIGITS: usize = 16;
 
-/// Who wrote the file at a path.
+/// The program that wrote the file at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Writer {
     /// There is no file.
     Nobody,
     ThisServer,
-    /// Also for a file that cannot be read.
+    /// Another program or server, or the file is unreadable.
     Other,
 }
 
@@ -44,12 +46,12 @@ pub(super) struct RdbFiles {
     ids_marker: PathBuf,
 }
 
-/// The name under which the server saves while another program's file has the configured name.
+/// Returns the name to save under while another program's file has the configured name.
 pub(super) fn fallback_name(name: &str) -> String {
     format!("kvorum-{name}")
 }
 
-/// The auxiliary fields at the start of an RDB file. Any other file has none.
+/// Reads the auxiliary fields at the start of an RDB file. The result is empty for any other file.
 fn header(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut fields = BTreeMap::new();
     if let Ok(file) = File::open(path)
@@ -62,10 +64,10 @@ fn header(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
     fields
 }
 
-/// Whether a kvorum server saved a file. Several of them may share a `dbfilename`.
+/// Returns whether any kvorum server saved the file. Several servers may share a `dbfilename`.
 pub(super) fn is_from_kvorum(path: &Path) -> bool {
     let fields = header(path);
-    // `kvorum export` does not write the second.
+    // `kvorum export` does not write `used-mem`.
     ["kvorum-ver", "used-mem"].iter().all(|name| fields.contains_key(name.as_bytes()))
 }
 
@@ -83,7 +85,7 @@ impl RdbFiles {
         let path = self.dir.join(name);
         match fs::symlink_metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Writer::Nobody,
-            // No file can replace a directory, so saving reports the error.
+            // A file cannot replace a directory, so the save will report the error.
             Ok(found) if found.is_dir() => Writer::Nobody,
             _ if path.is_file() && self.is_own(&path) => Writer::ThisServer,
             _ => Writer::Other,
@@ -97,7 +99,8 @@ impl RdbFiles {
         }
     }
 
-    /// Whether `kvorum export` has made a file from this server or its cluster. `None` for an export that does not name its source.
+    /// Returns whether `kvorum export` created the file from this server or its cluster. Returns `None` for an export
+    /// that does not name its source.
     pub(super) fn is_own_export(&self, path: &Path) -> Option<bool> {
         let fields = header(path);
         let Some(source) = fields.get(&b"kvorum-source"[..]).map(|it| String::from_utf8_lossy(it)) else {
@@ -107,14 +110,15 @@ impl RdbFiles {
         Some(node.ends_with(&self.id) || self.cluster_id.is_some_and(|id| format!("{id:032x}") == cluster))
     }
 
-    /// The name of some file that this server has saved.
+    /// Returns the name of any file that this server has saved.
     pub(super) fn any_own(&self) -> Option<String> {
         let mut names =
             fs::read_dir(&self.dir).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
         names.find(|name| self.writer(name) == Writer::ThisServer)
     }
 
-    /// Renames a finished file to `name`, or to the fallback name if another program's file has that. Returns the name used.
+    /// Renames a finished file to `name`, or to the fallback name if another program's file has that name. Returns the
+    /// name used.
     pub(super) fn install(&self, file: File, temporary: &Path, name: &str) -> io::Result<String> {
         let fallback = fallback_name(name);
         let used = if self.rename_unless_taken(&file, temporary, name)? {
@@ -128,7 +132,7 @@ impl RdbFiles {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, problem));
         };
         File::open(&self.dir)?.sync_all()?;
-        // An outdated file must not be taken for the current one.
+        // Remove the stale fallback file, so that it is not mistaken for the current one.
         if used == name && self.writer(&fallback) == Writer::ThisServer {
             fs::remove_file(self.dir.join(&fallback))?;
         }
@@ -143,10 +147,10 @@ impl RdbFiles {
                 inherit_permissions(file, &path)?;
                 fs::rename(temporary, &path)?;
             }
-            // A Redis in the same directory may save at this moment.
+            // Use NOREPLACE, because a Redis in the same directory may be saving right now.
             Writer::Nobody => match renameat_with(CWD, temporary, CWD, &path, RenameFlags::NOREPLACE) {
                 Err(Errno::EXIST) if !path.is_dir() => return Ok(false),
-                // Some file systems, NFS among them, lack the flag.
+                // Some file systems, including NFS, do not support the flag.
                 Err(Errno::INVAL | Errno::NOSYS) => fs::rename(temporary, &path)?,
                 renamed => renamed?,
             },

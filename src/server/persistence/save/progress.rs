@@ -1,4 +1,4 @@
-//! How far the first start has come with Redis's files, for the log and for INFO.
+//! The progress of loading Redis's files at startup, for the log and for INFO.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -10,13 +10,13 @@ use super::replay::{Observer, ReplayError};
 use crate::clock;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// The most warnings of a replay that are logged.
+/// Maximum number of replay warnings to log.
 const WARNINGS_MAX: u64 = 20;
 
-/// The start in ms, the size of the files, and the share that is done.
+/// The start time in ms, the total size of the files, and the fraction done.
 static LOADING: Mutex<Option<(i64, u64, f64)>> = Mutex::new(None);
 
-/// The fields of `INFO persistence` about a load in progress.
+/// Returns the `loading_*` fields of `INFO persistence`.
 pub(in crate::server) fn info_fields() -> Vec<(&'static str, String)> {
     let Some((began_ms, bytes, share)) = *LOADING.lock() else { return Vec::new() };
     let elapsed_s = (clock::now().0 - began_ms) as f64 / 1000.0;
@@ -30,11 +30,11 @@ pub(in crate::server) fn info_fields() -> Vec<(&'static str, String)> {
     ]
 }
 
-/// The progress of a load, which has one step, or two for append-only files.
+/// The progress of a load. An RDB file takes one step, and append-only files take two.
 pub(super) struct Progress {
     file: PathBuf,
     message: &'static str,
-    /// The part of the whole load that the current step is, and its size.
+    /// The range of the overall progress that the current step covers, and the step's size in bytes.
     step: (Range<f64>, u64),
     logged: Instant,
     warnings: u64,

@@ -1,15 +1,15 @@
-//! Decides at the start which of Redis's files are loaded.
+//! Decides at startup which of Redis's files to load.
 //!
 //! | the directory | what is loaded |
 //! |---|---|
-//! | is used for the first time | with `appendonly yes` the append-only files, if there are any; otherwise `dbfilename`. A cluster node refuses to start |
-//! | was a cache, and is durable now | `dbfilename` |
-//! | is a cache's, with a configuration in Redis's format | `dbfilename`, at every start |
-//! | has data of its own, but Redis has written its files since | what `changed-redis-files` says |
-//! | has a log, or stays a cache otherwise | nothing |
+//! | is used for the first time | with `appendonly yes` the append-only files, if any; otherwise `dbfilename`. A cluster node refuses to start |
+//! | belonged to a cache, and is now durable | `dbfilename` |
+//! | belongs to a cache that is configured in Redis's format | `dbfilename`, at every start |
+//! | has its own data, but Redis has rewritten its files since | depends on `changed-redis-files` |
+//! | has a log, or belongs to any other cache | nothing |
 //!
-//! The marker `RDB-LOADING` exists from before the first loaded key until the last one is on disk. A start that finds it
-//! discards the partial data and counts as a first start.
+//! The marker `RDB-LOADING` exists from before the first key is loaded until the last one is on disk. A start that
+//! finds it discards the partial data, and counts as a first start.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,7 +27,7 @@ use crate::settings::{Setting, Settings};
 
 const LOADING_MARKER: &str = "RDB-LOADING";
 
-/// Why the server does not start beside the files in its directory.
+/// A reason to refuse to start, given the files in the directory.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum StartError {
     #[error(
@@ -94,11 +94,11 @@ pub(in crate::server) enum StartError {
     Directory(#[from] DataDirError),
 }
 
-/// What remains to be done once the shards are open.
+/// The load to perform once the shards are open.
 pub(in crate::server) struct InitialLoad {
     source: Option<Source>,
     is_after_interruption: bool,
-    /// [`LOADING_MARKER`] exists.
+    /// Whether [`LOADING_MARKER`] exists.
     is_marked: bool,
 }
 
@@ -116,7 +116,7 @@ impl Source {
 }
 
 impl InitialLoad {
-    /// Chooses the file to load, and checks it. Call this before a cache's data is deleted. Blocking.
+    /// Chooses and validates the files to load. Must be called before a cache's data is deleted. Blocking.
     pub(in crate::server) fn plan(settings: &Settings, data_dir: &DataDir) -> Result<Self, StartError> {
         data_dir.check_persistence(settings.persistence())?;
         let files = RdbFiles::of(settings.dir(), data_dir);
@@ -168,15 +168,15 @@ impl InitialLoad {
                 moved.map_err(|source| StartError::Marker { path, source })?;
             }
         }
-        // A cache's data is deleted at the next start anyway.
+        // A cache that reloads at every start needs no marker: its data is deleted at the next start anyway.
         let needs_marker = source.is_some() && (is_first || !reloads);
         if needs_marker {
-            // Older builds would take a partial load for the whole data.
+            // Lock out older builds, which would mistake a partial load for the complete data.
             datadir::require_level(dir, Level::newest())?;
             set_marker(dir, LOADING_MARKER, true)?;
         }
         match known.record(data_dir).and_then(|()| settings.instance().record(data_dir)) {
-            // A server on a full disk has to start, so that keys can be deleted.
+            // A server on a full disk must still start, so that keys can be deleted.
             Err(error) if error.io_kind() == Some(io::ErrorKind::StorageFull) => {
                 tracing::warn!("{error}: the disk is full")
             }
@@ -190,7 +190,7 @@ impl InitialLoad {
         Ok(Self { source, is_after_interruption, is_marked: needs_marker || is_after_interruption })
     }
 
-    /// Loads the files. Calls `admit_clients` once clients would reach no data; [`Server::end_loading`] lifts that.
+    /// Loads the files. Calls `admit_clients` once the data is closed to clients; [`Server::end_loading`] opens it.
     pub(in crate::server) async fn run(self, server: &Server, admit_clients: impl Fn()) -> Result<(), StartError> {
         if self.source.is_none() && !self.is_after_interruption {
             return Ok(());
@@ -221,7 +221,7 @@ impl InitialLoad {
 }
 
 impl Server {
-    /// Opens the loaded data to clients, and puts the memory limits in force.
+    /// Opens the loaded data to clients, and enables the memory limits.
     pub(in crate::server) fn end_loading(&self) {
         if !self.saves.is_loading.swap(false, Relaxed) {
             return;
@@ -238,7 +238,8 @@ impl Server {
     }
 }
 
-/// Whether Redis's files replace the server's data. `other_save` suggests that an earlier release kept another instance here.
+/// Returns whether Redis's files replace the server's data. `other_save` is an RDB file whose name suggests that the
+/// data belongs to another instance, run by an earlier release.
 fn must_start_over(
     settings: &Settings,
     dir: &Path,
@@ -259,8 +260,10 @@ fn find_append_only(settings: &Settings, dir: &Path) -> Result<Option<AofFiles>,
     AofFiles::find(dir, &settings.string(Setting::Appenddirname), &settings.string(Setting::Appendfilename))
 }
 
-/// The files that a Redis with these settings has written. A first start also notes outdated append-only files, so that
-/// they do not stop a later start with `appendonly yes`. Any others must stop it: they were never loaded.
+/// Returns the files that a Redis with these settings has written.
+///
+/// With `appendonly no`, a first start also includes append-only files that are older than the RDB file, so that they
+/// do not block a later start with `appendonly yes`. Newer ones must block it, because they were never loaded.
 fn redis_files(settings: &Settings, files: &RdbFiles, name: &str, is_new: bool) -> Vec<PathBuf> {
     let mut paths = match (is_new || settings.bool(Setting::Appendonly)).then(|| find_append_only(settings, &files.dir))
     {
@@ -271,14 +274,14 @@ fn redis_files(settings: &Settings, files: &RdbFiles, name: &str, is_new: bool) 
     if !settings.bool(Setting::Appendonly) {
         paths.retain(|path| is_older(path, &files.dir.join(name)));
     }
-    // An export from this or an unknown server counts only where it would be loaded, and so never stops a start.
+    // An export of this server, or of an unknown one, counts only if it would be loaded, so it never blocks a start.
     let would_load = is_new || settings.word(Setting::ChangedRedisFiles) == "load";
     let is_foreign = |path: &Path| !is_from_kvorum(path) && (would_load || files.is_own_export(path) == Some(false));
     paths.extend(Some(files.dir.join(name)).filter(|path| path.is_file() && is_foreign(path)));
     paths
 }
 
-/// Refuses a first start that would lose Redis's data only because kvorum's defaults are not Redis's.
+/// Rejects a first start that would lose Redis's data only because kvorum's defaults differ from Redis's.
 fn check_defaults(settings: &Settings, source: Option<&Source>, is_new: bool) -> Result<(), StartError> {
     match source {
         _ if settings.is_redis_format() => Ok(()),
@@ -304,7 +307,8 @@ fn check_defaults(settings: &Settings, source: Option<&Source>, is_new: bool) ->
 
 fn warn_of_saves(settings: &Settings, files: &RdbFiles, name: &str, loads: bool) {
     match files.writer(name) {
-        // With these settings Redis loads the file at every start, and its users restore a backup by putting it there.
+        // With these settings Redis loads the file at every start, so its users expect to restore a backup by putting
+        // it there.
         Writer::ThisServer if !loads && settings.persistence() == Persistence::SavePoints => tracing::warn!(
             "{name} is not loaded: the data comes from the log. To restore a backup, put it into an empty 'dir'"
         ),
@@ -318,7 +322,7 @@ fn warn_of_saves(settings: &Settings, files: &RdbFiles, name: &str, loads: bool)
     }
 }
 
-/// The file with the newest data, checked.
+/// Chooses the RDB file with the newest data, and validates it.
 fn choose(settings: &Settings, files: &RdbFiles, name: &str) -> Result<Option<PathBuf>, StartError> {
     let fallback = fallback_name(name);
     let path = match (files.writer(name), files.writer(&fallback)) {
@@ -342,14 +346,14 @@ fn checked(settings: &Settings, path: PathBuf) -> Result<PathBuf, StartError> {
     }
 }
 
-/// The append-only files that Redis would load with these settings. `name` is `dbfilename`.
+/// Returns the append-only files that Redis would load with these settings. `name` is `dbfilename`.
 fn choose_append_only(settings: &Settings, rdb_files: &RdbFiles, name: &str) -> Result<Option<AofFiles>, StartError> {
     let dir = rdb_files.dir.as_path();
     let has_rdb = rdb_files.writer(name) != Writer::Nobody;
     let found = find_append_only(settings, dir);
     if !settings.bool(Setting::Appendonly) {
         if let Ok(Some(AofFiles { path, .. })) | Err((path, _)) = found {
-            // No later start would load them.
+            // Refuse to start empty: no later start would load these files.
             if !has_rdb && !settings.bool(Setting::ClusterEnabled) {
                 return Err(StartError::AofIgnored(path));
             }
@@ -364,7 +368,7 @@ fn choose_append_only(settings: &Settings, rdb_files: &RdbFiles, name: &str) -> 
         Some(files) if settings.bool(Setting::ClusterEnabled) && files.bytes > 0 => {
             Err(StartError::Clustered(files.path))
         }
-        // Their ages do not tell: a Redis that uses both writes the RDB file last, when it shuts down.
+        // The modification times cannot decide: a Redis that uses both writes the RDB file last, at shutdown.
         Some(files)
             if has_rdb && !settings.is_configured(Setting::Appendonly) && !settings.bool(Setting::ClusterEnabled) =>
         {
@@ -374,7 +378,7 @@ fn choose_append_only(settings: &Settings, rdb_files: &RdbFiles, name: &str) -> 
     }
 }
 
-/// Names the files that look like Redis's data and are not loaded, in one line.
+/// Logs one warning that lists the files that look like Redis data but are not loaded.
 fn warn_of_ignored_files(files: &RdbFiles, expected: &[PathBuf]) {
     const NAMED_MAX: usize = 10;
     let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());

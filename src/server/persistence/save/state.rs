@@ -1,4 +1,4 @@
-//! The files that were written or are in progress, and when a save point asks for the next.
+//! The state of RDB saves, and the evaluation of save points.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,56 +7,56 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 use super::supply::Supplies;
 use crate::settings::SavePoint;
 
-/// How long a save point waits after a file could not be written, as in Redis.
+/// The delay before a save point retries a failed save, as in Redis.
 const RETRY_MS: i64 = 5000;
 
-/// Why a file is written.
+/// What triggered a save.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Occasion {
-    /// A plain client or a save point has asked.
+    /// A save point, or a client that is not redirected.
     Plain,
-    /// A cluster client has, which asks every node.
+    /// A cluster client, which sends the command to every node.
     Redirected,
-    /// The process ends, and perhaps all other nodes too.
+    /// A shutdown, possibly of all nodes at once.
     Exit,
 }
 
-/// What is known of the files that were written. Times are in ms since the Unix epoch.
+/// The state and statistics of RDB saves. Times are in ms since the Unix epoch.
 pub struct Saves {
-    /// When the last file was finished; before the first one, when the process started.
+    /// When the last successful save ended. Initially the start time of the process.
     pub last_ms: AtomicI64,
-    /// How long the last file took; -1 before the first.
+    /// The duration of the last successful save; -1 before the first.
     pub took_ms: AtomicI64,
-    /// When the file that is being written was begun; 0 when there is none.
+    /// When the running save began; 0 if there is none.
     pub began_ms: AtomicI64,
-    /// Files that were written.
+    /// The number of successful saves.
     pub count: AtomicU64,
-    /// The last file could not be written.
+    /// Whether the last save failed.
     pub failed: AtomicBool,
     /// The name of the last file; empty before the first.
     pub last_name: parking_lot::Mutex<String>,
     /// The number of slots that the last file covers.
     pub last_slots: AtomicU64,
-    /// Redis's files are being loaded: clients may connect, but reach no data.
+    /// Whether data is being loaded at startup. Clients may connect, but cannot access it.
     pub is_loading: AtomicBool,
-    /// Keys that were loaded from a file at the start.
+    /// The number of keys loaded from a file at startup.
     pub loaded_keys: AtomicU64,
-    /// Keys of that file that had expired.
+    /// The number of keys in that file that were skipped as expired.
     pub expired_keys: AtomicU64,
     /// When the process started.
     pub(super) started_ms: i64,
-    /// When the last file was begun.
+    /// When the last save attempt began.
     tried_ms: AtomicI64,
-    /// Changes that had been made when the last file that was finished was begun.
+    /// The change counter at the start of the last successful save.
     pub(super) changes: AtomicU64,
-    /// Held while a copy for a Redis replica is written.
+    /// Held while an RDB file for a Redis replica is written.
     pub(super) copying: Arc<tokio::sync::Mutex<()>>,
-    /// What this node contributes to the files of others.
+    /// The data that this node is supplying for other nodes' files.
     pub(super) supplies: Supplies,
 }
 
 impl Saves {
-    /// Nothing was written yet, and the changes so far were made before the process started.
+    /// `changes` is the number of changes made before the process started. They count as saved.
     pub(in crate::server) fn new(now_ms: i64, changes: u64) -> Self {
         Self {
             last_ms: AtomicI64::new(now_ms),
@@ -82,7 +82,7 @@ impl Saves {
         self.tried_ms.store(now_ms, Relaxed);
     }
 
-    /// Notes the end of a file that was begun when `changes` had been made.
+    /// Records the end of a save. `changes` is the change counter at its start.
     pub(super) fn end(&self, now_ms: i64, changes: u64, written: bool) {
         let began_ms = self.began_ms.swap(0, Relaxed);
         self.failed.store(!written, Relaxed);
@@ -94,13 +94,13 @@ impl Saves {
         }
     }
 
-    /// Changes since the last file, of so many in all.
+    /// Returns the number of changes since the last save, given the current counter.
     pub(super) fn unsaved(&self, changes: u64) -> u64 {
-        // The changes of a shard that left this node are no longer among them.
+        // The counter drops when a shard leaves this node, so lower the baseline with it.
         changes - self.changes.fetch_min(changes, Relaxed).min(changes)
     }
 
-    /// The save point that asks for a file now.
+    /// Returns the first save point that is due.
     pub(super) fn due(&self, points: &[SavePoint], unsaved: u64, now_ms: i64) -> Option<SavePoint> {
         let seconds = now_ms.saturating_sub(self.last_ms.load(Relaxed)).max(0) / 1000;
         if self.failed.load(Relaxed) && now_ms.saturating_sub(self.tried_ms.load(Relaxed)) <= RETRY_MS {

@@ -1,6 +1,7 @@
-//! The images and later changes that this node holds for another's export, and the messages that fetch them.
+//! The images and later changes that this node holds for another node's export, and the messages that fetch them.
 //!
-//! Pieces and changes are numbered from 1, and the last answer is kept, so a request can be repeated after a broken connection.
+//! Pieces and changes are numbered from 1, and the last response is kept, so a request can be retried after a broken
+//! connection.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -18,27 +19,27 @@ use crate::storage::rdb::file::{FileWriter, FragmentEnd};
 use crate::types::{ShardId, SlotSet};
 use crate::{clock, runtime};
 
-/// Either node gives an export up after this time without the other.
+/// Either node abandons an export after this long without a message from the other.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// A request is answered after this time although there is nothing to send.
+/// Long-poll timeout: after this long, a request gets an empty response.
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(250);
 pub(super) const GIVEN_UP: &str = "it has given the export up";
 const PIECE_MAX_BYTES: usize = 1 << 20;
-/// Pieces that wait at each end.
+/// The number of pieces buffered at each end.
 pub(super) const PIECES_AHEAD: usize = 2;
 
-/// It crosses the bus with the export's ID, so new variants go at the end.
+/// Sent over the bus together with the export's ID, so new variants must be added at the end.
 #[derive(Encode, Decode)]
 pub(super) enum Request {
     /// Succeeds if the node has complete replicas of these shards.
     Check(Vec<ShardId>),
-    /// Takes the images, and begins a feed with this limit. The answer has their slots.
+    /// Takes the images and, if a byte limit is given, starts a feed. The response has the images' slots.
     Open(Vec<ShardId>, Option<usize>),
-    /// Begins to encode the images, without these slots.
+    /// Starts encoding the images, without these slots.
     Encode(Format, SlotSet),
-    /// The answer is the [`Piece`] with this number.
+    /// Requests the [`Piece`] with this number.
     Piece(u64),
-    /// Keeps the export alive. The answer is the [`Changes`] with this number.
+    /// Requests the [`Changes`] with this number, and keeps the export alive.
     Changes(u64),
     Close,
 }
@@ -52,7 +53,7 @@ pub(super) enum Piece {
 #[derive(Encode, Decode)]
 pub(super) struct Changes {
     pub(super) changes: Vec<Change>,
-    /// With these, every write that was acknowledged this long before the request has been sent.
+    /// Including these changes, every write acknowledged at least this long before the request has been sent.
     pub(super) age: Duration,
 }
 
@@ -68,11 +69,11 @@ pub(super) struct Supply {
     last_piece: LastAnswer,
     last_changes: LastAnswer,
     pub(super) asked_at: Mutex<Instant>,
-    /// The replicas have applied what was acknowledged before this.
+    /// The replicas have applied every write that was acknowledged before this time.
     pub(super) current_at: Mutex<Instant>,
 }
 
-/// An encoded answer with its number.
+/// The number and encoding of the last response, kept for retries.
 #[derive(Default)]
 struct LastAnswer(tokio::sync::Mutex<(u64, Vec<u8>)>);
 
@@ -84,7 +85,7 @@ impl LastAnswer {
     ) -> io::Result<Vec<u8>> {
         let mut last = self.0.lock().await;
         if number == last.0 + 1 {
-            // It stays empty after an error, so that a repetition cannot skip what has failed.
+            // The response stays empty after an error, so that a retry cannot skip the failed item.
             *last = (number, Vec::new());
             last.1 = codec::encode(&next.await.map_err(io::Error::other)?)?;
         }
@@ -135,7 +136,7 @@ impl Supply {
             images.iter_mut().for_each(|image| image.cover(&mut covered));
             let mut writer = FileWriter::fragment(Pipe(&sender)).with_dialect(format.dialect);
             let end = write_values(&mut writer, images, format, feed.as_deref()).and_then(|()| writer.end_fragment());
-            // If this fails, the export is closed.
+            // The send fails only if the export was closed.
             drop(sender.blocking_send(end.map(Piece::End).map_err(|error| error.to_string())));
         });
     }

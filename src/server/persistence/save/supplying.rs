@@ -1,4 +1,4 @@
-//! Answers a node that writes a file of all shards.
+//! Serves the requests of a node that writes an RDB file of all shards.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::types::{ShardId, SlotSet};
 use crate::{clock, codec, runtime};
 
 impl Server {
-    /// Answers another node's [`Request`] with an encoded value, or with nothing and the text of an error.
+    /// Serves another node's [`Request`]. Returns one encoded value, or an empty element followed by an error text.
     pub(in crate::server) async fn supply(self: &Arc<Self>, message: &[u8]) -> Vec<Vec<u8>> {
         self.try_supply(message).await.map_or_else(|error| vec![Vec::new(), error.to_string().into()], |it| vec![it])
     }
@@ -44,7 +44,7 @@ impl Server {
         limit: Option<usize>,
     ) -> io::Result<SlotSet> {
         let (feed, begun) = (limit.map(Feed::for_other_node), clock::instant());
-        // The replicas then have the other node's locks, and every transaction before them.
+        // After catching up, the replicas have the requesting node's locks, and every transaction before them.
         let replicas = self.replicas_to_supply(shards).await?;
         let images = self.images(replicas.clone(), feed.clone()).await.map_err(io::Error::other)?;
         self.saves.supplies.lock().insert(id.clone(), Arc::new(Supply::new(images.local, feed, begun)));
@@ -52,7 +52,7 @@ impl Server {
         Ok(images.covered)
     }
 
-    /// Ends an export that nobody asks for, and notes how current its feed is.
+    /// Drops the export when its requests stop, and otherwise keeps `current_at` up to date.
     async fn watch_supply(self: Arc<Self>, id: String, replicas: Vec<Arc<Shard>>) {
         loop {
             sleep(HEARTBEAT).await;

@@ -1,4 +1,4 @@
-//! Writes the values of images, to a file or to a fragment of one.
+//! Writes the keys of images to an RDB file, or to a fragment of one.
 
 use std::io::{self, Write};
 
@@ -8,12 +8,11 @@ use crate::storage::rdb::file::FileWriter;
 use crate::storage::rdb::{self, Dialect, SaveOptions};
 use crate::storage::stored::Stored;
 
-/// How values are written.
 #[derive(Clone, Copy, Encode, Decode)]
 pub(super) struct Format {
     pub(super) dialect: Dialect,
     pub(super) compress: bool,
-    /// Keys that only kvorum can load are reported to the feed instead.
+    /// If set, keys that only kvorum can load are left out, and reported to the feed.
     pub(super) is_for_replica: bool,
 }
 

@@ -1,7 +1,8 @@
-//! The data of a replay, and how a command changes it.
+//! The in-memory dataset of a replay, and the execution of commands on it.
 //!
-//! No key or field may expire before the end: a later command may extend its life, and Redis has logged every deletion. So
-//! commands run at the time [`FROZEN`]. Those that need the real time get it, and their overdue keys are parked meanwhile.
+//! No key or field may expire before the end of the replay: a later command may extend its TTL, and Redis has logged
+//! every deletion. So commands run at the time [`FROZEN`]. A command that needs the real time gets it, and its already
+//! expired keys are *parked* while it runs: their expiry is temporarily set to `FAR_FUTURE`.
 
 use std::fs::File;
 use std::io;
@@ -30,18 +31,18 @@ use crate::types::{Db, UnixMs};
 
 /// A time before every expiry.
 const FROZEN: UnixMs = UnixMs(0);
-/// The expiry of a parked key, and the latest that a command accepts for a field.
+/// The expiry of a parked key. Also the latest field expiry that a command accepts.
 const FAR_FUTURE: UnixMs = UnixMs((1 << 46) - 1);
-/// Keys of one step of the final walk.
+/// Keys per step of the final scan.
 const STEP_KEYS: usize = 1024;
 
-/// Why a command had no effect, or only a part of it.
+/// The reason why a command had no effect, or only a partial one.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// Redis fails alike when it loads the file, and goes on.
+    /// Redis gets the same error when it loads the file, and continues.
     #[error("{0}")]
     AsInRedis(String),
-    /// Redis may execute it.
+    /// Redis might execute the command, so data would be lost.
     #[error("{0}")]
     Lost(String),
 }
@@ -62,7 +63,7 @@ impl From<CommandError> for Failure {
 pub(super) struct Dataset {
     store: Store,
     rng: Rng,
-    /// `databases` is one more than the highest that was named.
+    /// `databases` grows to include the highest database number seen.
     pub(super) shared: Shared,
     /// The selected database.
     pub(super) db: Db,
@@ -100,7 +101,7 @@ impl Dataset {
         stored.map_err(Failure::lost)
     }
 
-    /// Executes a command of a file.
+    /// Executes a command from an append-only file.
     pub(super) fn apply(&mut self, args: &[&[u8]]) -> Result<(), Failure> {
         let unknown = "kvorum does not have this command; if Redis renamed it, pass --rename-command NAME NEW";
         let spec = find(args[0]).ok_or_else(|| Failure::lost(unknown))?;
@@ -129,7 +130,7 @@ impl Dataset {
         }
     }
 
-    /// Redis logs PFCOUNT because it stores the count in the string's header.
+    /// Executes a PFCOUNT and caches the result. Redis logs PFCOUNT because it stores the count in the string's header.
     fn cache_count(&mut self, spec: &CommandSpec, args: &[&[u8]]) -> CommandResult {
         const CACHE: Range<usize> = 8..16;
         let (at, mut reply) = (Address::new(self.db, args[1]), Vec::new());
@@ -181,7 +182,8 @@ impl Dataset {
         result
     }
 
-    /// Valkey's commands accept later expiries of fields than those here. The fields get the latest, and then the right one.
+    /// Executes a command whose field expiry Valkey accepts but kvorum's handlers reject as too late. Sets `FAR_FUTURE`
+    /// first, and then corrects the expiry in the engine.
     fn execute_with_distant_expiry(
         &mut self,
         spec: &CommandSpec,
@@ -257,13 +259,14 @@ impl Dataset {
     }
 }
 
-/// The position of the first of these words among the options of a command, which end before its fields.
+/// Returns the position of the first option that is one of `words`. Options end at `FIELDS`.
 fn option(args: &[&[u8]], from: usize, words: &[&str]) -> Option<usize> {
     let mut options = (from..args.len()).take_while(|&at| !args[at].eq_ignore_ascii_case(b"FIELDS"));
     options.find(|&at| words.iter().any(|word| args[at].eq_ignore_ascii_case(word.as_bytes())))
 }
 
-/// Whether a command stores the current time, or counts from it. Redis logs times to live only in old versions and in scripts.
+/// Returns whether a command stores the current time, or uses a relative TTL. Redis logs relative TTLs only in old
+/// versions and in scripts.
 fn needs_clock(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     let has_ttl = |from| option(args, from, &["EX", "PX"]).is_some() && option(args, from, &["EXAT", "PXAT"]).is_none();
     match spec.name {
@@ -278,7 +281,7 @@ fn needs_clock(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     }
 }
 
-/// The position and value of a field's expiry that can be stored, but that no command accepts.
+/// Returns the position and value of a field expiry that can be stored, but that no command accepts.
 fn distant_field_expiry(spec: &CommandSpec, args: &[&[u8]]) -> Option<(usize, UnixMs)> {
     let position = match spec.name {
         "HPEXPIREAT" => 2,

@@ -9,30 +9,31 @@ use std::path::{Path, PathBuf};
 use super::{ReplayError, in_file};
 use crate::storage::aof::manifest;
 
-/// Append-only files, all of which exist.
+/// A set of append-only files, all of which exist.
 #[derive(Debug)]
 pub struct AofFiles {
     /// The manifest, or the only file.
     pub path: PathBuf,
-    /// Their size.
+    /// The total size of the files.
     pub bytes: u64,
-    /// In the order of their replay.
+    /// The files, in replay order.
     pub parts: Vec<PathBuf>,
 }
 
 impl AofFiles {
-    /// The files in a directory, given `appenddirname` and `appendfilename`.
+    /// Finds the files in a directory, given `appenddirname` and `appendfilename`.
     ///
     /// # Errors
-    /// When there are files, but they are incomplete. The path is the one that the error is about.
+    /// If there are files, but the set is incomplete. The error includes the path that it concerns.
     pub fn find(dir: &Path, dirname: &str, filename: &str) -> Result<Option<Self>, (PathBuf, ReplayError)> {
         let (folder, single, manifest_name) = (dir.join(dirname), dir.join(filename), format!("{filename}.manifest"));
         let manifest = folder.join(&manifest_name);
-        // What cannot be ruled out counts as present, so that an I/O error is reported.
+        // A path that cannot be checked counts as present, so that the I/O error is reported.
         let exists = |path: &Path| !matches!(path.try_exists(), Ok(false));
         let parts =
             if exists(&manifest) { listed(&manifest).map_err(|cause| (manifest.clone(), cause))? } else { Vec::new() };
-        // Redis 7 adopts the file of an older version by listing it, and then moving it. It may have stopped in between.
+        // Redis 7 adopts an older version's file by adding it to the manifest and then moving it. It may have stopped
+        // in between.
         let is_adopting = parts == [folder.join(filename)] && !exists(&parts[0]);
         let (path, parts) = if exists(&single) && (parts.is_empty() || is_adopting) {
             (single.clone(), vec![single])
@@ -46,10 +47,10 @@ impl AofFiles {
         Self::measured(&path, parts).map(Some).map_err(|cause| (path, cause))
     }
 
-    /// The files that a manifest lists.
+    /// Returns the files that a manifest lists.
     ///
     /// # Errors
-    /// When it is invalid, or a file is missing.
+    /// If the manifest is invalid, or a file is missing.
     pub fn of_manifest(path: &Path) -> Result<Self, ReplayError> {
         Self::measured(path, listed(path)?)
     }

@@ -1,4 +1,4 @@
-//! The function libraries of a replay, and its scripts: Redis 6 and older can log a script instead of its effects.
+//! The function libraries and scripts of a replay. Redis 6 and older can log a script instead of its effects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::server::dispatch::renames;
 use crate::storage::rdb::functions;
 use crate::types::Db;
 
-/// Ten times the default of `script-max-steps`. Redis has no limit, but a damaged script must end.
+/// Ten times the default of `script-max-steps`. Redis has no limit, but a corrupt script must terminate.
 const BUDGET: Budget = Budget { steps: 10_000_000_000, memory_bytes: SCRIPT_MEMORY_MAX_BYTES };
 
 #[derive(Default)]
 pub(super) struct Lua {
     pub(super) libraries: Libraries,
-    /// By SHA-1.
+    /// Keyed by SHA-1.
     scripts: BTreeMap<Vec<u8>, Arc<Program>>,
     by_text: BTreeMap<Vec<u8>, Arc<Program>>,
 }
@@ -45,7 +45,7 @@ impl Lua {
         change.apply(&mut self.libraries).map_err(Failure::lost)
     }
 
-    /// Keeps a script for EVALSHA. One that does not compile is reported when it is called.
+    /// Caches a script for EVALSHA. A script that does not compile is reported only when it is called.
     pub(super) fn remember(&mut self, code: &[u8]) {
         drop(self.compile(code));
     }
@@ -100,7 +100,8 @@ impl Dataset {
             shared: self.shared,
             full_keyspaces: FullKeyspaces::NONE,
         };
-        // An error that a script returns is only a reply. One that ends it may be particular to kvorum.
+        // An error that the script returns is only a reply. An error that aborts it may be specific to kvorum, so it is
+        // propagated.
         Ok(script::run(&request, environment, self, &mut Reply::new(&mut Vec::new(), Protocol::Resp2))?)
     }
 }
@@ -114,7 +115,7 @@ impl Host for Dataset {
         reply: &mut Reply<'_>,
     ) -> Result<CommandOutcome, Abort> {
         if let Handler::Server(_) = spec.handler {
-            // Nobody has subscribed.
+            // PUBLISH and the like: a replay has no subscribers.
             reply.integer(0);
             return Ok(CommandOutcome::Done);
         }

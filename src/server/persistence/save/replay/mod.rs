@@ -1,7 +1,7 @@
-//! Turns Redis's append-only files into an RDB file, which is then loaded or imported like any other.
+//! Converts Redis's append-only files to an RDB file, which is then loaded or imported like any other.
 //!
-//! The commands run on a store in memory that has all keys, as Redis's had. So the result does not depend on the shards,
-//! engines or existing keys of the server that gets it, and nothing is stored there unless all files could be read.
+//! The commands run on a single in-memory store, as they did in Redis. So the result does not depend on the shards,
+//! engines or existing keys of the target server, and nothing is stored there unless all files could be read.
 
 mod dataset;
 mod files;
@@ -24,65 +24,57 @@ use crate::storage::aof::{AofError, Command, CommandReader};
 use crate::storage::rdb::file::{FileError, FileReader, Record, has_magic};
 use crate::types::{Db, text};
 
-/// Why append-only files cannot be replayed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
-    /// The system says so.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// The manifest is invalid.
     #[error("{0}")]
     Manifest(#[from] ManifestError),
-    /// A directory has files, but not the manifest with this name.
+    /// The directory has files, but no manifest with this name.
     #[error("it has no manifest named {0}; check 'appendfilename'")]
     NoManifest(String),
-    /// The RDB part of a file cannot be read.
+    /// The RDB preamble of a file cannot be read.
     #[error("{0}")]
     Rdb(#[from] FileError),
     /// The commands of a file cannot be read.
     #[error("{0}")]
     Commands(#[from] AofError),
-    /// The last file ends early, and that is not tolerated.
+    /// The last file is truncated, and `aof-load-truncated` is off.
     #[error("{0}. With 'aof-load-truncated yes', everything before it is loaded")]
     Truncated(AofError),
     /// A key or a command would be lost.
     #[error("cannot replay {0}")]
     Lost(String),
-    /// The result cannot be written.
     #[error("cannot write a temporary file in {}: {cause}", directory.display())]
     Temporary {
-        /// Where.
         directory: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// One of several files has the problem.
+    /// An error in one of several files.
     #[error("{name}: {cause}")]
     InFile {
-        /// The file's name.
         name: String,
-        /// The problem.
         cause: Box<ReplayError>,
     },
 }
 
-/// Follows a replay.
+/// Receives the progress and warnings of a replay.
 pub trait Observer {
-    /// So many bytes of all files have been replayed, which has made so many keys.
+    /// Reports the bytes replayed from all files so far, and the current number of keys.
     fn progress(&mut self, bytes: u64, keys: u64);
 
-    /// Something is left out that Redis would leave out too, or that is not a key's value.
+    /// Reports that something was skipped that Redis would skip too, or that is not a key's value.
     fn warn(&mut self, warning: String);
 
-    /// The last file ends early, and its incomplete end is left out.
+    /// Reports that the last file is truncated, and that its incomplete tail was skipped.
     fn truncated(&mut self, warning: String) {
         self.warn(warning);
     }
 
-    /// A key or a command that Redis would load is left out.
+    /// Reports that a key or a command that Redis would load was skipped.
     ///
     /// # Errors
-    /// To end the replay.
+    /// Return an error to abort the replay.
     fn lose(&mut self, what: String) -> Result<(), ReplayError>;
 }
 
@@ -92,20 +84,17 @@ pub struct Replay<'o> {
     observer: &'o mut dyn Observer,
     /// `aof-load-truncated`
     tolerates_truncation: bool,
-    /// The size of the files that are done.
+    /// The total size of the files already replayed.
     done_bytes: u64,
     steps: u64,
-    /// Only an RDB preamble tells.
+    /// Whether Valkey wrote the files. This can only be detected from an RDB preamble.
     is_valkey: bool,
     /// Keys whose values could not be read.
     unreadable: BTreeSet<(Db, Vec<u8>)>,
 }
 
 impl<'o> Replay<'o> {
-    /// Begins with no data.
-    ///
-    /// # Errors
-    /// When the store cannot be created.
+    /// Starts a replay with an empty dataset.
     pub fn new(
         encoding: &EncodingSettings,
         tolerates_truncation: bool,
@@ -122,10 +111,7 @@ impl<'o> Replay<'o> {
         })
     }
 
-    /// Replays all files.
-    ///
-    /// # Errors
-    /// When one cannot be read, or the observer ends the replay.
+    /// Replays all files in order.
     pub fn files(&mut self, files: &AofFiles) -> Result<(), ReplayError> {
         for (path, number) in files.parts.iter().zip(1..) {
             let file = File::open(path).map_err(ReplayError::from);
@@ -135,10 +121,7 @@ impl<'o> Replay<'o> {
         Ok(())
     }
 
-    /// Replays one file. Only the last one may end early.
-    ///
-    /// # Errors
-    /// When it cannot be read, or the observer ends the replay.
+    /// Replays one file. Only the last one may be truncated.
     pub fn file(&mut self, mut input: impl Read, is_last: bool) -> Result<(), ReplayError> {
         const MAGIC_MAX_BYTES: u64 = 9;
         let mut start = Vec::new();
@@ -168,10 +151,7 @@ impl<'o> Replay<'o> {
         Ok(())
     }
 
-    /// Writes the data to an RDB file without a name, and frees its memory.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
+    /// Writes the data to an anonymous RDB file in `directory`, and frees its memory.
     pub fn finish(self, directory: &Path) -> Result<File, ReplayError> {
         let write = || {
             let mut file = self.dataset.write(tempfile::tempfile_in(directory)?)?;
@@ -180,7 +160,7 @@ impl<'o> Replay<'o> {
         write().map_err(|cause| ReplayError::Temporary { directory: directory.to_owned(), cause })
     }
 
-    /// Returns the offset behind the preamble.
+    /// Loads an RDB preamble, and returns the offset after it.
     fn preamble(&mut self, input: impl BufRead) -> Result<u64, ReplayError> {
         let (mut reader, mut module_records) = (FileReader::preamble(input)?, 0);
         let key_in = |db: Db, key: &[u8]| format!("key {} in database {}", text::key(key), db.0);
@@ -218,11 +198,11 @@ impl<'o> Replay<'o> {
     }
 
     fn command(&mut self, Command { offset, mut args }: Command) -> Result<(), ReplayError> {
-        // Redis logs a command under the name that `rename-command` has given it.
+        // Redis logs a command under the name that `rename-command` gave it.
         if let Some(spec) = renames::of_node().and_then(|renames| renames.find(&args[0])) {
             args[0] = spec.name.into();
         }
-        // Redis logs the deletions of FT.DROPINDEX separately.
+        // Skipping loses no key changes: Redis logs the deletions of FT.DROPINDEX separately.
         if is_definition(&args[0]) {
             let command = Vec::from_iter(args.iter().take(2).map(|word| text::key(word).to_string())).join(" ");
             self.observer
