@@ -1,6 +1,6 @@
-//! Holds the log for a voter that is away, so that its return costs what it has missed, and not a copy of the whole state.
+//! Retains the log for an absent voter, so that it can catch up from entries instead of a full snapshot.
 //!
-//! Followers hold it too, because one of them may lead by then.
+//! Followers retain the log too, because one of them may be the leader when the voter returns.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,12 +15,14 @@ impl Group {
         self.absence.shared_max_bytes.store(shared_max_bytes, Relaxed);
     }
 
-    /// Whether the last purge stopped at what a voter lacks, so that the log is to be trimmed again soon.
+    /// Returns whether the last purge stopped early for an absent voter. If so, the caller should trim the log again
+    /// soon.
     pub(crate) fn is_held_for_absent(&self) -> bool {
         self.absence.is_held.load(Relaxed)
     }
 
-    /// Lowers the first entry that a purge would keep to the first that a voter lacks, within the limits.
+    /// Lowers `kept`, the first index that a purge keeps, to the first index that a voter lacks, within the size
+    /// limits.
     pub(super) async fn keep_for_absent(&self, kept: u64) -> Result<u64, SnapshotError> {
         let own_max_bytes = self.absence.own_max_bytes.load(Relaxed);
         let mut lacked = self.first_lacked();
@@ -36,7 +38,7 @@ impl Group {
         Ok(held.unwrap_or(kept))
     }
 
-    /// The first entry that each other voter may lack, if the log still has it.
+    /// Returns the first index that each other voter may lack. Omits voters whose missing entries are already purged.
     fn first_lacked(&self) -> Vec<u64> {
         let Some(member) = self.member() else { return Vec::new() };
         let status = self.status();

@@ -1,10 +1,10 @@
-//! What each voter has acknowledged of what this node sent as a leader: what leases rest on.
+//! Tracks which of the leader's requests each voter has acknowledged. The lease is computed from this record.
 //!
-//! openraft's own record cannot carry the lease: its clock stops while the machine sleeps, and it does not see coalesced
-//! heartbeats. Every answer is booked on the request that it belongs to, by the side of the bus that sent it.
+//! openraft's own record is not usable for the lease: its clock stops while the machine is suspended, and it does not
+//! see coalesced heartbeats. The sending side records each response with the send time of the matching request.
 //!
-//! An answer counts whether the follower took the entries or found that they do not fit: in both cases it has heard
-//! this leader, and votes for nobody else for a while. It had heard it at the earliest when the request was sent.
+//! A response counts whether the follower accepted the entries or reported a conflict. In both cases the follower has
+//! heard from this leader, no earlier than the send time, and votes for no other node for one election timeout.
 
 use std::collections::BTreeSet;
 
@@ -13,30 +13,29 @@ use tokio::sync::Notify;
 
 use super::clock::boottime_ns;
 
-/// The account of a group.
 #[derive(Default)]
 pub(super) struct Acknowledged {
     account: Mutex<Account>,
-    /// Something was booked.
+    /// Notified when an acknowledgement is recorded.
     pub(super) changed: Notify,
 }
 
 #[derive(Default)]
 struct Account {
-    /// The term of the leader whose requests these are.
+    /// The term in which the requests were sent.
     term: u64,
-    /// By voter, when the latest request was sent that it has answered, on the clock of `boottime_ns`.
+    /// For each voter, the send time (`boottime_ns`) of the latest request that it has acknowledged.
     sent: Vec<(u64, u64)>,
 }
 
 impl Acknowledged {
-    /// A node has answered a request that was sent at an instant, in a term in which this node leads.
+    /// Records that `node` has acknowledged a request which this node sent at `sent_ns` as the leader of `term`.
     pub(super) fn book(&self, term: u64, node: u64, sent_ns: u64) {
         self.book_silently(term, node, sent_ns);
         self.changed.notify_waiters();
     }
 
-    /// The same, without waking those who wait for [`Self::changed`].
+    /// Like `book`, but does not notify [`Self::changed`].
     pub(super) fn book_silently(&self, term: u64, node: u64, sent_ns: u64) {
         let mut account = self.account.lock();
         if term < account.term {
@@ -51,14 +50,16 @@ impl Acknowledged {
         }
     }
 
-    /// When the latest request was sent that a node has answered.
+    /// Returns the send time of the latest request that `node` has acknowledged.
     pub(super) fn by(&self, node: u64) -> Option<u64> {
         self.account.lock().sent.iter().find(|(known, _)| *known == node).map(|(_, sent)| *sent)
     }
 
-    /// The latest instant for which it holds that a quorum has acknowledged something that was sent then or later.
-    /// While the voters change, that is a quorum of those before and one of those after. `own` acknowledges
-    /// everything immediately, if it is a voter. `None`: there was no such instant in this term.
+    /// Returns the latest time at or after which requests were sent that a quorum has acknowledged, or `None` if no
+    /// quorum has responded in `term`.
+    ///
+    /// A joint configuration needs a quorum of both the old and the new voters. If `own` is a voter, it counts as
+    /// having acknowledged just now.
     pub(super) fn by_quorum(&self, term: u64, own: u64, voters: &[BTreeSet<u64>]) -> Option<u64> {
         let now = boottime_ns();
         let account = self.account.lock();
@@ -98,7 +99,7 @@ mod tests {
         account.book(7, 4, 150);
         assert_eq!(account.by_quorum(7, 1, &five), Some(200), "an answer that came late takes nothing back");
         assert_eq!(account.by_quorum(7, 9, &[voters(&[2, 3, 4])]), Some(200), "a leader without a vote does not count");
-        // What was answered in one term says nothing about another.
+        // Acknowledgements count only in their own term.
         assert_eq!(account.by_quorum(8, 1, &five), None);
         account.book(8, 2, 400);
         account.book(7, 3, 500);

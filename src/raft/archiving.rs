@@ -1,4 +1,5 @@
-//! A group's part in backups: it pauses for marks, purges no entry that the archive lacks, and names the entry at which its state is frozen.
+//! Backup support: pauses a group for a backup mark, retains entries that are not archived yet, and identifies the
+//! entry at which the state is frozen.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;
@@ -13,34 +14,34 @@ use crate::types::LogIndex;
 impl Gate {
     fn leader_position(&self) -> Option<LogId> {
         let term = self.leader_term.load(Acquire);
-        // An open gate has applied an entry of its term, and terms do not come back. So the entry in between is of that term.
+        // An open gate implies an applied entry of its term, and terms never repeat. So if the gate is open in the same
+        // term before and after this read, the entry belongs to that term.
         let id = self.is_open().then(|| *self.given_id.lock())??;
         (self.is_open() && self.leader_term.load(Acquire) == term).then_some(id)
     }
 }
 
 impl Group {
-    /// Gives the state machine no further entry until [`resume`](Self::resume), but at most for `limit`. An entry that is
-    /// being handed over just now may still pass.
+    /// Stops passing entries to the state machine until [`resume`](Self::resume) is called or `limit` expires. An entry
+    /// that is being passed at this moment may still be applied.
     pub fn hold(&self, limit: Duration) {
         self.gate().hold.begin(limit);
     }
 
-    /// Ends a hold.
     pub fn resume(&self) {
         self.gate().hold.end();
     }
 
-    /// The newest entry whose effects any client may have seen; `None` unless this node leads with a lease.
-    /// No follower is ahead of it (`notices::told_commit`).
+    /// Returns the newest entry whose effects a client may have seen, or `None` unless this node is the leader and
+    /// holds the lease. No follower has applied a later entry (see `notices::told_commit`).
     pub fn leader_position(&self) -> Option<LogId> {
         self.gate().leader_position()
     }
 }
 
 impl Group {
-    /// Lowers the first entry that a purge would keep to the first that the archive lacks. Without room on the disk it does not:
-    /// writes matter more than the backup, whose archiver then finds the gap.
+    /// Lowers `kept`, the first index that a purge keeps, to the first unarchived index, unless disk space is low.
+    /// Writes take priority over the backup; the archiver then detects the gap.
     pub(super) async fn keep_for_archive(&self, kept: u64) -> Result<u64, SnapshotError> {
         let Some(needed) = self.log.first_unarchived().filter(|needed| needed.0 < kept) else {
             self.is_held_for_archive.store(false, Relaxed);
@@ -52,25 +53,21 @@ impl Group {
         Ok(if is_held { needed.0 } else { kept })
     }
 
-    /// Whether the last purge stopped at what the archive lacks, so that the log is to be trimmed again soon.
+    /// Returns whether the last purge stopped at an unarchived entry. If so, the caller should trim the log again soon.
     pub fn is_held_for_archive(&self) -> bool {
         self.is_held_for_archive.load(Relaxed)
     }
 
-    /// Whether the archive wants an entry that it does not have yet.
+    /// Returns whether the entry still has to be archived.
     pub fn archive_lacks(&self, index: LogIndex) -> bool {
         self.log.first_unarchived().is_some_and(|first| first <= index)
     }
 
-    /// Bytes of the log that the archive lacks.
     pub fn unarchived_bytes(&self) -> u64 {
         self.log.first_unarchived().map_or(0, |first| self.log.bytes_from(first))
     }
 
-    /// Like [`Group::purge`], but keeps what the archive lacks.
-    ///
-    /// # Errors
-    /// When the group has ended.
+    /// Like [`Group::purge`], but keeps unarchived entries while there is disk space for them.
     pub async fn release(&self, upto: LogIndex) -> Result<(), SnapshotError> {
         match self.keep_for_archive(upto.0 + 1).await?.checked_sub(1) {
             Some(upto) => self.purge(LogIndex(upto)).await,
@@ -78,10 +75,7 @@ impl Group {
         }
     }
 
-    /// Runs `look` between two entries. Also returns the last applied entry.
-    ///
-    /// # Errors
-    /// When the group has ended.
+    /// Runs `look` while no entry is being applied. Returns the last applied entry and the result of `look`.
     pub async fn between_entries<T: Send + 'static>(
         &self,
         look: impl FnOnce() -> T + Send + 'static,

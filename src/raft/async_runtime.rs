@@ -1,11 +1,11 @@
-//! tokio as openraft's runtime, with a cheaper watch channel. In tests, election timeouts follow from a simulation's seed.
+//! Adapts tokio as openraft's runtime, with a cheaper watch channel. In tests, election timeouts derive from the
+//! simulation's seed.
 
 use std::time::Duration;
 
 use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, OptionalSend};
 
-/// What openraft runs on.
 #[derive(Debug)]
 pub struct RaftRuntime(TokioRuntime);
 

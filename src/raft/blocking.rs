@@ -1,14 +1,11 @@
-//! Work that blocks, away from the runtime's workers.
+//! Runs blocking work off the runtime's workers.
 
 use crate::runtime;
 use std::io;
 
-/// Does the work on a thread that may block.
-///
-/// # Errors
-/// When the work panicked, or the runtime ends.
+/// Runs `work` on a thread that may block. Fails if `work` panics or the runtime shuts down.
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-    // Another thread would answer when it likes, and a simulation is to be the same every time.
+    // A simulation must be deterministic, so it cannot use another thread.
     #[cfg(test)]
     if super::tests::simulation::elapsed().is_some() {
         return Ok(work());

@@ -1,18 +1,18 @@
-//! When a replica may stand for election.
+//! Decides when a replica may stand for election.
 //!
-//! A replica that lost its log, or was restored from an older copy, may have forgotten memberships. Its leader gives it the log from the beginning,
-//! or an old snapshot. On the way it may pass a membership in which it was the only voter. openraft elects an only
-//! voter immediately and asks nobody, so `tally` cannot prevent this second leader.
+//! A replica that lost its log, or was restored from an older copy, may lack recent memberships. Its leader sends it
+//! the log from the start, or an old snapshot, which may include a membership in which this replica was the only voter.
+//! openraft elects a sole voter at once, without requesting votes, so `tally` cannot prevent a second leader.
 //!
-//! So the replica switches its elections off before openraft sees such a membership. It switches them on again when
-//! it has a later membership, in which it needs the votes of others, or has caught up with a leader. An operator who accepts
-//! a loss does not switch them on: the real voters may be there and have everything.
+//! The replica therefore disables elections before openraft sees such a membership. It enables them again when it has a
+//! later membership that requires other votes, or when it has caught up with a leader. An operator's acceptance of data
+//! loss does not enable them, because the current voters may be running and have every entry.
 //!
-//! The replica cannot simply wait until it has caught up. Of two voters it may have the longer log, and then it does
-//! not vote for the other.
+//! The replica cannot simply wait until it has caught up. In a group of two voters it may have the longer log, and then
+//! it would never vote for the other.
 //!
-//! A replica that only lost the unsynced end of its log has every membership that it has confirmed, because the log syncs them. If it is the
-//! only voter of its last one, it is alone.
+//! A replica that lost only the unsynced tail of its log still has every membership that it acknowledged, because
+//! memberships are always synced. If its last membership makes it the only voter, that is still true.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -35,14 +35,16 @@ impl Member {
         }
     }
 
-    /// Switches elections on, unless something speaks against it.
+    /// Enables elections, unless the voter is in its quiet period or is the only voter of a possibly outdated
+    /// membership.
     pub(super) fn allow_elections(&self) {
         self.change_candidacy(|it| {
             it.is_allowed |= self.votes.silence().is_none() && (it.alone_at.is_none() || !self.may_lack_memberships());
         });
     }
 
-    /// Trusts the log and switches elections on: an only voter has nobody to catch up with, and has promised nothing.
+    /// Marks the log as trusted and enables elections. A sole voter has no peer to catch up with, and has promised its
+    /// vote to no leader.
     pub(super) fn only_voter_trusts_itself(&self) -> std::io::Result<()> {
         self.votes.trust()?;
         self.change_candidacy(|it| it.is_allowed = true);
@@ -54,12 +56,12 @@ impl Member {
         self.change_candidacy(|it| it.is_quiescent = is_quiescent);
     }
 
-    /// The last membership here may be older than one that this replica has confirmed.
+    /// Returns whether the latest local membership may be older than one that this replica has acknowledged.
     pub(super) fn may_lack_memberships(&self) -> bool {
         self.votes.may_lack_memberships()
     }
 
-    /// Looks at entries before openraft gets them.
+    /// Checks entries for memberships. Must be called before openraft receives the entries.
     pub(super) fn note_entries(&self, entries: &[Entry]) {
         for entry in entries {
             if let EntryPayload::Membership(membership) = &entry.payload {
@@ -68,7 +70,8 @@ impl Member {
         }
     }
 
-    /// Looks at a membership before openraft can hold an election with it.
+    /// Disables elections if the membership may be outdated and has this replica as its only voter. Must be called
+    /// before openraft can start an election with it.
     pub(super) fn note_membership(&self, stored: &StoredMembership) {
         self.note_membership_at(index_of(stored), stored.membership());
     }
@@ -82,7 +85,7 @@ impl Member {
         });
     }
 
-    /// Switches elections on again after a later membership. Ends when the replica is trusted.
+    /// Enables elections again once a later membership has arrived. Exits when the replica is trusted.
     pub(super) async fn watch_candidacy(member: Weak<Self>, election_max: Duration) {
         loop {
             tokio::time::sleep(election_max).await;

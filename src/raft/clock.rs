@@ -1,4 +1,4 @@
-//! The clocks that leases are measured on.
+//! The clock on which leases are measured.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// For how long the machine is said to have slept, in nanoseconds.
+/// The total simulated suspend time (see `pretend_sleep`).
 static SLEPT_NS: AtomicU64 = AtomicU64::new(0);
 
 fn nanoseconds(clock: ClockId) -> u64 {
@@ -14,7 +14,7 @@ fn nanoseconds(clock: ClockId) -> u64 {
     (time.tv_sec as u64).wrapping_mul(1_000_000_000).wrapping_add(time.tv_nsec as u64)
 }
 
-/// Nanoseconds since the machine was started, those in which it slept included.
+/// Returns the nanoseconds since boot, including time in which the machine was suspended.
 pub(super) fn boottime_ns() -> u64 {
     #[cfg(test)]
     if let Some(elapsed) = super::tests::simulation::elapsed() {
@@ -23,7 +23,7 @@ pub(super) fn boottime_ns() -> u64 {
     nanoseconds(ClockId::Boottime).wrapping_add(SLEPT_NS.load(Relaxed))
 }
 
-/// From now on it is as if the machine had just slept for so long: a fault for tests.
+/// Advances the clock as if the machine had been suspended for `duration`. For fault injection in tests.
 pub fn pretend_sleep(duration: Duration) {
     SLEPT_NS.fetch_add(duration.as_nanos() as u64, Relaxed);
 }

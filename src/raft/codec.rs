@@ -1,7 +1,7 @@
-//! Bytes of log ids, votes and memberships, encoded by hand.
+//! Binary encoding of log IDs, votes and memberships.
 //!
-//! openraft's own serialised form is not stable between its versions, and these bytes outlive a
-//! process. Everything is little endian:
+//! These values are stored on disk, and openraft's own serialisation is not stable between versions. All integers are
+//! little endian:
 //!
 //! ```text
 //! log id       term u64 | node u64 | index u64
@@ -12,7 +12,7 @@
 //!              nodes u16   | for each: node u64 | length u16 | bus address, UTF-8
 //! ```
 //!
-//! Log ids and votes carry no version of their own: they live in records and files that have one.
+//! Log IDs and votes have no version field, because the records and files that contain them are versioned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +54,7 @@ pub(crate) fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
     out.push(u8::from(vote.committed));
 }
 
-/// A count of a membership's parts; raft groups have a handful of nodes.
+/// Encodes a count or length within a membership. A group has only a few nodes, so 16 bits suffice.
 fn count_u16(count: usize) -> [u8; 2] {
     u16::try_from(count).expect("a membership has fewer than 65536 parts").to_le_bytes()
 }
@@ -78,7 +78,7 @@ pub(crate) fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
     }
 }
 
-/// Reads a membership that fills `bytes`.
+/// Decodes a membership. Trailing bytes are an error.
 pub(crate) fn membership(bytes: &[u8]) -> Result<Membership, DecodeError> {
     let mut reader = Reader::new(bytes, "membership");
     let membership = read_membership(&mut reader)?;
@@ -117,7 +117,6 @@ pub(crate) fn put_stored_membership(out: &mut Vec<u8>, stored: &StoredMembership
     put_membership(out, stored.membership());
 }
 
-/// Reads what [`put_stored_membership`] wrote.
 pub(crate) fn stored_membership(reader: &mut Reader<'_>) -> Result<StoredMembership, DecodeError> {
     let log_id = optional_log_id(reader)?;
     Ok(StoredMembership::new(log_id, read_membership(reader)?))
@@ -161,7 +160,7 @@ mod tests {
         assert_eq!(membership(&empty), Ok(Membership::default()));
     }
 
-    /// The bytes are on disks: they must not change.
+    /// This encoding is stored on disk, so it must not change.
     #[test]
     fn membership_bytes_are_fixed() {
         let nodes = BTreeMap::from([(7, PeerNode { bus_address: "a:1".to_owned() })]);

@@ -1,4 +1,4 @@
-//! Log compaction: a group writes a snapshot, and purges the entries that nobody needs any more.
+//! Log compaction: writes a snapshot and purges the entries that are no longer needed.
 
 use std::future::ready;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,14 +14,13 @@ use super::snapshot;
 use crate::types::LogIndex;
 
 impl Group {
-    /// Writes a snapshot of the state as of the last applied entry, and purges the log up to a
-    /// small tail. Returns which entry the snapshot contains up to; immediately if there already is
-    /// one of this state.
+    /// Writes a snapshot at the last applied entry and purges the log, except for a short tail. Returns the snapshot's
+    /// last index. Writes nothing if the current snapshot already has this state.
     ///
-    /// The state is frozen between two entries; the writing goes on beside the applying.
+    /// The state is frozen between two entries, and later entries are applied while the file is written.
     ///
     /// # Errors
-    /// See [`SnapshotError`]. A failure leaves the older snapshot and the log as they were.
+    /// A failure to write the snapshot leaves the previous snapshot and the log unchanged.
     pub async fn snapshot(&self) -> Result<LogIndex, SnapshotError> {
         let _alone = self.snapshotting.try_lock().map_err(|_| SnapshotError::InProgress)?;
         let begun = self.with_machine(|machine| ready(machine.begin_snapshot())).await?;
@@ -30,7 +29,7 @@ impl Group {
             return Ok(LogIndex(self.snapshot_index().unwrap_or(0)));
         };
         let (dir, log) = (self.dir.clone(), self.log.clone());
-        // A log in memory would grow while the disk is waited for, and no start reads its snapshots.
+        // An in-memory log would grow while waiting for the sync, and its snapshots are never read at startup.
         let is_in_memory = log.is_in_memory();
         let written = blocking(move || {
             if is_in_memory {
@@ -44,7 +43,7 @@ impl Group {
         let newest =
             self.with_machine(move |machine| machine.offer_snapshot(meta, file)).await?.map_err(write_error)?;
         let index = newest.map_or(0, |id| id.index);
-        // Nothing is purged before the name is durable.
+        // The rename must be durable before any entry is purged.
         if !is_in_memory {
             let dir = self.dir.clone();
             blocking(move || snapshot::sync_dir(&dir)).await.map_err(write_error)?.map_err(write_error)?;
@@ -59,12 +58,12 @@ impl Group {
         Ok(LogIndex(index))
     }
 
-    /// Makes a snapshot that is on disk the one up to which the log may be purged.
+    /// Allows the log to be purged up to `index`. The snapshot at that index must be on disk.
     async fn publish_snapshot(&self, index: u64) -> Result<(), SnapshotError> {
         if let Some(direct) = &self.direct {
             *direct.snapshot_index.lock() = Some(index);
         }
-        // A core that starts later finds it by itself.
+        // A core that starts later finds the snapshot itself.
         let Some(core) = self.core.get() else { return Ok(()) };
         core.trigger().snapshot().await.map_err(|_| SnapshotError::Stopped)?;
         let wait = core.wait(None);
@@ -75,18 +74,15 @@ impl Group {
         taken.await.ok().and_then(|now| now.running_state.ok()).ok_or(SnapshotError::Stopped)
     }
 
-    /// Purges the log up to the snapshot, but for what replicas may lack that are a little behind: a number of entries, as
-    /// far as they lie near the end of the node's log. What one group keeps holds up the deletion of segments for all, so
-    /// the caller must poll a group that is rarely written to.
+    /// Purges the log up to the snapshot, except for a tail for slightly lagging replicas. The tail is limited to
+    /// `log_tail_entries` entries, and to those near the end of the node's log. Entries that one group keeps prevent
+    /// the deletion of shared segments, so the caller must call this periodically for a group with few writes.
     ///
-    /// A replica that is sent a copy of the state has the log held for it until it has caught up, a voter that is away until it
-    /// is back, and the archive of backups until it has the entries, while there is room.
-    ///
-    /// # Errors
-    /// [`SnapshotError::Stopped`].
+    /// While there is disk space, entries are also retained for a replica that is catching up from a snapshot, for an
+    /// absent voter, and for the backup archive.
     pub async fn trim_log(&self) -> Result<(), SnapshotError> {
         let Some(contained) = self.snapshot_index() else { return Ok(()) };
-        // Nobody can be a little behind in a group of one.
+        // A group with one member has no lagging replicas.
         let alone =
             self.core.get().is_none_or(|core| core.voter_ids().count() == 1 && core.learner_ids().next().is_none());
         let (usual, recent) = if alone {
@@ -106,8 +102,8 @@ impl Group {
         }
     }
 
-    /// The first entry that is held for replicas which were sent a copy, if there are any.
-    /// `recent` is the first that is near the end of the log.
+    /// Returns the first index that is retained for replicas which were sent a snapshot, if any. `recent` is the first
+    /// index near the end of the node's log.
     async fn first_held(&self, recent: u64) -> Result<Option<u64>, SnapshotError> {
         let Some(member) = self.member().filter(|member| member.copies.any()) else { return Ok(None) };
         let Some(needed) = self.first_needed(member, recent) else {
@@ -120,7 +116,7 @@ impl Group {
         Ok(is_held.then_some(needed))
     }
 
-    /// The first entry that a replica needs which was sent a copy.
+    /// Returns the first index that is still needed by a replica which was sent a snapshot.
     fn first_needed(&self, member: &Member, recent: u64) -> Option<u64> {
         let metrics = member.raft.metrics();
         let now = metrics.borrow_watched();
@@ -135,11 +131,8 @@ impl Group {
         member.copies.first_needed(level, last, matched)
     }
 
-    /// Drops the log up to an entry that a snapshot of this node contains: who lacks any of it needs the snapshot. Backups
-    /// hold nothing against it; see [`Group::release`].
-    ///
-    /// # Errors
-    /// When the group has ended.
+    /// Purges the log up to `upto`, which a local snapshot must contain. A replica that lacks a purged entry needs the
+    /// snapshot. Unlike [`Group::release`], this also purges unarchived entries.
     pub async fn purge(&self, upto: LogIndex) -> Result<(), SnapshotError> {
         if let Some(direct) = &self.direct
             && let Some(machine) = direct.machine.lock().await.as_ref()

@@ -1,4 +1,4 @@
-//! openraft's own suite of storage tests, run on the log and the state machine adapter.
+//! Runs openraft's storage test suite against the log and the state machine adapter.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -14,7 +14,7 @@ use super::types::TypeConfig;
 use super::{SnapshotJob, StateMachine};
 use crate::types::{LogIndex, ShardId};
 
-/// Counts entries.
+/// A state machine that counts entries.
 #[derive(Default)]
 struct Counter(u64);
 
@@ -54,7 +54,7 @@ struct Builder {
     cache_bytes: usize,
 }
 
-/// Keeps the directory and the log until the test is over.
+/// Keeps the directory and the log alive until the test ends.
 type Guard = (tempfile::TempDir, Arc<SharedLog>);
 
 impl StoreBuilder<TypeConfig, GroupLog, Adapter, Guard> for Builder {

@@ -1,7 +1,7 @@
-//! Replicas that this node sends a copy of the state, as the leader, and what each needs of the log after it.
+//! Tracks the replicas to which the leader sends a snapshot (a "copy"), and the log entries that each needs afterwards.
 //!
-//! Writes continue while a copy is in flight. If the log after it were purged with the next snapshot, the replica would need another copy
-//! as soon as it had this one, and would never catch up.
+//! Writes continue during the transfer. If the next local snapshot purged the entries after the one being sent, the
+//! replica would need another snapshot at once and might never catch up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,56 +14,58 @@ use crate::codec::{Decode, Encode};
 use crate::ordered::{IntoTree, VecMap};
 use crate::types::NodeId;
 
-/// The progress of a copy. Both numbers are 0 while its file is being written, and equal while it is being installed.
+/// The progress of a snapshot transfer. Both fields are 0 while the file is being written, and equal while it is being
+/// installed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CopyProgress {
-    /// Bytes that the receiver has.
+    /// Bytes that the receiver has acknowledged.
     pub sent_bytes: u64,
-    /// The length of the file.
     pub total_bytes: u64,
 }
 
-/// The replicas of one group that are sent a copy, or catch up after one.
+/// The replicas of one group that are receiving a snapshot or catching up after one.
 #[derive(Default)]
 pub(super) struct Copies {
     by_node: Mutex<VecMap<u64, Copy>>,
-    /// The log is held for them, as of the last look.
+    /// Whether the last trim retained the log for these replicas.
     are_held: AtomicBool,
 }
 
-/// The limits within which an absent voter is spared a copy (`absence`).
+/// Limits on the log that is retained for an absent voter (see `absence`).
 #[derive(Default)]
 pub(super) struct Absence {
-    /// The most that it may have missed of this group's entries.
+    /// The maximum size of this group's entries that the voter may have missed.
     pub(super) own_max_bytes: AtomicU64,
-    /// The most that the node's log, which all groups share, may grow by for that.
+    /// The maximum by which the node's shared log may grow to retain those entries.
     pub(super) shared_max_bytes: AtomicU64,
     pub(super) is_held: AtomicBool,
 }
 
 struct Copy {
-    /// The last entry that it contains.
+    /// The last index that the replica has, or will have once the snapshot is installed.
     contained: u64,
     is_installed: bool,
     progress: CopyProgress,
 }
 
-/// A copy that is being sent. Dropping it before the copy is installed lets the log go.
+/// A snapshot transfer in progress. Dropping it before the snapshot is installed releases the retained entries.
 pub(super) struct Sending {
     copies: Arc<Copies>,
     node: u64,
 }
 
 impl Copies {
-    /// Holds the log behind a copy that is about to be sent to a node.
+    /// Starts to retain the entries after `contained`, the last index of a snapshot that is about to be sent to `node`.
     pub(super) fn send(self: &Arc<Self>, node: u64, contained: u64) -> Sending {
         self.by_node.lock().insert(node, Copy { contained, is_installed: false, progress: CopyProgress::default() });
         Sending { copies: Arc::clone(self), node }
     }
 
-    /// The first entry that a replica still needs. `matched` tells which entry a node has confirmed last, or `None` when it has not been
-    /// heard lately. Such a node is forgotten, and so is one that has confirmed entry `level` or the last: `level` lies behind the last when
-    /// the group was not written to for long.
+    /// Returns the first index that any of the replicas still needs.
+    ///
+    /// `matched` returns the last index that a node has acknowledged, or `None` if the node has not responded recently.
+    /// Once its snapshot is installed, a node is no longer tracked if it stops responding or reaches `level` or `last`.
+    /// `level` can exceed `last` in a group without recent writes.
     pub(super) fn first_needed(&self, level: u64, last: u64, matched: impl Fn(u64) -> Option<u64>) -> Option<u64> {
         let mut copies = self.by_node.lock();
         copies.retain(|node, copy| {
@@ -76,7 +78,7 @@ impl Copies {
         copies.values().map(|copy| copy.contained + 1).min()
     }
 
-    /// The copies that are not installed yet.
+    /// Returns the progress of each snapshot that is not installed yet.
     pub(super) fn under_way(&self) -> BTreeMap<NodeId, CopyProgress> {
         let copies = self.by_node.lock();
         copies
@@ -86,17 +88,15 @@ impl Copies {
             .into_map()
     }
 
-    /// Whether there is anybody.
     pub(super) fn any(&self) -> bool {
         !self.by_node.lock().is_empty()
     }
 
-    /// Notes whether the log is held, for which there may be no room.
+    /// Records whether the log is retained. It is not if disk space is low.
     pub(super) fn note_held(&self, are_held: bool) {
         self.are_held.store(are_held, Relaxed);
     }
 
-    /// Whether the log is held for them.
     pub(super) fn are_held(&self) -> bool {
         self.are_held.load(Relaxed) && self.any()
     }
@@ -107,7 +107,7 @@ impl Sending {
         self.copies.by_node.lock().entry(self.node).and_modify(|copy| copy.progress = progress);
     }
 
-    /// The other has it, and goes on with the log.
+    /// Records that the receiver has installed the snapshot and now catches up from the log.
     pub(super) fn installed(self) {
         if let Some(copy) = self.copies.by_node.lock().get_mut(&self.node) {
             copy.is_installed = true;

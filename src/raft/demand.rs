@@ -1,4 +1,4 @@
-//! What a group's followers need of its commit notices (`notices`).
+//! Tracks the commits that followers are waiting for, so that their commit notices are not delayed (see `notices`).
 
 use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll, Waker};
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::ordered::VecMap;
 use crate::types::{LogIndex, NodeId};
 
-/// Whether a group's notices may wait, and which commits its followers wait for.
+/// Whether a group's commit notices may be delayed, and the commit that each follower is waiting for.
 #[derive(Default)]
 pub(super) struct Demand {
     pub(super) may_delay: AtomicBool,
@@ -18,12 +18,12 @@ pub(super) struct Demand {
 #[derive(Default)]
 struct Awaited {
     index: Option<LogIndex>,
-    /// The task that holds a notice for this follower.
+    /// The task that is delaying a notice for this follower.
     sender: Option<Waker>,
 }
 
 impl Demand {
-    /// Notes that a follower waits for the commit of an entry.
+    /// Records that `follower` is waiting for the commit of `index`.
     pub(super) fn note(&self, follower: NodeId, index: LogIndex) {
         let mut followers = self.followers.lock();
         let awaited = followers.entry(follower).or_default();
@@ -33,7 +33,7 @@ impl Demand {
         }
     }
 
-    /// Ready if a follower waits for more than it was told.
+    /// Returns `Ready` if `follower` is waiting for a commit after `told`, the last one announced to it.
     pub(super) fn poll_beyond(&self, follower: NodeId, told: Option<LogIndex>, context: &Context<'_>) -> Poll<()> {
         let mut followers = self.followers.lock();
         let awaited = followers.entry(follower).or_default();

@@ -1,7 +1,9 @@
-//! A group without a bus has one voter, which commits whatever it has logged. So it needs no raft core: whoever proposes an entry
-//! appends and applies it. Only entries that must wait, for the disk or for a hold, go to a task.
+//! Runs a standalone group without a raft core.
 //!
-//! The files are those that a core would write, and one can take over at any entry (`joining`).
+//! A group without a bus has one voter, so every logged entry is committed. The proposing task appends and applies the
+//! entry itself. A task is spawned only for an entry that must wait for the disk, an earlier entry or a hold.
+//!
+//! The files are the same as a core would write, so a core can take over at any entry (see `joining`).
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -30,7 +32,7 @@ use crate::ordered::IntoTree;
 use crate::runtime;
 use crate::types::{LogIndex, NodeId};
 
-/// Calls back exactly once: with the outcome, or with `Unknown` when it is dropped.
+/// Calls the callback exactly once: with the outcome, or with `Unknown` on drop.
 pub(super) struct Pending<F: FnOnce(Result<LogIndex, ProposeError>)>(pub(super) Option<F>);
 
 impl<F: FnOnce(Result<LogIndex, ProposeError>)> Pending<F> {
@@ -49,22 +51,23 @@ impl<F: FnOnce(Result<LogIndex, ProposeError>)> Drop for Pending<F> {
     }
 }
 
-/// The end of the log.
+/// The append side of the log.
 pub(super) struct Tail {
     log: GroupLog,
     last: LogId,
-    /// The task of the last entry that had to wait. It ends after those of all earlier entries.
+    /// The task of the last entry that had to wait. It finishes after the tasks of all earlier entries.
     waiting: Option<JoinHandle<()>>,
 }
 
-/// Stands in for a raft core. `tail` and `machine` are locked in that order, and are empty once a core has taken over.
+/// Replaces the raft core in a standalone group. Lock `tail` before `machine`. Both are `None` once a core has taken
+/// over.
 pub(super) struct Direct {
     pub(super) tail: AsyncMutex<Option<Tail>>,
     pub(super) machine: AsyncMutex<Option<Adapter>>,
-    /// The last entry of the newest snapshot that is on disk.
+    /// The last index of the newest snapshot on disk.
     pub(super) snapshot_index: Mutex<Option<u64>>,
     pub(super) stop_reason: OnceLock<String>,
-    /// The state at the first entry of this term.
+    /// The raft state as of the first entry of this term.
     opened: RaftState<TypeConfig>,
     gate: Arc<Gate>,
     leadership: watch::Sender<Leadership>,
@@ -100,7 +103,7 @@ impl Direct {
         }))
     }
 
-    /// Appends a payload, and applies it now if that takes no waiting. A call that is cancelled has appended nothing.
+    /// Appends a payload, and applies it at once if that needs no waiting. A cancelled call has appended nothing.
     pub(super) async fn propose(
         self: &Arc<Self>,
         tail: &mut Tail,
@@ -159,7 +162,7 @@ impl Direct {
         Ok(LogIndex(id.index))
     }
 
-    /// Drops the log up to an entry, as far as the snapshot has it.
+    /// Purges the log up to `upto` or the snapshot's last index, whichever is lower.
     pub(super) fn purge(&self, machine: &Adapter, upto: u64) -> Result<(), ProposeError> {
         let Some(index) = self.snapshot_index.lock().map(|contained| contained.min(upto)) else { return Ok(()) };
         let ids = &self.opened.log_ids;
@@ -181,12 +184,12 @@ impl Direct {
         (tail, self.machine.lock().await)
     }
 
-    /// Where a core that takes over publishes the leadership.
+    /// Returns the channel on which a core that takes over must publish leadership changes.
     pub(super) fn leadership(&self) -> watch::Sender<Leadership> {
         self.leadership.clone()
     }
 
-    /// Ends the group. Returns the outcome of the entries in flight.
+    /// Stops the group. Returns the error to report for entries in flight.
     pub(super) fn stop(&self, reason: &dyn std::fmt::Display) -> ProposeError {
         self.stop_reason.get_or_init(|| reason.to_string());
         self.gate.stop(&self.leadership);
@@ -194,7 +197,7 @@ impl Direct {
     }
 }
 
-/// Brings the machine to the last committed entry, as a core does when it starts.
+/// Restores the state machine to the last committed entry, as a core does at startup.
 async fn replay(node: NodeId, log: &mut GroupLog, machine: &mut Adapter) -> Result<RaftState<TypeConfig>, GroupError> {
     let state = StorageHelper::new(log, machine).with_id(node.0).get_initial_state().await;
     state.map_err(|error| match machine.failure.lock().take() {
@@ -203,7 +206,8 @@ async fn replay(node: NodeId, log: &mut GroupLog, machine: &mut Adapter) -> Resu
     })
 }
 
-/// Logs what an election would, and a new group's membership before that. Returns the term's first entry, which commits all others.
+/// Writes the vote and the blank entry of a new term, as an election would. For a new group, writes the membership
+/// first. Returns the ID of the blank entry, which commits all earlier entries.
 async fn begin_term(node: NodeId, log: &mut GroupLog, found: &RaftState<TypeConfig>) -> io::Result<LogId> {
     let first = LogId::new(LeaderId { term: 0, node_id: node.0 }, 0);
     if found.log_ids.last().is_none() {
@@ -220,7 +224,7 @@ async fn begin_term(node: NodeId, log: &mut GroupLog, found: &RaftState<TypeConf
     Ok(log_id)
 }
 
-/// The result yields when the entry is as durable as the policy asks.
+/// Appends an entry. The returned receiver completes when the entry is as durable as the fsync policy requires.
 async fn append(log: &mut GroupLog, entry: Entry) -> io::Result<OneshotReceiverOf<TypeConfig, io::Result<()>>> {
     let (sender, flush) = TypeConfig::oneshot();
     log.append([entry], Flushed::signal(sender)).await.map(|()| flush)

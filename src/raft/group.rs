@@ -1,4 +1,4 @@
-//! A raft group: opening, proposing, the read gate, the end.
+//! The handle of a raft group: opening, proposing, checking whether reads are allowed, and shutting down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -35,66 +35,58 @@ use crate::ordered::IntoTree;
 use crate::runtime::{self, spawn_on};
 use crate::types::{LogIndex, NodeId, ShardId};
 
-// Paths of 0.5.0.
+// Keeps the public paths of version 0.5.0 valid.
 #[doc(hidden)]
 pub use super::errors::{GroupError, ProposeError, SnapshotError};
 
 /// A group's state, for INFO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// The current term.
     pub term: u64,
-    /// Who leads, if known.
     pub leader: Option<NodeId>,
-    /// What this node is.
     pub state: Role,
-    /// The last entry in the log.
     pub last_log_index: Option<u64>,
-    /// The last entry known to be committed.
+    /// The last index known to be committed.
     pub committed: Option<u64>,
-    /// The last entry applied to the state machine.
     pub applied: Option<u64>,
-    /// The last entry the snapshot contains.
+    /// The last index that the snapshot contains.
     pub snapshot_index: Option<u64>,
-    /// The last entry purged from the log.
     pub purged_index: Option<u64>,
-    /// The voters, those of both sides while they change.
+    /// In a joint configuration, both the old and the new voters.
     pub voters: BTreeSet<NodeId>,
-    /// The replicas without a vote.
     pub learners: BTreeSet<NodeId>,
-    /// The voters are being changed.
+    /// The group is in a joint configuration.
     pub is_changing: bool,
-    /// What each replica other than this is known to have, when this node leads: the last entry that matches.
+    /// On the leader, the last index known to be replicated to each other replica.
     pub matched: BTreeMap<NodeId, Option<u64>>,
-    /// This voter may have lost entries and has not caught up: its vote does not count like others.
+    /// This voter may have lost entries and has not caught up, so its vote counts only under the rules of `tally`.
     pub untrusted: bool,
-    /// This replica has applied entries that its leader does not have, since an operator accepted their loss. It takes no
-    /// more, and must be rebuilt.
+    /// This replica has applied entries that its leader lacks, because an operator accepted their loss. It rejects
+    /// further entries and must be rebuilt.
     pub contradicted: bool,
 }
 
-/// openraft's handle.
 pub(super) type Core = Raft<TypeConfig, Adapter>;
 
-/// One replica of a raft group. Drop it only after [`Group::shutdown`], or to imitate a crash.
+/// One replica of a raft group. Drop it only after [`Group::shutdown`], or to simulate a crash.
 pub struct Group {
     id: ShardId,
     pub(super) dir: PathBuf,
     pub(super) log: GroupView,
     pub(super) node: NodeId,
-    /// A group has a core from when it has a bus.
+    /// Set once the group has a bus.
     pub(super) core: OnceLock<Core>,
-    /// What runs it until then.
+    /// Runs a group that was opened without a bus, until a core takes over.
     pub(super) direct: Option<Arc<Direct>>,
     gate: Arc<Gate>,
     failure: Failure,
-    /// Held while a snapshot is made.
+    /// Held while a snapshot is being taken.
     pub(super) snapshotting: tokio::sync::Mutex<()>,
-    /// What the bus reaches; there is none without a bus.
+    /// The state shared with the bus's handlers. Unset without a bus.
     pub(super) member: OnceLock<Arc<Member>>,
     pub(super) peers: BusPeers,
     timing: Timing,
-    /// Entries that stay in the log behind a snapshot, unless this is the only replica.
+    /// The number of entries before the snapshot that a purge keeps, unless this is the only replica.
     pub(super) log_tail_entries: u64,
     pub(super) is_held_for_archive: AtomicBool,
     pub(super) absence: Absence,
@@ -104,21 +96,20 @@ pub struct Group {
 }
 
 impl Group {
-    /// Opens a group. The snapshot is restored into `machine` and the committed log replayed.
+    /// Opens a group: restores the snapshot into `machine` and replays the committed log.
     ///
-    /// Without a cluster, a new group has this node as its only voter, and is ready.
-    /// In a cluster, a new group waits until it is made a member ([`Group::initialize`] on one
-    /// node of a new group, [`Group::add_learner`] on the leader of an old one), and an old one takes part in
-    /// elections.
+    /// On a standalone server, a new group has this node as its only voter and is ready at once. In a cluster, an
+    /// existing group takes part in elections, and a new replica waits to become a member: through
+    /// [`Group::initialize`] on one node of a new group, or [`Group::add_learner`] on the leader of an existing one.
     ///
     /// # Errors
-    /// See [`GroupError`]; damaged files are left as they are.
+    /// Corrupt files are reported and left unchanged.
     pub async fn open(options: GroupOptions, machine: impl StateMachine) -> Result<Self, GroupError> {
         let Some(cluster) = &options.cluster else { return Self::open_here(options, machine).await };
-        // All its tasks are children of this one: no command can keep them from their peers.
+        // The group's tasks inherit this runtime, so that a slow command cannot delay their messages to peers.
         let (path, runtime) = (options.dir.clone(), runtime_of(options.id, &cluster.bus));
         let opened = spawn_on(&runtime, Self::open_here(options, machine)).await;
-        // A panic says nothing of the files.
+        // A panic is reported as an I/O error, because it is no evidence of corrupt files.
         opened.map_err(|error| GroupError::Io { path, source: io::Error::other(error) })?
     }
 
@@ -136,7 +127,7 @@ impl Group {
         }
         let timing = cluster.as_ref().map(|cluster| cluster.timing).unwrap_or_default();
         let log_tail_entries = cluster.as_ref().map_or(LOG_TAIL_KEPT_ENTRIES, |cluster| cluster.log_tail_entries);
-        // A voter of before may have promised something.
+        // A replica that already has state may have backed a leader's lease before the restart.
         let was_here = log.has_state();
         let opened = blocking({
             let (dir, log) = (dir.clone(), log.clone());
@@ -144,18 +135,18 @@ impl Group {
         });
         let current = opened.await.map_err(|source| GroupError::Io { path: dir.clone(), source })??;
         let catch_up = async {
-            // Without its log a snapshot knows no vote. The terms of its entries must not come again: what follows would count
-            // as older than it.
+            // If the log was lost, so was the vote. The terms in the snapshot must not be reused, or new entries would
+            // compare as older than the snapshot.
             if let Some(last) = current.as_ref().and_then(|current| current.meta.last_log_id) {
                 log.outlive(last.leader_id).await?;
             }
-            // What a raft core finds in the log it takes to be on disk.
+            // A raft core assumes that everything it finds in the log is on disk.
             if log.is_reopened() { log.sync_queued().await } else { Ok(()) }
         };
         catch_up.await.map_err(|source| GroupError::Io { path: dir.clone(), source })?;
         let votes = match &cluster {
             Some(cluster) => {
-                // Damage takes more than the last entries, and so does a new beginning.
+                // Corruption or a reset can lose more than the tail of the log.
                 let may_have_lost = cluster.may_have_lost || view.may_lack_entries() || view.has_begun_anew();
                 let doubts = votes::take_doubts(&dir, &log, may_have_lost).await;
                 doubts.map_err(|source| GroupError::Io { path: dir.clone(), source })?;
@@ -199,14 +190,14 @@ impl Group {
         let core = group.start_core(log.clone(), adapter, cluster.pre_vote, may_elect).await?;
         let member = group.become_member(core, state, cluster.bus, votes);
         if let Err(error) = group.begin(member, log).await {
-            // Nobody else would end its tasks.
+            // The caller gets no handle, so the group's tasks must be stopped here.
             group.shutdown().await;
             return Err(error);
         }
         Ok(group)
     }
 
-    /// Starts a core, whose tasks stay on the runtime that polls the result.
+    /// Starts a raft core. Its tasks run on the runtime that polls the returned future.
     pub(super) fn start_core(
         &self,
         log: GroupLog,
@@ -225,10 +216,10 @@ impl Group {
         }
     }
 
-    /// Lets the other members in.
+    /// Decides when this replica may stand for election, and registers it to receive messages from its peers.
     async fn begin(&self, member: &Arc<Member>, log: GroupLog) -> Result<(), GroupError> {
         let may_lack_entries = self.log.may_lack_entries();
-        // The core's own state: the metrics may not be there yet.
+        // Query the core directly, because it may not have published metrics yet.
         let membership = member.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective()));
         let membership = membership.await.map_err(|error| stopped(self.id, &error))?;
         let is_only_voter = membership.voter_ids().eq([self.node.0]);
@@ -243,8 +234,9 @@ impl Group {
             runtime::spawn(Member::watch_candidacy(Arc::downgrade(member), self.timing.election_max()));
         }
         if is_only_voter && !member.may_lack_memberships() {
-            // Nobody's lease rests on its word, and there is nobody to catch up with. Memberships are always
-            // synced, and the caller has ruled out a restored copy (`restored`).
+            // No lease depends on a sole voter's promise, and it has no peer to catch up with. Its membership is
+            // current: memberships are always synced, and the caller has ruled out a restored directory (see
+            // `restored`).
             member.only_voter_trusts_itself().map_err(|source| self.io_error(source))?;
         } else if let Some(until) = member.votes.quiet_until() {
             let member = Arc::downgrade(member);
@@ -262,7 +254,7 @@ impl Group {
         Ok(())
     }
 
-    /// The directory of its snapshots.
+    /// Returns the directory that holds the group's snapshots.
     pub fn dir(&self) -> &std::path::Path {
         &self.dir
     }
@@ -298,22 +290,18 @@ impl Group {
         self.timing
     }
 
-    /// Term, leader, role and lease, now and at each change.
+    /// Returns a channel with the current term, leader, role and lease state.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
 
-    /// Waits until a leader is known and returns who it is.
-    ///
-    /// # Errors
-    /// When the group ends first.
+    /// Waits until a leader is known and returns its ID. Fails if the group stops first.
     pub async fn wait_leader(&self) -> Result<NodeId, GroupError> {
         let mut leadership = self.leadership();
         let known = leadership.wait_for(|now| now.leader.is_some() || now.role == Role::Stopped).await;
         known.ok().and_then(|now| now.leader).ok_or_else(|| self.stop_reason())
     }
 
-    /// The shard.
     pub fn id(&self) -> ShardId {
         self.id
     }
@@ -322,12 +310,14 @@ impl Group {
         self.node
     }
 
-    /// Queues a payload to be replicated and applied. Waits only while raft's queue is full or a quiescent group wakes, not
-    /// for the outcome: `done` is called exactly once, with the index after the entry was applied here,
-    /// or with an error. It runs on a task of raft's, or before this returns, and must be short.
+    /// Queues a payload to be replicated and applied. Waits only while raft's queue is full or a quiescent group wakes,
+    /// not for the outcome.
+    ///
+    /// `done` is called exactly once: with the index after the entry is applied on this node, or with an error. It runs
+    /// on a raft task or inside this call, so it must be short.
     ///
     /// # Errors
-    /// When the payload was not queued; `done` has then been called with the same error.
+    /// Fails if the payload was not queued. `done` has then been called with the same error.
     pub async fn propose(
         &self,
         payload: bytes::Bytes,
@@ -357,65 +347,61 @@ impl Group {
             drop(in_flight);
             pending.complete(result.map(|response| LogIndex(response.log_id.index)).map_err(|error| outcome(&error)));
         });
-        // A responder that is dropped on the way reports `Unknown`.
+        // If the responder is dropped, `done` is called with `Unknown`.
         core.client_write_ff(Payload(payload), Some(responder)).await.map_err(|_| ProposeError::Unknown)
     }
 
-    /// Whether a read of the state machine is linearizable now: this node leads, has applied the
-    /// first entry of its term, so that it has seen everything that was ever committed, and no
-    /// other can lead.
+    /// Returns whether a local read is linearizable now: this node is the leader, it has applied the first entry of its
+    /// term and thus all earlier commits, and no other node can be the leader.
     ///
-    /// That no other can lead an only voter knows: three loads of atomics. With more voters it is a matter of
-    /// the lease (see `lease`): three more, and the clock. After an outage, the gate also waits for the entries that were in flight.
+    /// For a sole voter the check is a few atomic loads. With more voters it also compares the lease with the clock
+    /// (see `lease`). After an outage, it returns false until the entries that were in flight have completed.
     pub fn read_gate(&self) -> bool {
         self.gate.admits_reads()
     }
 
-    /// [`Self::read_gate`] without the wait for entries in flight.
+    /// Like [`Self::read_gate`], but ignores entries that were in flight during an outage.
     pub(crate) fn has_lease(&self) -> bool {
         self.gate.is_open()
     }
 
-    /// A number that differs between two calls if this leader was in an outage at any time between them.
+    /// Returns a counter that changes between two calls if this leader was in an outage at any time between them.
     pub(crate) fn outage_mark(&self) -> u64 {
         self.gate.hold_reads_after_outage();
         self.gate.proposals.generation()
     }
 
-    /// Lets reads pass the entries that were in flight during an outage.
+    /// Stops reads from waiting for the entries that were in flight during an outage.
     pub(crate) fn release_reads(&self) {
         self.gate.proposals.release_reads();
     }
 
-    /// Plants a defect, so that a test can show that it would find it: reads need no lease any more.
+    /// Injects a bug that allows reads without a lease, so that a test can prove that it detects stale reads.
     pub fn plant_reads_without_lease(&self) {
         self.gate.ignore_lease();
     }
 
-    /// Says whether this replica's state is something else than what the log leads to: then nobody hands leadership to it.
+    /// Sets whether this replica's state has diverged from the log. An unfit replica rejects leadership transfers.
     pub fn set_unfit(&self, is_unfit: bool) {
         self.gate.unfit.store(is_unfit, Release);
     }
 
-    /// The index of the last applied entry.
     pub fn applied(&self) -> Option<LogIndex> {
         self.gate.last_applied()
     }
 
-    /// The term of the last applied entry. A leader whose term it is has applied everything that was committed before.
+    /// Returns the term of the last applied entry. The leader of that term has applied all commits of earlier terms.
     pub fn applied_term(&self) -> u64 {
         self.gate.applied_term.load(Acquire)
     }
 
-    /// Waits until this node leads and has applied everything that was committed before.
-    ///
-    /// # Errors
-    /// When the group ends instead.
+    /// Waits until this node is the leader, holds the lease and has applied all earlier commits. Fails if the group
+    /// stops first.
     pub async fn wait_ready(&self) -> Result<(), GroupError> {
         loop {
             let changed = self.gate.changed.notified();
             tokio::pin!(changed);
-            // From here on a change is not missed.
+            // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
             if self.gate.is_open() {
                 return Ok(());
@@ -427,14 +413,13 @@ impl Group {
         }
     }
 
-    /// Waits until the group ends by itself, and tells why: an error of the log or of the state
-    /// machine.
+    /// Waits until the group stops, for example after a log or state machine error, and returns the reason.
     pub async fn wait_stopped(&self) -> GroupError {
         self.gate.wait_stopped().await;
         self.stop_reason()
     }
 
-    /// Looks at the error of the state machine with which the group has ended, if it was that.
+    /// Calls `look` with the state machine error that stopped the group. Returns `None` if there was no such error.
     pub fn machine_failure<T>(&self, look: impl FnOnce(&io::Error) -> T) -> Option<T> {
         self.failure.lock().as_ref().map(look)
     }
@@ -447,18 +432,18 @@ impl Group {
         stopped(self.id, &reason.as_deref().unwrap_or("its task has exited"))
     }
 
-    /// [`GroupStatus::contradicted`], without the cost of a whole status.
+    /// Returns [`GroupStatus::contradicted`] without building a full status.
     pub fn is_contradicted(&self) -> bool {
         self.gate.contradicted.load(Acquire)
     }
 
-    /// [`GroupStatus::is_changing`], likewise.
+    /// Returns [`GroupStatus::is_changing`] without building a full status.
     pub fn is_changing(&self) -> bool {
         let Some(core) = self.core.get() else { return false };
         core.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
 
-    /// [`GroupStatus::snapshot_index`], likewise.
+    /// Returns [`GroupStatus::snapshot_index`] without building a full status.
     pub fn snapshot_index(&self) -> Option<u64> {
         match self.core.get() {
             Some(core) => core.metrics().borrow_watched().snapshot.map(|id| id.index),
@@ -466,13 +451,12 @@ impl Group {
         }
     }
 
-    /// The group's state, if this node leads it.
+    /// Returns the group's status if this node is the leader.
     pub fn status_as_leader(&self) -> Option<GroupStatus> {
         let leads = self.leadership.borrow().role == Role::Leader;
         leads.then(|| self.status()).filter(|status| status.state == Role::Leader)
     }
 
-    /// The group's state.
     pub fn status(&self) -> GroupStatus {
         let Leadership { term, leader, role, .. } = *self.leadership.borrow();
         let applied = self.applied().map(|index| index.0);
@@ -497,7 +481,7 @@ impl Group {
         let now = metrics.borrow_watched();
         let membership = now.membership_config.membership();
         let matched = now.replication.iter().flatten().filter(|(node, _)| **node != now.id);
-        // The core's metrics stand still while it waits for the disk.
+        // The core does not update its metrics while it waits for the disk.
         let (term, leader, state) = if term > now.current_term {
             (term, leader, role)
         } else {
@@ -521,8 +505,8 @@ impl Group {
         }
     }
 
-    /// Ends the group; what was proposed and not applied has an unknown outcome. The state machine
-    /// is dropped before this returns. The log stays open.
+    /// Stops the group. Proposals that were not applied have an unknown outcome. The state machine is dropped before
+    /// this returns; the shared log stays open.
     pub async fn shutdown(&self) {
         if let Some(member) = self.member() {
             Registry::of(&member.bus).remove(member);
@@ -539,7 +523,7 @@ impl Group {
         }
         self.gate.stopped.store(true, Release);
         self.gate.changed.notify_waiters();
-        // `None`: the sender, which the adapter holds, is gone.
+        // Returns `None` once the adapter, which holds the sender, is dropped.
         let gone = self.machine_gone.lock().await.recv().await;
         debug_assert!(gone.is_none(), "nothing is ever sent");
     }
@@ -552,17 +536,17 @@ fn config(id: ShardId, timing: Timing, pre_vote: bool, may_elect: bool) -> Confi
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_elect: may_elect,
-        // `Group::snapshot` decides, so that a full disk is no error of openraft's.
+        // Only `Group::snapshot` takes snapshots, so that openraft never sees a full disk.
         snapshot_policy: SnapshotPolicy::Never,
-        // openraft purges nothing by itself: `Group::trim_log` knows who needs what.
+        // Disables openraft's own purging. `Group::trim_log` decides which entries are still needed.
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(pre_vote),
-        // A follower that lost what was not synced is sent it again; that it does not vote meanwhile is what
-        // makes that sound (`votes`).
+        // A follower that lost unsynced entries is sent them again. This is safe because its vote is untrusted until it
+        // has caught up (see `votes`).
         allow_log_reversion: Some(true),
-        // openraft would hand over without giving the lease up first: `members` does not remove a leader.
+        // openraft would transfer leadership without first giving up the lease. `members` never removes a leader.
         removed_leader_step_down: StepDownPolicy::Never,
-        // A follower that comes back is to be found soon.
+        // Retry often, so that a returning follower is detected quickly.
         backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
         // A restarted leader would stand for election at once, even where `candidacy` forbids it.
         enable_leader_restore: Some(false),
@@ -603,7 +587,7 @@ fn outcome(error: &ClientWriteError<TypeConfig>) -> ProposeError {
         ClientWriteError::ForwardToLeader(ForwardToLeader { leader_id, .. }) => {
             ProposeError::NotLeader { leader: leader_id.map(NodeId) }
         }
-        // The latter two cannot happen to a plain proposal.
+        // A normal proposal cannot cause the last two errors.
         ClientWriteError::LogEntryDiscarded(_)
         | ClientWriteError::ChangeMembershipError(_)
         | ClientWriteError::PreconditionFailed(_) => ProposeError::Unknown,

@@ -1,6 +1,6 @@
-//! Keeps committed entries from a leader's state machine for a moment, so that several groups stand still at one instant.
+//! Briefly pauses a leader's state machine, so that a backup can observe several groups at the same instant.
 //!
-//! Reads, proposals and replication go on. A hold ends by itself, and wakes nothing in an idle group.
+//! Reads, proposals and replication continue. A hold expires by itself, and does not wake an idle group.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -10,10 +10,9 @@ use tokio::sync::Notify;
 
 use super::clock::boottime_ns;
 
-/// The hold of one group.
 #[derive(Default)]
 pub(super) struct Hold {
-    /// When it ends, on the clock of `boottime_ns`; 0 if there is none.
+    /// When the hold expires (`boottime_ns`), or 0 if there is no hold.
     until_ns: AtomicU64,
     ended: Notify,
 }
@@ -33,7 +32,7 @@ impl Hold {
         self.ended.notify_waiters();
     }
 
-    /// Waits for the end of the current hold only. So holds that follow each other cannot block the state machine forever.
+    /// Waits only for the end of the current hold, so that consecutive holds cannot starve the state machine.
     pub(super) async fn wait(&self) {
         let ended = self.ended.notified();
         let until_ns = self.until_ns.load(SeqCst);

@@ -1,7 +1,7 @@
-//! A group gets its place on the bus: when it is opened, or later while it runs.
+//! Attaches a group to the bus, either when the group is opened or while it runs.
 //!
-//! A group that was opened without a bus gets its raft core then. It goes on leading in the same term, so nothing above notices:
-//! reads go on, and proposals wait for the core's vote.
+//! A group that was opened without a bus gets its raft core when it joins. It remains the leader in the same term, so
+//! the layers above notice nothing: reads continue, and proposals wait until the core is elected.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
@@ -27,7 +27,7 @@ use crate::fail_point::FailPoint;
 use crate::runtime::spawn_on;
 
 impl Group {
-    /// Makes what the bus's services and the group's own tasks share.
+    /// Creates the state that the bus's handlers and the group's tasks share, and starts those tasks.
     pub(super) fn become_member(
         &self,
         core: Core,
@@ -60,14 +60,14 @@ impl Group {
         })
     }
 
-    /// Gives a bus to a group that was opened without one, so that it can get more members. They need the default
-    /// [`Timing`](super::Timing). It must not be cancelled.
+    /// Attaches a standalone group to a bus, so that members can be added. They must use the default
+    /// [`Timing`](super::Timing). Not cancel-safe.
     ///
     /// # Errors
-    /// When the group's directory cannot be read, or the log has ended.
+    /// Fails if the group's directory cannot be read or the log has stopped.
     pub async fn join(&self, bus: &Arc<Bus>) -> Result<(), GroupError> {
         let Some(direct) = self.direct.as_ref().filter(|_| self.member().is_none()) else { return Ok(()) };
-        // An only voter has promised nothing to anybody, so it need not keep quiet.
+        // No other leader's lease depends on a sole voter, so it needs no quiet period.
         let votes = Votes::new(None, self.log.clone(), &self.dir).map_err(|source| self.io_error(source))?;
         let bus = self.peers.bus.get_or_init(|| Arc::clone(bus));
         let (mut tail, mut machine) = direct.drain().await;
@@ -83,10 +83,10 @@ impl Group {
         Ok(())
     }
 
-    /// Starts a core on the live state, and waits until it leads.
+    /// Starts a core on the running state machine, and waits until it is the leader.
     async fn elect_core(&self, machine: Adapter, bus: &Bus) -> Result<Core, GroupError> {
         let (id, dir) = (self.id(), self.dir.clone());
-        // The core may find a snapshot that has only just got its name.
+        // The core may find a snapshot whose rename is not durable yet.
         blocking(move || snapshot::sync_dir(&dir)).await.flatten().map_err(|source| self.io_error(source))?;
         let starting = self.start_core(machine.log.clone().resuming_term(), machine, true, false);
         let core = spawn_on(&runtime_of(id, bus), starting).await.map_err(|error| stopped(id, &error))??;

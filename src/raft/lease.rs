@@ -1,26 +1,24 @@
-//! What a group's handle knows of leadership without asking anybody: the gate of reads, and the lease.
+//! The leader lease, and the gate that decides from local state whether a read is linearizable.
 //!
 //! # The lease
-//! A voter that hears a leader votes for nobody else for one longest election timeout (openraft calls
-//! that the leader's lease). So when a quorum has acknowledged something that the leader *sent* at an instant,
-//! no other node can lead before that instant plus the timeout. The lease ends a tenth earlier, which is for
-//! clocks that do not run at the same rate.
+//! A voter that hears from a leader votes for no other node for the maximum election timeout (openraft calls this the
+//! leader lease). So once a quorum has acknowledged a request, no other node can become leader until that timeout after
+//! the request was *sent*. The lease ends 10% earlier to allow for clock drift.
 //!
-//! That is true only if
-//! - an acknowledgement is one of the very request whose instant counts (`acknowledged`);
-//! - a voter that restarts, and has forgotten what it heard, keeps quiet for as long (`votes`);
-//! - a leadership transfer overrides only the promises to the leader that asked for it;
-//! - the leader stops to trust its lease *before* it asks another to take over, and for the rest of the term,
-//!   because the request may arrive at any time later;
-//! - an only voter, whose lease never ends, stops to be one *before* it asks for a second;
-//! - the clock does not stop with the machine: instants are taken from, and the lease is measured on, the clock that
-//!   goes on while the machine sleeps.
+//! This holds only if:
+//! - each acknowledgement is matched to the send time of its own request (`acknowledged`);
+//! - a restarted voter, which has forgotten its promise, does not vote for the same timeout (`votes`);
+//! - a leadership transfer overrides only the promises made to the leader that requested it;
+//! - the leader gives up its lease *before* it requests a transfer, and for the rest of the term, because the request
+//!   may arrive arbitrarily late;
+//! - a sole voter, whose lease never expires, starts to rely on the timed lease *before* it adds a second voter;
+//! - the lease is measured on a clock that keeps running while the machine is suspended.
 //!
-//! The last does not hold for a virtual machine whose host holds it and its clocks with it. Nothing inside can tell, so the manual names
-//! this case; a read index does not rest on a clock.
+//! The last condition fails if a host pauses a virtual machine together with its clocks. The guest cannot detect this,
+//! so the manual documents the case. A read index does not depend on clocks.
 //!
-//! Every answer to an append request counts, heartbeats and entries alike. Under load there are thousands a second;
-//! they are looked at a dozen times in a lease. The coalesced heartbeats of an idle group count too (`quiescence`).
+//! Every response to an append request extends the lease, including the coalesced heartbeats of an idle group
+//! (`quiescence`). Under load, responses are evaluated in batches, about twelve times per lease period.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,28 +42,26 @@ use super::quiescence::Quiescence;
 use super::types::{LogId, TypeConfig, Vote};
 use crate::types::{LogIndex, NodeId};
 
-/// Part of the longest election timeout that is left for clocks that run at different rates.
+/// The lease is shorter than the maximum election timeout by this fraction, to allow for clock drift.
 const DRIFT_MARGIN_DIVISOR: u32 = 10;
-/// Looks at what was acknowledged in one lease, at most.
+/// The maximum number of times per lease period that a valid lease is recomputed from acknowledgements.
 const LOOKS_PER_LEASE: u32 = 12;
-/// After so long without a lease, reads wait for the [proposals](Proposals) in flight. No client is given up on sooner.
+/// After this long without a lease, reads must wait for the [proposals](Proposals) in flight. No client's write times
+/// out sooner.
 const OUTAGE_MIN_NS: u64 = 1_000_000_000;
 
-/// How long after an acknowledged instant a leader may trust that it leads.
+/// Returns the lease duration, counted from the send time of a request that a quorum has acknowledged.
 pub(super) fn lease_of(election_max: Duration) -> Duration {
     election_max - election_max / DRIFT_MARGIN_DIVISOR
 }
 
-/// What a node is in a group, as of the last change.
+/// This node's view of a group's leadership, as last published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leadership {
-    /// The current term.
     pub term: u64,
-    /// Who leads, if known.
     pub leader: Option<NodeId>,
-    /// What this node is.
     pub role: Role,
-    /// This node leads, has applied an entry of its term, and holds the lease.
+    /// This node is the leader, has applied an entry of its term, and holds the lease.
     pub lease: bool,
 }
 
@@ -73,59 +69,56 @@ impl Leadership {
     pub(super) const UNKNOWN: Leadership = Leadership { term: 0, leader: None, role: Role::Learner, lease: false };
 }
 
-/// What the group's handle reads without asking anybody.
+/// Leadership and apply progress, which the group's handle can read without querying the raft core.
 pub(super) struct Gate {
-    /// The term this node leads, or 0.
+    /// The term in which this node is the leader, or 0.
     pub(super) leader_term: AtomicU64,
     /// The term of the last applied entry.
     pub(super) applied_term: AtomicU64,
-    /// The index of the last applied entry, plus 1; 0 when there is none.
+    /// The index of the last applied entry plus 1, or 0 if there is none.
     pub(super) applied_next: AtomicU64,
-    /// The last applied entry.
     applied_id: Mutex<Option<LogId>>,
-    /// The index of the newest entry that the machine was given, plus 1: clients may have been told of its effects, although
-    /// it does not count as applied yet.
+    /// The index of the newest entry passed to the state machine, plus 1. Clients may have seen its effects before it
+    /// counts as applied.
     given_next: AtomicU64,
-    /// That entry.
+    /// The newest entry passed to the state machine.
     pub(super) given_id: Mutex<Option<LogId>>,
-    /// Whether the next entry has to wait.
+    /// Pauses the state machine for a backup mark.
     pub(super) hold: Hold,
     pub(super) proposals: Arc<Proposals>,
-    /// This node is the only voter, so that no other can lead: its lease never ends.
+    /// This node is the only voter, so no other node can become leader and the lease never expires.
     pub(super) only_voter: AtomicBool,
-    /// More voters were asked for: from then on even a sole voter depends on its lease.
+    /// A change to more voters was requested. From then on, even a sole voter depends on its lease.
     may_grow: AtomicBool,
-    /// A defect that tests plant: this node behaves as if it were the only voter.
+    /// A bug injected by tests: this node behaves as if it were the only voter.
     ignores_lease: AtomicBool,
-    /// What the voters have acknowledged.
     pub(super) acknowledged: Acknowledged,
-    /// The commits that followers wait for.
     pub(super) notices: Demand,
-    /// When the lease of `leader_term` ends, on the clock of `now_ns`. Set to 0 before the term changes.
+    /// When the lease of `leader_term` expires, on the clock of `now_ns`. Reset to 0 before the term changes.
     lease_end_ns: AtomicU64,
-    /// Held while `leader_term` changes, and while the lease is extended from outside of [`watch_leadership`].
+    /// Held while `leader_term` changes, and while the lease is extended from outside [`watch_leadership`].
     term_lock: Mutex<()>,
-    /// [`Leadership::lease`] as it was last published.
+    /// The last published value of [`Leadership::lease`].
     is_lease_published: AtomicBool,
-    /// Whether the group is idle, and what this replica has promised meanwhile.
+    /// Whether the group is idle, and the promise that this replica has made for coalesced heartbeats.
     pub(super) quiescence: Quiescence,
-    /// The term in which this node has asked another to lead, or 0.
+    /// The last term in which this node gave up its lease, or 0.
     given_up_term: AtomicU64,
-    /// The vote of the newest leader that has called. openraft reports a leader only once that vote is on disk.
+    /// The vote of the newest leader that has sent a request. openraft reports a leader only once that vote is on disk.
     heard_leader: watch::Sender<Option<Vote>>,
-    /// The entries before this index are to be purged.
+    /// A purge of the entries before this index has been requested.
     pub(super) purge_before: AtomicU64,
-    /// The raft core has ended.
+    /// The group has stopped.
     pub(super) stopped: AtomicBool,
-    /// This replica's state is not what the log leads to.
+    /// This replica's state has diverged from the log.
     pub(super) unfit: AtomicBool,
-    /// This replica has applied what its leader does not have.
+    /// This replica has applied entries that its leader lacks.
     pub(super) contradicted: AtomicBool,
-    /// Something of the above, other than the index and the lease, has changed.
+    /// Notified when the leadership state is re-evaluated, an entry of a new term is applied, or the group stops.
     pub(super) changed: Notify,
-    /// Wakes `ticks` when the vote, the role or the members have changed, or the group has ended.
+    /// Wakes `ticks` when the vote, the role or the membership changes, or the group stops.
     pub(super) server_changed: Notify,
-    /// The lowest value of `applied_next` that a task waits for; `u64::MAX` if there is none.
+    /// The lowest value of `applied_next` that a task is waiting for, or `u64::MAX` if there is none.
     wanted_next: AtomicU64,
     waiting: Mutex<BTreeMap<u64, Vec<oneshot::Sender<()>>>>,
 }
@@ -170,7 +163,8 @@ impl Gate {
         self.is_open() && self.proposals.are_settled()
     }
 
-    /// Must precede each renewal of the lease, and each read index.
+    /// Makes reads wait for the proposals in flight if the lease expired more than `OUTAGE_MIN_NS` ago. Must be called
+    /// before each lease renewal and each read index.
     pub(super) fn hold_reads_after_outage(&self) {
         let end_ns = self.lease_end_ns.load(Acquire);
         if end_ns != 0 && now_ns().saturating_sub(end_ns) > OUTAGE_MIN_NS && !self.only_voter.load(Acquire) {
@@ -178,7 +172,7 @@ impl Gate {
         }
     }
 
-    /// Whether this node leads, has applied an entry of its term, and holds the lease.
+    /// Returns whether this node is the leader, has applied an entry of its term, and holds the lease.
     pub(super) fn is_open(&self) -> bool {
         let term = self.leader_term.load(Acquire);
         if term == 0 || self.applied_term.load(Acquire) != term {
@@ -187,18 +181,19 @@ impl Gate {
         if self.only_voter.load(Acquire) {
             return true;
         }
-        // The lease is of this term if the term is still the same after it was read: it is zero
-        // while the term changes, and terms do not come back.
+        // The lease belongs to `term` if the term is unchanged after the lease was read: the lease is reset before the
+        // term changes, and terms never repeat.
         let end = self.lease_end_ns.load(Acquire);
         now_ns() < end && self.given_up_term.load(SeqCst) != term && self.leader_term.load(Acquire) == term
     }
 
-    /// Whether this node leads in a term, and has not offered leadership to another.
+    /// Returns whether this node is the leader of `term` and has not given up its lease.
     pub(super) fn leads_in(&self, term: u64) -> bool {
         term != 0 && self.leader_term.load(Acquire) == term && self.given_up_term.load(SeqCst) != term
     }
 
-    /// Extends the lease by what all members have acknowledged. This wakes no task unless the lease had lapsed.
+    /// Extends the lease of `term` to `end_ns`, after all members have acknowledged a request. Wakes no task unless the
+    /// lease had expired.
     pub(super) fn extend_lease(&self, term: u64, end_ns: u64) {
         let _same_term = self.term_lock.lock();
         if self.leader_term.load(Acquire) == term {
@@ -210,46 +205,45 @@ impl Gate {
         }
     }
 
-    /// The last applied entry.
     pub(super) fn last_applied(&self) -> Option<LogIndex> {
         self.applied_next.load(Acquire).checked_sub(1).map(LogIndex)
     }
 
-    /// Notes an applied entry. Returns whether its term is new.
+    /// Records an applied entry. Returns whether its term differs from that of the previous entry.
     pub(super) fn note_applied_id(&self, id: LogId) -> bool {
         *self.applied_id.lock() = Some(id);
         self.note_applied(id.leader_id.term, id.index)
     }
 
-    /// The last applied entry with its leader.
     pub(super) fn applied_id(&self) -> Option<LogId> {
         *self.applied_id.lock()
     }
 
-    /// The machine is about to apply an entry.
+    /// Records that the state machine is about to apply an entry.
     pub(super) fn note_given(&self, id: LogId) {
         *self.given_id.lock() = Some(id);
         self.given_next.store(id.index + 1, SeqCst);
     }
 
-    /// The newest entry whose effects a client may have been told of.
+    /// Returns the newest index whose effects a client may have seen.
     pub(super) fn last_given(&self) -> Option<LogIndex> {
         self.given_next.load(SeqCst).checked_sub(1).map(LogIndex)
     }
 
-    /// Leadership is about to be offered to another node: no read of this term trusts the lease any more.
+    /// Gives up the lease for the rest of `term`. Must be called before a leadership transfer.
     pub(super) fn give_up(&self, term: u64) {
         self.given_up_term.store(term, SeqCst);
     }
 
-    /// Notes the vote of a leader's request. Clients can then be sent to that leader even while the disk here hangs.
+    /// Records the vote in a leader's request, so that clients can be routed to that leader even while the local disk
+    /// is stalled.
     pub(super) fn note_leader(&self, vote: Vote) {
         if vote.committed && *self.heard_leader.borrow() < Some(vote) {
             self.heard_leader.send_replace(Some(vote));
         }
     }
 
-    /// This node has voted for another: should it lead still, no read trusts its lease any more.
+    /// Gives up the lease, if this node is still the leader. Called after granting a vote to another node.
     pub(super) fn give_way(&self) {
         match self.leader_term.load(Acquire) {
             0 => {}
@@ -257,36 +251,35 @@ impl Gate {
         }
     }
 
-    /// More voters are about to be asked for. A leader that is stopped right after they are there, and wakes up when
-    /// another leads, must not take itself for the only voter still.
+    /// Ends the sole voter's exemption from the lease. Must be called before voters are added: a leader that is paused
+    /// right after the change, and resumes after another was elected, must not assume that it is still the only voter.
     pub(super) fn give_up_being_alone(&self) {
         self.may_grow.store(true, SeqCst);
         self.only_voter.store(false, SeqCst);
     }
 
-    /// Notes whether this node is the only voter.
     fn set_only_voter(&self, is_only: bool) {
         let is_only = is_only && !self.may_grow.load(SeqCst) || self.ignores_lease.load(SeqCst);
         self.only_voter.store(is_only, SeqCst);
-        // More voters may have been requested in the meantime.
+        // `give_up_being_alone` may have run concurrently.
         if is_only && self.may_grow.load(SeqCst) && !self.ignores_lease.load(SeqCst) {
             self.only_voter.store(false, SeqCst);
         }
     }
 
-    /// Plants a defect: the gate is open for any node that believes it is the leader.
+    /// Injects a bug: the gate is open on any node that believes it is the leader.
     pub(super) fn ignore_lease(&self) {
         self.ignores_lease.store(true, SeqCst);
         self.only_voter.store(true, SeqCst);
     }
 
-    /// A term in which this node leads has begun, or ended (0).
+    /// Sets the term in which this node is the leader, or 0 if it is not the leader.
     fn set_leader_term(&self, term: u64) {
         if self.leader_term.load(Acquire) != term {
             let _changing = self.term_lock.lock();
             self.lease_end_ns.store(0, Release);
             self.leader_term.store(term, Release);
-            // The first entry of the next term settles them.
+            // The first entry of the next term decides the outcome of the proposals in flight.
             self.proposals.release_reads();
         }
     }
@@ -304,13 +297,13 @@ impl Gate {
         let mut waiting = self.waiting.lock();
         let later = waiting.split_off(&(next + 1));
         for sender in std::mem::replace(&mut *waiting, later).into_values().flatten() {
-            // Who waited may have given up.
+            // The waiter may have been cancelled.
             sender.send(()).ok();
         }
         self.wanted_next.store(waiting.first_key_value().map_or(u64::MAX, |(next, _)| *next), SeqCst);
     }
 
-    /// Yields when the entry is applied, an error when the group ends first.
+    /// Returns a receiver that completes when the entry is applied, or fails if the group stops first.
     pub(super) fn applied(&self, index: LogIndex) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let wanted = index.0 + 1;
@@ -320,7 +313,7 @@ impl Gate {
             let first = waiting.first_key_value().map_or(u64::MAX, |(next, _)| *next);
             self.wanted_next.store(first, SeqCst);
         }
-        // The applying task has either seen what is wanted, or is seen here.
+        // With `SeqCst`, either the applying task sees `wanted_next`, or this load sees the applied index.
         let next = self.applied_next.load(SeqCst);
         if next >= wanted {
             self.wake(next);
@@ -330,7 +323,6 @@ impl Gate {
         receiver
     }
 
-    /// Waits until the raft core has ended.
     pub(super) async fn wait_stopped(&self) {
         loop {
             let changed = self.changed.notified();
@@ -341,13 +333,13 @@ impl Gate {
         }
     }
 
-    /// This node leads a group that has no other member.
+    /// Makes this node the leader and only voter in `term`.
     pub(super) fn lead_alone(&self, term: u64) {
         self.set_only_voter(true);
         self.set_leader_term(term);
     }
 
-    /// Tells everybody that the group has ended.
+    /// Marks the group as stopped and wakes all waiters.
     pub(super) fn stop(&self, state: &watch::Sender<Leadership>) {
         self.set_leader_term(0);
         self.stopped.store(true, SeqCst);
@@ -358,7 +350,7 @@ impl Gate {
     }
 }
 
-/// Keeps the gate up to date until the core ends.
+/// Keeps the gate up to date until the core stops.
 pub(super) async fn watch_leadership(
     mut server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     gate: Arc<Gate>,
@@ -368,7 +360,7 @@ pub(super) async fn watch_leadership(
     let (mut seen, mut heard_leader) = (server.borrow_watched().clone(), gate.heard_leader.subscribe());
     gate.server_changed.notify_one();
     loop {
-        // From here on no answer is missed.
+        // Register before reading, so that no acknowledgement is missed.
         let answered = gate.acknowledged.changed.notified();
         tokio::pin!(answered);
         answered.as_mut().enable();
@@ -394,7 +386,7 @@ pub(super) async fn watch_leadership(
         if let Some(lease) = lease {
             let is_voter = voters.iter().any(|side| side.contains(&own));
             let acknowledged = gate.acknowledged.by_quorum(now.term, own, &voters).filter(|_| is_voter);
-            // An only voter acknowledges itself at any time, and may have more voters since it looked.
+            // A sole voter's own acknowledgement is always current, but voters may have been added since `looked_ns`.
             let end = acknowledged.map_or(0, |sent| sent.min(looked_ns) + lease.as_nanos() as u64);
             gate.hold_reads_after_outage();
             gate.lease_end_ns.store(end, Release);
@@ -413,7 +405,7 @@ pub(super) async fn watch_leadership(
             }
         };
         let applied = async {
-            // Leads without having applied an entry of the term: the task that applies one reports it.
+            // A new leader waits for the first entry of its term. The task that applies it sends the notification.
             let changed = gate.changed.notified();
             if !leads || gate.applied_term.load(Acquire) == now.term {
                 std::future::pending().await
@@ -446,9 +438,10 @@ pub(super) async fn watch_leadership(
     gate.stop(&state);
 }
 
-/// Waits until the vote, the role, the leader or the members differ from `seen`. Returns false when the raft core has ended.
+/// Waits until the vote, the role, the leader or the membership differs from `seen`. Returns false if the raft core has
+/// stopped.
 ///
-/// A follower's metrics also change with every request of its leader, because they include the time of the last contact.
+/// Ignores the time of the last leader contact, which changes a follower's metrics with every request.
 async fn next_change(
     server: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     seen: &mut RaftServerMetrics<TypeConfig>,
@@ -482,7 +475,7 @@ mod tests {
         assert!(gate.is_open());
         gate.give_way();
         assert!(!gate.is_open());
-        // Another term of the same leader begins without a lease, and with the right to one.
+        // A new term starts without a lease, but the leader can acquire one again.
         leading(&gate, 5);
         assert!(!gate.is_open());
         gate.lease_end_ns.store(now_ns() + 1_000_000_000, Release);
@@ -513,7 +506,7 @@ mod tests {
         assert!(gate.is_open());
         gate.give_up_being_alone();
         assert!(!gate.is_open());
-        // What is known of the members may be old for a moment.
+        // The membership in the metrics may be briefly stale.
         gate.set_only_voter(true);
         assert!(!gate.is_open());
         gate.lease_end_ns.store(now_ns() + 1_000_000_000, Release);

@@ -1,4 +1,4 @@
-//! Who belongs to a group: its first voters, learners, changes of voters, and handing leadership over.
+//! Group membership: initial voters, learners, voter changes and leadership transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -22,73 +22,65 @@ use crate::ordered::IntoTree;
 use crate::runtime::spawn_on;
 use crate::types::NodeId;
 
-/// How often the progress of a learner is looked at.
+/// How often a learner's progress is polled.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
-/// Entries that a learner may lack and count as caught up: it gets them while the voters are changed.
+/// A learner counts as caught up if it lacks at most this many entries. It receives them during the voter change.
 const CATCH_UP_ENTRIES: u64 = 64;
-/// Longest election timeouts after which a silent member is unheard.
+/// A member counts as unresponsive after this many maximum election timeouts without a response.
 const UNHEARD_TIMEOUTS: u32 = 3;
 
 /// The committed members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// The term of the leader that tells them.
+    /// The term of the leader that reported the membership.
     pub term: u64,
-    /// The voters. During a joint change, the new ones.
+    /// In a joint configuration, only the new voters.
     pub voters: BTreeSet<NodeId>,
     /// All other members.
     pub learners: BTreeSet<NodeId>,
-    /// A joint change is unfinished: the old voters still vote too.
+    /// The group is in a joint configuration, so the old voters still vote too.
     pub is_joint: bool,
 }
 
 impl Members {
-    /// Whether a node is a voter or a learner.
     pub fn contains(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
 }
 
-/// Why the members of a group were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Only the leader changes members.
     #[error("this node does not lead the shard")]
     NotLeader {
-        /// Who does, if known.
         leader: Option<NodeId>,
     },
-    /// The group has members already.
     #[error("the group has members already")]
     Initialized,
-    /// The change before this one is not finished, or a new leader cannot know that yet.
+    /// The previous change is not committed, or a new leader cannot confirm that yet.
     #[error("another membership change is in progress")]
     InProgress,
-    /// This leader is not among the new voters: hand leadership over first.
     #[error("node {0} leads the group and cannot be removed; transfer leadership first")]
     Leads(u64),
-    /// The node that was to lead cannot: nothing was given up.
+    /// The target of a leadership transfer cannot lead. The current leader has kept its lease.
     #[error("node {node:016x} cannot lead now: {reason}")]
     Unwilling {
-        /// Who was asked.
         node: u64,
-        /// What it says, or why it says nothing.
+        /// The target's refusal, or the bus error.
         reason: String,
-        /// It says that its state is not what the log leads to ([`Group::set_unfit`]).
+        /// The target reports that its state has diverged from the log ([`Group::set_unfit`]).
         is_unfit: bool,
-        /// It is there, and has the group open.
+        /// The target is reachable, and has not reported its replica as damaged.
         is_there: bool,
     },
-    /// It takes longer than was allowed for. It goes on.
+    /// The change has not finished in time, but continues.
     #[error("the change timed out, but is still in progress")]
     Timeout,
-    /// The change was begun, and this node lost leadership or stopped meanwhile.
+    /// This node lost leadership or stopped after the change had started.
     #[error("the outcome of the change is unknown")]
     Unknown,
-    /// The change makes no sense; openraft's words.
+    /// The requested change is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The group has ended.
     #[error("the shard has stopped")]
     Stopped,
 }
@@ -121,13 +113,13 @@ impl Group {
         self.core.get().ok_or_else(|| invalid("the group is not connected to the cluster bus"))
     }
 
-    /// The members, after a majority has confirmed that this node leads.
+    /// Returns the committed membership, after a quorum has confirmed that this node is the leader.
     ///
     /// # Errors
-    /// [`MembershipError::InProgress`] while the log has a membership that is not committed.
+    /// [`MembershipError::InProgress`] while the log has an uncommitted membership.
     pub async fn members(&self) -> Result<Members, MembershipError> {
         let super::Leadership { term, leader, .. } = *self.leadership().borrow();
-        // Once it has committed in its term, no change that an earlier leader began can still take effect.
+        // Once this leader has committed an entry of its term, no change by an earlier leader can still take effect.
         let confirmed = async { self.wait_applied(self.read_index().await?).await };
         confirmed.await.map_err(|_| MembershipError::NotLeader { leader })?;
         let committed = self.raft()?.with_raft_state(|state| {
@@ -141,33 +133,31 @@ impl Group {
         Ok(Members { term, voters, learners, is_joint: sides.len() > 1 })
     }
 
-    /// The members that have not answered this leader lately.
+    /// Returns the members that have not responded to this leader recently.
     pub fn unheard(&self) -> BTreeSet<NodeId> {
         let since_ns =
             boottime_ns().saturating_sub((self.timing().election_max() * UNHEARD_TIMEOUTS).as_nanos() as u64);
         self.status().matched.into_keys().filter(|node| self.gate().acknowledged.by(node.0) < Some(since_ns)).into_set()
     }
 
-    /// The snapshots that this node is sending, by receiver.
+    /// Returns the progress of the snapshots that this node is sending, by receiver.
     pub fn copies(&self) -> BTreeMap<NodeId, CopyProgress> {
         self.member().map(|member| member.copies.under_way()).unwrap_or_default()
     }
 
-    /// Whether a replica is sent a copy or catches up after one, so that the log is to be trimmed again soon.
+    /// Returns whether a replica is receiving a snapshot or catching up after one. If so, the caller should trim the
+    /// log again soon.
     pub fn sends_copies(&self) -> bool {
         self.member().is_some_and(|member| member.copies.any())
     }
 
-    /// Whether the log is held for such a replica.
+    /// Returns whether the log is retained for a replica that is receiving a snapshot or catching up after one.
     pub fn holds_log(&self) -> bool {
         self.member().is_some_and(|member| member.copies.are_held())
     }
 
-    /// Makes the first members of a new group: voters, with the addresses of their buses. Must be called on one
-    /// of them, or on several with the same members. When it returns, they are on disk.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
+    /// Sets the initial voters of a new group, with their bus addresses. Call it on one of the voters, or on several
+    /// with the same `members`. The membership is on disk when this returns.
     pub async fn initialize(&self, members: &BTreeMap<NodeId, String>) -> Result<(), MembershipError> {
         let members: BTreeMap<u64, PeerNode> =
             members.iter().map(|(node, address)| (node.0, PeerNode { bus_address: address.clone() })).into_map();
@@ -179,11 +169,11 @@ impl Group {
         }
     }
 
-    /// Adds a replica without a vote, and waits until it has nearly everything, at most for `catch_up`. To add
-    /// one that is there is no error, and changes nothing but its address.
+    /// Adds a learner, and waits up to `catch_up` until it has nearly all entries. For an existing member, only the
+    /// address is updated.
     ///
     /// # Errors
-    /// See [`MembershipError`]; after [`MembershipError::Timeout`] it is a learner and goes on catching up.
+    /// After [`MembershipError::Timeout`], the node is a member and continues to catch up.
     pub async fn add_learner(&self, node: NodeId, address: &str, catch_up: Duration) -> Result<(), MembershipError> {
         let is_member = {
             let metrics = self.raft()?.metrics();
@@ -218,12 +208,8 @@ impl Group {
         }
     }
 
-    /// Makes these nodes, all of them members, the voters, in two steps (joint consensus). Voters that are left
-    /// out become learners, or leave with `retain` false. Called again after an error, it completes what was
-    /// begun.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
+    /// Makes `voters`, which must all be members, the group's voters, using joint consensus. Removed voters become
+    /// learners if `retain` is true, and otherwise leave the group. A retry after an error completes a partial change.
     pub async fn change_voters(&self, voters: &BTreeSet<NodeId>, retain: bool) -> Result<(), MembershipError> {
         let own = self.raft()?.node_id();
         if !voters.contains(&NodeId(*own)) && self.status().state == Role::Leader {
@@ -255,10 +241,7 @@ impl Group {
         Ok(())
     }
 
-    /// Removes a replica, voter or learner. To remove one that is not there is no error.
-    ///
-    /// # Errors
-    /// See [`MembershipError`].
+    /// Removes a voter or a learner. A no-op if the node is not a member.
     pub async fn remove(&self, node: NodeId) -> Result<(), MembershipError> {
         let status = self.status();
         if status.voters.contains(&node) {
@@ -273,10 +256,10 @@ impl Group {
         Ok(())
     }
 
-    /// Asks a voter whether it could lead. One whose group is not open, that keeps quiet after its start, or that may
-    /// lack entries refuses any question about votes.
+    /// Checks that a voter can become the leader. The voter refuses if its group is not open, it is in its quiet
+    /// period, it may lack entries, it is unfit, or it cannot reach a majority.
     async fn ask_to_lead(&self, member: &Member, to: NodeId) -> Result<(), MembershipError> {
-        // The smallest vote there is: whether it would be granted does not matter, and it changes nothing.
+        // A pre-vote for term 0 changes nothing. Only a refusal to respond matters, not whether the vote is granted.
         let leader_id = LeaderId { term: 0, node_id: member.node.0 };
         let question = wire::vote(&wire::VoteCall::new(Vote { leader_id, committed: false }, None));
         let timeout = Duration::from_millis(self.timing().election_max_ms);
@@ -294,13 +277,14 @@ impl Group {
         asked.await.map(|_answer| ()).map_err(unwilling)
     }
 
-    /// Hands leadership to another voter, if that says that it can lead. The lease is given up first, and for the rest
-    /// of the term; new proposals are refused meanwhile. If the other does not take over all the same, the voters elect
-    /// somebody, as after a failure.
+    /// Transfers leadership to another voter, if that voter reports that it can lead.
+    ///
+    /// The lease is given up first, for the rest of the term, and new proposals are rejected during the transfer. If
+    /// the target then fails to take over, the voters hold a normal election.
     ///
     /// # Errors
-    /// [`MembershipError::Unwilling`] when the other cannot lead; [`MembershipError::Timeout`] when nobody else leads after a few election timeouts; see
-    /// [`MembershipError`].
+    /// [`MembershipError::Unwilling`] if the target cannot lead. [`MembershipError::Timeout`] if there is no new leader
+    /// after a few election timeouts.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
         let mut leadership = self.leadership();
         let before = *leadership.borrow();
@@ -316,7 +300,7 @@ impl Group {
         if let Some(member) = self.member() {
             self.ask_to_lead(member, to).await?;
         }
-        // Before anybody hears of it.
+        // The lease must end before any peer learns of the transfer.
         self.gate().give_up(before.term);
         self.raft()?.trigger().transfer_leader(to.0).await.map_err(|_| MembershipError::Stopped)?;
         let timeout = Duration::from_millis(self.timing().election_max_ms) * TRANSFER_TIMEOUTS;
@@ -331,8 +315,9 @@ impl Group {
         }
     }
 
-    /// Accepts that acknowledged entries are lost: for a while the voters that are there elect the one with the longest log. For an
-    /// operator, when voters have lost entries and another one, which may have them, never comes back.
+    /// Accepts the loss of acknowledged entries: for a limited time, the reachable voters may elect the voter with the
+    /// longest log. An operator uses this when voters have lost entries and the voter that may still have them is gone
+    /// for good.
     pub fn trust_log(&self) {
         if let Some(member) = self.member() {
             member.votes.accept_loss();

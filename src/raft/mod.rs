@@ -1,47 +1,52 @@
-//! Raft groups: the only module that knows openraft.
+//! Raft groups: replication, leader leases, snapshots and the write-ahead log.
 //!
-//! A [`Group`] replicates opaque payloads (`Bytes`) in order and hands the committed ones to a
-//! [`StateMachine`]. All groups of a node share one write-ahead log, [`SharedLog`]. This module
-//! does not know commands or storage.
+//! A [`Group`] replicates opaque payloads in order, and passes the committed ones to a [`StateMachine`]. Each shard is
+//! a group, and so is the cluster's metadata. This module knows nothing about commands or storage. It is built on
+//! openraft, and no other module may name openraft.
 //!
-//! | part | what it is |
-//! |---|---|
-//! | [`log`] | the shared write-ahead log |
-//! | [`group`], `options` | a group's handle: propose, read gate; what it is opened with |
-//! | `direct` | a group without a bus, which needs no raft core |
-//! | `compaction` | taking a snapshot, and purging the log |
-//! | `archiving` | the log that backups need, and the entry at which an image is taken |
-//! | `joining` | a group that was opened without a bus gets one |
-//! | `role` | the roles of a node in a group |
-//! | [`state_machine`] | openraft's state machine, made of a [`StateMachine`] |
-//! | [`snapshot`] | snapshot files |
-//! | [`network`], `peers` | raft's messages on the bus: the side that asks, the side that answers |
-//! | `notices`, `demand` | when followers hear of commits |
-//! | `wire` | the bytes of these messages |
-//! | `send`, `receive` | snapshots on the bus |
-//! | [`clock`] | the clocks that leases are measured on |
-//! | `lease`, `votes` | when a leader may read without asking; what a voter that forgot something may do |
-//! | `quiescence`, `peers::heartbeats`, `ticks` | idle groups: their state, their coalesced heartbeats, and when raft's clock runs |
-//! | `candidacy`, `election_timer` | when a replica may stand for election |
-//! | `hold` | pauses a leader's state machine for the mark of a backup |
-//! | `tally` | whose votes make a leader |
-//! | `acknowledged` | what the voters have acknowledged, and when it was sent |
-//! | `reads`, `members` | read indexes; voters, learners, and handing leadership over |
-//! | [`rebuild`] | a replica that has lost its files, or its votes |
-//! | [`restored`], `screen` | a replica whose files are an older copy; the peers that raft may talk to |
-//! | `threads`, `async_runtime`, `watch` | the threads, tasks, timers and channels that openraft runs on |
-//! | [`types`], [`codec`] | openraft's type parameters, and their bytes |
+//! # The life of a proposal
+//! In a cluster, `Group::propose` queues the payload for the group's *core*, which is openraft's main task. The core
+//! appends it to the [`SharedLog`], which all groups of a node share so that one write and one sync serve them all
+//! (`log`). It also sends the entry to the followers over the bus (`network`), where `peers` receives it. Once a
+//! majority has the entry, `state_machine` applies it and runs the proposer's callback. All tasks of a group run on one
+//! thread (`threads`).
 //!
-//! # The way of a proposal
-//! In a cluster, `propose` puts the payload into the queue of the group's core, a task of openraft's. The core
-//! appends everything queued to the log with one call, on its own task when the policy is not
-//! `always` (see `log::writer`). When the log reports the entries as flushed, they are committed,
-//! the task of the state machine applies them, and the callback of each runs there.
+//! A standalone server has one voter and needs no core: the proposer appends and applies the entry itself (`direct`). A
+//! core can take over while the group runs (`joining`).
+//!
+//! # Reads
+//! A leader serves reads locally while it holds a lease (`lease`). Otherwise, and on followers, a read first waits for
+//! a read index (`reads`). The leader announces only commits that it has applied (`notices`), so no follower is ahead
+//! of it.
+//!
+//! An idle group *quiesces* (`quiescence`): its timers stop, and one coalesced heartbeat per pair of nodes carries the
+//! followers' promise not to vote, so the lease stays valid.
+//!
+//! # Snapshots
+//! The group's owner decides when to take a snapshot and purge the log (`compaction`). A follower that lacks purged
+//! entries is sent a snapshot (`send`, `receive`). While there is disk space, entries are retained for such followers
+//! (`copies`), for absent voters (`absence`) and for backups (`archiving`).
+//!
+//! # Lost state
+//! Raft assumes that a voter never forgets its vote or an acknowledged entry. A power loss with `appendfsync everysec`,
+//! a corrupt disk or a restored directory breaks that assumption. Such a voter is *untrusted* until a leader has
+//! brought it up to date (`votes`), and elections count its vote under stricter rules (`tally`, `candidacy`). `rebuild`
+//! and `restored` reset or keep such a replica.
 //!
 //! # Invariants
-//! - A full disk never reaches openraft, which would stop the group: the log waits for room, and
-//!   a snapshot that cannot be written is reported to who asked for it.
 //! - The log is purged only up to a snapshot that is on disk.
+//! - A full disk never reaches openraft, which would stop the group. The log waits for space, and a failed snapshot is
+//!   reported to its caller.
+//! - Only the bus decides that a peer is gone. Appends and snapshot transfers wait for a slow peer, unless it blocks a
+//!   purge (`network::appends`).
+//!
+//! # Caveats
+//! - The lease is not openraft's, whose clock stops during a suspend and which does not see coalesced heartbeats. It
+//!   assumes a clock drift below 10%, and is unsafe if a host pauses a virtual machine together with its clocks.
+//! - `ProposeError::Unknown` means that the entry may still be committed.
+//! - Peers are trusted: raft does not tolerate malicious members.
+//!
+//! The protocols are described in `docs/internals/log.md`, `cluster.md`, `snapshots.md` and `slowness.md`.
 
 mod absence;
 mod acknowledged;
@@ -111,7 +116,8 @@ pub use role::Role;
 pub use screen::Screen;
 pub use threads::start_runtime;
 
-/// The bytes that `used_memory` leaves out for raft's preallocated queues: none, because the queues now grow on demand.
+/// Returns the bytes that `used_memory` excludes for raft's preallocated queues. Always 0, because the queues grow on
+/// demand.
 #[doc(hidden)]
 pub fn reserved_bytes() -> u64 {
     0
@@ -119,40 +125,42 @@ pub fn reserved_bytes() -> u64 {
 
 use crate::types::LogIndex;
 
-/// What a group replicates onto.
+/// The state that a group replicates.
 pub trait StateMachine: Send + 'static {
-    /// Applies one committed payload. Called in log order, and in one process life never twice
-    /// for an index. `term` is that of the leader that put the entry into the log.
+    /// Applies one committed payload. Called in log order, and at most once per index in the life of a process. `term`
+    /// is the term of the leader that appended the entry.
     ///
     /// # Errors
-    /// Only this machine's own failures; the group stops.
+    /// Only for local failures of the state machine. An error stops the group.
     fn apply(&mut self, index: LogIndex, term: u64, payload: &Bytes) -> io::Result<()>;
-    /// An entry that carries no payload (blank or membership) was applied.
+    /// Called instead of `apply` for an entry without a payload (a blank or membership entry).
     fn skip(&mut self, index: LogIndex, term: u64) -> io::Result<()>;
-    /// The test for payloads that count as written only when they are on disk, whatever the log's policy is. It runs for every
-    /// appended entry, on leaders and followers.
+    /// Returns a predicate for payloads that must be synced before they count as written, whatever the log's fsync
+    /// policy. The predicate runs for every appended entry, on leaders and followers.
     fn must_sync(&self) -> fn(&[u8]) -> bool {
         |_| false
     }
-    /// Freezes the state as of the last applied entry; the job writes it out without holding
-    /// service up.
+    /// Freezes the state at the last applied entry. The returned job writes it out while entries continue to be
+    /// applied.
     fn begin_snapshot(&mut self) -> io::Result<Box<dyn SnapshotJob>>;
-    /// Freezes the state for another replica, where a snapshot rests on files of this one; `None` where the `newest`, a file and
-    /// where its body begins, can be sent as it is.
+    /// Freezes a self-contained copy of the state for another replica, for use when regular snapshots depend on local
+    /// files. `newest` is the path and body offset of the newest snapshot. Returns `None` if that snapshot can be sent
+    /// as it is.
     fn begin_whole_snapshot(&mut self, newest: Option<(&Path, u64)>) -> io::Result<Option<Box<dyn SnapshotJob>>> {
         let _ = newest;
         Ok(None)
     }
-    /// Replaces the whole state by a snapshot's body, as [`SnapshotJob::write`] wrote it;
-    /// `index` is the last entry it contains, and `term` that entry's. The body begins at `body_offset` and is followed by a
-    /// footer of this layer: the machine's own format has to say where it ends. Blocking; called off
-    /// the runtime's workers.
+    /// Replaces the whole state with a snapshot body written by [`SnapshotJob::write`]. `index` and `term` identify the
+    /// last entry in the snapshot.
+    ///
+    /// The body starts at `body_offset` and is followed by this module's footer, so the state machine's format must
+    /// mark its own end. Blocking; not called on a runtime worker.
     fn restore(&mut self, index: LogIndex, term: u64, body: &Path, body_offset: u64) -> io::Result<()>;
 }
 
 /// The slow part of taking a snapshot.
 pub trait SnapshotJob: Send {
-    /// Writes the snapshot's body. Blocking; called off the runtime's workers. Dropping the job
-    /// without calling this, or after an error, abandons the snapshot.
+    /// Writes the snapshot body. Blocking; not called on a runtime worker. An error, or dropping the job without this
+    /// call, abandons the snapshot.
     fn write(self: Box<Self>, out: &mut dyn io::Write) -> io::Result<()>;
 }

@@ -1,10 +1,10 @@
-//! How openraft reaches the other replicas of a group: over the [`Bus`].
+//! openraft's network layer: sends requests to the other replicas of a group over the [`Bus`].
 //!
-//! A group without a bus has one member, this node, so openraft never asks for a connection. It may get a bus
-//! later (`joining`).
+//! A group without a bus has only this node as a member, so openraft never opens a connection. It may get a bus later
+//! (see `joining`).
 //!
-//! No call has a deadline of its own. openraft uses late answers, a lease counts from the time of sending, and the bus ends
-//! the calls to a peer that is gone. A deadline would only discard slow work and repeat it.
+//! Appends and snapshots have no timeout. openraft can use late responses, the lease counts from the send time, and the
+//! bus fails the calls to a dead peer. A timeout would only discard slow work and repeat it.
 
 mod appends;
 mod voting;
@@ -43,7 +43,7 @@ type RpcError = RPCError<TypeConfig>;
 
 fn rpc_error(error: &BusError) -> RpcError {
     match error {
-        // It replied, or still may: an immediate retry is fine.
+        // The peer is reachable, so openraft may retry without backoff.
         BusError::Timeout | BusError::TooLarge => NetworkError::from_string(error).into(),
         BusError::Unreachable(_)
         | BusError::NoAddress(_)
@@ -56,15 +56,15 @@ fn rpc_error(error: &BusError) -> RpcError {
     }
 }
 
-/// Makes connections over the bus.
+/// Creates openraft's clients for the peers of one group.
 #[derive(Clone)]
 pub(super) struct BusPeers {
     /// Set before the group has a second member.
     pub(super) bus: Arc<OnceLock<Arc<Bus>>>,
     pub(super) group: ShardId,
-    /// Where answers are booked.
+    /// Records acknowledgements for the lease.
     pub(super) gate: Arc<Gate>,
-    /// Not zero while a task waits for heartbeat responses.
+    /// Non-zero while a task is waiting for heartbeat responses.
     pub(super) urgent: Arc<AtomicUsize>,
 }
 
@@ -92,7 +92,7 @@ impl RaftNetworkFactory<TypeConfig> for BusPeers {
     }
 }
 
-/// Another replica of a group.
+/// The client for one other replica of a group.
 pub(super) struct Peer {
     bus: Arc<Bus>,
     screen: Screen,
@@ -103,13 +103,16 @@ pub(super) struct Peer {
     heartbeats: bool,
     gate: Arc<Gate>,
     urgent: Arc<AtomicUsize>,
-    /// Bytes of the append requests of all groups that the node has not answered.
+    /// Bytes of append requests in flight to this peer, across all groups.
     window: Arc<AtomicUsize>,
 }
 
 impl Peer {
-    /// A snapshot of the state as it is now, made for another replica, where the group's own rests on files of this
-    /// node. What it has beyond the group's own is sent again as entries, which are known then.
+    /// Writes a self-contained snapshot of the current state for another replica. Returns `None` if the group's own
+    /// snapshot does not depend on local files and can be sent instead.
+    ///
+    /// The new snapshot may be ahead of the group's own. openraft then sends the entries in between again, and the
+    /// receiver already has them.
     async fn whole_snapshot(&self) -> io::Result<Option<SnapshotFile>> {
         let Some(member) = Registry::of(&self.bus).member(self.group) else { return Ok(None) };
         let begun = member.raft.with_state_machine(|machine| {
@@ -117,7 +120,7 @@ impl Peer {
             Box::pin(std::future::ready(begun))
         });
         let Some((meta, job)) = begun.await.map_err(io::Error::other)?? else { return Ok(None) };
-        // openraft keeps asking for a voter that is down, and each attempt would write the whole shard.
+        // openraft keeps retrying a voter that is down, and each attempt would write the whole shard.
         if self.bus.is_out_of_reach(NodeId(self.node)) {
             return Err(io::Error::new(io::ErrorKind::NotConnected, "no copy is made while the node is unreachable"));
         }
@@ -128,7 +131,7 @@ impl Peer {
         blocking(write).await?.map(Some)
     }
 
-    /// A vote or a leadership transfer. The call also ends with the group.
+    /// Sends a vote or leadership transfer request. Fails if the group stops before the response arrives.
     async fn call(&self, service: u8, body: Vec<u8>) -> Result<Bytes, BusError> {
         self.check_screen()?;
         let call = self.bus.start_call(&self.target, Class::Raft, service, self.group, body.into(), Urgency::Now)?;
@@ -164,7 +167,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // openraft reads a closed stream to its end, and holds the group's log meanwhile. A slow peer must not delay a reopening.
+        // openraft drains a closed stream while it still holds the group's log. End the stream with the group, so that
+        // a slow peer cannot delay reopening.
         let stopped = self.gate.wait_stopped();
         let stream: BoxStream<'s, _> = if self.heartbeats {
             Box::pin(Appends::new(self, input).take_until(stopped))
@@ -198,7 +202,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        // openraft goes on behind this entry, whatever the copy that is made for the other has besides.
+        // openraft resumes replication after this index, even if the snapshot actually sent contains more.
         let contained = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let member = Registry::of(&self.bus).member(self.group);
         let sending = member.map(|member| member.copies.send(self.node, contained));

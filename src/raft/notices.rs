@@ -1,9 +1,11 @@
-//! Commit notices: append requests without entries, which only tell a follower of a commit.
+//! Commit notices: append requests without entries, which only announce a commit to a follower.
 //!
-//! A notice costs a round trip, and the next entry tells the same. So a group may let its notices wait for
-//! [`COMMIT_NOTICE_DELAY`], and one that an entry catches up with is never sent. A notice that a follower is known to wait for is
-//! not delayed. In any group a notice also waits until the leader has applied the entry, because it cannot tell more
-//! ([`told_commit`]). The end of the stream ends all waiting.
+//! A notice costs a round trip, and the next entry carries the same information. So a group may delay notices by
+//! [`COMMIT_NOTICE_DELAY`], and drops a notice if an entry follows in that time. A notice that a follower is waiting
+//! for is not delayed.
+//!
+//! In every group, a notice also waits until the leader has applied the entry, because the leader announces only
+//! applied commits ([`told_commit`]). When the stream ends, a pending notice is sent at once.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,9 +23,11 @@ use super::wire;
 use crate::limits::COMMIT_NOTICE_DELAY;
 use crate::types::{LogIndex, NodeId};
 
-/// The commit that a request tells of. What is committed counts elsewhere when this leader has applied it: no replica shows what a read
-/// here may miss. Before it has applied an entry of its own term nobody reads here, and voters that have lost entries wait for that
-/// term's first commit.
+/// Returns the commit to announce in a request.
+///
+/// The leader announces only commits that it has applied, so that no follower exposes a write which a read on the
+/// leader could miss. The limit does not apply until the leader has applied an entry of its own term: it serves no
+/// reads before that, and voters that lost entries are waiting for the term's first commit.
 pub(super) fn told_commit(request: &wire::Append, applied: Option<LogId>) -> Option<LogId> {
     let serves = applied.is_some_and(|id| id.leader_id.term == request.vote.leader_id.term);
     if !serves {
@@ -31,24 +35,25 @@ pub(super) fn told_commit(request: &wire::Append, applied: Option<LogId>) -> Opt
     }
     let told = request.leader_commit.min(applied);
     let reaches = request.last_log_id();
-    // A voter that has what its leader calls committed takes itself to lack nothing (`votes::Progress`).
+    // A voter that reaches the announced commit concludes that it has caught up (`votes::Progress`). Announce nothing
+    // if that conclusion would be wrong.
     if reaches >= told && reaches < request.leader_commit { None } else { told }
 }
 
-/// A notice that is not sent yet.
+/// A notice that has not been sent yet.
 struct Held {
     request: wire::Append,
     is_delayed: bool,
     applied: Option<oneshot::Receiver<()>>,
 }
 
-/// The requests for one follower, without the notices that later requests make superfluous.
+/// The stream of requests to one follower, without the notices that later requests make redundant.
 pub(super) struct Paced<S> {
-    /// `None` after its end.
+    /// `None` once the input has ended.
     input: Option<S>,
     gate: Arc<Gate>,
     follower: NodeId,
-    /// The first request of a stream may be a probe, for whose answer openraft waits.
+    /// The first request is never delayed: it may be a probe whose response openraft is waiting for.
     is_first: bool,
     told: Option<LogIndex>,
     held: Option<Held>,
@@ -61,7 +66,7 @@ impl<S> Paced<S> {
         Self { input: Some(input), gate, follower, is_first: true, told: None, held: None, delay }
     }
 
-    /// A notice that replaces another keeps its deadline.
+    /// Holds a notice back. If it replaces a pending notice, the earlier deadline is kept.
     fn hold(&mut self, request: wire::Append) {
         let is_delayed = match &self.held {
             Some(held) => held.is_delayed,
@@ -74,7 +79,7 @@ impl<S> Paced<S> {
         self.held = Some(Held { request, is_delayed, applied: None });
     }
 
-    /// Ready when the notice that is held has to be sent.
+    /// Returns `Ready` when the pending notice must be sent.
     fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(held) = &mut self.held else { return Poll::Pending };
         if held.is_delayed
@@ -154,7 +159,7 @@ mod tests {
         wire::Append { entries: vec![Entry { log_id: id(index), payload: EntryPayload::Blank }], ..notice(index - 1) }
     }
 
-    /// A stream that has sent entry 2, of a leader that has applied it.
+    /// A leader that has sent and applied entry 2.
     struct Leader {
         gate: Arc<Gate>,
         requests: mpsc::UnboundedSender<wire::Append>,
@@ -173,7 +178,7 @@ mod tests {
             leader
         }
 
-        /// The next request that is sent: after how long, its number of entries, and its commit.
+        /// Feeds in `requests`, and returns the delay, entry count and commit index of the next request that is sent.
         async fn offer<const N: usize>(&mut self, requests: [wire::Append; N]) -> Option<(Duration, usize, u64)> {
             requests.into_iter().for_each(|request| self.requests.send(request).unwrap());
             let begun = Instant::now();

@@ -1,4 +1,4 @@
-//! What a group is opened with.
+//! Options for opening a group.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,24 +9,24 @@ use crate::bus::Bus;
 use crate::limits::LOG_TAIL_KEPT_ENTRIES;
 use crate::types::{NodeId, ShardId};
 
-/// How fast a group notices that its leader is gone.
+/// The timeouts that determine how quickly a group detects a failed leader.
 ///
-/// A follower that has heard its leader waits for `election_max_ms`, in which it votes for nobody else, and then
-/// for a random time between `election_min_ms` and `election_max_ms`, before it wants to lead.
+/// After hearing from its leader, a follower votes for no other node for `election_max_ms`. It then waits a random time
+/// between `election_min_ms` and `election_max_ms` before it starts an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Time between two heartbeats.
     pub heartbeat_ms: u64,
-    /// Shortest time before a follower wants to lead.
+    /// The minimum election timeout.
     pub election_min_ms: u64,
-    /// Longest; also the time for which a voter is true to a leader it has heard.
+    /// The maximum election timeout. Also the time for which a voter rejects other candidates after hearing from a
+    /// leader.
     pub election_max_ms: u64,
 }
 
 impl Default for Timing {
-    /// Service is back about a second after a leader was killed: 600 ms of faith in it, less the 75 that have
-    /// passed on average since its last heartbeat, 400 until the first of two followers wants to lead, and two
-    /// rounds of votes. Four heartbeats may be lost before that, and a lease of 540 ms spans three.
+    /// Gives a failover time of about one second: the 600 ms promise to the old leader, minus on average 75 ms since
+    /// its last heartbeat, plus about 400 ms until the first of two followers stands, plus two rounds of votes. Four
+    /// heartbeats may be lost without an election, and the 540 ms lease spans three.
     fn default() -> Self {
         Timing { heartbeat_ms: 150, election_min_ms: 300, election_max_ms: 600 }
     }
@@ -38,28 +38,25 @@ impl Timing {
     }
 }
 
-/// What a group needs to have peers.
+/// Options for a group that can have peers.
 #[derive(Clone)]
 pub struct ClusterOptions {
-    /// The node's bus.
     pub bus: Arc<Bus>,
-    /// The timers. The same on all nodes: leases rest on it.
+    /// Must be the same on all nodes, because leases depend on it.
     pub timing: Timing,
-    /// Ask whether an election could be won before beginning it, so that a node that was cut off does not
-    /// unseat a leader when it returns.
+    /// Enables pre-vote, so that a partitioned node does not depose the leader when it returns.
     pub pre_vote: bool,
-    /// Keep quiet after a start for as long as another's lease may rest on what was said before. Off only to
-    /// show in a test why it is needed.
+    /// After a restart, do not vote until any lease that relies on this voter has expired. Only tests disable this, to
+    /// show that it is needed.
     pub quiet_after_start: bool,
-    /// Entries that this node has confirmed may be missing although its log does not know of them: the log was deleted.
-    /// Its vote counts only with others until it has caught up with a leader. After a power loss the log knows by itself.
+    /// Acknowledged entries may be missing because the log was deleted, which the log cannot detect (unlike a power
+    /// loss). The voter is then untrusted until it has caught up with a leader.
     pub may_have_lost: bool,
-    /// Entries that stay in the log behind a snapshot, for replicas that are a little behind.
+    /// The number of entries before the snapshot that are kept for slightly lagging replicas.
     pub log_tail_entries: u64,
 }
 
 impl ClusterOptions {
-    /// The defaults.
     pub fn new(bus: Arc<Bus>) -> Self {
         Self {
             bus,
@@ -72,16 +69,13 @@ impl ClusterOptions {
     }
 }
 
-/// What a group is opened with.
 pub struct GroupOptions {
-    /// The shard that the group replicates; its number in the log.
+    /// The shard that the group replicates. Also identifies the group in the shared log.
     pub id: ShardId,
-    /// This node.
     pub node: NodeId,
-    /// The directory of the group's snapshots; made if need be.
+    /// The directory for the group's snapshots. Created if it does not exist.
     pub dir: PathBuf,
-    /// The node's log.
     pub log: Arc<SharedLog>,
-    /// `None`: this node is the only member, until [`Group::join`](super::Group::join).
+    /// `None` makes this node the only member, until [`Group::join`](super::Group::join) is called.
     pub cluster: Option<ClusterOptions>,
 }

@@ -1,4 +1,4 @@
-//! The groups of this node, as other nodes reach them: raft's services on the bus.
+//! The receiving side of raft's messages: bus handlers, and the registry of this node's groups.
 
 mod heartbeats;
 
@@ -29,12 +29,14 @@ use crate::ordered::VecMap;
 use crate::runtime::spawn_on;
 use crate::types::{NodeId, ShardId};
 
-/// The answer for a group whose replica here is damaged. Released nodes match this text, so it must not change.
+/// The error response for a group whose local replica is damaged. Released versions match this text, so it must not
+/// change.
 pub(super) const DAMAGED: &str = "this node's replica of the group is damaged";
-/// The answer of a replica that is not to lead ([`set_unfit`](super::Group::set_unfit)). Released nodes match it too.
+/// The error response of a replica that must not lead ([`set_unfit`](super::Group::set_unfit)). Released versions match
+/// this text too.
 pub(super) const UNFIT: &str = "this replica's state is not what the log leads to";
 
-/// One replica, as the bus's services and the group's own tasks see it.
+/// The state of one replica that the bus's handlers and the group's tasks share.
 pub(crate) struct Member {
     pub(super) id: ShardId,
     pub(super) node: NodeId,
@@ -44,22 +46,23 @@ pub(crate) struct Member {
     pub(super) gate: Arc<Gate>,
     pub(super) votes: Votes,
     pub(super) election_timer: Mutex<ElectionTimer>,
-    /// What others say to this node as a candidate, and when it asks whether it could be one.
+    /// The responses to this node's vote requests. `pre_tally` holds the responses to its pre-vote requests.
     pub(super) tally: Tally,
     pub(super) pre_tally: Tally,
     pub(super) reads: ReadIndex,
     pub(super) receiver: Arc<tokio::sync::Mutex<Receiver>>,
-    /// What of the log is held for replicas that were sent a copy.
+    /// The replicas for which the log is retained because they were sent a snapshot.
     pub(super) copies: Arc<Copies>,
 }
 
 impl Member {
-    /// Waits until this node leads and has committed an entry of its term: then nobody has anything that it lacks.
+    /// Marks the log as trusted once this node is the leader and has applied an entry of its term. From then on, it has
+    /// every committed entry.
     pub(super) async fn trust_as_leader(member: Weak<Self>, gate: Arc<Gate>) {
         loop {
             let changed = gate.changed.notified();
             tokio::pin!(changed);
-            // From here on a change is not missed.
+            // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
             let Some(member) = member.upgrade().filter(|member| member.votes.is_in_doubt()) else { return };
             if gate.is_open() {
@@ -76,31 +79,33 @@ impl Member {
         }
     }
 
-    /// The log may be missing entries no more.
+    /// Marks the log as complete, and enables elections.
     pub(super) fn trust(&self) -> std::io::Result<()> {
         self.votes.trust()?;
         self.allow_elections();
         Ok(())
     }
 
-    /// Whether this replica has applied an entry in whose place its leader has another. Raft rules that out, unless
-    /// an operator accepted the loss of entries: then a leader may be elected that lacks what this replica has applied.
-    /// openraft compares nothing below the commit index, and would continue from there.
+    /// Returns whether this replica has applied an entry that differs from the leader's entry at the same index.
+    ///
+    /// Raft rules this out, unless an operator has accepted data loss: a leader may then be elected that lacks applied
+    /// entries. openraft does not compare entries below the commit index, so it would not notice.
     async fn contradicts(&self, request: &wire::Append) -> bool {
         let Some(applied) = self.gate.last_applied() else { return false };
         let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
-        // If this one is the same, so are all before it.
+        // If this entry matches, all earlier entries match too.
         let Some(theirs) = ids.take_while(|id| id.index <= applied.0).last() else { return false };
         if self.gate.applied_id() == Some(theirs) {
             return false;
         }
-        // A leader of before may well have other entries.
+        // A deposed leader may legitimately have different entries.
         if self.votes.vote().is_some_and(|vote| request.vote.leader_id < vote.leader_id) {
             return false;
         }
         let is_other = self.raft.with_raft_state(move |state| match state.log_ids.get(theirs.index) {
             Some(ours) => ours != theirs,
-            // It was purged. Leaders follow each other along a log: a node that has a later one there has another entry at our purge too.
+            // The entry was purged. Leader IDs never decrease along a log, so if the sender's entry has a later leader
+            // than our last purged entry, the logs also differ at that purged entry.
             None => state
                 .log_ids
                 .purged()
@@ -138,7 +143,8 @@ impl Member {
         };
         let answer = self.raft.vote(request).await.map_err(text)?;
         if answer.vote_granted {
-            // The other may lead as soon as it hears this, and the task that watches leadership may be late.
+            // The candidate may become leader as soon as it gets this response, and `watch_leadership` may run too
+            // late.
             self.gate.give_way();
         }
         Ok(answer)
@@ -151,13 +157,14 @@ impl Member {
         self.raft.pre_vote(request).await.map_err(text)
     }
 
-    /// Answers as openraft does while it is true to a leader. A pre-vote changes nothing, and tells the vote and the end of the log.
+    /// Rejects a vote request as openraft does while a leader's lease is valid. The pre-vote changes nothing; it only
+    /// fetches the current vote and the last log ID.
     async fn refuse(&self, request: wire::VoteCall) -> Result<wire::VoteAnswer, String> {
         let answer = self.raft.pre_vote(request).await.map_err(text)?;
         Ok(wire::VoteAnswer::new(answer.vote, answer.last_log_id, false))
     }
 
-    /// Votes, and says what the vote is worth.
+    /// Handles a vote request. The response also says whether this voter may have lost entries.
     async fn ballot(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         let ballot = self.begin_ballot()?;
@@ -165,7 +172,7 @@ impl Member {
         Ok(wire::ballot(&ballot(answer)).into())
     }
 
-    /// Says whether it would vote, and what the vote would be worth.
+    /// Like `ballot`, for a pre-vote request.
     async fn pre_ballot(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         let ballot = self.begin_ballot()?;
@@ -173,7 +180,7 @@ impl Member {
         Ok(wire::ballot(&ballot(answer)).into())
     }
 
-    /// What this voter's answer is worth is decided before it is given: it may only become worth more meanwhile.
+    /// Captures this voter's standing before it votes. That is safe, because the standing can only improve in between.
     fn begin_ballot(&self) -> Result<impl FnOnce(wire::VoteAnswer) -> wire::Ballot + use<>, String> {
         if let Some(why) = self.votes.silence() {
             return Err(why.to_owned());
@@ -182,7 +189,8 @@ impl Member {
         Ok(move |answer| wire::Ballot { standing, accepts_loss, answer })
     }
 
-    /// A vote for a candidate of an earlier version, which counts each like any other.
+    /// Handles a vote request from an older version, which counts all votes equally. An untrusted voter must therefore
+    /// refuse.
     async fn vote(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_vote(&incoming.payload, self.votes.vote()).map_err(text)?;
         if let Some(why) = self.votes.refusal() {
@@ -196,7 +204,7 @@ impl Member {
         if let Some(why) = self.votes.refusal() {
             return Err(why.to_owned());
         }
-        // Of term 0 is only the question whether this replica could lead. It votes all the same.
+        // Term 0 is used only to ask whether this replica can lead. An unfit replica still votes.
         if request.vote.leader_id.term == 0 {
             if self.gate.unfit.load(Acquire) {
                 return Err(UNFIT.to_owned());
@@ -207,7 +215,7 @@ impl Member {
         Ok(wire::vote_answer(&answer).into())
     }
 
-    /// A node that cannot dial the others can follow, but cannot ask for votes.
+    /// Fails unless this node can connect to a majority. Such a node can follow, but cannot request votes.
     async fn check_way_to_majority(&self) -> Result<(), String> {
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().get_joint_config().clone());
         let is_reached = |voter: &&u64| **voter == self.node.0 || !self.bus.is_out_of_reach(NodeId(**voter));
@@ -220,18 +228,20 @@ impl Member {
         Err("this node has no connection to a majority".to_owned())
     }
 
-    /// Has the bus dial a node again. It dials only for a call, and a follower does not call other followers.
+    /// Makes the bus reconnect to a node. The bus dials only for a call, and followers do not otherwise call each
+    /// other.
     fn dial(&self, node: NodeId) {
         let vote = Vote { leader_id: LeaderId { term: 0, node_id: self.node.0 }, committed: false };
         let question = wire::vote(&wire::VoteCall::new(vote, None)).into();
-        // The question changes nothing, and its answer does not matter.
+        // The request has no effect, and its response is ignored.
         drop(self.bus.start_call(&node.into(), Class::Raft, services::PRE_BALLOT, self.id.0, question, Urgency::Now));
     }
 
     async fn transfer_leader(self: Arc<Self>, incoming: Incoming) -> Answer {
         let request = wire::read_transfer(&incoming.payload).map_err(text)?;
         spawn_on(self.bus.runtime(), Arc::clone(&self).stand_by(*request.from_leader()));
-        // openraft would shorten the election timeout of the other voters, and they would compete with the successor.
+        // Only the successor passes the request on. On other voters, openraft would shorten the election timeout, and
+        // they would compete with the successor.
         if *request.to_node_id() == self.node.0 {
             self.succeed(request).await?;
         }
@@ -249,26 +259,26 @@ fn text(error: impl Display) -> String {
     error.to_string()
 }
 
-/// The groups of one node, by id.
+/// The open groups of this node, by ID.
 #[derive(Default)]
 pub(crate) struct Registry {
-    /// Weak: a group that is dropped is gone.
+    /// Weak references, so that the registry does not keep a dropped group alive.
     members: RwLock<HashMap<u32, Weak<Member>>>,
-    /// Groups that could not be opened at the last attempt, because their files are damaged.
+    /// Groups whose last attempt to open failed because their files are damaged.
     damaged: Mutex<BTreeSet<u32>>,
     screen: Screen,
     windows: Mutex<VecMap<NodeId, Arc<AtomicUsize>>>,
 }
 
 impl Screen {
-    /// The screen of the node that has this bus.
+    /// Returns the screen of the node that owns `bus`.
     pub fn of(bus: &Bus) -> Self {
         Registry::of(bus).screen.clone()
     }
 }
 
-/// Notes whether this node's replica of a group is damaged, so that it cannot be opened. Candidates are told, since what is in it
-/// counts no more where an operator accepts a loss. It holds until the group is opened.
+/// Records whether the local replica of a group is too damaged to open. Candidates are informed, because a damaged
+/// replica does not block an election once an operator has accepted data loss. Opening the group clears the flag.
 pub(crate) fn note_damage(bus: &Bus, group: ShardId, is_damaged: bool) {
     let registry = Registry::of(bus);
     let mut damaged = registry.damaged.lock();
@@ -280,7 +290,7 @@ pub(crate) fn note_damage(bus: &Bus, group: ShardId, is_damaged: bool) {
 }
 
 impl Registry {
-    /// The registry of a node; the first use registers raft's services.
+    /// Returns the node's registry. The first call registers raft's services on the bus.
     pub(super) fn of(bus: &Bus) -> Arc<Self> {
         let attached = bus.attachment.get_or_init(|| {
             let registry = Arc::new(Self::default());
@@ -333,7 +343,7 @@ impl Registry {
         })
     }
 
-    /// The count of bytes in append requests that a node has not answered.
+    /// Returns the counter of append request bytes in flight to `node`.
     pub(super) fn window(&self, node: NodeId) -> Arc<AtomicUsize> {
         Arc::clone(self.windows.lock().entry(node).or_default())
     }
@@ -346,7 +356,7 @@ impl Registry {
         self.members.read().get(&group).and_then(Weak::upgrade)
     }
 
-    /// A group of a number takes the place of one before it.
+    /// Registers a group, replacing any earlier group with the same ID.
     pub(super) fn add(&self, member: &Arc<Member>) {
         self.members.write().insert(member.id.0, Arc::downgrade(member));
         self.damaged.lock().remove(&member.id.0);

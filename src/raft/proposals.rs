@@ -1,7 +1,8 @@
-//! A leader's proposals in flight, and the reads that must not overtake them.
+//! Tracks a leader's proposals in flight, so that reads after an outage do not overtake them.
 //!
-//! A leader that was cut off can keep its term, and commit entries whose clients were told long ago that the outcome is unknown.
-//! Those clients read to find out. So reads wait for such entries, as they wait for the first entry of a new leader.
+//! A partitioned leader can keep its term, and later commit entries whose clients already got an "outcome unknown"
+//! error. Those clients may read to learn the outcome. So reads wait for such entries, as they wait for the first entry
+//! of a new leader.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -13,7 +14,7 @@ use tokio::sync::Notify;
 #[derive(Default)]
 pub(super) struct Proposals {
     counts: Mutex<Counts>,
-    /// The proposals for which reads wait. Changed only under the lock.
+    /// The number of proposals that reads are waiting for. Changed only while `counts` is locked.
     overdue: AtomicUsize,
     settled: Notify,
 }

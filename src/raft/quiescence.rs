@@ -1,15 +1,19 @@
-//! An idle group quiesces: raft's clock is paused on all its replicas (`ticks`), and one message for each pair of nodes takes the
-//! place of its heartbeats (`peers::heartbeats`). openraft knows nothing of this, so what a heartbeat does there is done here.
+//! Quiescence of idle groups.
 //!
-//! **The promise.** A follower that accepts a coalesced heartbeat neither grants a vote nor asks for one for one longest election
-//! timeout, unless that leader hands over. That is the promise of any heartbeat, so the leader's lease goes on (`lease`).
-//! A follower accepts only if its written vote is for that leader, and no vote is in progress that could change it.
+//! An idle group pauses raft's timers on all replicas (`ticks`). One coalesced heartbeat per pair of nodes replaces its
+//! heartbeats (`peers::heartbeats`). openraft does not see these, so this module reproduces the effects of a heartbeat.
 //!
-//! **The election timer.** A follower's clock runs again when an election is due, counted from the last coalesced heartbeat.
-//! openraft then stands for election immediately, unless it has had ordinary heartbeats since.
+//! **The promise.** A follower that accepts a coalesced heartbeat neither grants nor requests a vote for the maximum
+//! election timeout, unless that leader transfers leadership. An ordinary heartbeat gives the same promise, so the
+//! lease stays valid (`lease`). A follower accepts only if its stored vote is for that leader and no vote is in
+//! progress that could change it.
 //!
-//! **The leader** quiesces while every follower accepts. Otherwise its clock runs, and ordinary heartbeats find out what is wrong.
-//! openraft refuses entries when its own lease has lapsed, so the first proposal waits for a round of ordinary heartbeats.
+//! **The election timer.** A follower's timers resume when an election is due, counted from the last coalesced
+//! heartbeat. openraft then starts an election at once, unless ordinary heartbeats have arrived since.
+//!
+//! **The leader** stays quiescent while every follower accepts. Otherwise it resumes ordinary heartbeats. openraft
+//! rejects entries once its own lease has expired, so the first proposal after quiescence waits for a round of ordinary
+//! heartbeats.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,13 +25,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::types::{LeaderId, LogId, Vote};
 
-/// The state of one replica.
 #[derive(Default)]
 pub(super) struct Quiescence {
     state: Mutex<State>,
     /// This replica has quiesced as the leader, and has not renewed openraft's lease since.
     is_stale: AtomicBool,
-    /// The replica has quiesced or woken.
+    /// Notified when the replica quiesces or wakes.
     pub(super) changed: Notify,
 }
 
@@ -36,14 +39,14 @@ struct State {
     /// The leader under which this replica is quiescent, which may be itself.
     under: Option<LeaderId>,
     promised_until: Option<Instant>,
-    /// The latest leader that has been given a promise.
+    /// The newest leader that has received a promise.
     promised_to: Option<LeaderId>,
     votes_in_progress: usize,
-    /// On a leader: its last entry, and since when it is known to be the last.
+    /// On a leader: its last entry, and when that entry was first seen to be the last.
     idle: Option<(LogId, Instant)>,
 }
 
-/// A vote is being granted or asked for, until this is dropped.
+/// A guard that marks a vote as in progress, whether it is being granted or requested.
 pub(super) struct Voting<'a>(&'a Quiescence);
 
 impl Drop for Voting<'_> {
@@ -53,15 +56,15 @@ impl Drop for Voting<'_> {
 }
 
 impl Quiescence {
-    /// Whether the replica is quiescent under this leader.
     pub(super) fn is_under(&self, leader: LeaderId) -> bool {
         self.state.lock().under == Some(leader)
     }
 
-    /// `None` while a promise forbids the vote. `transfer_from` is the leader that has asked for this election, if any.
+    /// Marks a vote as in progress, or returns `None` if a promise forbids voting. `transfer_from` is the leader that
+    /// requested this election, if any.
     pub(super) fn begin_vote(&self, transfer_from: Option<Vote>) -> Option<Voting<'_>> {
         let mut state = self.state.lock();
-        // A delayed transfer by an earlier leader says nothing about the lease of the current one.
+        // A delayed transfer request from an earlier leader must not override the promise to the current leader.
         let is_released = transfer_from.is_some_and(|vote| Some(vote.leader_id) >= state.promised_to);
         if !is_released && state.promised_until.is_some_and(|until| Instant::now() < until) {
             return None;
@@ -70,7 +73,8 @@ impl Quiescence {
         Some(Voting(self))
     }
 
-    /// Quiesces as a follower, and returns whether it did. No vote begins or ends while `follows` is asked.
+    /// Quiesces as a follower if no vote is in progress and `follows` returns true. Returns whether it did. No vote can
+    /// begin or end while `follows` runs.
     pub(super) fn follow(&self, leader: LeaderId, until: Instant, follows: impl FnOnce() -> bool) -> bool {
         let mut state = self.state.lock();
         let accepts = state.votes_in_progress == 0 && follows();
@@ -80,7 +84,7 @@ impl Quiescence {
         accepts
     }
 
-    /// For how long this leader's log has ended with an entry.
+    /// Returns how long `last` has been the last entry of this leader's log.
     pub(super) fn idle_for(&self, last: LogId, now: Instant) -> Duration {
         let mut state = self.state.lock();
         let since = state.idle.filter(|(id, _)| *id == last).map_or(now, |(_, since)| since);
@@ -107,19 +111,19 @@ impl Quiescence {
         }
     }
 
-    /// Lets the clock run, if this replica, on the node `own`, has quiesced as the leader.
+    /// Resumes the timers if this replica is a quiescent leader. `own` is this node's ID.
     pub(super) fn wake_leader(&self, own: u64) {
         if self.state.lock().under.take_if(|leader| leader.node_id == own).is_some() {
             self.changed.notify_one();
         }
     }
 
-    /// Whether a new entry has to wait for a round of ordinary heartbeats.
+    /// Returns whether a new entry must wait for a round of ordinary heartbeats.
     pub(super) fn is_stale(&self) -> bool {
         self.is_stale.load(Relaxed)
     }
 
-    /// Wakes the leader on the node `own` for a new entry. `renew` is a round of ordinary heartbeats.
+    /// Wakes the leader for a new entry. `own` is this node's ID, and `renew` performs a round of ordinary heartbeats.
     pub(super) async fn wake_for_entry(&self, own: u64, renew: impl Future) {
         self.state.lock().idle = None;
         self.wake_leader(own);
@@ -128,11 +132,11 @@ impl Quiescence {
         self.is_stale.store(state.under.is_some_and(|leader| leader.node_id == own), Relaxed);
     }
 
-    /// Wakes the replica when its promise has run out and an election timeout has passed.
+    /// Wakes the replica once its promise has expired and a further election timeout has passed.
     pub(super) async fn wake_after_silence(&self, election_timeout: impl Fn() -> Duration) {
         let promised_until = || self.state.lock().promised_until;
         while let Some(until) = promised_until() {
-            // Not one sleep: the groups of a leader share this instant, so a thread wakes once for all of them.
+            // Sleep in two steps. All groups of one leader share `until`, so their thread wakes only once for them.
             sleep_until(until).await;
             if promised_until() == Some(until) {
                 sleep_until(until + election_timeout()).await;

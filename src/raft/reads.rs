@@ -1,12 +1,14 @@
-//! Reads that do not rest on the lease: an index that has to be applied first.
+//! Read indexes: linearizable reads that first wait for a log index to be applied.
 //!
-//! A leader asks a quorum whether it still leads and returns its commit index: who has applied that sees
-//! everything that was acknowledged before the question. A follower asks the leader, which answers immediately while
-//! its lease lasts, with the last entry that its machine was given. Either way one round serves everybody who asked before
-//! it began, and only one is in flight at a time. The heartbeats of such a round are not held back for others.
+//! A leader confirms its leadership with a quorum and returns its commit index. A replica that has applied that index
+//! sees every write acknowledged before the request. A follower asks the leader, which responds at once while its lease
+//! is valid, with the last entry passed to its state machine.
 //!
-//! What a state shows may depend on the time: keys expire. So the leader's answer says what time it is for its state, and those
-//! who asked for it read with that, whatever the follower's clock says.
+//! In both cases only one round is in flight at a time, and it serves all callers that arrived before it started. The
+//! heartbeats of such a round are sent without the usual batching delay.
+//!
+//! Reads depend on the time, because keys expire. So the leader also returns the time of its state, and the follower
+//! reads with that time instead of its own clock.
 
 use std::future::Future;
 use std::sync::atomic::AtomicUsize;
@@ -26,35 +28,31 @@ use crate::bus::{BusError, Class, Target, services};
 use crate::runtime::spawn_on;
 use crate::types::{LogIndex, NodeId};
 
-/// How long a follower waits for the leader's answer, and a leader for a quorum's.
+/// How long a follower waits for the leader's response, and a leader for a quorum.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a read cannot be linearizable now. Nothing was read.
+/// Why a linearizable read is not possible now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This node does not lead.
     #[error("this node does not lead the shard")]
     NotLeader {
-        /// Who does, if known.
         leader: Option<NodeId>,
     },
-    /// Too few voters answered in time.
     #[error("a majority of the shard's replicas cannot be reached")]
     NoQuorum,
-    /// The leader gave no answer.
+    /// The leader did not return a read index, or the index was not applied in time.
     #[error("cannot query the shard's leader: {0}")]
     Leader(BusError),
-    /// The group has ended.
     #[error("the shard has stopped")]
     Stopped,
 }
 
-/// What has to be applied before a read is linearizable.
+/// The point in the log that a linearizable read must wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadPoint {
-    /// The last entry that has to be.
+    /// The index that must be applied first.
     pub index: LogIndex,
-    /// What time it is for the read, in ms, if the leader tells: no entry behind that one has an earlier time.
+    /// The time to use for the read, if the leader supplied one. No entry after `index` has an earlier time.
     pub time_ms: Option<i64>,
 }
 
@@ -66,7 +64,7 @@ impl From<LogIndex> for ReadPoint {
 
 type Outcome = Result<ReadPoint, ReadError>;
 
-/// Who waits for the next round, of one kind of question.
+/// Batches concurrent read index requests of one kind into rounds.
 #[derive(Default)]
 struct Rounds(Mutex<Waiting>);
 
@@ -113,27 +111,25 @@ impl Rounds {
     }
 }
 
-/// The rounds of one replica.
 #[derive(Default)]
 pub(super) struct ReadIndex {
     own: Rounds,
     remote: Rounds,
-    /// Quorum checks in flight. While there are any, the network sends heartbeats immediately.
+    /// The number of quorum checks in flight. While it is non-zero, heartbeats are sent without batching.
     pub(super) urgent: Arc<AtomicUsize>,
-    /// Tells the time of the state here, in ms.
     pub(super) time: OnceLock<StateTime>,
 }
 
-/// Tells the time of a state, in ms.
+/// Returns the current time of the local state machine, in ms.
 pub(super) type StateTime = Box<dyn Fn() -> i64 + Send + Sync>;
 
 impl ReadIndex {
-    /// `urgent` is shared with the group's connections.
+    /// `urgent` is shared with the group's network clients.
     pub(super) fn new(urgent: Arc<AtomicUsize>) -> Self {
         Self { urgent, ..Self::default() }
     }
 
-    /// As the leader.
+    /// Confirms this node's leadership with a quorum, and returns the read index.
     pub(super) async fn of_leader(&self, member: &Arc<Member>) -> Outcome {
         self.own.join(member, |member| &member.reads.own, ask_quorum).await
     }
@@ -147,11 +143,11 @@ async fn ask_quorum(member: Arc<Member>) -> Outcome {
     member.reads.urgent.fetch_add(1, Relaxed);
     let asked = tokio::time::timeout(ROUND_TIMEOUT, confirmed_by_quorum(&member)).await;
     member.reads.urgent.fetch_sub(1, Relaxed);
-    // Waiters for the next round must not wait on a round that gets no response.
+    // The timeout keeps a round without responses from blocking the next round.
     asked.unwrap_or(Err(ReadError::NoQuorum))
 }
 
-/// Asks openraft for the index, which it gives when a quorum has answered a request that was sent after the question.
+/// Gets the read index from openraft, which returns it once a quorum has acknowledged a request sent after this call.
 async fn confirmed_by_quorum(member: &Member) -> Outcome {
     if member.gate.leader_term.load(SeqCst) != 0 {
         member.gate.hold_reads_after_outage();
@@ -174,7 +170,7 @@ async fn ask_leader(member: Arc<Member>) -> Outcome {
         return member.leader_read_point().await;
     }
     let target = Target::Node(leader);
-    // That there is something asks for the time.
+    // A non-empty payload requests the leader's time too.
     let payload = bytes::Bytes::from_static(&[1]);
     let asked = member.bus.call(&target, Class::Raft, services::READ_INDEX, member.id.0, payload, ROUND_TIMEOUT);
     let answer = asked.await.map_err(ReadError::Leader)?;
@@ -184,7 +180,8 @@ async fn ask_leader(member: Arc<Member>) -> Outcome {
 }
 
 impl Member {
-    /// The lease tells, or a quorum. The time is read first: entries behind the index may have any time from then on.
+    /// Returns the leader's read point, from the lease or else from a quorum. The time is read before the index, so
+    /// that no later entry has an earlier time.
     pub(super) async fn leader_read_point(self: &Arc<Self>) -> Outcome {
         let time_ms = self.reads.time.get().map(|time| time());
         Ok(ReadPoint { time_ms, ..self.leader_read_index().await? })
@@ -192,7 +189,7 @@ impl Member {
 
     async fn leader_read_index(self: &Arc<Self>) -> Outcome {
         if self.gate.admits_reads() {
-            // Everything that was acknowledged was given to the machine first, which answers clients before the entry counts
+            // Use the last entry passed to the state machine, because clients get their replies before the entry counts
             // as applied.
             return Ok(self.gate.last_given().unwrap_or_default().into());
         }
@@ -201,28 +198,22 @@ impl Member {
 }
 
 impl Group {
-    /// Confirms with a quorum, now, that this node leads, and returns the index that has to be applied before
-    /// a read is linearizable ([`Group::wait_applied`]). Calls at the same time share a round.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
+    /// Confirms with a quorum that this node is the leader, and returns the index that must be applied before a read is
+    /// linearizable ([`Group::wait_applied`]). Concurrent calls share a round.
     pub async fn read_index(&self) -> Result<LogIndex, ReadError> {
         match self.member() {
             Some(member) => Ok(member.reads.of_leader(member).await?.index),
-            // The only voter there can be: what it has applied is all there is.
+            // A standalone group has no other voter, so its applied state is current.
             None if self.read_gate() => Ok(self.applied().unwrap_or_default()),
             None => Err(ReadError::NotLeader { leader: None }),
         }
     }
 
-    /// Asks the current leader for its read index, and waits until this node has applied it: a read of
-    /// this node's state is linearizable then. Calls at the same time share a question.
-    ///
-    /// # Errors
-    /// See [`ReadError`]; among others when no leader is known.
+    /// Requests a read index from the leader and waits until this node has applied it. A local read is then
+    /// linearizable. Concurrent calls share one request. Fails if no leader is known.
     pub async fn follower_read_index(&self) -> Result<ReadPoint, ReadError> {
         let point = match self.member() {
-            // What is applied here beyond the leader's log would count for what the leader names.
+            // A diverged replica may have applied different entries at the leader's read index.
             Some(_) if self.gate().stopped.load(SeqCst) || self.gate().contradicted.load(SeqCst) => {
                 return Err(ReadError::Stopped);
             }
@@ -233,29 +224,31 @@ impl Group {
         Ok(point)
     }
 
-    /// Lets followers hear of a commit up to [`COMMIT_NOTICE_DELAY`](crate::limits::COMMIT_NOTICE_DELAY) later, which saves messages under load.
+    /// Allows commit notices to be delayed by up to [`COMMIT_NOTICE_DELAY`](crate::limits::COMMIT_NOTICE_DELAY), which
+    /// saves messages under load.
     pub fn delay_commit_notices(&self) {
         self.gate().notices.may_delay.store(true, Relaxed);
     }
 
-    /// Tells a follower of an entry's commit without that delay.
+    /// Exempts the notice that tells `follower` of the commit of `index` from that delay.
     pub fn hasten_commit_notice(&self, follower: NodeId, index: LogIndex) {
         self.gate().notices.note(follower, index);
     }
 
-    /// What time it is for the state here, in ms; other replicas read with it.
+    /// Sets the callback that returns the local state machine's time in ms. Followers use the leader's time for their
+    /// reads.
     pub fn set_time(&self, time: impl Fn() -> i64 + Send + Sync + 'static) {
         if let Some(member) = self.member() {
-            // Only who opened the group says so, once.
+            // Called only once, by the group's owner.
             let _ = member.reads.time.set(Box::new(time));
         }
     }
 
-    /// Waits until an entry is applied here, but not for long: who is cut off may never hear that it is committed, nor a leader whose
-    /// followers need a snapshot first.
+    /// Waits until an entry is applied on this node, for at most `ROUND_TIMEOUT`. A partitioned replica may never learn
+    /// of the commit, and a leader cannot commit while its followers wait for a snapshot.
     ///
     /// # Errors
-    /// [`ReadError::Stopped`] when the group ends first, and [`ReadError::Leader`] when it takes too long.
+    /// [`ReadError::Stopped`] if the group stops first, and [`ReadError::Leader`] on a timeout.
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), ReadError> {
         match tokio::time::timeout(ROUND_TIMEOUT, self.gate().applied(index)).await {
             Ok(applied) => applied.map_err(|_| ReadError::Stopped),

@@ -1,19 +1,21 @@
-//! Recovery of a replica whose files or log are damaged or missing: it is reset to empty, and its leader refills it.
+//! Recovery of a replica whose files or log are corrupt or missing: it is reset to empty, and its leader refills it.
 //!
 //! # Lost entries
-//! The log forgets the group's entries and keeps its vote, and the replica does not vote until a leader has caught it up
-//! (`votes`). Its data is discarded permanently, so the caller must have checked that another node leads the group: a leader
-//! elected by the others has every committed entry.
+//! The log drops the group's entries but keeps its vote. The voter is untrusted until it has caught up with a leader
+//! (`votes`). Its data is discarded permanently, so the caller must first check that another node leads the group: a
+//! leader elected by the other voters has every committed entry.
 //!
 //! # Lost votes
-//! When the log itself was deleted, the votes are gone too. The replica may have voted for a candidate, and would now
-//! confirm entries of an older leader, which that candidate lacks. That it does not vote is not enough against this. But
-//! a candidate writes its own vote down before it asks for others, so whatever this replica has promised to whomever, the
-//! other knows. Once *every* other voter has told its vote, the greatest of them is at least as great as any that is
-//! forgotten, and the replica holds to that one. Until then it takes no part at all: its group is not open.
+//! If the log itself was deleted, the votes are lost too. The replica may have voted for a candidate, and could now
+//! acknowledge entries from an older leader, which that candidate lacks. Abstaining from elections does not prevent
+//! this.
 //!
-//! Another voter that has forgotten its votes too has nothing to tell. If so many have that none is left of the majority that
-//! elected some leader, its successor cannot be elected either without an operator (`tally`).
+//! However, a candidate persists its own vote before it requests others, so every promise that this replica made is
+//! known to another node. Once *every* other voter has reported its vote, the highest of these is at least as high as
+//! any lost vote, and the replica adopts it. Until then its group stays closed.
+//!
+//! A voter that has also lost its votes has nothing to report. If that applies to the whole majority that elected some
+//! leader, no successor can be elected without an operator either (`tally`).
 
 use std::fs;
 use std::io;
@@ -32,42 +34,38 @@ use crate::disk::own_files;
 use crate::fail_point::FailPoint;
 use crate::types::ShardId;
 
-/// In a group's directory while it is being emptied.
+/// A marker file that exists in a group's directory while the replica is being emptied.
 const MARKER: &str = "REBUILD";
-/// The ending of a group's directory while it is being deleted.
+/// The extension of a group's directory while it is being deleted.
 const REMOVED: &str = "removed";
 
-/// Files in a group's directory whose names begin so tell of the server and not of the data: they stay when it is emptied.
+/// The prefix of files in a group's directory that describe the server rather than the data. They survive when the
+/// replica is emptied.
 pub const LASTING: &str = "lasting-";
 
-/// More terms than nodes that cannot be asked may have begun since the others heard of them.
+/// A jump in the term that exceeds any term which unreachable voters can have started since they were last heard from.
 pub const UNHEARD_TERMS: u64 = 1 << 20;
 
-/// For whom a voter has voted, or whom it follows: it confirms nothing of what is smaller.
+/// The candidate that a voter has voted for, or the leader that it follows. The voter rejects requests with a lower
+/// term and node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Promise {
-    /// The term.
     pub term: u64,
-    /// The candidate, or the leader.
     pub node: u64,
 }
 
-/// Makes a replica an empty one. Its group must not be open. After a crash in between, [`is_half_empty`] says whether
-/// [`finish_emptying`] has to do the rest.
-///
-/// # Errors
-/// When the log or the directory cannot be written.
+/// Resets a replica to empty. Its group must not be open. After a crash during this call, [`is_half_empty`] reports
+/// whether [`finish_emptying`] must complete it.
 pub async fn empty_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     let path = dir.to_owned();
     blocking(move || write_marker(&path, MARKER)).await??;
     finish_emptying(log, id, dir).await
 }
 
-/// Whether emptying a replica has gone so far that it cannot be opened any more; its group refuses to. As long as the log has the group's entries nothing was given up: then the decision is forgotten, because what
-/// it rested on may be so no more.
+/// Returns whether an interrupted [`empty_replica`] has already discarded data, so that the group cannot be opened.
 ///
-/// # Errors
-/// When the directory cannot be read or written.
+/// If the log still has the group's entries, nothing was lost yet. The marker is then removed and the reset is
+/// cancelled, because the conditions that justified it may no longer hold.
 pub async fn is_half_empty(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<bool> {
     let (dir, is_blank) = (dir.to_owned(), log.view(id).is_blank());
     let look = move || {
@@ -82,12 +80,9 @@ pub async fn is_half_empty(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io:
     blocking(look).await?
 }
 
-/// Does the rest of [`empty_replica`].
-///
-/// # Errors
-/// When the log or the directory cannot be written.
+/// Completes [`empty_replica`].
 pub async fn finish_emptying(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
-    // From here on the replica does not vote, whatever becomes of its files.
+    // Reset the log first, so that the voter is untrusted whatever happens to its files.
     log.group_when_free(id).await?.begin_anew().await?;
     let dir = dir.to_owned();
     let empty = move || {
@@ -99,11 +94,8 @@ pub async fn finish_emptying(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> i
     blocking(empty).await?
 }
 
-/// Deletes a replica that is no member of its group any more. The log keeps its vote. Its group must not be open. After a
-/// crash in between, [`finish_removal`] does the rest.
-///
-/// # Errors
-/// When the log or the directory cannot be written.
+/// Deletes a replica that is no longer a member of its group. The log keeps its vote. The group must not be open. After
+/// a crash during this call, [`finish_removal`] completes it.
 pub async fn remove_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     finish_removal(log, id, dir).await?;
     let path = dir.to_owned();
@@ -117,10 +109,7 @@ pub async fn remove_replica(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io
     finish_removal(log, id, dir).await
 }
 
-/// Does the rest of [`remove_replica`], if that has begun.
-///
-/// # Errors
-/// When the log or the directory cannot be written.
+/// Completes [`remove_replica`]. A no-op if no removal has started.
 pub async fn finish_removal(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io::Result<()> {
     let aside = dir.with_extension(REMOVED);
     if !aside.try_exists()? {
@@ -136,36 +125,34 @@ pub async fn finish_removal(log: &Arc<SharedLog>, id: ShardId, dir: &Path) -> io
             fs::rename(&aside, &place)?;
             tracing::warn!("a deleted replica's folder had unknown files; they are in {}", place.display());
         }
-        // If it reappeared after a power loss, a later replica would lose its log.
+        // If the directory reappeared after a power loss, this function would reset the log of a later replica.
         aside.parent().map_or(Ok(()), sync_dir)
     };
     blocking(delete).await?
 }
 
-/// Whether the log knows this node's vote in a group. If not, and the node had one, its votes are forgotten.
+/// Returns whether the log has this node's vote in a group. If not, the node has never voted or has lost its votes.
 pub fn is_known(log: &Arc<SharedLog>, id: ShardId) -> bool {
     log.view(id).vote().is_some()
 }
 
-/// What this node has promised in a group, whether the group is open or not; term 0 if nothing. Where its vote is forgotten, it is
-/// whom the last entry is from: that leader was elected.
+/// Returns this node's promise in a group, whether or not the group is open, or term 0 if there is none. If the vote
+/// was lost, returns the leader of the last entry, which is known to have been elected.
 pub fn promise(log: &Arc<SharedLog>, id: ShardId) -> Promise {
     let view = log.view(id);
     let promised = view.vote().map(|vote| vote.leader_id).max(view.last_leader());
     promised.map_or_else(Promise::default, |LeaderId { term, node_id }| Promise { term, node: node_id })
 }
 
-/// Holds to the greatest promise that all other voters know of, in a group whose votes are forgotten here. Entries that the log
-/// still has are kept: they are sound whatever was voted, and perhaps nobody else has them. The group must not be open.
+/// Adopts the highest promise of the other voters, in a group whose local votes were lost. The group must not be open.
 ///
-/// # Errors
-/// When the log cannot be written.
+/// Remaining entries are kept: they are valid regardless of the votes, and may be the only copies.
 pub async fn adopt_promise(log: &Arc<SharedLog>, id: ShardId, dir: &Path, promise: Promise) -> io::Result<()> {
     let dir = dir.to_owned();
     blocking(move || note_forgotten(&dir)).await??;
     let mut group = log.group_when_free(id).await?;
     let last = group.get_log_state().await?.last_log_id.map(|last| last.leader_id);
-    // First of all: without a vote it counts as unknown still.
+    // Do this before saving the vote, so that a crash in between still leaves the vote unknown.
     match last {
         Some(_) => group.distrust().await?,
         None => group.begin_anew().await?,

@@ -1,8 +1,8 @@
-//! Taking in a snapshot from the leader.
+//! Receives a snapshot from the leader.
 //!
-//! The file arrives in chunks and is written under a temporary name beside the group's own snapshots. A sender
-//! that was interrupted goes on where it stopped, as long as this process lives and the snapshot is the same.
-//! Only a file that is whole and whose checks match is installed.
+//! The file arrives in chunks and is written under a temporary name in the group's snapshot directory. An interrupted
+//! transfer of the same snapshot can resume, unless this process has restarted. A file is installed only if it is
+//! complete and its checksums match.
 
 use std::fs::File;
 use std::io;
@@ -19,11 +19,10 @@ use super::types::Vote;
 use super::wire::{self, SnapshotAnswer, SnapshotCall};
 use crate::bus::{Answer, Incoming};
 
-/// Bytes between two syncs: the disk is kept busy, but the log's own syncs do not have to wait for a whole
-/// snapshot.
+/// Sync at this interval, so that the log's own syncs never wait behind a whole snapshot.
 const SYNC_EVERY_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The snapshot that is arriving.
+/// The state of a group's incoming snapshot transfer.
 #[derive(Default)]
 pub(crate) struct Receiver {
     transfers: u64,
@@ -34,18 +33,19 @@ struct Arriving {
     transfer: u64,
     path: PathBuf,
     file: Arc<File>,
-    /// What makes it this snapshot and no other.
+    /// `index`, `length` and `check` together identify the snapshot.
     index: u64,
     length: u64,
     check: u32,
-    /// Bytes that are there.
+    /// Bytes received so far.
     held: u64,
     unsynced: u64,
 }
 
 impl Drop for Arriving {
     fn drop(&mut self) {
-        // Gone already when it was installed; otherwise opening the group deletes it.
+        // An installed file has already been renamed. If deletion fails, the file is deleted when the group is next
+        // opened.
         drop(std::fs::remove_file(&self.path));
     }
 }
@@ -53,7 +53,7 @@ impl Drop for Arriving {
 impl Member {
     pub(super) async fn receive_snapshot(self: Arc<Self>, incoming: Incoming) -> Answer {
         let call = wire::read_snapshot(&incoming.payload).map_err(|error| error.to_string())?;
-        // Fair: chunks are written in the order in which they came.
+        // The lock is fair, so chunks are written in order of arrival.
         let mut receiver = Arc::clone(&self).lock_receiver().await;
         let answer = match call {
             SnapshotCall::Begin { length, check, header, .. } => receiver.begin(&self, length, check, header).await,

@@ -1,8 +1,8 @@
-//! A replica whose files are an older copy.
+//! Recovery of a replica whose files were restored from an older copy.
 //!
-//! Such a replica may have forgotten votes, acknowledged entries and memberships. It is marked, and stays closed until the
-//! caller has asked the other voters. Then it is either emptied (`rebuild`) or kept, if the others need its log to elect a
-//! leader. A kept replica votes like one that lost the end of its log: its vote counts only when all voters agree (`tally`).
+//! Such a replica may have lost votes, acknowledged entries and memberships. It is marked, and stays closed until the
+//! caller has queried the other voters. It is then either emptied (`rebuild`), or kept if the others need its log to
+//! elect a leader. A kept replica votes like one that lost the tail of its log (`tally`).
 
 use std::fs;
 use std::io;
@@ -18,9 +18,9 @@ use super::votes::{note_outdated, write_marker};
 use crate::codec::{Decode, Encode};
 use crate::types::ShardId;
 
-/// In a group's directory until the replica has been emptied or kept.
+/// A marker file that exists in a restored group's directory until the replica is emptied or kept.
 const MARKER: &str = "RESTORED";
-/// Beside it if the copy is from a time when its node had no peers.
+/// An additional marker file for a copy that was taken while the node had no peers.
 const WAS_ALONE: &str = "RESTORED-ALONE";
 
 /// The end of a replica's log, ordered as raft orders logs in an election.
@@ -31,7 +31,7 @@ pub struct LogEnd {
     index: u64,
 }
 
-/// The end of this node's log of a group, whether the group is open or not.
+/// Returns the end of this node's log for a group, whether or not the group is open.
 pub fn log_end(log: &Arc<SharedLog>, id: ShardId) -> LogEnd {
     let view = log.view(id);
     let end = view.last_leader().zip(view.last_index());
@@ -39,43 +39,28 @@ pub fn log_end(log: &Arc<SharedLog>, id: ShardId) -> LogEnd {
 }
 
 /// Marks the replica in `dir` as restored. Blocking.
-///
-/// # Errors
-/// When the directory cannot be written.
 pub fn mark(dir: &Path) -> io::Result<()> {
     write_marker(dir, MARKER)
 }
 
-/// Notes that the replica in `dir` was the only one when it was copied. It may have elected itself since, so its log proves
-/// nothing, however long it is. Must be called before [`mark`]. Blocking.
-///
-/// # Errors
-/// When the directory cannot be written.
+/// Records that the replica in `dir` was the only one when it was copied. It may have elected itself since, so the
+/// length of its log proves nothing. Must be called before [`mark`]. Blocking.
 pub fn note_was_alone(dir: &Path) -> io::Result<()> {
     write_marker(dir, WAS_ALONE)
 }
 
-/// Whether [`note_was_alone`] applies to the replica in `dir`.
-///
-/// # Errors
-/// When the directory cannot be read.
+/// Returns whether [`note_was_alone`] was called for the replica in `dir`.
 pub fn was_alone(dir: &Path) -> io::Result<bool> {
     dir.join(WAS_ALONE).try_exists()
 }
 
-/// Whether the replica in `dir` is marked. Emptying it removes the mark.
-///
-/// # Errors
-/// When the directory cannot be read.
+/// Returns whether the replica in `dir` is marked as restored. Emptying the replica removes the mark.
 pub fn is_marked(dir: &Path) -> io::Result<bool> {
     dir.join(MARKER).try_exists()
 }
 
-/// Raises the replica's vote to the greatest that the other voters know, and notes that entries may be missing. The group must
-/// not be open.
-///
-/// # Errors
-/// When the log cannot be written.
+/// Raises the replica's vote to at least `promise`, the highest vote of the other voters, and marks its log as
+/// untrusted. The group must not be open.
 pub async fn raise_vote(log: &Arc<SharedLog>, id: ShardId, promise: Promise) -> io::Result<()> {
     let group = log.group_when_free(id).await?;
     if !log.view(id).is_untrusted() {
@@ -84,11 +69,8 @@ pub async fn raise_vote(log: &Arc<SharedLog>, id: ShardId, promise: Promise) -> 
     group.outlive(LeaderId { term: promise.term, node_id: promise.node }).await
 }
 
-/// Keeps a marked replica, so that it can be opened. `is_outdated` says that another replica has a longer log, which may
-/// hold newer memberships.
-///
-/// # Errors
-/// When the directory cannot be written.
+/// Removes the mark, so that the replica can be opened with its data. `is_outdated` means that another replica has a
+/// longer log, which may contain newer memberships.
 pub async fn keep(dir: &Path, is_outdated: bool) -> io::Result<()> {
     let dir = dir.to_owned();
     let unmark = move || {

@@ -1,19 +1,14 @@
-//! Leader, follower, candidate: openraft's states of a node, for everybody who does not know openraft.
+//! A node's role in a group, for use by modules that do not depend on openraft.
 
 use openraft::ServerState;
 
-/// What a node is in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Leads.
     Leader,
-    /// Follows.
     Follower,
-    /// Wants to lead.
     Candidate,
-    /// Follows without a vote.
+    /// Replicates the log, but does not vote.
     Learner,
-    /// Has ended.
     Stopped,
 }
 

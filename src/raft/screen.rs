@@ -1,8 +1,8 @@
-//! Which peers this node's raft groups may talk to.
+//! Filters the peers with which this node's raft groups may exchange messages.
 //!
-//! A data directory may have been rolled back without the node's knowledge, and only other nodes can tell. So the layer above
-//! can close the screen at startup and admit each peer once that peer has confirmed the directory. Until then no vote,
-//! entry or snapshot passes between the two in either direction.
+//! A data directory may have been rolled back, which only other nodes can detect. So the cluster layer can close the
+//! screen at startup, and admit each peer once that peer has verified the directory. Until then, no vote, entry or
+//! snapshot passes between the two nodes in either direction.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use parking_lot::RwLock;
 use crate::bus::BusError;
 use crate::types::NodeId;
 
-/// The reason given for a message that does not pass.
+/// The error text for a blocked message.
 pub(super) const NOT_ADMITTED: &str = "the nodes have not verified each other's data directories yet";
 
-/// The peers that raft may talk to: all of them, unless the screen was closed.
+/// The set of admitted peers. All peers are admitted until the screen is closed.
 #[derive(Clone, Default)]
 pub struct Screen(Arc<RwLock<Option<BTreeSet<NodeId>>>>);
 
@@ -25,19 +25,17 @@ impl Screen {
         *self.0.write() = Some(BTreeSet::new());
     }
 
-    /// Lets messages pass to and from a peer.
     pub fn admit(&self, peer: NodeId) {
         if let Some(admitted) = &mut *self.0.write() {
             admitted.insert(peer);
         }
     }
 
-    /// Whether messages pass to and from a peer.
     pub fn admits(&self, peer: NodeId) -> bool {
         self.0.read().as_ref().is_none_or(|admitted| admitted.contains(&peer))
     }
 
-    /// Fails like a call to an unreachable peer, so that raft backs off and retries.
+    /// Fails for a blocked peer as if it were unreachable, so that raft backs off and retries.
     pub(super) fn check(&self, peer: NodeId) -> Result<(), BusError> {
         if self.admits(peer) {
             Ok(())

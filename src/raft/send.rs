@@ -1,6 +1,6 @@
-//! Sending a snapshot to a follower that is too far behind for the log.
+//! Sends a snapshot to a follower that is too far behind to catch up from the log.
 //!
-//! No step has a deadline. The bus ends the calls to a peer that is gone, and a retry would have to write the copy again.
+//! No step has a timeout. The bus fails the calls to a dead peer, and a retry would have to write the snapshot again.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -19,7 +19,6 @@ use crate::bus::{Bus, BusError, Class, PendingCall, Target, Urgency, services};
 use crate::fail_point::FailPoint;
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX};
 
-/// Why a snapshot did not arrive.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SendError {
     #[error(transparent)]
@@ -30,17 +29,16 @@ pub(super) enum SendError {
     Answer(&'static str),
 }
 
-/// Where a snapshot is sent from and to.
 pub(super) struct Sender<'a> {
     pub(super) bus: &'a Arc<Bus>,
     pub(super) target: &'a Target,
     pub(super) group: u32,
-    /// Where the progress is noted.
+    /// Receives progress updates.
     pub(super) sending: Option<&'a Sending>,
 }
 
 impl Sender<'_> {
-    /// Sends the file and has it installed. Returns the vote of the receiver.
+    /// Sends the file and asks the receiver to install it. Returns the receiver's vote.
     pub(super) async fn send(&self, vote: Vote, snapshot: &SnapshotFile) -> Result<Vote, SendError> {
         let file = Arc::clone(&snapshot.file);
         let announced = read(move || snapshot::announce(&file)).await?;

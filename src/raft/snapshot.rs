@@ -8,16 +8,16 @@
 //! 12  header length  u32
 //! 16  header check   u32   crc32 of the header
 //! 20  header         optional log id | optional log id and membership (see `codec`)
-//!     body           what the state machine wrote
+//!     body           written by the state machine
 //!     body length    u64
 //!     body check     u32   crc32 of body and body length
 //! ```
 //!
-//! A file is written under a temporary name, synced, and renamed: a file with the right name was
-//! once whole. Little endian throughout.
+//! All integers are little endian. A file is written under a temporary name, synced and then renamed, so a file with
+//! its final name was written completely.
 //!
-//! **A later version has to keep the first 20 bytes, with the crc32 of its version and its header as the check.** Only that tells
-//! its files from those whose version is damaged.
+//! **Later format versions must keep the first 20 bytes, and compute the header check over the version and the
+//! header.** Only that distinguishes a newer file from one with a corrupt version field.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -42,42 +42,32 @@ const FOOTER_BYTES: u64 = 12;
 /// A header holds two log ids and a membership of a few nodes.
 const HEADER_MAX_BYTES: u32 = 16 * 1024 * 1024;
 const BUFFER_BYTES: usize = 256 * 1024;
-/// Bytes between two syncs while writing: the disk is kept busy, but the log's own syncs do not
-/// have to wait for a whole snapshot.
+/// Sync at this interval while writing, so that the log's own syncs never wait behind a whole snapshot.
 const SYNC_EVERY_BYTES: u64 = 2 * 1024 * 1024;
 const PREFIX: &str = "snapshot-";
 const SUFFIX: &str = ".kvs";
 
-/// A snapshot on disk, as it travels through openraft. The open handle keeps the content there
-/// even when a newer snapshot replaces the file.
+/// A snapshot file, as passed through openraft. The open handle keeps the content readable after a newer snapshot
+/// replaces the file.
 #[derive(Clone, Debug)]
 pub struct SnapshotFile {
-    /// The file's name.
     pub path: PathBuf,
-    /// The open file.
     pub file: Arc<File>,
 }
 
-/// A snapshot file cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("snapshot {path}: {fault}")]
 pub struct SnapshotFileError {
-    /// The file.
     pub path: PathBuf,
-    /// What is wrong with it.
     pub fault: Fault,
 }
 
-/// What is wrong with a snapshot file.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
-    /// Its content.
     #[error("{0}")]
     Damaged(String),
-    /// It was written by a newer server.
     #[error("format version {0} is not supported by this build")]
     TooNew(u32),
-    /// It cannot be read, now or ever.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -89,7 +79,7 @@ impl Fault {
 }
 
 impl SnapshotFileError {
-    /// Whether the file itself is damaged or gone, so that another try is of no use.
+    /// Returns whether the file is corrupt or missing, so that a retry cannot succeed.
     pub fn is_damage(&self) -> bool {
         match &self.fault {
             Fault::Damaged(_) => true,
@@ -110,19 +100,19 @@ impl From<SnapshotFileError> for io::Error {
     }
 }
 
-/// What a snapshot file says of itself.
+/// The decoded header of a snapshot file.
 #[derive(Clone, Debug)]
 pub(super) struct Described {
     pub(super) meta: SnapshotMeta,
     pub(super) body_offset: u64,
 }
 
-/// The name of the snapshot that contains everything up to `index`.
+/// Returns the path of the snapshot whose last entry is `index`.
 pub(super) fn path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{index:020}{SUFFIX}"))
 }
 
-/// The newest snapshot of a directory; deletes what unfinished ones left.
+/// Returns the newest snapshot in `dir`, and deletes leftover temporary files.
 pub(super) fn newest(dir: &Path) -> io::Result<Option<PathBuf>> {
     let mut newest: Option<(u64, PathBuf)> = None;
     for (index, path) in list(dir)? {
@@ -135,8 +125,8 @@ pub(super) fn newest(dir: &Path) -> io::Result<Option<PathBuf>> {
     Ok(newest.map(|(_, path)| path))
 }
 
-/// Deletes the snapshots that contain less than one up to `index` does. A newer one is never touched: it may be all
-/// there is of what the log no longer has.
+/// Deletes the snapshots older than `index`. A newer snapshot is never deleted, because it may be the only copy of
+/// purged entries.
 pub(super) fn remove_older(dir: &Path, index: u64) -> io::Result<()> {
     for (found, path) in list(dir)? {
         if found.is_some_and(|found| found < index) {
@@ -146,7 +136,7 @@ pub(super) fn remove_older(dir: &Path, index: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Snapshots with their index, unfinished ones without.
+/// Lists the snapshot files in `dir` with their index. Temporary files have no index.
 fn list(dir: &Path) -> io::Result<Vec<(Option<u64>, PathBuf)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -166,13 +156,13 @@ fn list(dir: &Path) -> io::Result<Vec<(Option<u64>, PathBuf)>> {
     Ok(found)
 }
 
-/// A name that no other file of this process has, for one that is not finished.
+/// Returns a temporary path that is unique within this process.
 fn temporary_path(dir: &Path, index: u64) -> PathBuf {
     static FILES: AtomicU64 = AtomicU64::new(0);
     dir.join(format!("{PREFIX}{index:020}.{}.tmp", FILES.fetch_add(1, Relaxed)))
 }
 
-/// A snapshot that was written and has no name yet. Dropping it deletes the file.
+/// A snapshot that has been written but not renamed yet. Dropping it deletes the file.
 pub(super) struct Unnamed {
     index: u64,
     temporary: PathBuf,
@@ -181,15 +171,15 @@ pub(super) struct Unnamed {
 
 impl Drop for Unnamed {
     fn drop(&mut self) {
-        // Gone already when it has its name. Nothing more can be done for a file that cannot even be deleted;
-        // opening the group deletes it.
+        // A finished file has already been renamed. If deletion fails, the file is deleted when the group is next
+        // opened.
         drop(fs::remove_file(&self.temporary));
     }
 }
 
 impl Unnamed {
-    /// Gives the file its name; [`sync_dir`] makes that durable. Must be called by the state machine, which knows that
-    /// nothing newer is there. Blocking.
+    /// Renames the file to its final name; [`sync_dir`] makes the rename durable. Only the state machine adapter may
+    /// call this, because only it knows that there is no newer snapshot. Blocking.
     pub(super) fn name(self, dir: &Path) -> io::Result<SnapshotFile> {
         let path = path(dir, self.index);
         fs::rename(&self.temporary, &path)?;
@@ -197,14 +187,14 @@ impl Unnamed {
     }
 }
 
-/// Writes a snapshot. Blocking. A failure leaves nothing behind.
+/// Writes and syncs a snapshot. A failure leaves no file behind. Blocking.
 pub(super) fn write(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io::Result<Unnamed> {
     let written = write_unsynced(dir, meta, job)?;
     written.file.sync_all()?;
     Ok(written)
 }
 
-/// The same for a snapshot that need not outlive the process.
+/// Like `write`, but without the final sync. For a snapshot that need not outlive the process.
 pub(super) fn write_unsynced(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io::Result<Unnamed> {
     let index = meta.last_log_id.map_or(0, |id| id.index);
     let temporary = temporary_path(dir, index);
@@ -217,10 +207,10 @@ pub(super) fn write_unsynced(dir: &Path, meta: &SnapshotMeta, job: Box<dyn Snaps
     }
 }
 
-/// Writes a snapshot that is made for another replica, and is not one of the group's own. Blocking.
+/// Writes a snapshot that is only sent to another replica, and does not become the group's own. Blocking.
 pub(super) fn write_outgoing(dir: &Path, meta: &SnapshotMeta, job: Box<dyn SnapshotJob>) -> io::Result<SnapshotFile> {
     let written = write(dir, meta, job)?;
-    // Without a name: the file lives as long as it is open.
+    // Dropping `written` unlinks the file, so it exists only while it is open.
     Ok(SnapshotFile { path: written.temporary.clone(), file: Arc::clone(&written.file) })
 }
 
@@ -276,12 +266,12 @@ impl Write for BodyWriter {
     }
 }
 
-/// Makes names of files durable.
+/// Makes renames and deletions in `dir` durable.
 pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Opens a snapshot and reads what it says of itself, not its body.
+/// Opens a snapshot and reads its header. Does not verify the body.
 pub(super) fn open(path: &Path) -> Result<(SnapshotFile, Described), SnapshotFileError> {
     let opened = File::open(path).map_err(Fault::Io).and_then(|mut file| Ok((describe(&mut file)?, file)));
     let (described, file) = opened.map_err(|fault| SnapshotFileError { path: path.to_owned(), fault })?;
@@ -316,7 +306,6 @@ fn describe(file: &mut impl Read) -> Result<Described, Fault> {
     Ok(Described { meta, body_offset: PREAMBLE_BYTES as u64 + u64::from(length) })
 }
 
-/// Reads a header, which says what the snapshot contains.
 pub(super) fn read_header(header: &[u8]) -> Result<SnapshotMeta, DecodeError> {
     let mut reader = Reader::new(header, "snapshot header");
     let last_log_id = codec::optional_log_id(&mut reader)?;
@@ -324,15 +313,15 @@ pub(super) fn read_header(header: &[u8]) -> Result<SnapshotMeta, DecodeError> {
     Ok(SnapshotMeta { last_log_id, last_membership })
 }
 
-/// What is said of a snapshot before it is sent.
+/// The description of a snapshot that is sent before its content.
 pub(super) struct Announced {
     pub(super) length: u64,
-    /// The check in the footer: two snapshots that agree in it, in length and index are taken for the same.
+    /// The checksum from the footer. Snapshots with the same checksum, length and index are treated as identical.
     pub(super) check: u32,
     pub(super) header: Vec<u8>,
 }
 
-/// Reads what announces a snapshot. Blocking.
+/// Reads the description that starts a snapshot transfer. Blocking.
 pub(super) fn announce(file: &File) -> io::Result<Announced> {
     let length = file.metadata()?.len();
     let mut preamble = [0; PREAMBLE_BYTES];
@@ -348,17 +337,18 @@ pub(super) fn announce(file: &File) -> io::Result<Announced> {
     Ok(Announced { length, check: u32::from_le_bytes(check), header })
 }
 
-/// The name of a snapshot that is arriving. Opening the group deletes what is left of one.
+/// Returns the temporary path of an incoming snapshot. A leftover file is deleted when the group is opened.
 pub(super) fn incoming_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{index:020}.incoming.tmp"))
 }
 
-/// The last entry that the newest snapshot of a directory contains, if that is sound. Blocking.
+/// Returns the last log ID of the newest snapshot in `dir`, or `None` if there is none or it fails verification.
+/// Blocking.
 pub fn contained(dir: &Path) -> Option<LogId> {
     verify(&newest(dir).ok()??).ok()?.meta.last_log_id
 }
 
-/// Reads a whole snapshot and compares its checksum. Blocking.
+/// Reads a whole snapshot and verifies its checksums. Blocking.
 pub(super) fn verify(path: &Path) -> Result<Described, SnapshotFileError> {
     let (mut file, described) = open(path)?;
     match check_body(&mut file, described.body_offset, &mut |_| true) {
@@ -367,13 +357,11 @@ pub(super) fn verify(path: &Path) -> Result<Described, SnapshotFileError> {
     }
 }
 
-/// Verifies the snapshot at `index` as the disk has it. `pace` is told the bytes read, and cancels with false. Blocking.
-///
-/// # Errors
-/// When the file is damaged or cannot be read.
+/// Verifies the on-disk content of the snapshot at `index`. `pace` is called with the size of each chunk read, and
+/// cancels the check by returning false. Blocking.
 pub fn verify_paced(dir: &Path, index: u64, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), SnapshotFileError> {
     let (mut file, described) = open(&path(dir, index))?;
-    // Only advice: without it the page cache answers instead of the disk.
+    // Best effort: evict the file from the page cache, so that the reads go to the disk.
     let _ = rustix::fs::fadvise(&*file.file, 0, None, rustix::fs::Advice::DontNeed);
     check_body(&mut file, described.body_offset, pace).map_err(|fault| SnapshotFileError { path: file.path, fault })
 }

@@ -1,9 +1,9 @@
-//! openraft's view of a [`StateMachine`]: applies entries in order, keeps what raft has to
-//! remember of them, and hands snapshot files over.
+//! Adapts a [`StateMachine`] to openraft: applies entries in order, tracks the last applied entry and membership, and
+//! manages snapshot files.
 //!
-//! The adapter alone decides which snapshot is the group's: one that was written here and one that came from the
-//! leader get their names on its task, and the newer wins. So a snapshot that took long to write never takes the
-//! place of one that arrived meanwhile, up to which the log is purged.
+//! Only the adapter decides which snapshot is current. Locally written and received snapshots are both renamed on its
+//! task, and the newer one wins. So a slow local snapshot never replaces a newer received one, up to which the log has
+//! been purged.
 
 use std::io;
 use std::path::PathBuf;
@@ -26,7 +26,6 @@ use crate::limits::APPLY_TURN_ENTRIES;
 use crate::runtime::block_in_place;
 use crate::types::LogIndex;
 
-/// A snapshot as openraft knows it.
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
 /// The newest snapshot of a group, shared with builders.
@@ -34,7 +33,8 @@ type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 struct Current(Arc<Mutex<Option<Snapshot>>>);
 
 impl Current {
-    /// Takes a file that was written here, unless a newer snapshot is there. Returns what is the newest then.
+    /// Makes a locally written file the current snapshot, unless a newer one exists. Returns the resulting current
+    /// snapshot.
     async fn take(self, dir: PathBuf, meta: SnapshotMeta, file: Unnamed) -> io::Result<Snapshot> {
         let is_newer = |current: &Snapshot| current.meta.last_log_id > meta.last_log_id;
         let newer = self.0.lock().clone().filter(is_newer);
@@ -51,41 +51,40 @@ impl Current {
     }
 }
 
-/// A [`StateMachine`] as openraft sees it.
 pub struct Adapter {
-    /// Behind a lock only because openraft wants `Sync`; there is never a second user. `None`
-    /// while a snapshot is being restored on another thread.
+    /// The mutex only provides the `Sync` that openraft requires, and is never contended. `None` while a snapshot is
+    /// being restored on another thread.
     machine: Mutex<Option<Box<dyn StateMachine>>>,
     pub(super) log: GroupLog,
     dir: PathBuf,
     applied: Option<LogId>,
     membership: StoredMembership,
     current: Current,
-    /// There is a snapshot that was written here and that openraft has not asked for yet.
+    /// A locally written snapshot is waiting for openraft to request it.
     is_prepared: bool,
     /// The current snapshot was verified when the group was opened.
     verified: bool,
     pub(super) gate: Arc<Gate>,
-    /// Why the machine failed: openraft passes on words only.
+    /// Keeps the state machine's error, because openraft passes on only its text.
     pub(super) failure: Failure,
-    /// Dropped with the adapter, which tells the group's handle that the machine is gone.
+    /// Dropped with the adapter, which signals to `Group::shutdown` that the state machine is gone.
     _alive: Option<tokio::sync::mpsc::Sender<()>>,
 }
 
-/// The first error of a state machine, for the caller that opens the group.
+/// The first error of a state machine, shared with the group's handle.
 pub(super) type Failure = Arc<Mutex<Option<io::Error>>>;
 
 fn missing_machine() -> io::Error {
     io::Error::other("the state machine is unavailable after a failed snapshot restore")
 }
 
-/// Whether the log's `entries_stream` may have left out an entry's payload.
+/// Returns whether the log's `entries_stream` may have omitted the entry's payload.
 fn lacks_payload(entry: &Entry) -> bool {
     matches!(&entry.payload, EntryPayload::Normal(payload) if payload.0.is_empty())
 }
 
 impl Adapter {
-    /// Wraps a machine that is empty, or as its own files have it. `current` was verified.
+    /// Wraps a state machine that is empty or was loaded from its own files. `current` must have been verified.
     pub(super) fn new(
         machine: Box<dyn StateMachine>,
         log: GroupLog,
@@ -108,7 +107,7 @@ impl Adapter {
         }
     }
 
-    /// Keeps an error, and returns one that reads the same.
+    /// Stores the first error, and returns a copy with the same kind and message.
     fn failed(&self, error: io::Error) -> io::Error {
         let words = io::Error::new(error.kind(), error.to_string());
         self.failure.lock().get_or_insert(error);
@@ -119,18 +118,18 @@ impl Adapter {
         self.machine.get_mut().as_mut().ok_or_else(missing_machine)
     }
 
-    /// Freezes the state; answers with what it contains and the job that writes it.
-    /// `None` when the current snapshot already is of this state, or nothing was applied yet.
+    /// Freezes the state, and returns the snapshot's metadata and the job that writes it. Returns `None` if the current
+    /// snapshot is up to date or nothing has been applied.
     pub(super) fn begin_snapshot(&mut self) -> io::Result<Option<(SnapshotMeta, Box<dyn SnapshotJob>)>> {
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
-        // openraft takes no snapshot of nothing.
+        // openraft does not accept a snapshot without entries.
         if meta.last_log_id.is_none() || self.current.0.lock().as_ref().is_some_and(|current| current.meta == meta) {
             return Ok(None);
         }
         Ok(Some((meta, self.machine()?.begin_snapshot()?)))
     }
 
-    /// Freezes the state for another replica; `None` where the current snapshot is good for it.
+    /// Freezes a self-contained state for another replica. Returns `None` if the current snapshot can be sent instead.
     pub(super) fn begin_whole_snapshot(&mut self) -> io::Result<Option<(SnapshotMeta, Box<dyn SnapshotJob>)>> {
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
         let newest = self.current.0.lock().as_ref().map(|current| current.snapshot.path.clone());
@@ -142,8 +141,8 @@ impl Adapter {
         Ok(begun.map(|job| (meta, job)))
     }
 
-    /// Takes a snapshot that was written, for openraft to find, unless a newer one was installed meanwhile. Returns up
-    /// to which entry the group's snapshot is then.
+    /// Makes a locally written snapshot available to openraft, unless a newer one was installed in the meantime.
+    /// Returns the last log ID of the resulting current snapshot.
     pub(super) fn offer_snapshot(
         &mut self,
         meta: SnapshotMeta,
@@ -212,8 +211,9 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         let mut turns = entries.ready_chunks(APPLY_TURN_ENTRIES);
         while let Some(turn) = turns.next().await {
             if turn.len() == APPLY_TURN_ENTRIES && !turn.iter().flatten().any(|(entry, _)| lacks_payload(entry)) {
-                // A long log is replayed beside the runtime's other tasks: heartbeats, say. A machine that left the runtime
-                // for each entry would start threads faster than a busy processor runs them.
+                // Replay a long log in `block_in_place`, so that it does not delay other tasks such as heartbeats. Do
+                // so per chunk: leaving the runtime for each entry would start threads faster than a busy CPU can run
+                // them.
                 block_in_place(|| turn.into_iter().try_for_each(|entry| self.apply_entry(entry?)))?;
                 tokio::task::yield_now().await;
                 continue;
@@ -260,12 +260,12 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             let (index, term) = expected.last_log_id.map_or((0, 0), |id| (id.index, id.leader_id.term));
             let path = snapshot::path(&dir, index);
             if received.path.parent() == Some(&dir) && received.path != path {
-                // It came over the bus, synced, to where it can stay.
+                // A snapshot received over the bus is already synced and in the right directory.
                 std::fs::rename(&received.path, &path)?;
                 snapshot::sync_dir(&dir)?;
             } else if received.path != path {
-                // The sender of a snapshot may be another group's directory in tests: copying is right
-                // wherever the file comes from, and leaves the source alone.
+                // In tests the source may be in another group's directory. Copying works from anywhere and leaves the
+                // source intact.
                 let temporary = path.with_extension("tmp");
                 std::fs::copy(&received.path, &temporary)?;
                 std::fs::File::open(&temporary)?.sync_all()?;
@@ -294,15 +294,14 @@ impl RaftStateMachine<TypeConfig> for Adapter {
 }
 
 enum Work {
-    /// The file was written by `Group::snapshot`, and is the newest unless another came meanwhile.
+    /// `Group::snapshot` has already written the file. Return the current snapshot, which may be a newer one by now.
     HandOver,
-    /// openraft itself needs a snapshot.
+    /// openraft itself has requested a new snapshot.
     Write(SnapshotMeta, io::Result<Box<dyn SnapshotJob>>, PathBuf),
 }
 
-/// Gives openraft a snapshot.
 pub struct Builder {
-    /// Behind a lock only because openraft wants `Sync`.
+    /// The mutex only provides the `Sync` that openraft requires.
     work: Mutex<Option<Work>>,
     current: Current,
 }

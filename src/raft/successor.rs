@@ -1,8 +1,10 @@
-//! The time between a leadership transfer and the successor's election.
+//! The interval between a leadership transfer and the successor's election.
 //!
-//! The successor must sync its log and its vote before anybody hears from it, so no other voter stands meanwhile. The old
-//! leader sends no more heartbeats, and learns of the new term when its successor connects to it. If nobody can connect to it, it
-//! would stay in the leader role. So it asks.
+//! The successor must sync its log and its vote before it requests votes, so the other voters start no election during
+//! that time.
+//!
+//! The old leader stops sending heartbeats, and normally learns the new term when its successor connects to it. If it
+//! accepts no connections, it would remain in the leader role, so it also polls the successor.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,16 +20,18 @@ use super::wire;
 use crate::bus::{Class, services};
 use crate::types::NodeId;
 
-/// Longest election timeouts that handing leadership over may take.
+/// The time limit for a leadership transfer, in maximum election timeouts.
 pub(super) const TRANSFER_TIMEOUTS: u32 = 4;
-/// Shortest election timeouts for which a successor waits for its log: half of that time. The other half is for its vote.
+/// How many minimum election timeouts a successor waits for its log to be synced. This is half of the transfer's time
+/// limit; the other half is for syncing its vote.
 const LOG_WAITS: usize = 4;
 
-/// Keeps a replica from standing for election while it lives.
+/// A guard that keeps a replica from standing for election.
 struct Abstention<'a>(&'a Member);
 
 impl<'a> Abstention<'a> {
-    /// `None` if it has abstained for the leader of this term before. One that keeps trying must not hold up all elections.
+    /// Returns `None` if the replica has already abstained for the leader of `term`, so that a leader that keeps
+    /// retrying cannot block all elections.
     fn once(member: &'a Member, term: u64) -> Option<Self> {
         let mut is_first = false;
         member.change_candidacy(|timer| {
@@ -46,7 +50,8 @@ impl Drop for Abstention<'_> {
 }
 
 impl Group {
-    /// Waits for `until`, and meanwhile looks for the leader after `term` at `successor`.
+    /// Waits for `until`. Meanwhile, abstains from elections and polls `successor` for a leader with a term above
+    /// `term`.
     pub(super) async fn following_successor<T>(
         &self,
         successor: NodeId,
@@ -65,7 +70,7 @@ impl Group {
 }
 
 impl Member {
-    /// Stands for election at the leader's request, as soon as the log has all of the leader's entries on disk.
+    /// Starts an election at the leader's request, as soon as all of the leader's entries are on the local disk.
     pub(super) async fn succeed(&self, request: wire::Transfer) -> Result<(), String> {
         for _ in 0..LOG_WAITS {
             if let Some(why) = self.votes.refusal() {
@@ -79,7 +84,8 @@ impl Member {
         Err("this replica has not synced the leader's entries in time".to_owned())
     }
 
-    /// Begins no election until the leader with the vote `old` has a successor. That one's own timer would also end its first attempt.
+    /// Suspends the election timer until the leader with the vote `old` has a successor, or the transfer times out.
+    /// This also applies to the successor, whose own timer would otherwise abort its first attempt.
     pub(super) async fn stand_by(self: Arc<Self>, old: Vote) {
         let Some(_abstention) = Abstention::once(&self, old.leader_id.term) else { return };
         let wait = self.raft.wait(Some(self.election_max() * TRANSFER_TIMEOUTS));
@@ -88,14 +94,15 @@ impl Member {
         drop(wait.metrics(is_over, "a successor leads").await);
     }
 
-    /// Asks `successor` at intervals whom it follows, and follows that leader if its term is above `term`.
+    /// Polls `successor` for its leader, and follows that leader if its term is above `term`.
     async fn follow_successor(&self, successor: NodeId, term: u64, interval: Duration) -> Infallible {
         loop {
             tokio::time::sleep(interval).await;
             let is_new_leader =
                 |vote: &Vote| vote.committed && vote.leader_id.term > term && vote.leader_id.node_id != self.node.0;
             if let Some(vote) = self.vote_of(successor, interval).await.filter(is_new_leader) {
-                // A committed vote belongs to an elected leader, and this is the heartbeat that it would send first.
+                // A committed vote belongs to an elected leader. Simulate the first heartbeat that this leader would
+                // send.
                 let heartbeat = wire::Append { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
                 self.gate.note_leader(vote);
                 drop(self.raft.append_entries(heartbeat).await);
@@ -104,7 +111,7 @@ impl Member {
     }
 
     async fn vote_of(&self, node: NodeId, timeout: Duration) -> Option<Vote> {
-        // A pre-vote of term 0 changes nothing, and its answer has the voter's own vote.
+        // A pre-vote for term 0 changes nothing, and the response contains the voter's current vote.
         let vote = Vote { leader_id: LeaderId { term: 0, node_id: self.node.0 }, committed: false };
         let question = wire::vote(&wire::VoteCall::new(vote, None));
         let answer = self.bus.call(&node.into(), Class::Raft, services::PRE_BALLOT, self.id.0, question, timeout).await;

@@ -1,17 +1,19 @@
-//! Whose votes make a leader, where voters may have lost entries.
+//! Counts the votes of an election in which some voters may have lost entries.
 //!
-//! In raft a majority elects, because it shares a voter with every majority that has ever confirmed an entry, and this voter
-//! votes for nobody who lacks the entry. One that has lost entries cannot be relied on for that (`votes`). So a majority
-//! elects only if, besides, one of these holds:
-//! - **At least half of all voters are among it that have lost nothing.** Every majority that has confirmed something has one of them.
-//!   So an even group needs one voter less: of two, either has everything that was ever committed.
-//! - **All voters are among it**, each with its log as it is, so nobody has an entry that the new leader lacks. That is the best that
-//!   can be had where a whole site went down: what is missing then is nowhere.
-//! - **An operator accepts that entries are lost** ([`super::Group::trust_log`]), and everybody who is there has voted for the
-//!   candidate, or has a damaged replica: of the logs that there are the longest wins. A replica that is being opened, or is closed
-//!   for a reason that may pass, is one that there is.
+//! In raft a majority is enough, because it overlaps every majority that has acknowledged an entry, and the common
+//! voter rejects any candidate that lacks the entry. That argument fails for a voter that has lost entries (`votes`).
+//! So a candidate needs a majority and also one of these conditions:
+//! - **At least half of all voters have granted their vote and lost nothing.** Every majority that has acknowledged an
+//!   entry includes one of them. In a group of even size this is one less than a majority: each of two voters has every
+//!   committed entry.
+//! - **All voters have granted their vote**, and each has lost at most the tail of its log. Then no voter has an entry
+//!   that the new leader lacks. This is the best possible result after a site-wide power loss.
+//! - **An operator has accepted data loss** ([`super::Group::trust_log`]), and every reachable voter has granted its
+//!   vote or has a damaged replica. The longest available log wins. A replica that is being opened, or is closed
+//!   because of a transient error, counts as available and blocks the election.
 //!
-//! The candidate counts. What speaks for it is kept from openraft, which counts majorities, until enough has come.
+//! The candidate does the counting. openraft checks only for a majority, so granted votes are withheld from it until
+//! one of the conditions holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,35 +24,33 @@ use tokio::time::Instant;
 use super::types::Vote;
 use crate::ordered::IntoTree;
 
-/// Whether a voter's log has everything that the voter has ever confirmed.
+/// Whether a voter's log still has every entry that the voter has acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Standing {
-    /// It has.
+    /// Nothing is missing.
     Whole = 0,
-    /// Its end may be missing, as the policy for syncs allows when the machine goes down.
+    /// The unsynced tail may be missing after a machine crash, as the fsync policy allows.
     Cut = 1,
-    /// More may be missing: the log was deleted or damaged, or the replica was reset.
+    /// More may be missing: the log was deleted or corrupt, or the replica was reset.
     Unknown = 2,
 }
 
-/// What a voter says to a candidate.
+/// A voter's response to a candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Word {
-    /// It votes for it.
     Granted {
-        /// What its vote is worth.
         standing: Standing,
-        /// An operator has told it that entries may be lost.
+        /// An operator has accepted data loss on this voter.
         accepts_loss: bool,
     },
-    /// It does not, or not yet; or its replica is closed, and may have everything.
+    /// The voter has not granted its vote, or its replica is closed but may have every entry.
     Refused,
-    /// Its replica is damaged and cannot be opened.
+    /// The voter's replica is damaged and cannot be opened.
     Damaged,
 }
 
-/// What a candidate was told.
+/// The responses that a candidate has received in its latest election.
 #[derive(Default)]
 pub(super) struct Tally {
     round: Mutex<Option<Round>>,
@@ -59,27 +59,27 @@ pub(super) struct Tally {
 
 struct Round {
     vote: Vote,
-    /// By voter: the answer to what it was asked last.
+    /// Each voter's response to the latest request.
     words: BTreeMap<u64, Word>,
-    /// The voters whose answer may still come.
+    /// The voters with a request in flight.
     awaited: BTreeSet<u64>,
-    /// A warning was given that this election may lose entries.
+    /// The warning that this election may lose entries has been logged.
     is_told: bool,
 }
 
-/// An election of which a candidate waits for the outcome.
+/// An election, as seen by its candidate.
 pub(super) struct Election {
-    /// What it asks for.
+    /// The vote that the candidate requests.
     pub(super) vote: Vote,
-    /// The voters; of both sides while they change.
+    /// One set of voters, or two in a joint configuration.
     pub(super) voters: Vec<BTreeSet<u64>>,
-    /// Its own vote.
+    /// The candidate's own vote.
     pub(super) own: Word,
 }
 
 impl Tally {
-    /// A voter is about to be asked. Whether it would vote may be asked again for the same vote: what it has said before does
-    /// not count any more.
+    /// Records that a request is about to be sent to `node`. A pre-vote may be repeated for the same vote, so the
+    /// node's earlier response is discarded.
     pub(super) fn ask(&self, election: &Election, node: u64) {
         let mut round = self.round.lock();
         round.take_if(|round| round.vote != election.vote);
@@ -89,7 +89,7 @@ impl Tally {
         round.awaited.insert(node);
     }
 
-    /// Notes a voter's answer, or that none will come, unless another election has begun meanwhile.
+    /// Records a voter's response, or `None` if the request failed. Ignored if another election has started since.
     pub(super) fn note(&self, election: &Election, node: u64, word: Option<Word>) {
         if let Some(round) = self.round.lock().as_mut().filter(|round| round.vote == election.vote) {
             round.words.extend(word.map(|word| (node, word)));
@@ -98,22 +98,25 @@ impl Tally {
         self.changed.notify_waiters();
     }
 
-    /// What was said in an election so far.
+    /// Returns the responses so far, including the candidate's own vote.
     fn words(&self, election: &Election) -> BTreeMap<u64, Word> {
         let round = self.round.lock();
         let same = round.iter().filter(|round| round.vote == election.vote).flat_map(|round| &round.words);
         same.map(|(node, word)| (*node, *word)).chain([(election.vote.leader_id.node_id, election.own)]).into_map()
     }
 
-    /// Whether entries may be lost with a leader who was elected so; answers so once.
+    /// Returns whether this election may lose entries, because fewer than half of the voters with a complete log
+    /// support it. Returns true at most once per election.
     pub(super) fn may_lose(&self, election: &Election) -> bool {
         let may_lose = !has_half(&election.voters, &self.words(election));
         let mut round = self.round.lock();
         may_lose && round.as_mut().is_some_and(|round| !std::mem::replace(&mut round.is_told, true))
     }
 
-    /// Whether the votes that the candidate gets make a leader. An accepted loss counts only from `not_before` on, and no refusal
-    /// is final until then or while an answer may come. `is_there` returns whether a node that says nothing can be reached.
+    /// Waits for the outcome, and returns whether the votes meet one of this module's conditions.
+    ///
+    /// Accepted data loss counts only from `not_before` on. The election is not lost before that time, or while a
+    /// response is outstanding. `is_there` returns whether a node that has not responded is reachable.
     pub(super) async fn elects(
         &self,
         election: &Election,
@@ -146,19 +149,19 @@ fn standing(words: &BTreeMap<u64, Word>, node: u64) -> Option<Standing> {
     }
 }
 
-/// Whether half of the voters that are for a candidate have lost nothing.
+/// Returns whether at least half of all voters have granted their vote and lost nothing.
 fn has_half(voters: &[BTreeSet<u64>], words: &BTreeMap<u64, Word>) -> bool {
     let is_whole = |node: &&u64| standing(words, **node) == Some(Standing::Whole);
     voters.iter().all(|side| side.iter().filter(is_whole).count() * 2 >= side.len())
 }
 
-/// Whether a leader with these votes lacks nothing that can be had.
+/// Returns whether a leader with these votes has every committed entry that still exists.
 fn is_enough(voters: &[BTreeSet<u64>], words: &BTreeMap<u64, Word>) -> bool {
     let is_known = |node: &u64| matches!(standing(words, *node), Some(Standing::Whole | Standing::Cut));
     has_half(voters, words) || voters.iter().flatten().all(is_known)
 }
 
-/// Whether an operator accepts a loss, and nobody who is there may have more than the candidate.
+/// Returns whether an operator has accepted data loss, and no reachable voter can have a longer log than the candidate.
 fn is_enough_with_loss(voters: &[BTreeSet<u64>], words: &BTreeMap<u64, Word>, is_there: impl Fn(u64) -> bool) -> bool {
     let agrees = |node: &u64| match words.get(node) {
         Some(Word::Granted { .. } | Word::Damaged) => true,
@@ -186,7 +189,7 @@ mod tests {
         Word::Granted { standing, accepts_loss: false }
     }
 
-    /// Voters 1 to `count`, and what the first of them have said.
+    /// Returns voters 1 to `count`, and `words` as the responses of the first voters.
     fn said(count: u64, words: &[Word]) -> (Vec<BTreeSet<u64>>, BTreeMap<u64, Word>) {
         (vec![(1..=count).collect()], (1..).zip(words.iter().copied()).collect())
     }

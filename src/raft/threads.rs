@@ -1,7 +1,8 @@
-//! The thread of each group in a cluster.
+//! Assigns each group of a cluster to a thread.
 //!
-//! An entry passes through about ten tasks. On a runtime with several workers, many of those hand-overs wake an idle thread. So
-//! all tasks of a group share a runtime with one worker. The first is that of the bus; the others start with their first group.
+//! An entry passes through about ten tasks. On a multi-threaded runtime, many of those hand-offs would wake an idle
+//! thread. So all tasks of a group share a runtime with one worker. The first runtime is the bus's; the others start
+//! when their first group opens.
 
 use std::sync::OnceLock;
 
@@ -11,19 +12,17 @@ use crate::bus::Bus;
 use crate::runtime::{RAFT_THREADS, start_threads};
 use crate::types::ShardId;
 
-/// The runtimes beside that of the bus. They last as long as the process.
+/// The runtimes other than the bus's. They live until the process exits.
 static OTHERS: OnceLock<Box<[OnceLock<Option<Runtime>>]>> = OnceLock::new();
 
-/// Starts the runtime for the bus, and lets the groups of this process use so many threads in all.
-///
-/// # Errors
-/// When the operating system refuses.
+/// Starts the bus's runtime, and sets the total number of threads that this process's groups may use.
 pub fn start_runtime(threads: usize) -> std::io::Result<Runtime> {
     OTHERS.get_or_init(|| (1..threads).map(|_| OnceLock::new()).collect());
     start_threads(RAFT_THREADS, 1)
 }
 
-/// The metadata and the first shard stay with the bus. So does a group whose thread cannot be started.
+/// Returns the runtime for a group. The metadata group and the first shard use the bus's runtime, as does any group
+/// whose thread cannot be started.
 pub(super) fn runtime_of(group: ShardId, bus: &Bus) -> Handle {
     let own = OTHERS.get().and_then(|others| {
         let position = (group.0.saturating_sub(1) as usize % (others.len() + 1)).checked_sub(1)?;

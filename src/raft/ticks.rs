@@ -1,5 +1,5 @@
-//! Raft's clock is paused on a leader without other members, which has no heartbeat to send and no election to begin, and on a
-//! quiescent replica (`quiescence`).
+//! Pauses raft's timers when they are not needed: on a leader without other members, and on a quiescent replica
+//! (`quiescence`).
 
 use std::sync::atomic::Ordering::Acquire;
 use std::sync::{Arc, Weak};
@@ -12,7 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::peers::Member;
 use super::types::TypeConfig;
 
-/// Switches the clock on and off as the vote, the members and quiescence change, until the raft core ends.
+/// Enables and disables raft's tick as the vote, the membership and quiescence change, until the raft core stops.
 pub(super) async fn tick_when_needed(member: Weak<Member>) {
     let shared = member.upgrade().map(|member| (Arc::clone(&member.gate), Arc::clone(member.raft.config())));
     let Some((gate, config)) = shared else { return };

@@ -6,30 +6,27 @@ use bytes::Bytes;
 use openraft::RaftTypeConfig;
 use openraft::raft::responder::Responder;
 
-/// A log id: the leader that made the entry, and its index.
+/// Identifies an entry by the leader that created it and its index.
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
-/// The leader of a term.
+/// A term and the node that leads it.
 pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
-/// A vote.
 pub type Vote = openraft::alias::VoteOf<TypeConfig>;
-/// A log entry.
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
-/// What an entry carries.
 pub type EntryPayload = openraft::alias::PayloadOf<TypeConfig>;
-/// Voters and learners of a group.
 pub type Membership = openraft::Membership<u64, PeerNode>;
-/// A membership and the entry that made it.
+/// A membership and the ID of the entry that set it.
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
-/// What a snapshot contains up to which entry.
+/// The last log ID and the membership of a snapshot.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-/// Called when entries are as durable as the policy asks.
+/// A callback for when entries are as durable as the fsync policy requires.
 pub type Flushed = openraft::storage::IOFlushed<TypeConfig>;
 
-/// The node in the leader ID of entries that were written without a core (`direct`). No node has this number, and all are greater.
-/// openraft elects only a leader whose ID is greater than that of the last entry, so a core can still lead in the same term.
+/// The node ID in the leader ID of entries written without a core (`direct`). Every real node ID is greater. openraft
+/// elects a leader only if its ID is greater than that of the last entry, so a core can still take over in the same
+/// term.
 pub(super) const DIRECT_LEADER: u64 = 0;
 
-/// A proposal: bytes that only the state machine understands.
+/// The content of a proposal. Opaque to everything but the state machine.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Payload(pub Bytes);
 
@@ -45,17 +42,17 @@ impl fmt::Display for Payload {
     }
 }
 
-/// What a membership remembers of a node.
+/// The data that a membership stores for each node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerNode {
-    /// Where the node's bus listens, `host:port`; empty for a standalone server.
+    /// The `host:port` of the node's bus. Empty for a standalone server.
     pub bus_address: String,
 }
 
 /// Binds all type parameters of openraft.
 ///
-/// Leader ids carry the node beside the term (openraft's default, the one its own tests exercise
-/// most): two candidates of one term do not block each other.
+/// Leader IDs contain the node as well as the term, so two candidates in one term do not block each other. This is
+/// openraft's default and best tested mode.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
 pub struct TypeConfig;
 
@@ -83,12 +80,11 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// Runs a callback with the outcome of a proposal, on the task that applied it: no channel and
-/// no extra wake-up. Dropped without an outcome, it drops the callback.
+/// Runs a callback with the outcome of a proposal, directly on the task that applied it, which avoids a channel and a
+/// wake-up. If there is no outcome, the callback is dropped without being called.
 pub struct ProposalResponder<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> ProposalResponder<T> {
-    /// Wraps a callback.
     pub fn new(callback: impl FnOnce(T) + Send + 'static) -> Self {
         Self(Box::new(callback))
     }

@@ -1,24 +1,25 @@
-//! What a voter must remember, and what becomes of its votes when it has forgotten something.
+//! Restrictions on a voter that has forgotten a promise or lost entries.
 //!
-//! **After a start.** A voter promises each leader that it hears to vote for nobody else for a while, and a
-//! leader's lease rests on that promise (`lease`). A restart forgets it. So a voter that was one before keeps
-//! quiet for one longest election timeout after its group is opened: every promise has run out by then. openraft renews
-//! only the promise of a stored vote, which a damaged or restored log may lack.
+//! **After a restart.** A voter that hears from a leader promises to vote for no other node for a while, and the
+//! leader's lease depends on that promise (`lease`). A restart forgets the promise. So an existing voter has a *quiet
+//! period* of one maximum election timeout after its group opens, in which it does not vote. openraft renews the
+//! promise only for a stored vote, which a corrupt or restored log may lack.
 //!
-//! **After a loss.** A voter that may have lost acknowledged entries (they were not synced when the
-//! machine went down) has a log that is shorter than what it once confirmed. Its vote could elect a leader
-//! that lacks what it confirmed. So it is *untrusted*: it says so with each vote, which counts only under the conditions of
-//! `tally`. That ends when a leader has given it everything: when an append request
-//! has succeeded that reaches the leader's commit index, where that is an entry of the leader's own term. A
-//! leader that has committed in its term has everything that was ever committed and is still anywhere; an earlier commit index may be
-//! old news. What the voter confirms meanwhile counts, and rightly: raft confirms an entry only with all
-//! entries before it. The log decides that entries may be missing, and keeps it over further restarts (`log::recovery`).
+//! **After a loss.** A machine crash can lose entries that were acknowledged but not synced. The voter could then help
+//! to elect a leader that lacks those entries. So it is *untrusted*: it reports this with each vote, which then counts
+//! only under the rules of `tally`. The log detects the possible loss and remembers it across restarts
+//! (`log::recovery`).
 //!
-//! If the log was deleted, more may be missing than the policy for syncs allows. A file in the group's directory says so until
-//! the voter is trusted again: such a loss is never accepted without an operator.
+//! The voter is trusted again when an append request succeeds that reaches the leader's commit index, and the entry at
+//! that index is from the leader's own term. Such a leader has every committed entry that still exists, whereas a
+//! commit index from an earlier term may be stale. The voter's acknowledgements count in the meantime. That is safe,
+//! because acknowledging an entry implies having all earlier entries.
 //!
-//! The same holds for a replica that was reset. It has forgotten memberships too, and the voters of an old membership
-//! must not take themselves for all voters (`tally`, `candidacy`).
+//! If the log was deleted, more than the unsynced tail may be missing. A marker file in the group's directory records
+//! this until the voter is trusted again. Such a loss is never accepted without an operator.
+//!
+//! The same applies to a replica that was reset. It has also lost memberships, and the voters of an old membership must
+//! not mistake themselves for the whole group (`tally`, `candidacy`).
 
 use std::fs;
 use std::io;
@@ -38,18 +39,18 @@ use super::types::{LogId, Vote};
 use super::wire::{Append, AppendAnswer};
 use crate::runtime;
 
-/// Where earlier versions kept, in the group's directory, that entries may be missing.
+/// The marker file with which earlier versions recorded that entries may be missing.
 const OLD_MARKER: &str = "UNTRUSTED";
-/// In the group's directory while any entry may be missing, and not only the last ones.
+/// A marker file in the group's directory: any entry may be missing, not only the unsynced tail.
 const FORGOTTEN: &str = "FORGOTTEN";
-/// In the group's directory while a restored log is known to be shorter than another voter's (`restored`).
+/// A marker file in the group's directory: a restored log is known to be shorter than another voter's (`restored`).
 const OUTDATED: &str = "OUTDATED";
-/// For how long it counts that an operator has accepted a loss, if nobody is elected.
+/// How long an operator's acceptance of data loss stays valid if no leader is elected.
 const LOSS_ACCEPTED_FOR: Duration = Duration::from_secs(60);
-/// The answer of a voter that keeps quiet.
+/// The error response of a voter in its quiet period.
 const JUST_STARTED: &str = "this voter has just started";
 
-/// What a node's votes are worth.
+/// Tracks whether this replica may vote, and whether its log can be trusted.
 pub(super) struct Votes {
     quiet_until: Option<Instant>,
     log: GroupView,
@@ -60,13 +61,13 @@ pub(super) struct Votes {
 }
 
 impl Votes {
-    /// `quiet` from now on. [`take_doubts`] comes first.
+    /// `quiet` is the length of the quiet period, which starts now. Call [`take_doubts`] first.
     pub(super) fn new(quiet: Option<Duration>, log: GroupView, dir: &Path) -> io::Result<Self> {
         let read_marker = |name: &str| -> io::Result<AtomicBool> {
             let marker = dir.join(name);
             let is_there = marker.try_exists()?;
             if is_there && !log.is_untrusted() {
-                // The voter had caught up, and its process ended before the file was gone.
+                // The voter had caught up, but the process exited before the marker was deleted.
                 fs::remove_file(marker)?;
                 sync_dir(dir)?;
                 return Ok(false.into());
@@ -84,12 +85,12 @@ impl Votes {
         })
     }
 
-    /// Why this voter neither votes nor stands for election now.
+    /// Returns the reason why this voter must neither vote nor stand for election now, if any.
     pub(super) fn silence(&self) -> Option<&'static str> {
         self.quiet_until.is_some_and(|until| Instant::now() < until).then_some(JUST_STARTED)
     }
 
-    /// Why there is no vote that counts in any election.
+    /// Returns the reason why this voter cannot cast a fully trusted vote, if any.
     pub(super) fn refusal(&self) -> Option<&'static str> {
         if self.is_untrusted() {
             Some("this voter may have lost entries and has not caught up")
@@ -98,7 +99,6 @@ impl Votes {
         }
     }
 
-    /// Whether the log has everything that this voter has confirmed.
     pub(super) fn standing(&self) -> Standing {
         match (self.is_untrusted(), self.is_forgotten.load(Acquire)) {
             (false, _) => Standing::Whole,
@@ -107,47 +107,45 @@ impl Votes {
         }
     }
 
-    /// Whether the last membership here may be older than one that this voter has confirmed.
+    /// Returns whether the latest local membership may be older than one that this voter has acknowledged.
     pub(super) fn may_lack_memberships(&self) -> bool {
         self.is_untrusted() && (self.is_forgotten.load(Acquire) || self.is_outdated.load(Acquire))
     }
 
-    /// When the quiet after the start ends.
     pub(super) fn quiet_until(&self) -> Option<Instant> {
         self.quiet_until
     }
 
-    /// The vote as it was last written.
+    /// Returns the last vote written to the log.
     pub(super) fn vote(&self) -> Option<Vote> {
         self.log.vote()
     }
 
-    /// The group's part of the log.
     pub(super) fn log(&self) -> &GroupView {
         &self.log
     }
 
-    /// Entries may be missing.
+    /// Returns whether acknowledged entries may be missing.
     pub(super) fn is_untrusted(&self) -> bool {
         self.log.is_untrusted()
     }
 
-    /// An operator accepts that entries are lost.
     pub(super) fn accept_loss(&self) {
         *self.loss_accepted_until.lock() = Some(Instant::now() + LOSS_ACCEPTED_FOR);
     }
 
-    /// Whether an operator has accepted a loss, and nobody was elected since.
+    /// Returns whether an operator has recently accepted data loss, and the voter has not caught up with a leader
+    /// since.
     pub(super) fn accepts_loss(&self) -> bool {
         self.loss_accepted_until.lock().is_some_and(|until| Instant::now() < until)
     }
 
-    /// Whether something changes when a leader has given this voter everything.
+    /// Returns whether `trust` must be called when this voter has caught up with a leader.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.is_untrusted() || self.accepts_loss()
     }
 
-    /// The log has everything again that there is.
+    /// Marks the log as complete again, and ends any acceptance of data loss.
     pub(super) fn trust(&self) -> io::Result<()> {
         *self.loss_accepted_until.lock() = None;
         self.log.trust()?;
@@ -156,8 +154,8 @@ impl Votes {
                 continue;
             }
             fs::remove_file(self.dir.join(name))?;
-            // If a power loss brought the file back, the group might wait for an operator. That is safe, so nobody
-            // waits for the sync.
+            // Do not wait for the sync. If a power loss restores the marker, the group may wait for an operator, which
+            // is safe.
             let dir = self.dir.clone();
             runtime::spawn(blocking(move || {
                 if let Err(error) = sync_dir(&dir) {
@@ -169,8 +167,7 @@ impl Votes {
     }
 }
 
-/// Has the log remember that entries may be missing, if that is known elsewhere: the caller, or an earlier version of
-/// this program.
+/// Marks the log as untrusted if the caller sets `may_have_lost`, or an earlier version has left its marker file.
 pub(super) async fn take_doubts(dir: &Path, log: &GroupLog, may_have_lost: bool) -> io::Result<()> {
     let marker = dir.join(OLD_MARKER);
     let is_marked = marker.try_exists()?;
@@ -186,12 +183,13 @@ pub(super) async fn take_doubts(dir: &Path, log: &GroupLog, may_have_lost: bool)
     Ok(())
 }
 
-/// Notes that this voter does not know what it has confirmed. To be done before its log is used.
+/// Records that any acknowledged entry may be missing. Must be called before the log is used.
 pub(super) fn note_forgotten(dir: &Path) -> io::Result<()> {
     write_marker(dir, FORGOTTEN)
 }
 
-/// Notes that this voter's last membership may be outdated. To be done after its log is distrusted, and before it is used.
+/// Records that this voter's latest membership may be outdated. Must be called after the log is marked as untrusted,
+/// and before it is used.
 pub(super) fn note_outdated(dir: &Path) -> io::Result<()> {
     write_marker(dir, OUTDATED)
 }
@@ -203,7 +201,7 @@ pub(super) fn write_marker(dir: &Path, name: &str) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// What of an append request tells, when it succeeds, whether the log has everything.
+/// The fields of an append request that determine whether its success proves that the voter has caught up.
 pub(super) struct Progress {
     reaches: Option<LogId>,
     committed: Option<LogId>,
@@ -217,7 +215,7 @@ impl Progress {
         Self { reaches, committed: request.leader_commit, is_of_its_term }
     }
 
-    /// The log now has everything that was ever committed.
+    /// Returns whether `answer` proves that the log now has every committed entry.
     pub(super) fn is_complete(&self, answer: &AppendAnswer) -> bool {
         answer.is_ok() && self.is_of_its_term && self.reaches.map(|id| id.index) >= self.committed.map(|id| id.index)
     }

@@ -1,7 +1,7 @@
-//! The watch channel that openraft runs on.
+//! A watch channel for openraft.
 //!
-//! tokio's spreads its receivers over eight wait lists, and locks each one for every value. openraft sends about a dozen values
-//! for each log entry, to a few receivers at most, so this channel has a single list.
+//! tokio's watch channel spreads its receivers over eight wait lists, and locks each one for every value. openraft
+//! sends about a dozen values per log entry, to a few receivers at most, so this channel has a single list.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -13,23 +13,22 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 use tokio::task::coop::cooperative;
 
-/// Names the channel's types for openraft.
 pub struct Channel;
 
 struct Shared<T> {
     value: RwLock<T>,
-    /// Rises only while `value` is locked for writing.
+    /// Incremented only while `value` is locked for writing.
     version: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
-    /// The version has risen, or the last sender is gone.
+    /// Notified when the version changes or the last sender is dropped.
     changed: Notify,
 }
 
 /// The channel closes when the last clone is dropped.
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// A clone has seen the same versions.
+/// A clone starts with the same last seen version.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,
@@ -107,9 +106,9 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<Channel, T> for Receiver<T> {
     fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
         cooperative(async move {
             loop {
-                // From its creation on, this misses no `notify_waiters`.
+                // Created before the checks, so that no `notify_waiters` is missed.
                 let changed = self.shared.changed.notified();
-                // Read before the version, so that the last value is reported before the end.
+                // Read before the version, so that the last value is reported before the channel is reported as closed.
                 let is_closed = self.shared.senders.load(SeqCst) == 0;
                 let version = self.shared.version.load(SeqCst);
                 if std::mem::replace(&mut self.seen, version) != version {

@@ -1,10 +1,10 @@
-//! Raft's messages between nodes, encoded by hand.
+//! Binary encoding of raft's messages between nodes.
 //!
-//! Each is the payload of a bus frame, whose header names the service and the group. Little endian; log
-//! ids, votes, options and memberships as `codec` has them:
+//! Each message is the payload of a bus frame, whose header names the service and the group. Integers are little
+//! endian. Log IDs, votes, options and memberships are encoded as in `codec`:
 //!
 //! ```text
-//! append request    version u8 = 1 | vote | option log id: entry before | option log id: committed
+//! append request    version u8 = 1 | vote | option log id: previous entry | option log id: committed
 //!                   count u32 | for each entry: log id | kind u8 | length u32
 //!                   then the contents of all entries, concatenated
 //!                   kind 0 blank, 1 payload, 2 membership
@@ -13,19 +13,19 @@
 //! vote request      version u8 = 1 | vote | option log id: last | transfer u8
 //!                   transfer 0 none | 1 by an unnamed leader | 2 by this leader: vote (since level 7)
 //! vote answer       version u8 = 1 | vote | granted u8 | option log id: last
-//! ballot            version u8 = 1 | the voter's log u8: 0 whole, 1 cut, 2 unknown | a loss is accepted u8 | vote answer
+//! ballot            version u8 = 1 | standing u8: 0 whole, 1 cut, 2 unknown | accepts loss u8 | vote answer
 //! transfer request  version u8 = 1 | vote | to node u64 | option log id: last
-//! read answer       version u8 = 1 | index u64
+//! read answer       version u8 = 1 | index u64 | time in ms i64, only if requested
 //! snapshot request  version u8 = 1 | step u8
 //!                   step 0 begin    vote | length u64 | check u32 | header length u32 | header
 //!                   step 1 chunk    transfer u64 | offset u64 | bytes
 //!                   step 2 finish   transfer u64 | vote
 //! snapshot answer   version u8 = 1 | code u8
-//!                   code 0 go on    transfer u64 | offset u64
+//!                   code 0 continue transfer u64 | offset u64
 //!                   code 1 vote     vote
 //! ```
 //!
-//! The contents of an append request come last so that they can be sent from where they are, uncopied.
+//! The entry contents come last in an append request, so that they can be sent without copying.
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -46,12 +46,12 @@ pub(super) type VoteAnswer = VoteResponse<TypeConfig>;
 pub(super) type Transfer = TransferLeaderRequest<TypeConfig>;
 
 const VERSION: u8 = 1;
-/// Contents shorter than this are copied behind the head of the message.
+/// Entry contents shorter than this are copied into the message buffer. Longer ones are sent by reference.
 const COPY_MAX_BYTES: usize = 16 * 1024;
-/// Contents shorter than this are copied out of the frame they came in, so that an entry that stays in
-/// memory does not keep its neighbours there.
+/// Entry contents shorter than this are copied out of the received frame, so that a small cached entry does not keep
+/// the whole frame in memory.
 const KEEP_FRAME_MIN_BYTES: usize = 16 * 1024;
-/// Bytes of an entry in an append request before its contents.
+/// The size of an entry's header in an append request: log ID, kind and length.
 const ENTRY_HEAD_BYTES: usize = 24 + 1 + 4;
 
 fn versioned(bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
@@ -105,7 +105,7 @@ pub(super) fn read_append(frame: &Bytes) -> Result<Append, DecodeError> {
     let prev_log_id = optional_log_id(&mut reader)?;
     let leader_commit = optional_log_id(&mut reader)?;
     let count = reader.u32()? as usize;
-    // The number is checked before memory is taken for it.
+    // Validate the count against the frame's length before allocating.
     let heads_bytes = count.checked_mul(ENTRY_HEAD_BYTES).ok_or_else(|| reader.error("too many entries"))?;
     let mut heads = Reader::new(reader.bytes(heads_bytes)?, "raft message");
     let mut entries = Vec::with_capacity(count);
@@ -138,7 +138,7 @@ pub(super) fn append_answer(answer: &AppendAnswer) -> Vec<u8> {
     out
 }
 
-/// Reads the answer to a request whose entries follow `before` and end with `last`.
+/// Decodes the response to an append request whose entries follow `before` and end with `last`.
 pub(super) fn read_append_answer(
     bytes: &[u8],
     before: Option<LogId>,
@@ -175,13 +175,14 @@ pub(super) fn vote_at(request: &VoteCall, level: Level) -> Vec<u8> {
     out
 }
 
-/// Reads a vote request for a voter whose vote is `own`.
+/// Decodes a vote request. `own` is the receiving voter's current vote.
 pub(super) fn read_vote(bytes: &[u8], own: Option<Vote>) -> Result<VoteCall, DecodeError> {
     let mut reader = versioned(bytes)?;
     let mut request = VoteCall::new(codec::vote(&mut reader)?, optional_log_id(&mut reader)?);
     request.leadership_transfer_from = match reader.u8()? {
         0 => None,
-        // A successor stands in the term after its leader's, so a leader of any other term has not authorised this request.
+        // A successor stands in the term after its leader's, so only the leader of the previous term can have
+        // authorised this request.
         1 => own.filter(|own| own.committed && own.leader_id.term + 1 == request.vote.leader_id.term),
         2 => Some(codec::vote(&mut reader)?),
         _ => return Err(reader.error("unknown kind of leadership transfer")),
@@ -206,7 +207,7 @@ pub(super) fn read_vote_answer(bytes: &[u8]) -> Result<VoteAnswer, DecodeError> 
     Ok(answer)
 }
 
-/// An answer to a candidate, with what a vote of this voter is worth.
+/// A vote response, together with the voter's standing (see `tally`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Ballot {
     pub(super) standing: Standing,
@@ -248,7 +249,7 @@ pub(super) fn read_transfer(bytes: &[u8]) -> Result<Transfer, DecodeError> {
     Ok(request)
 }
 
-/// The time of the leader's state follows for those who ask for it.
+/// Encodes a read index response. The leader's time is included only if it was requested.
 pub(super) fn read_index(index: u64, time_ms: Option<i64>) -> Vec<u8> {
     let time = time_ms.map(i64::to_le_bytes);
     [&[VERSION][..], &index.to_le_bytes(), time.as_ref().map_or(&[], |time| &time[..])].concat()
@@ -262,24 +263,22 @@ pub(super) fn read_read_index(bytes: &[u8]) -> Result<(u64, Option<i64>), Decode
     Ok((index, time))
 }
 
-/// A step of sending a snapshot.
+/// A request in a snapshot transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SnapshotCall {
-    /// Announces the file: how long it is, the check in its footer, and its header, which says what it
-    /// contains.
+    /// Announces the file with its length, its footer checksum and its header.
     Begin { vote: Vote, length: u64, check: u32, header: Bytes },
-    /// Bytes of the file.
     Chunk { transfer: u64, offset: u64, bytes: Bytes },
-    /// All bytes were sent: install it.
+    /// All chunks have been sent; the receiver must install the snapshot.
     Finish { transfer: u64, vote: Vote },
 }
 
-/// What the receiver says to it.
+/// The response to a `SnapshotCall`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SnapshotAnswer {
-    /// Everything before the offset is there.
+    /// The receiver has all bytes before `offset`.
     GoOn { transfer: u64, offset: u64 },
-    /// Installed, or refused because of this vote.
+    /// The receiver's vote. The snapshot was installed, or was rejected because this vote is higher.
     Vote(Vote),
 }
 

@@ -1,6 +1,6 @@
-//! The log's part in backups: it is held for the archive, and read by others than its owner.
+//! Backup support: retains unarchived entries, and lets the archiver read them.
 //!
-//! The hold belongs to the node's log and not to a group, so that it is in force before the first group opens.
+//! The hold is set on the node's log rather than on a group, so that it applies before the first group opens.
 
 use std::io;
 use std::sync::Arc;
@@ -10,41 +10,37 @@ use super::storage::read_run;
 use super::{GroupView, SharedLog};
 use crate::types::{LogIndex, ShardId};
 
-/// Returns the first entry of a group that the archive lacks, or `None` if it wants none of the group's entries.
+/// Returns a group's first unarchived index, or `None` if the group is not archived.
 pub type ArchiveHold = Arc<dyn Fn(ShardId) -> Option<LogIndex> + Send + Sync>;
 
 impl SharedLog {
-    /// Has every group keep the entries that the archive lacks, as long as [`GroupView::may_be_held`].
+    /// Makes every group retain its unarchived entries, as long as [`GroupView::may_be_held`] allows it.
     pub fn hold_for_archive(&self, hold: ArchiveHold) {
         *self.archive_hold.write() = Some(hold);
     }
 }
 
 impl GroupView {
-    /// The first entry that the archive lacks, if it wants the group's entries. It may be purged, or not exist yet.
+    /// Returns the first unarchived index, or `None` if the group is not archived. The entry may be purged, or may not
+    /// exist yet.
     pub fn first_unarchived(&self) -> Option<LogIndex> {
         let hold = self.log.archive_hold.read().clone()?;
         hold(ShardId(self.group().id))
     }
 
-    /// About how many bytes the entries from `first` on take, as far as they are not purged.
+    /// Returns the approximate size of the unpurged entries from `first` on.
     pub fn bytes_from(&self, first: LogIndex) -> u64 {
         self.group().inner.lock().bytes_from(first.0)
     }
 
-    /// The log id of an applied entry; `None` if the log begins later. Blocking.
-    ///
-    /// # Errors
-    /// When the log cannot be read.
+    /// Returns the log ID of an applied entry, or `None` if it is before the last purged entry. Blocking.
     pub fn id_of(&self, index: LogIndex) -> io::Result<Option<LogId>> {
         let read = self.read_applied(index, index, 0)?.first().map(|entry| entry.log_id);
         Ok(read.or_else(|| self.purged().filter(|purged| purged.index == index.0)))
     }
 
-    /// Reads applied entries from `first` on, up to `last` or about `bytes_max`. Returns none if `first` is not in the log. Blocking.
-    ///
-    /// # Errors
-    /// When the log cannot be read.
+    /// Reads applied entries from `first` to `last` inclusive, up to about `bytes_max`. Returns no entries if `first`
+    /// is not in the log. Blocking.
     pub fn read_applied(&self, first: LogIndex, last: LogIndex, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let (runs, cached) = {
             let inner = self.group().inner.lock();
@@ -52,7 +48,7 @@ impl GroupView {
         };
         let mut entries = Vec::new();
         let read = runs.iter().try_for_each(|run| read_run(&self.log.shared, self.group().id, run, &mut entries));
-        // A segment may be deleted or reused while it is read.
+        // After a concurrent purge, the segment may have been deleted or reused during the read.
         if self.purged().is_some_and(|purged| purged.index >= first.0) {
             return Ok(Vec::new());
         }

@@ -1,27 +1,27 @@
-//! Parts of the log that cannot be read, and what each group may have lost with them.
+//! Determines what each group may have lost when parts of the log are unreadable.
 //!
-//! A *hole* is a bad record that is not a torn tail, an unreadable page, or a missing segment. Whose
-//! records it held nobody can tell: any group may lack entries, truncations and votes. What stands behind the hole
-//! tells more.
-//! - **Votes.** The next vote of a group is at least as great as any before it, and each segment begins with the votes of all
-//!   groups. So only a hole in the last segment costs votes.
-//! - **Entries.** Nothing is missing of a group whose next entry continues the last one before the hole
-//!   ([`GroupInner::is_continued_by`]), or whose snapshot has everything up to it.
+//! A *hole* is an invalid record that is not a torn tail, an unreadable page, or a missing segment. It may have
+//! contained entries, truncations or votes of any group. The records after the hole narrow this down:
+//! - **Votes.** A group's votes never decrease, and each segment starts with the votes of all groups. So only a hole in
+//!   the last segment can lose votes.
+//! - **Entries.** A group has lost nothing if its next entry continues the last one before the hole
+//!   ([`GroupInner::is_continued_by`]), or if its snapshot covers the gap.
 //!
-//! A group for which nothing of the kind is found *may lack* something. Its log ends before the hole, and what follows there is
-//! passed over. The caller that opens it decides what happens:
+//! A group without such evidence *may lack* data. Its log ends before the hole, and its later entries are skipped. The
+//! caller that opens the group decides what happens next:
 //!
-//! | may lack | other voters | what happens |
+//! | may lack | other voters | outcome |
 //! |---|---|---|
-//! | entries | there are some | [`GroupLog::settle`]: the group goes on untrusted (`votes`), until a leader has caught it up |
-//! | votes | there are some | the group stays closed until the others have told their votes (`rebuild`), and goes on with the entries that it has |
-//! | either | there are none | it stays closed at every start, until an operator accepts the loss: [`GroupLog::accept_loss`] |
+//! | entries | yes | [`GroupLog::settle`]: the group runs untrusted (`votes`) until it has caught up with a leader |
+//! | votes | yes | the group stays closed until the others have reported their votes (`rebuild`), and keeps its entries |
+//! | either | no | the group stays closed until an operator accepts the loss: [`GroupLog::accept_loss`] |
 //!
-//! Nothing of this is written before it is decided. The files stay as they are, so that each start comes to the same result,
-//! until every group has caught up and none needs them. Then a damaged one is kept under another name.
+//! Nothing is written before that decision. The corrupt segments stay in place, so that every start reaches the same
+//! result, until all groups have caught up and none needs them. They are then renamed and kept for diagnosis.
 //!
-//! Damage is told from the end of a log by what is known to have been on disk: the lock file says up to where (`recovery`), the
-//! records say so, and a segment is synced with its head before it has its name. An end is only what lies behind all of that.
+//! The position known to have been synced distinguishes corruption from a torn tail. It comes from the lock file
+//! (`recovery`), from `synced` records, and from the fact that a segment's head is synced before its rename. A torn
+//! tail can only lie after that position.
 
 use std::io;
 use std::path::Path;
@@ -39,17 +39,16 @@ use crate::limits::LOG_DAMAGED_KEPT;
 use crate::ordered::{ColdSort, IntoTree};
 use crate::types::{NodeId, ShardId, is_damage};
 
-/// Bytes that are read at a time.
 const READ_BYTES: usize = 1024 * 1024;
-/// What a disk loses at least.
+/// The smallest unit that a disk loses.
 const PAGE_BYTES: usize = 4096;
 
-/// What a group may lack.
+/// What a group may have lost in a hole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Doubt {
-    /// Entries, or truncations, behind the last entry that there is.
+    /// Entries or truncations after the last readable entry may be missing.
     pub(super) entries: bool,
-    /// Votes behind the last one that there is: so many at most.
+    /// The maximum number of votes that may be missing after the last readable one.
     pub(super) votes: u64,
 }
 
@@ -58,7 +57,7 @@ impl Doubt {
         self != Self::default()
     }
 
-    /// There is a hole in which so many votes have room.
+    /// Records a hole that is large enough for `votes` vote records.
     pub(super) fn note(&mut self, votes: u64) {
         self.entries = true;
         self.votes = self.votes.saturating_add(votes);
@@ -66,18 +65,19 @@ impl Doubt {
 }
 
 impl GroupInner {
-    /// Whether an entry follows directly on the last one that there is, though part of the log between the two cannot be read.
+    /// Returns whether `id` provably follows the last entry directly, despite a hole between their records.
     ///
-    /// It does if one leader made both: a leader only ever appends, so every log that has the later one has the
-    /// earlier one before it. It also does if the last one is committed: nothing takes its place any more.
+    /// That holds if one leader created both: a leader only appends, so every log with the later entry has the earlier
+    /// one before it. It also holds if the last entry is committed, because it can then never be replaced.
     fn is_continued_by(&self, id: &LogId) -> bool {
-        // A first entry behind others: the group was founded again, see `OnlyVoter`.
+        // Index 0 after other entries means that the group was bootstrapped again; see `OnlyVoter`.
         let Some(last) = self.last().filter(|_| id.index > 0) else { return id.index == 0 };
         last.index + 1 == id.index
             && (last.leader_id == id.leader_id || self.committed == Some(last) || self.purged == Some(last))
     }
 
-    /// Goes on behind a snapshot that has everything before entry `index`.
+    /// Restarts the log after the snapshot `contained`, if that covers all entries before `index`. Returns whether it
+    /// did.
     fn follow(&mut self, contained: Option<LogId>, index: u64) -> bool {
         let Some(contained) = contained.filter(|contained| index <= contained.index + 1) else { return false };
         self.truncate_after(Some(contained));
@@ -85,8 +85,8 @@ impl GroupInner {
         true
     }
 
-    /// Whether a record behind a hole is to be passed over, since entries may be missing before it. `contained` returns the
-    /// last entry that the group's snapshot has.
+    /// Returns whether a record after a hole must be skipped, because entries before it may be missing. `contained`
+    /// returns the last log ID of the group's snapshot.
     pub(super) fn is_cut_off_from(&mut self, body: &Body<'_>, contained: impl FnOnce() -> Option<LogId>) -> bool {
         if !self.doubt.entries {
             return false;
@@ -95,7 +95,7 @@ impl GroupInner {
         let is_whole = match body {
             Body::Entry(id, _) if Some(id.index) <= purged => return true,
             Body::Entry(id, _) => self.is_continued_by(id) || self.follow(contained(), id.index),
-            // Logs that agree in an entry agree in all before it.
+            // Logs that have the same entry also have the same earlier entries.
             Body::TruncateAfter(last) => *last == self.last() || last.map(|id| id.index) <= purged,
             Body::Anew => true,
             Body::Committed(_) => false,
@@ -107,7 +107,8 @@ impl GroupInner {
     }
 }
 
-/// Reads a whole segment. What the disk does not give back is zeros, which are no records; also returns where the last such part ends.
+/// Reads a whole segment. Unreadable pages are filled with zeros, which are not valid records. Also returns the end
+/// offset of the last unreadable page.
 pub(super) fn read(files: &dyn LogFiles, path: &Path) -> io::Result<(Vec<u8>, u64)> {
     let file = files.open(path)?;
     let length = usize::try_from(std::fs::metadata(path)?.len()).map_err(io::Error::other)?;
@@ -147,8 +148,8 @@ fn read_part(file: &dyn LogFile, part: &mut [u8], at: usize) -> io::Result<usize
     }
 }
 
-/// Gives a damaged segment that nothing needs any more another name, for later diagnosis, and deletes the
-/// oldest of those.
+/// Renames a corrupt segment that is no longer needed, to keep it for diagnosis. Deletes the oldest such files beyond
+/// `LOG_DAMAGED_KEPT`.
 pub(super) fn put_aside(shared: &Shared, number: u64) -> io::Result<()> {
     let mut kept = segment::list_damaged(&shared.dir)?;
     while kept.len() >= LOG_DAMAGED_KEPT {
@@ -161,7 +162,7 @@ pub(super) fn put_aside(shared: &Shared, number: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Tells an operator what was found, and what is done about it.
+/// Logs the holes that were found, and the groups that they affect.
 pub(super) fn report(shared: &Shared, holes: &[LogError]) {
     let Some(first) = holes.first() else { return };
     let (mut entries, mut votes) = (Vec::new(), Vec::new());
@@ -187,7 +188,7 @@ pub(super) fn report(shared: &Shared, holes: &[LogError]) {
     );
 }
 
-/// Tells an operator that the log grows, whatever is purged.
+/// Warns that a corrupt segment keeps the log from shrinking.
 pub(super) fn report_kept(shared: &Shared) {
     let mut groups: Vec<_> =
         shared.groups.read().values().filter(|group| group.is_in_doubt()).map(|group| group.id).collect();
@@ -200,7 +201,7 @@ pub(super) fn report_kept(shared: &Shared) {
 }
 
 impl GroupState {
-    /// Whether the group may lack something that nobody has given it since.
+    /// Returns whether the group may have lost data that has not been recovered yet.
     fn is_in_doubt(&self) -> bool {
         let inner = self.inner.lock();
         inner.doubt.is_any() || (self.is_untrusted.load(Acquire) && inner.last().is_some())
@@ -208,14 +209,14 @@ impl GroupState {
 }
 
 impl Shared {
-    /// Whether a group may lack something that nobody has given it since.
+    /// Returns whether any group may have lost data that has not been recovered yet.
     pub(super) fn has_doubts(&self) -> bool {
         self.groups.read().values().any(|group| group.is_in_doubt())
     }
 }
 
 impl SharedLog {
-    /// The groups that may lack something that nobody has settled.
+    /// Returns the groups that may have lost data in a hole, and whose loss is not settled or accepted yet.
     pub fn damaged(&self) -> Vec<ShardId> {
         let groups = self.shared.groups.read();
         let mut damaged: Vec<_> =
@@ -226,17 +227,17 @@ impl SharedLog {
 }
 
 impl GroupView {
-    /// Whether damage to the log may have taken entries of the group.
+    /// Returns whether corruption may have destroyed entries of the group.
     pub fn may_lack_entries(&self) -> bool {
         self.group().inner.lock().doubt.entries
     }
 
-    /// Whether damage to the log may have taken votes of the group. Then it must not be opened.
+    /// Returns whether corruption may have destroyed votes of the group. If so, the group must not be opened.
     pub fn may_lack_votes(&self) -> bool {
         self.group().inner.lock().doubt.votes > 0
     }
 
-    /// The log knows nothing of a group that was here before: that is damage too.
+    /// Marks the group as damaged because it existed on this node before, but is missing from the log.
     pub fn miss(&self) {
         let mut inner = self.group().inner.lock();
         if !inner.doubt.is_any() {
@@ -246,19 +247,17 @@ impl GroupView {
 }
 
 impl GroupLog {
-    /// The error of a group that cannot go on because damage may have taken something of it.
+    /// Returns the error for a group that cannot run because corruption may have destroyed its data.
     pub fn damage(&self) -> LogError {
         LogError::Damaged { dir: self.log().shared.dir.clone(), group: self.shard().0 }
     }
 
-    /// Settles that the group's log ends where it does. The group is untrusted until a leader has given it everything.
-    ///
-    /// # Errors
-    /// When the log has ended.
+    /// Durably ends the group's log at its last readable entry. The group is untrusted until it has caught up with a
+    /// leader.
     pub async fn settle(&self) -> io::Result<()> {
         self.write_synced(|group, inner, bytes| {
             inner.doubt.entries = false;
-            // Where the log is read again, this is where it goes on behind the hole.
+            // The next recovery resumes the group's log at this record.
             record::put_truncate_after(bytes, group.id, inner.last().as_ref());
             group.is_untrusted.store(true, Release);
             record::put_untrusted(bytes, group.id, true);
@@ -268,19 +267,16 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Accepts that what the damage has taken is lost. Only for a group that no other node has: among others, this
-    /// voter would no longer hold to what it has confirmed.
+    /// Accepts the loss of whatever the corruption destroyed. Use only if no other node has the group, because this
+    /// voter could otherwise contradict its own acknowledgements.
     ///
-    /// In a cluster it is told who the only voter is, and founds the group again where nothing is left of its log: raft
-    /// does so itself only where there was no vote.
-    ///
-    /// # Errors
-    /// When the log has ended.
+    /// In a cluster, `voter` identifies the only voter. If no entries are left, the group is bootstrapped again with
+    /// that voter, because raft does so only for a node that has never voted.
     pub async fn accept_loss(&self, voter: Option<OnlyVoter>) -> io::Result<()> {
         self.queue_synced(|group, inner, queue| {
             let votes = std::mem::take(&mut inner.doubt.votes);
             inner.doubt.entries = false;
-            // First of all: each of these records counts even if the next one is lost.
+            // Write this first, because each of these records takes effect even if the following ones are lost.
             match (inner.last(), &voter) {
                 (None, Some(voter)) => {
                     inner.push(voter.founding_entry()).expect("an empty log may begin anywhere");
@@ -288,7 +284,8 @@ impl GroupLog {
                 }
                 (last, _) => record::put_truncate_after(&mut queue.bytes, group.id, last.as_ref()),
             }
-            // Terms that were in the hole must not come again: rows and snapshots may hold entries of them.
+            // Terms that may have been in the hole must not be reused: row engines and snapshots may contain their
+            // entries.
             let known = inner.vote.map(|vote| vote.leader_id).max(inner.last().map(|id| id.leader_id));
             let LeaderId { term, node_id } = known.unwrap_or(LeaderId { term: 0, node_id: 0 });
             let next = term.saturating_add(votes).max(voter.map_or(0, |voter| voter.later_term));
@@ -306,19 +303,17 @@ impl GroupLog {
     }
 }
 
-/// Who is a group's only voter.
+/// The only voter of a group whose loss is accepted.
 #[derive(Clone, Debug)]
 pub struct OnlyVoter {
-    /// The node.
     pub node: NodeId,
-    /// Where its bus listens.
     pub bus_address: String,
-    /// A term later than any that the group had.
+    /// A term higher than any that the group has had.
     pub later_term: u64,
 }
 
 impl OnlyVoter {
-    /// The first entry of a group that has this member, as raft would write it.
+    /// Returns the initial membership entry with this voter, as raft would write it.
     fn founding_entry(&self) -> Entry {
         let nodes = [(self.node.0, PeerNode { bus_address: self.bus_address.clone() })].into_map();
         let membership = Membership::new(vec![[self.node.0].into()], nodes).expect("a voter with its address");
@@ -327,5 +322,5 @@ impl OnlyVoter {
     }
 }
 
-/// Returns the last entry that a group's snapshot contains, if the group has a sound one.
+/// Returns the last log ID of a group's snapshot, or `None` if the group has no valid snapshot.
 pub type Snapshots = Arc<dyn Fn(ShardId) -> Option<LogId> + Send + Sync>;

@@ -1,4 +1,4 @@
-//! The few file operations the log needs, behind a trait so that tests can make a disk fail.
+//! The file operations that the log uses, behind traits so that tests can inject disk faults.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -10,42 +10,39 @@ use rustix::io::Errno;
 
 /// An open segment.
 pub trait LogFile: Send + Sync {
-    /// Writes at an offset; may write less than all.
+    /// Writes at an offset. May write fewer bytes than given.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize>;
-    /// The same for several slices, of which the first is not empty.
+    /// Like `write_at`, for several slices. The first slice must not be empty.
     fn write_vectored_at(&self, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
         self.write_at(&slices[0], offset)
     }
-    /// Reads from an offset; may read less than asked, 0 at the end.
+    /// Reads at an offset. May read fewer bytes than requested, and returns 0 at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// Cuts the file. Needs no room.
+    /// Truncates the file. Must succeed on a full disk.
     fn truncate(&self, length: u64) -> io::Result<()>;
     /// Makes the content durable.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Where segments live.
+/// The file system that holds the segments.
 pub trait LogFiles: Send + Sync {
-    /// Makes a new, empty file, replacing one of this name.
+    /// Creates an empty file, replacing any file with the same name.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn LogFile>>;
-    /// Opens a file to read and write.
+    /// Opens a file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn LogFile>>;
-    /// Gives a file its final name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Deletes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Makes names of files in a directory durable.
+    /// Makes the directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// The same for a directory that is open already, so that it cannot fail for lack of a file descriptor.
+    /// Like `sync_dir`, but uses an open handle, so that it cannot fail for lack of file descriptors.
     fn sync_open_dir(&self, dir: &Path, _open: &File) -> io::Result<()> {
         self.sync_dir(dir)
     }
 }
 
-/// Unit in which the operating system keeps files in memory; where its pages are larger, some may be read.
+/// The assumed size of a page in the page cache. With larger pages, a padded write may still cause a read.
 pub(super) const PAGE_BYTES: u64 = 4096;
 
-/// The operating system's files.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsFiles;
 
@@ -100,12 +97,10 @@ impl LogFiles for OsFiles {
     }
 }
 
-/// Writes all bytes at an offset.
 pub(super) fn write_all(file: &dyn LogFile, bytes: &[u8], offset: u64) -> io::Result<()> {
     write_slices(file, &mut [IoSlice::new(bytes)], offset)
 }
 
-/// Writes all slices at an offset.
 pub(super) fn write_slices(file: &dyn LogFile, mut slices: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
     // This drops empty slices at the front.
     IoSlice::advance_slices(&mut slices, 0);
@@ -123,20 +118,18 @@ pub(super) fn write_slices(file: &dyn LogFile, mut slices: &mut [IoSlice<'_>], m
     Ok(())
 }
 
-/// Why nothing can be written for the time being.
+/// A transient condition that prevents the log from writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum StallReason {
-    /// The file system has no room.
     DiskFull = 1,
-    /// The user's quota is used up.
     QuotaExceeded = 2,
-    /// The process, or the machine, has no file descriptor left for a new segment.
+    /// The process or the system has no file descriptor left for a new segment.
     TooManyFiles = 3,
 }
 
 impl StallReason {
-    /// Recognises the errors that end when disk space is freed.
+    /// Classifies an I/O error. Returns `None` if it is not one of the transient conditions.
     pub(super) fn of(error: &io::Error) -> Option<Self> {
         match (error.kind(), Errno::from_io_error(error)) {
             (io::ErrorKind::StorageFull, _) => Some(StallReason::DiskFull),
@@ -146,7 +139,7 @@ impl StallReason {
         }
     }
 
-    /// Whether deleting files helps.
+    /// Returns whether freeing disk space would help.
     pub(super) fn is_about_room(self) -> bool {
         self != StallReason::TooManyFiles
     }

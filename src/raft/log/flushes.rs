@@ -1,4 +1,4 @@
-//! The moments at which a group's last appends were done. They tell a slow disk from slow followers.
+//! Records when a group's recent appends completed, to distinguish a slow local disk from slow followers.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -7,15 +7,15 @@ use parking_lot::Mutex;
 
 use crate::limits::FLUSH_TIMES_KEPT;
 
-/// The last index of each append with its moment, oldest first.
+/// The last index and completion time of each append, oldest first.
 #[derive(Default)]
 pub(super) struct Flushes(Mutex<VecDeque<(u64, Instant)>>);
 
 impl Flushes {
-    /// The entries up to an index are as durable now as the policy asks.
+    /// Records that the entries up to `last` are now as durable as the policy requires.
     pub(super) fn note(&self, last: u64) {
         let mut flushes = self.0.lock();
-        // The log may have been cut since.
+        // The log may have been truncated since the earlier appends.
         flushes.retain(|&(index, _)| index < last);
         if flushes.len() == FLUSH_TIMES_KEPT {
             flushes.pop_front();
@@ -23,7 +23,7 @@ impl Flushes {
         flushes.push_back((last, Instant::now()));
     }
 
-    /// The moment for a recent entry, if it has come.
+    /// Returns when a recent entry was flushed, or `None` if it has not been flushed yet.
     pub(super) fn moment_of(&self, index: u64) -> Option<Instant> {
         self.0.lock().iter().find(|&&(last, _)| last >= index).map(|&(_, moment)| moment)
     }

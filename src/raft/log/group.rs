@@ -1,10 +1,9 @@
-//! What the log keeps in memory of one group: its raft state, its recent entries, and a sparse
-//! index of where older ones are.
+//! The in-memory state of one group's log: its raft state, a cache of recent entries, and a sparse index of older
+//! entries.
 //!
-//! The index holds one point per [`LOG_INDEX_STRIDE_BYTES`] of log, 32 bytes each: what grows with
-//! the unpurged log is 2 KiB of memory per MiB. From a point, entries follow in the segment in
-//! order, between records of other groups, until the next point. A truncation, a new segment and
-//! a jump always begin a new point, so this holds whatever was cut in between.
+//! The index has one 32-byte *point* per [`LOG_INDEX_STRIDE_BYTES`] of log, or 2 KiB of memory per MiB of unpurged log.
+//! From each point to the next, the group's entries follow in order within one segment, interleaved with other groups'
+//! records. A truncation, a new segment or a jump in the indexes always starts a new point, which preserves this.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,96 +20,96 @@ use super::record::{ENTRY_OVERHEAD_BYTES, Position};
 use crate::limits::LOG_INDEX_STRIDE_BYTES;
 use crate::types::compaction::SLAB_OBJECT_MAX_BYTES;
 
-/// The groups of a process share the cache of so many.
+/// The groups of a process share a cache budget of this many full-size caches.
 const FULL_CACHES_MAX: u64 = 16;
-/// A group's share does not apply to its newest entries, which are still being replicated and applied.
+/// The number of newest entries that are exempt from the shared budget, because they are still being replicated and
+/// applied.
 const NEWEST_ENTRIES: usize = 8;
 
 static GROUPS: AtomicU64 = AtomicU64::new(0);
 
-/// One group of the log.
 pub(super) struct GroupState {
     pub(super) id: u32,
     pub(super) inner: Mutex<GroupInner>,
-    /// Entries that this node had confirmed may be missing. Changed under `inner`'s lock.
+    /// Acknowledged entries may be missing. Changed only while `inner` is locked.
     pub(super) is_untrusted: AtomicBool,
-    /// An owner may change the group's part of the log (see `owner`).
+    /// Whether the group's log currently has an owner (see `owner`).
     pub(super) is_owned: AtomicBool,
-    /// How many had that right.
+    /// The number of owners since the log was opened.
     pub(super) owners: AtomicU64,
-    /// Nobody may any more.
+    /// Notified when the owner releases the log.
     pub(super) released: Notify,
     pub(super) flushes: Flushes,
 }
 
-/// A place where reading may start.
+/// An index point: a position at which a reader can start.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Point {
-    /// The entry found there.
+    /// The index of the entry at that position.
     pub(super) index: u64,
     pub(super) at: Position,
-    /// Bytes of the group's log before the entry.
+    /// The size of the group's log before the entry.
     bytes_before: u64,
 }
 
 struct Cached {
     entry: Entry,
-    /// Bytes of the group's log up to the end of the entry.
+    /// The size of the group's log up to and including the entry.
     end_bytes: u64,
 }
 
-/// Entries that the writer was given and that have no place yet.
+/// Entries that are queued for the writer, and whose position is not known yet.
 struct Unplaced {
     range: Range<u64>,
-    /// Bytes of the group's log before the first of them.
+    /// The size of the group's log before the first of these entries.
     bytes_before: u64,
-    /// The writer has more of them than the log: the rest was truncated since.
+    /// Some of the queued entries have since been truncated, but will still be written.
     is_cut: bool,
 }
 
-/// Part of the log that has to be read from segments: entries `range`, from `at` on.
+/// A range of entries to read from a segment, starting the search at `at`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Run {
     pub(super) at: Position,
     pub(super) range: Range<u64>,
 }
 
-/// Entries `first..next` exist; those from `cache_first()` on are in memory.
+/// The log has entries `first..next`. Those from `cache_first()` on are cached.
 pub(super) struct GroupInner {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
-    /// `committed` has moved since it was last queued.
+    /// `committed` has changed since it was last queued.
     pub(super) committed_moved: bool,
     pub(super) purged: Option<LogId>,
     last: Option<LogId>,
     first: u64,
     next: u64,
-    /// First entry that is not yet queued for the writer.
+    /// The first index that is not queued for the writer yet.
     pub(super) queued: u64,
-    /// First entry that is not yet in a segment.
+    /// The first index that is not written to a segment yet.
     written: u64,
     cache: VecDeque<Cached>,
     cache_bytes: u64,
     cache_max_bytes: u64,
     points: VecDeque<Point>,
-    /// The next entry placed needs a point: those before it do not lead to it.
+    /// The next written entry needs its own point, because a reader cannot reach it from the previous one.
     point_forced: bool,
-    /// In the order in which the writer has them.
+    /// In the order in which they were queued.
     unplaced: VecDeque<Unplaced>,
     /// How many times the group has been reset.
     pub(super) life: u64,
-    /// It was reset, and what it has received since is unknown.
+    /// The group was reset, and no hole has made its later entries uncertain.
     pub(super) is_anew: bool,
-    /// What damage to the log may have taken.
+    /// What the group may have lost in a hole.
     pub(super) doubt: Doubt,
-    /// The last entry that was found to be unreadable in its segment.
+    /// The highest index that was found to be unreadable in its segment.
     unreadable: Option<u64>,
-    /// Bytes ever appended, and of these, bytes up to the last purged entry.
+    /// The total size of all entries ever appended. `purged_bytes` is the part up to the last purged entry.
     total_bytes: u64,
     purged_bytes: u64,
 }
 
-/// Bytes that an entry takes in the log.
+/// Returns the size of an entry's record, ignoring the content of a membership.
 pub(super) fn entry_bytes(entry: &Entry) -> u64 {
     let payload = match &entry.payload {
         EntryPayload::Normal(payload) => payload.0.len(),
@@ -167,25 +166,25 @@ impl GroupInner {
         }
     }
 
-    /// Entries may be missing here and on peers, which may resume from an earlier one: committed entries may be
-    /// lost, unless a snapshot has them.
+    /// Resets the commit index to the last purged entry. Used when entries may be missing here and on peers, so that
+    /// the group may lose committed entries that are not in a snapshot.
     pub(super) fn doubt_committed(&mut self) {
         self.committed = self.purged;
         self.committed_moved = false;
     }
 
-    /// Part of the log behind this cannot be read, and so many votes have room there. Readers of entries must not reach it.
+    /// Records a hole at this position that is large enough for `votes` vote records. Forces a new point, so that
+    /// readers never cross the hole.
     pub(super) fn note_hole(&mut self, votes: u64) {
         self.doubt.note(votes);
         self.point_forced = true;
     }
 
-    /// An entry cannot be read any more.
     pub(super) fn note_unreadable(&mut self, index: u64) {
         self.unreadable = self.unreadable.max(Some(index));
     }
 
-    /// Forgets everything but the vote.
+    /// Resets all state except the vote.
     pub(super) fn begin_anew(&mut self) {
         let mut unplaced = std::mem::take(&mut self.unplaced);
         unplaced.iter_mut().for_each(|entries| entries.cut(0));
@@ -195,12 +194,12 @@ impl GroupInner {
         *self = Self { vote, life, is_anew: true, doubt, unplaced, point_forced: true, ..Self::new(cache_max_bytes) };
     }
 
-    /// Whether an entry is in a segment, or was.
+    /// Returns whether an entry has been written to a segment, even if it has since been purged.
     pub(super) fn is_written(&self, index: u64) -> bool {
         index < self.written
     }
 
-    /// Whether the group was reset and is still empty.
+    /// Returns whether the group was reset and is still empty.
     pub(super) fn has_begun_anew(&self) -> bool {
         self.is_anew && self.last().is_none()
     }
@@ -213,7 +212,7 @@ impl GroupInner {
         self.next - self.cache.len() as u64
     }
 
-    /// The last entry, or what was purged when there is none.
+    /// Returns the last entry's ID, or the last purged ID if the log is empty.
     pub(super) fn last(&self) -> Option<LogId> {
         if self.is_empty() { self.purged } else { self.last }
     }
@@ -223,18 +222,18 @@ impl GroupInner {
         self.next
     }
 
-    /// Bytes of the entries that no purge has covered. Exact while the purged entry was in
-    /// memory, else up to one index stride too much.
+    /// Returns the size of the unpurged entries. Exact if the last purged entry was cached; otherwise up to one index
+    /// stride too high.
     pub(super) fn live_bytes(&self) -> u64 {
         self.total_bytes - self.purged_bytes
     }
 
-    /// Bytes of the entries from `first` on, about.
+    /// Returns the approximate size of the entries from `first` on.
     pub(super) fn bytes_from(&self, first: u64) -> u64 {
         self.total_bytes - first.checked_sub(1).map_or(self.purged_bytes, |index| self.bytes_upto(index))
     }
 
-    /// Adds an entry behind the last; an empty log may begin anywhere.
+    /// Appends an entry. A log without entries or purges may start at any index.
     pub(super) fn push(&mut self, entry: Entry) -> io::Result<()> {
         let index = entry.log_id.index;
         if self.is_empty() && self.purged.is_none() {
@@ -260,10 +259,11 @@ impl GroupInner {
         self.point_forced = true;
     }
 
-    /// Adds an entry that recovery found in a segment. An empty log may jump ahead: the purge that
-    /// explains the jump may be recorded behind it (see [`GroupInner::first_behind_gap`]). An entry that
-    /// was purged already is passed over: the state at the head of a segment may be younger than
-    /// the records behind it.
+    /// Appends an entry that recovery found in a segment.
+    ///
+    /// An empty log may jump ahead, because the purge that explains the jump may be recorded later (see
+    /// [`GroupInner::first_behind_gap`]). An entry that is already purged is skipped, because the state at the head of
+    /// a segment may be newer than the records after it.
     pub(super) fn recover(&mut self, entry: Entry, at: Position) -> io::Result<()> {
         let bytes_before = self.total_bytes;
         let index = entry.log_id.index;
@@ -271,14 +271,14 @@ impl GroupInner {
             return Ok(());
         }
         if self.is_empty() && self.purged.is_some_and(|purged| entry.log_id.leader_id < purged.leader_id) {
-            // It was cut off before that was purged.
+            // This entry of an earlier leader was truncated before the purge.
             return Ok(());
         }
         if self.is_empty() && index > self.next {
             self.begin_at(index);
         }
         if index == 0 {
-            // The group was founded again, without the entries that damage had cut off: see `OnlyVoter`.
+            // The group was bootstrapped again after corruption, without its earlier entries; see `OnlyVoter`.
             self.truncate_after(None);
         }
         self.push(entry)?;
@@ -287,7 +287,7 @@ impl GroupInner {
         Ok(())
     }
 
-    /// The first entry that can be used, if entries are missing before it, behind what was purged.
+    /// Returns the first usable index if entries are missing or unreadable between it and the last purged entry.
     pub(super) fn first_behind_gap(&self) -> Option<u64> {
         let purged = self.purged.map(|purged| purged.index);
         let unreadable = self.unreadable.filter(|index| Some(*index) > purged);
@@ -295,8 +295,10 @@ impl GroupInner {
         unreadable.map(|index| index + 1).or(has_gap.then_some(self.first))
     }
 
-    /// Gives the writer what it has not been given yet: `put` writes an entry, and returns where that begins in the
-    /// batch. Returns the beginnings of the parts that get a place of their own, for [`GroupInner::place_next`].
+    /// Queues all entries that are not queued yet. `put` encodes an entry and returns its offset in the batch.
+    ///
+    /// The entries are split into parts of about one index stride. `part` is called with the offset of each part, and
+    /// the writer must later call [`GroupInner::place_next`] once for each.
     pub(super) fn queue_entries(&mut self, mut put: impl FnMut(&Entry) -> u64, mut part: impl FnMut(u64)) {
         let skip = self.queued.saturating_sub(self.cache_first()) as usize;
         let mut begun = None;
@@ -316,19 +318,19 @@ impl GroupInner {
         self.queued = self.next;
     }
 
-    /// Notes that the next part that the writer was given lies in a segment. Returns the last of its entries that
-    /// there still is.
+    /// Records the position at which the oldest queued part was written. Returns the part's last index that has not
+    /// been truncated, if any.
     pub(super) fn place_next(&mut self, at: Position) -> Option<u64> {
         let Unplaced { range, bytes_before, is_cut } = self.unplaced.pop_front().expect("the writer was given it");
         if !range.is_empty() {
             self.place(range.start, range.end, at, bytes_before);
         }
-        // Entries follow in the segment that are gone: a sequential reader must skip them.
+        // Truncated entries follow in the segment, and a sequential reader must not reach them.
         self.point_forced |= is_cut;
         range.end.checked_sub(1).filter(|_| !range.is_empty())
     }
 
-    /// Notes that entries `index..next` lie in a segment, the first of them at `at`.
+    /// Records that entries `index..next` were written, starting at `at`.
     fn place(&mut self, index: u64, next: u64, at: Position, bytes_before: u64) {
         let due = self.point_forced || self.points.back().is_none_or(|last| point_is_due(last, at));
         if next > self.first && due {
@@ -339,7 +341,7 @@ impl GroupInner {
         self.shrink_cache();
     }
 
-    /// Copies the short payloads at some positions of the cache. Returns whether more follow.
+    /// Reallocates the small payloads in a range of cache positions. Returns whether more positions follow.
     pub(super) fn renew_cached(&mut self, positions: std::ops::Range<usize>) -> bool {
         for cached in self.cache.iter_mut().take(positions.end).skip(positions.start) {
             if let EntryPayload::Normal(payload) = &mut cached.entry.payload
@@ -351,7 +353,7 @@ impl GroupInner {
         positions.end < self.cache.len()
     }
 
-    /// Forgets the oldest entries that can be read back.
+    /// Evicts the oldest cached entries that can be read back from a segment, until the cache fits its limit.
     fn shrink_cache(&mut self) {
         let max_bytes = self.cache_max_bytes;
         let share_bytes = max_bytes / GROUPS.load(Relaxed).div_ceil(FULL_CACHES_MAX).max(1);
@@ -362,11 +364,11 @@ impl GroupInner {
         }
     }
 
-    /// Removes the entries after `last`. Returns whether any of them had been queued, in which
-    /// case the removal has to be written down.
+    /// Removes the entries after `last`. Returns whether any of them were already queued, in which case the caller must
+    /// log the truncation.
     ///
-    /// During recovery the log may begin with what is left of a tail that was truncated later, from
-    /// far behind where the log really begins: then the truncation moves the beginning back.
+    /// During recovery, the log may start with the remains of a tail that was later truncated, far after the log's real
+    /// start. The truncation then moves the start back.
     pub(super) fn truncate_after(&mut self, last: Option<LogId>) -> bool {
         let floor = self.purged.map_or(0, |purged| purged.index + 1);
         let next = last.map_or(0, |id| id.index + 1).max(floor);
@@ -393,10 +395,10 @@ impl GroupInner {
         was_queued
     }
 
-    /// Removes the entries up to `upto`, which may lie behind the end.
+    /// Removes the entries up to `upto`, which may be beyond the end of the log.
     ///
-    /// During recovery the log may go on behind `upto` with a tail that an earlier leader left and that was truncated before the
-    /// purge: the head of a segment tells of the purge alone. No such tail follows on what was purged.
+    /// During recovery, the log may continue after `upto` with an earlier leader's tail. That tail was truncated before
+    /// the purge, but a segment's head records only the purge, so it is removed here.
     pub(super) fn purge(&mut self, upto: LogId) {
         if self.purged.is_some_and(|purged| purged.index >= upto.index) {
             return;
@@ -443,8 +445,8 @@ impl GroupInner {
         behind.checked_sub(1).map_or(self.purged_bytes, |at| self.points[at].bytes_before.max(self.purged_bytes))
     }
 
-    /// Where a range of indexes, which is not empty, has to end for its entries to have no more than about `bytes_max`
-    /// bytes; behind its first entry at least.
+    /// Returns the end index that limits a non-empty `range` to about `bytes_max` bytes. At least one entry is always
+    /// included.
     pub(super) fn limit(&self, range: Range<u64>, bytes_max: u64) -> u64 {
         let end = range.end.min(self.next);
         let before = range.start.checked_sub(1).map_or(0, |index| self.bytes_upto(index));
@@ -460,18 +462,19 @@ impl GroupInner {
         low
     }
 
-    /// Whether there may be an entry up to `top`, which was the last of a segment in that life of the group.
+    /// Returns whether the group may still need a segment whose last entry was `top`, written when the reset count was
+    /// `life`.
     pub(super) fn needs(&self, top: u64, life: u64) -> bool {
         self.life == life && !self.is_empty() && self.first <= top
     }
 
-    /// The first entry that lies in a segment, in a later one, or in none yet.
+    /// Returns the first index that is in `segment` or a later one, or else the first unwritten index.
     pub(super) fn first_since(&self, segment: u64) -> u64 {
         self.points.iter().find(|point| point.at.segment >= segment).map_or(self.written, |point| point.index)
     }
 
-    /// Splits a range of indexes into what is to be read from segments and clones of what is in
-    /// memory. Indexes that do not exist are left out.
+    /// Splits a range into runs to read from segments, and clones of the cached entries. Indexes that are not in the
+    /// log are omitted.
     pub(super) fn entries(&self, range: Range<u64>) -> io::Result<(Vec<Run>, Vec<Entry>)> {
         let start = range.start.max(self.first);
         let end = range.end.min(self.next);
@@ -503,7 +506,7 @@ impl GroupInner {
 }
 
 impl Unplaced {
-    /// The log now ends before `next`.
+    /// Drops the entries from `next` on, after a truncation.
     fn cut(&mut self, next: u64) {
         if self.range.end > next {
             self.range.end = next.max(self.range.start);
@@ -512,7 +515,7 @@ impl Unplaced {
     }
 }
 
-/// Whether an entry at `at` deserves a point of its own.
+/// Returns whether an entry at `at` needs a new index point.
 fn point_is_due(last: &Point, at: Position) -> bool {
     at.segment != last.at.segment || at.offset - last.at.offset >= LOG_INDEX_STRIDE_BYTES
 }
@@ -556,7 +559,7 @@ mod tests {
         assert_eq!(group.limit(4..10, 3 * one), 7);
         assert_eq!(group.limit(8..30, 3 * one), 10);
         assert_eq!(group.limit(5..10, 1), 6);
-        // Behind the cache the index says how much there is, a stride too much at most.
+        // For uncached entries the size comes from the index, and may be off by up to one stride.
         group.place(0, 10, Position { segment: 1, offset: 32 }, 0);
         assert!((6..=10).contains(&group.limit(5..10, one)));
     }
@@ -575,7 +578,7 @@ mod tests {
         assert_eq!(starts, [(32, 0..1), (20_032, 1..2), (60_100, 2..3)]);
     }
 
-    /// Gives the writer what it has not been given, as `storage` does; returns in how many parts.
+    /// Queues the pending entries as `storage` does. Returns the number of parts.
     fn queue(group: &mut GroupInner) -> usize {
         let (mut offset, mut parts) = (0, 0);
         let put = |entry: &Entry| {
@@ -591,7 +594,7 @@ mod tests {
         runs.into_iter().map(|run| (run.at.segment, run.range)).collect()
     }
 
-    /// A new leader replaces an entry while the batch with those before it waits for the next segment.
+    /// A new leader replaces an entry while the batch that contains it is waiting for the next segment.
     #[test]
     fn entries_that_outlive_a_truncation_have_their_place() {
         let state = GroupState::new(0, 0);
@@ -614,7 +617,7 @@ mod tests {
         assert_eq!(starts(&group, 0..9), [(1, 0..5), (2, 5..8), (2, 8..9)]);
         assert_eq!(group.entries(8..9).expect("readable").0[0].at.offset, 500, "not where the replaced one is");
         assert_eq!((group.first_since(1), group.first_since(2), group.first_since(3)), (0, 5, 9));
-        // Nothing is left of a part.
+        // A part whose entries are all truncated.
         group.push(entry(9, 10)).expect("in order");
         assert_eq!(queue(&mut group), 1);
         group.truncate_after(Some(id(8)));

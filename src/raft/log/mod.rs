@@ -1,42 +1,34 @@
-//! The write-ahead log: one per node, shared by all its raft groups.
+//! The write-ahead log. Each node has one, shared by all its raft groups, so that one write and one sync serve them
+//! all.
 //!
-//! A directory of numbered segments (`segment` draws the header, `record` the records). Records
-//! of all groups are mixed in the order in which they were written.
+//! The log is a directory of numbered segments, in which the records of all groups are interleaved in write order.
+//! `segment` and `record` describe the format.
 //!
-//! | part | what it is |
-//! |---|---|
-//! | `record`, `segment` | the bytes |
-//! | `spares` | files for segments to come |
-//! | `space` | the reserve, and giving space back on a full disk |
-//! | `stall` | how long the running write or sync has taken |
-//! | `mount` | whether the file system was mounted again |
-//! | `group` | what memory holds of a group: state, recent entries, index |
-//! | `queue`, `writer` | from encoded records to durable ones, batched across all groups |
-//! | `rounds` | when the groups that this node leads propose |
-//! | `recovery`, `scan` | from segments back to memory |
-//! | `damage` | what cannot be read, and what it costs each group |
-//! | `owner` | who may use a group's part of the log |
-//! | `archiving` | holding and reading entries for backups |
-//! | `prefetch` | the memory of entries that wait for the state machine |
-//! | `storage` | openraft's traits, on [`GroupLog`] |
-//! | `threads` | the writer's thread and the one that syncs every second |
+//! A group appends through its [`GroupLog`], which implements openraft's storage traits (`storage`) and has one owner
+//! at a time (`owner`). Records are encoded into a shared `queue`, and `writer` writes them in batches, on the
+//! appending task or on one of the log's `threads`. For each group, memory holds the raft state, the recent entries and
+//! a sparse index of older ones (`group`). At startup, `recovery` and `scan` rebuild that state from the segments, and
+//! `damage` determines what each group may have lost. See `docs/internals/log.md` for the design.
 //!
 //! # Invariants
-//! - The records of a log are a prefix of what was queued: a record is lost only with all behind it.
-//! - A vote is durable before [`GroupLog`] says so, whatever the policy.
-//! - Syncs of segments never overlap, and none counts after one has failed.
-//! - Only the last segment can have a torn tail. What cannot be read anywhere else, or before the last known
-//!   sync, is damage. It keeps a log from being opened if it may have taken anything of a group and no other node has copies; else
-//!   it concerns the groups that may lack something, each for itself (`damage`).
-//! - A segment is deleted, or its file used again, only when every group has purged all of its entries in it; segments
-//!   begin with the state of all groups, so nothing else in older ones is needed.
+//! - The log contains a prefix of the queued records: if a record is lost, so are all later ones.
+//! - A vote is durable before [`GroupLog`] reports it as saved, whatever the fsync policy.
+//! - Segment syncs never overlap, and after one has failed, no later sync counts as successful.
+//! - Only the last segment can have a torn tail. An unreadable record in any other segment, or before the last known
+//!   sync, is corruption. If a group may have lost data and no other node has a replica, the log refuses to open.
+//!   Otherwise each affected group recovers separately (`damage`).
+//! - A segment is deleted or reused only when every group has purged its entries in it. Each segment starts with the
+//!   state of all groups, so no other records in older segments are needed.
 //!
-//! # What is cut after a crash
-//! When only the process died, the operating system has every write, in order: damage with
-//! a sound record behind it is corruption. When the operating system died too (its boot id has
-//! changed), pages that were never synced may have reached the disk in any order: then damage
-//! behind the last `synced` record is the expected end of the log. In either case nothing is cut that was on disk according to
-//! the lock file (`recovery`), or that a segment had before it had its name.
+//! # Truncation after a crash
+//! If only the process died, the operating system still has every write, in order. An invalid record followed by a
+//! valid one is then corruption.
+//!
+//! If the operating system crashed too (its boot ID has changed), unsynced pages may have reached the disk in any
+//! order. An invalid record after the last synced position is then the expected end of the log.
+//!
+//! In neither case is anything truncated that the lock file records as synced (`recovery`), or that was written to a
+//! segment before it was renamed.
 
 mod archiving;
 mod damage;
@@ -87,13 +79,13 @@ use record::{BootId, NODE_GROUP};
 use segment::Header;
 use writer::{Caller, Progress, Writer};
 
-/// Times a task looks for more after it has emptied the queue, before it leaves the rest to the
-/// log's thread: one connection's task must not write for all the others forever.
+/// How often a task rechecks the queue after emptying it, before it leaves the rest to the writer thread. This keeps
+/// one task from writing for all others indefinitely.
 const COMBINE_ROUNDS_MAX: usize = 8;
-/// Batches that a task writes before it yields the writer.
+/// The maximum number of batches that a task writes before it releases the writer.
 const COMBINE_TAKES_MAX: usize = 64;
 
-/// When an append counts as done.
+/// When an append counts as complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FsyncPolicy {
@@ -101,11 +93,10 @@ pub enum FsyncPolicy {
     Always = 0,
     /// `appendfsync everysec`: when the operating system has it; synced once a second.
     EverySec = 1,
-    /// `appendfsync no`: when the operating system has it; synced when that sees fit.
+    /// `appendfsync no`: when the operating system has it; the operating system decides when to sync.
     No = 2,
-    /// `appendonly no`: immediately. Entries stay in memory, all of them, until they are purged, and are
-    /// lost with the process. Votes and purges are still written. Switching to another policy
-    /// writes the entries that are in memory.
+    /// `appendonly no`: immediately. Entries stay in memory until they are purged, and are lost when the process exits.
+    /// Votes and purges are still written. Switching to another policy writes the entries that are in memory.
     Memory = 3,
 }
 
@@ -120,38 +111,36 @@ impl FsyncPolicy {
     }
 }
 
-/// How a log is run.
 #[derive(Clone)]
 pub struct LogOptions {
-    /// Size at which a new segment begins, in bytes; clamped to what `limits` allows.
+    /// The size at which a new segment is started. Clamped to the range in `limits`.
     pub segment_bytes: u64,
-    /// A [`FsyncPolicy`] as its number; may be changed at any time. Unknown numbers mean `Always`.
+    /// The numeric value of a [`FsyncPolicy`]. May be changed at any time. Unknown values mean `Always`.
     pub policy: Arc<AtomicU8>,
-    /// Bytes of recent entries each group keeps in memory.
+    /// The size of each group's cache of recent entries.
     pub cache_bytes: usize,
-    /// The file system; tests put one here that fails.
+    /// The file system. Tests substitute one that injects faults.
     pub files: Arc<dyn LogFiles>,
-    /// Usual length of a sync, in microseconds, up to which a task of the runtime does it itself under `always`. Where
-    /// other nodes sync the same entry meanwhile, 0 is better: a task that waits for the disk sends nothing.
+    /// Under `always`, the appending task syncs by itself while the average sync takes at most this long. Use 0 in a
+    /// cluster: a task that blocks on the disk cannot send the entry to followers, which should sync it in parallel.
     pub task_sync_max_us: u64,
-    /// Whether the log has threads of its own for what blocks. Without them callers do everything themselves, and
-    /// [`FsyncPolicy::EverySec`] does not sync by itself: for simulations, which must not depend on threads.
+    /// Whether the log has its own threads for blocking work. Without them, callers do all the work and
+    /// [`FsyncPolicy::EverySec`] does no periodic sync. Simulations disable them to stay deterministic.
     pub has_threads: bool,
-    /// The machine is known to have gone down since the log was last open, even if its boot id says otherwise.
+    /// Assume that the machine has crashed since the log was last open, even if the boot ID is unchanged.
     pub machine_went_down: bool,
-    /// A group whose entries are on disk before they count as written, unless the policy is [`FsyncPolicy::Memory`]: for
-    /// one that writes little and that much depends on.
+    /// A group whose entries are always synced before they count as written, unless the policy is
+    /// [`FsyncPolicy::Memory`]. Meant for a critical group with few writes.
     pub always_synced: Option<ShardId>,
-    /// Other nodes have copies of the groups: what cannot be read of the log does not keep it from being opened.
+    /// Other nodes have replicas of the groups, so the log may be opened even if parts of it are unreadable.
     pub has_copies: bool,
-    /// What the groups' snapshots contain. Asked only where part of the log cannot be read, or its beginning is gone.
+    /// Looks up each group's snapshot. Called only if part of the log is unreadable or its start is missing.
     pub snapshots: Snapshots,
-    /// Largest size of the node's [`Reserve`]; 0 for none.
+    /// The maximum size of the node's [`Reserve`], or 0 for none.
     pub reserve_bytes: u64,
 }
 
 impl LogOptions {
-    /// Default sizes with a policy.
     pub fn new(policy: FsyncPolicy) -> Self {
         Self {
             segment_bytes: LOG_SEGMENT_DEFAULT_BYTES,
@@ -173,79 +162,63 @@ impl LogOptions {
     }
 }
 
-/// Why a log cannot be opened, read or closed.
+/// An error from opening, reading or closing the log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The operating system refused.
     #[error("{path}: {source}")]
     Io {
-        /// The file or directory.
         path: PathBuf,
-        /// What it said.
         source: io::Error,
     },
-    /// The content of a segment is damaged where that cannot be the torn tail of the log.
+    /// A segment has an invalid record that cannot be the log's torn tail.
     #[error("log segment {segment} is corrupt at offset {offset}: {reason}")]
     Corrupt {
-        /// The segment's file.
         segment: PathBuf,
-        /// Where the damaged record begins, in bytes.
+        /// The byte offset of the invalid record.
         offset: u64,
-        /// What is wrong with it.
         reason: String,
     },
-    /// A newer server wrote the end of the log.
     #[error("log segment {segment} has an unsupported format; it was written by a newer version of kvorum")]
     TooNew {
-        /// The segment's file.
         segment: PathBuf,
     },
-    /// A segment is gone.
     #[error("log segment {segment} is missing")]
     MissingSegment {
-        /// The file that should be there.
         segment: PathBuf,
     },
-    /// Entries at the beginning of a group's log are gone.
+    /// Entries at the start of a group's log are missing.
     #[error("the log in {dir} lacks entries of group {group} before entry {first}")]
     MissingEntries {
-        /// The log's directory.
         dir: PathBuf,
-        /// The group.
         group: u32,
-        /// The first entry there is.
+        /// The first index that is present.
         first: u64,
     },
-    /// Damage to the log may have taken entries or votes of a group that other nodes cannot give it.
+    /// Corruption may have destroyed entries or votes of a group that cannot be recovered from other nodes.
     #[error(
         "damage to the log in {dir} may have destroyed entries or votes of group {group} (if no other node has the \
          shard, 'CLUSTER FAILOVER TAKEOVER' accepts the loss)"
     )]
     Damaged {
-        /// The log's directory.
         dir: PathBuf,
-        /// The group.
         group: u32,
     },
-    /// A group's part of the log has an owner already.
+    /// The group's log already has an owner.
     #[error("the log of group {group} is in use")]
     GroupInUse {
-        /// The group.
         group: u32,
     },
-    /// Another process has the log open.
     #[error("the log in {dir} is in use by another process")]
     Locked {
-        /// The log's directory.
         dir: PathBuf,
     },
-    /// An earlier error ended the log's work.
+    /// The log has stopped because of an earlier error.
     #[error("{0}")]
     Failed(String),
 }
 
 impl LogError {
-    /// Whether files are damaged or gone, so that another try is of no use.
+    /// Returns whether files are corrupt or missing, so that a retry cannot succeed.
     pub fn is_damage(&self) -> bool {
         match self {
             LogError::Corrupt { .. }
@@ -273,28 +246,25 @@ impl From<LogError> for io::Error {
     }
 }
 
-/// Counters of a log, since it was opened where not said otherwise.
+/// Log statistics. Event counts start when the log is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
-    /// Bytes of all segments now.
+    /// The total size of all segments.
     pub bytes: u64,
-    /// Bytes of the segment that is written to.
+    /// The size of the active segment.
     pub current_bytes: u64,
-    /// Number of segments now.
     pub segments: u64,
-    /// Bytes of files that wait for segments to come.
+    /// The total size of the spare files.
     pub spare_bytes: u64,
-    /// Segments that began in such a file.
+    /// The number of segments that reused a spare file.
     pub reused: u64,
-    /// Entries written.
+    /// The number of entries written.
     pub appends: u64,
-    /// Writes to the file: each carries everything that was queued.
+    /// The number of batches written.
     pub writes: u64,
-    /// Syncs.
     pub fsyncs: u64,
-    /// How long the last sync took, in microseconds.
     pub last_fsync_us: u64,
-    /// Syncs that took longer than a second.
+    /// The number of syncs that took longer than a second.
     pub delayed_fsyncs: u64,
 }
 
@@ -312,14 +282,14 @@ struct Counters {
     delayed_fsyncs: AtomicU64,
 }
 
-/// A segment that can be read.
+/// An open segment.
 #[derive(Clone)]
 struct Segment {
     file: Arc<dyn LogFile>,
     header: Header,
 }
 
-/// What the handles and the threads share.
+/// The state that the log's handles and threads share.
 struct Shared {
     dir: PathBuf,
     open_dir: std::fs::File,
@@ -334,16 +304,16 @@ struct Shared {
     queue: Mutex<Batch>,
     /// `None` only while the log is being opened.
     writer: Mutex<Option<Writer>>,
-    /// Wakes those who wait for the queue to shrink.
+    /// Wakes the appenders that are waiting for the queue to shrink.
     room: tokio::sync::Notify,
     /// A [`StallReason`], or 0.
     stall: AtomicU8,
     failed: OnceLock<String>,
-    /// Held during the sync of a segment; see `writer::sync_written`. Nobody waits for the writer while holding it.
+    /// Held while a segment is synced; see `writer::sync_written`. Never lock `writer` while holding this.
     syncing: Mutex<()>,
-    /// The next sync must include the directory, for the name of the last segment.
+    /// The next sync must include the directory, because the last segment's rename is not durable yet.
     has_unsynced_name: AtomicBool,
-    /// Held while old segments are given up. It is taken before the writer.
+    /// Held while old segments are released. Lock it before `writer`.
     collecting: Mutex<()>,
     reserve: Reserve,
     stats: Counters,
@@ -351,17 +321,14 @@ struct Shared {
     orders: Mutex<threads::Orders>,
     writer_wake: Condvar,
     syncer_wake: Condvar,
-    /// See [`LogOptions::has_threads`].
     has_threads: bool,
-    /// See [`LogOptions::task_sync_max_us`].
     task_sync_max_us: u64,
-    /// See [`LogOptions::always_synced`].
     always_synced: Option<u32>,
     /// See [`SharedLog::set_tail_bytes`].
     tail_bytes: AtomicU64,
-    /// A moving average of what a sync takes, in microseconds.
+    /// A moving average of the sync duration.
     usual_fsync_us: AtomicU64,
-    /// Keeps other processes out while it is open.
+    /// The lock file, which keeps other processes from opening the log.
     lock: Mutex<Option<LockedFile>>,
 }
 
@@ -370,8 +337,8 @@ impl Shared {
         FsyncPolicy::from_code(self.policy.load(Relaxed))
     }
 
-    /// Whether a task may write with what the policy asks of a write: under `always` only while that takes less than the
-    /// log's thread would add to it.
+    /// Returns whether the appending task may write by itself. Under `always`, it may only while a sync costs less than
+    /// handing the work to the writer thread.
     fn task_may_sync(&self) -> bool {
         self.policy() != FsyncPolicy::Always
             || (self.has_threads && self.usual_fsync_us.load(Relaxed) <= self.task_sync_max_us)
@@ -387,9 +354,10 @@ impl Shared {
         }
     }
 
-    /// Runs with the writer once it is free. A task that found it taken relies on its holder
-    /// for what it queued, so the queue is looked at afterwards. Who waits for the writer has it next: the log's thread
-    /// would else take it again before he is awake.
+    /// Locks the writer and calls `run`.
+    ///
+    /// A task that finds the writer locked relies on the holder to write its records, so the queue is checked
+    /// afterwards. The unlock is fair; otherwise the writer thread could relock before a waiter wakes.
     fn with_writer<T>(&self, run: impl FnOnce(&mut Writer) -> T) -> T {
         let mut writer = self.writer.lock();
         let result = run(writer.as_mut().expect("an open log has a writer"));
@@ -401,15 +369,15 @@ impl Shared {
         result
     }
 
-    /// Sees to it that what was just queued is written: here if that takes no waiting, else by
-    /// the holder of the writer, or by the log's thread.
+    /// Ensures that the queued records get written: by this task if that does not block, otherwise by the current
+    /// holder of the writer or by the writer thread.
     fn kick(&self) {
         for _ in 0..COMBINE_ROUNDS_MAX {
             if !self.task_may_sync() {
                 break;
             }
-            // Pairs with the fence below: either the lock is seen free here, or its holder sees
-            // our records after it has let go.
+            // Pairs with the fence below: either this task sees the lock free, or the holder sees our records after
+            // unlocking.
             fence(SeqCst);
             let Some(mut writer) = self.writer.try_lock() else { return };
             let progress =
@@ -435,23 +403,21 @@ impl Shared {
     }
 }
 
-/// A node's log.
+/// A node's write-ahead log.
 ///
-/// Dropping it without [`SharedLog::close`] ends its threads and leaves the files as a killed
-/// process would: what was queued and not yet written is gone.
+/// Dropping it without [`SharedLog::close`] stops its threads and leaves the files as a killed process would: records
+/// that were queued but not written are lost.
 pub struct SharedLog {
     shared: Arc<Shared>,
     threads: Mutex<Vec<std::thread::JoinHandle<()>>>,
     archive_hold: RwLock<Option<ArchiveHold>>,
-    /// Paces the proposals of its groups.
+    /// Paces the proposals of the node's groups.
     pub rounds: Rounds,
 }
 
 impl SharedLog {
-    /// Opens the log in a directory, making both if need be, and reads it. Blocking.
-    ///
-    /// # Errors
-    /// See [`LogError`]; then damaged files are left as they are.
+    /// Opens and recovers the log in `dir`, creating the directory and the log if necessary. On an error, corrupt files
+    /// are left unchanged. Blocking.
     pub fn open(dir: &Path, options: LogOptions) -> Result<Arc<Self>, LogError> {
         let shared = Arc::new(recovery::open(dir, options)?);
         let threads = if shared.has_threads { threads::start(&shared) } else { Ok(Vec::new()) };
@@ -464,43 +430,40 @@ impl SharedLog {
         }))
     }
 
-    /// Which of these groups the log in a directory has nothing of, not even a purge. Reads it and changes nothing. Blocking.
-    ///
-    /// # Errors
-    /// See [`LogError`].
+    /// Returns those of `groups` for which the log in `dir` has neither entries nor a purge record. Does not change any
+    /// segment. Blocking.
     pub fn without_log(dir: &Path, options: &LogOptions, groups: &[ShardId]) -> Result<Vec<ShardId>, LogError> {
         recovery::without_log(dir, options, groups)
     }
 
-    /// Bytes of the group's entries that no purge has covered: what a snapshot would free.
+    /// Returns the size of the group's unpurged entries, which is what a snapshot would free.
     pub fn bytes_since_purge(&self, shard: ShardId) -> u64 {
         self.shared.group(shard.0).inner.lock().live_bytes()
     }
 
-    /// Bytes of the closed segments before the group's first entry. Blocking.
+    /// Returns the size of the closed segments before the group's first entry. Blocking.
     pub(crate) fn bytes_before(&self, shard: ShardId) -> u64 {
         let oldest = self.shared.group(shard.0).inner.lock().oldest_segment();
         self.shared.with_writer(|writer| writer.bytes_before(oldest.unwrap_or(u64::MAX)))
     }
 
-    /// Why nothing can be written at the moment, if so. Appends wait; the log tries again ten times
-    /// a second and goes on by itself.
+    /// Returns the reason why the log cannot write at the moment, if any. Appends wait, and the log retries ten times a
+    /// second.
     pub fn is_stalled(&self) -> Option<StallReason> {
         StallReason::from_code(self.shared.stall.load(Acquire))
     }
 
-    /// The error that ended the log's work, if any.
+    /// Returns the fatal error that stopped the log, if any.
     pub fn failure(&self) -> Option<String> {
         self.shared.failed.get().cloned()
     }
 
-    /// The policy now in force.
     pub fn policy(&self) -> FsyncPolicy {
         self.shared.policy()
     }
 
-    /// Changes the policy. Coming from [`FsyncPolicy::Memory`], what is in memory only is written
-    /// first thing; a task that changes the shared number instead leaves that to the group's next append.
+    /// Changes the policy. When switching from [`FsyncPolicy::Memory`], queues the in-memory entries at once. If the
+    /// shared atomic is changed directly instead, they are written with the group's next append.
     pub fn set_policy(&self, policy: FsyncPolicy) {
         self.shared.policy.store(policy as u8, SeqCst);
         if policy != FsyncPolicy::Memory {
@@ -509,13 +472,11 @@ impl SharedLog {
         }
     }
 
-    /// How long the end of the log is, all groups together, in which groups keep entries for replicas that are a little
-    /// behind.
+    /// Sets the size of the log's tail, across all groups, in which entries are kept for slightly lagging replicas.
     pub fn set_tail_bytes(&self, bytes: u64) {
         self.shared.tail_bytes.store(bytes, Relaxed);
     }
 
-    /// Counters.
     pub fn stats(&self) -> LogStats {
         let stats = &self.shared.stats;
         LogStats {
@@ -532,13 +493,14 @@ impl SharedLog {
         }
     }
 
-    /// Writes and syncs everything, whatever the policy, and ends the log's threads. Blocking.
-    /// Later appends fail, and the directory may be opened again. While the disk is full, what waits
-    /// for room is given up with an error: then close the log before its groups are shut down, since
-    /// a group that waits for the log cannot end.
+    /// Writes and syncs everything, whatever the policy, and stops the log's threads. Later appends fail, and the
+    /// directory may be opened again. Blocking.
+    ///
+    /// If the disk is full, pending appends fail. In that case, close the log before shutting down its groups, because
+    /// a group that is waiting for the log cannot stop.
     ///
     /// # Errors
-    /// What kept something from being written, a full disk included.
+    /// Fails if anything could not be written, including because of a full disk.
     pub fn close(&self) -> Result<(), LogError> {
         self.shared.order(|orders| orders.close = Some(threads::Close::Flush));
         self.join();

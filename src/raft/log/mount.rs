@@ -1,11 +1,11 @@
-//! Detects that the log's file system was mounted again while the machine kept running.
+//! Detects that the log's file system was remounted without a reboot.
 //!
-//! A file system that fails, or whose device is detached, loses its unsynced writes as it would in a power loss, but the boot id
-//! stays the same. So the file `MOUNT` names the instance of the file system that the log was last opened on.
+//! A file system that fails, or whose device is detached, loses unsynced writes as in a power loss, but the boot ID
+//! stays the same. So the file `MOUNT` identifies the instance of the file system on which the log was last opened.
 //!
-//! A mount id would not do: each start of a container has new ones, and would look like a loss. The kernel makes a directory in
-//! sysfs for each mounted ext4, XFS or F2FS file system, and does not reuse its inode number. On other file systems, and without
-//! sysfs, only a reboot is detected.
+//! A mount ID is not suitable, because it changes with every container start. Instead, the instance is the inode number
+//! of the sysfs directory that the kernel creates for each mounted ext4, XFS or F2FS file system, which is not reused.
+//! On other file systems, or without sysfs, only a reboot is detected.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -17,7 +17,7 @@ use super::record::BootId;
 const MOUNT_FILE: &str = "MOUNT";
 const FILE_SYSTEMS: [&str; 3] = ["ext4", "xfs", "f2fs"];
 
-/// The instance of the file system that a log is on, now and at the last start. Each is `BOOT-ID INSTANCE`.
+/// The file system instance of a log, now and at the last start. Each has the form `BOOT-ID INSTANCE`.
 pub(super) struct Mount {
     dir: PathBuf,
     before: Option<String>,
@@ -30,13 +30,13 @@ impl Mount {
         Self { dir: dir.to_owned(), before: fs::read_to_string(dir.join(MOUNT_FILE)).ok(), now }
     }
 
-    /// Whether the file system was mounted again within one boot.
+    /// Returns whether the file system was remounted within the same boot.
     pub(super) fn has_changed(&self) -> bool {
         let [before, now] = [&self.before, &self.now].map(|text| text.as_deref().and_then(|text| text.split_once(' ')));
         before.zip(now).is_some_and(|(before, now)| before.0 == now.0 && before.1 != now.1)
     }
 
-    /// Records the current instance. Not to be called before the log has recorded what it may lack.
+    /// Records the current instance. Must not be called until the log has recorded which groups may have lost entries.
     pub(super) fn record(&self) -> io::Result<()> {
         let Some(now) = self.now.as_ref().filter(|_| self.now != self.before) else { return Ok(()) };
         let temporary = self.dir.join(MOUNT_FILE).with_extension("tmp");

@@ -1,7 +1,7 @@
-//! Who may use a group's part of the log: one owner, which changes it, and any number of others who look at it.
+//! Access to a group's part of the log: one owner that writes, and any number of views.
 //!
-//! Two raft cores on one log would be two voters with one vote, which raft knows nothing of. So a [`GroupLog`] is
-//! given out once, and again when it and all its clones are gone.
+//! Two raft cores on one log would be two voters sharing one vote, which breaks raft's safety. So a new [`GroupLog`] is
+//! handed out only after the previous one and all its clones are dropped.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::{FsyncPolicy, LogError, SharedLog, record};
 use crate::limits::{LOG_OWNER_TIMEOUT_MS, MEMORY_LOG_HELD_MAX_BYTES};
 use crate::types::{LogIndex, ShardId};
 
-/// The right to change a group's part of the log, until it is dropped.
+/// Exclusive write access to a group's log, released on drop.
 pub(super) struct Claim(Arc<GroupState>);
 
 impl Claim {
@@ -37,28 +37,25 @@ impl Drop for Claim {
 }
 
 impl SharedLog {
-    /// The part of the log that belongs to one group, empty if the group is new.
+    /// Takes ownership of a group's log, which is empty for a new group.
     ///
     /// # Errors
-    /// [`LogError::GroupInUse`] while another owner has it.
+    /// [`LogError::GroupInUse`] if it already has an owner.
     pub fn group(self: &Arc<Self>, shard: ShardId) -> Result<GroupLog, LogError> {
         let group = self.shared.group(shard.0);
         let claim = Claim::on(&group).ok_or(LogError::GroupInUse { group: shard.0 })?;
         Ok(GroupLog::new(Arc::clone(self), group, claim))
     }
 
-    /// The same, but waits a while for its owner to release it: tasks of a raft core that was shut down may end a
-    /// little later than the core.
-    ///
-    /// # Errors
-    /// See [`SharedLog::group`].
+    /// Like [`SharedLog::group`], but waits up to `LOG_OWNER_TIMEOUT_MS` for the current owner to release the log. The
+    /// tasks of a raft core may outlive its shutdown briefly.
     pub async fn group_when_free(self: &Arc<Self>, shard: ShardId) -> Result<GroupLog, LogError> {
         let state = self.shared.group(shard.0);
         let free = async {
             loop {
                 let released = state.released.notified();
                 tokio::pin!(released);
-                // From here on a notification is not missed.
+                // Register before checking, so that no notification is missed.
                 released.as_mut().enable();
                 if let Ok(group) = self.group(shard) {
                     return group;
@@ -70,13 +67,13 @@ impl SharedLog {
         tokio::time::timeout(timeout, free).await.map_err(|_| LogError::GroupInUse { group: shard.0 })
     }
 
-    /// A read-only view of one group's part of the log, regardless of its owner.
+    /// Returns a view of a group's log, whether or not it has an owner.
     pub fn view(self: &Arc<Self>, shard: ShardId) -> GroupView {
         GroupView { log: Arc::clone(self), group: self.shared.group(shard.0) }
     }
 }
 
-/// What others than a group's owner may know of its part of the log.
+/// A view of a group's log that does not require ownership.
 #[derive(Clone)]
 pub struct GroupView {
     pub(super) log: Arc<SharedLog>,
@@ -88,49 +85,50 @@ impl GroupView {
         &self.group
     }
 
-    /// The entry up to which a snapshot has taken the log's place.
+    /// Returns the ID of the last purged entry.
     pub fn purged(&self) -> Option<LogId> {
         self.group.inner.lock().purged
     }
 
-    /// Whether the log has nothing of the group but its vote: neither entries, nor a purge of them.
+    /// Returns whether the group has neither entries nor a purge record. It may still have a vote.
     pub fn is_blank(&self) -> bool {
         self.group.inner.lock().last().is_none()
     }
 
-    /// The group was reset ([`GroupLog::begin_anew`]), and has received nothing since.
+    /// Returns whether the group was reset ([`GroupLog::begin_anew`]) and is still empty.
     pub fn has_begun_anew(&self) -> bool {
         self.group.inner.lock().has_begun_anew()
     }
 
-    /// The last entry, whether it is in the log still or in a snapshot.
+    /// Returns the last index, even if that entry has been purged.
     pub fn last_index(&self) -> Option<LogIndex> {
         self.group.inner.lock().last().map(|id| LogIndex(id.index))
     }
 
-    /// The moment since which a recent entry is as durable here as the policy asks.
+    /// Returns when a recent entry became as durable on this node as the policy requires.
     pub fn flushed_at(&self, index: LogIndex) -> Option<std::time::Instant> {
         self.group.flushes.moment_of(index.0)
     }
 
-    /// Which leader the last entry is from.
+    /// Returns the leader that created the last entry.
     pub fn last_leader(&self) -> Option<LeaderId> {
         self.group.inner.lock().last().map(|id| id.leader_id)
     }
 
-    /// The vote that the group gave last, be it on disk already or not; `None` if there is none, or if it may be lost.
+    /// Returns the latest vote, which may not be on disk yet. Returns `None` if there is none, or if a later vote may
+    /// have been lost.
     pub fn vote(&self) -> Option<Vote> {
         let inner = self.group.inner.lock();
         inner.vote.filter(|_| inner.doubt.votes == 0)
     }
 
-    /// The first entry that is near the end of the log, where it may stay for replicas that are a little behind: see
-    /// [`SharedLog::set_tail_bytes`]. A full disk has no room for more than the current segment. Blocking.
+    /// Returns the group's first index within the log's tail, which is kept for slightly lagging replicas (see
+    /// [`SharedLog::set_tail_bytes`]). On a full disk, the tail is only the current segment. Blocking.
     pub fn first_in_tail(&self) -> u64 {
         self.first_within(0)
     }
 
-    /// The same for a tail that is longer by so many bytes. Blocking.
+    /// Like `first_in_tail`, for a tail that is `more_bytes` longer. Blocking.
     pub(in crate::raft) fn first_within(&self, more_bytes: u64) -> u64 {
         let shared = &self.log.shared;
         let bytes =
@@ -139,13 +137,12 @@ impl GroupView {
         self.group.inner.lock().first_since(segment)
     }
 
-    /// Is true if entries are kept in memory only.
     pub fn is_in_memory(&self) -> bool {
         self.log.policy() == FsyncPolicy::Memory
     }
 
-    /// Whether the group may keep its entries for longer than usual: the log takes less room than is left on its disk, or little memory
-    /// where that is all it has. Blocking.
+    /// Returns whether the group may retain more entries than usual. An on-disk log must be smaller than the free
+    /// space, and the disk must not be full. An in-memory log must be below `MEMORY_LOG_HELD_MAX_BYTES`. Blocking.
     pub fn may_be_held(&self) -> bool {
         let shared = &self.log.shared;
         if self.is_in_memory() {
@@ -155,11 +152,8 @@ impl GroupView {
         has_room && !self.log.is_disk_full()
     }
 
-    /// Syncs the log before a snapshot of the applied state: after a power loss a snapshot must not have more than
-    /// the logs of this node and of others. On a full disk the snapshot is written all the same: only that makes room. Blocking.
-    ///
-    /// # Errors
-    /// See [`SharedLog::sync`].
+    /// Syncs the log before a snapshot is written, so that after a power loss the snapshot is not ahead of the logs. A
+    /// full disk is not an error here, because only the snapshot can free space. Blocking.
     pub fn sync_before_snapshot(&self) -> io::Result<()> {
         match self.log.sync() {
             Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(error),
@@ -167,7 +161,8 @@ impl GroupView {
         }
     }
 
-    /// Writes the commit index now, and not with the next entry, so that a restart without a majority applies as much again.
+    /// Writes the commit index now instead of with the next entry, so that a restart without a quorum can still apply
+    /// the log up to it.
     pub fn write_committed(&self) {
         let shared = &self.log.shared;
         {
@@ -181,16 +176,13 @@ impl GroupView {
         shared.kick();
     }
 
-    /// Whether entries may be missing that this node had confirmed.
+    /// Returns whether acknowledged entries may be missing.
     pub fn is_untrusted(&self) -> bool {
         self.group.is_untrusted.load(Acquire)
     }
 
-    /// The log has everything again, or an operator accepts what it lacks. If that is lost with the machine, the group is
-    /// untrusted once more, which does no harm.
-    ///
-    /// # Errors
-    /// When the log has ended.
+    /// Marks the log as trusted, because it is complete again or an operator has accepted the loss. The record is not
+    /// synced: if a crash loses it, the group is merely untrusted again.
     pub fn trust(&self) -> io::Result<()> {
         if !self.is_untrusted() {
             return Ok(());
@@ -209,14 +201,11 @@ impl GroupView {
 }
 
 impl GroupLog {
-    /// Forgets the group's entries, its purge and what was committed, and keeps its vote. The group is untrusted from now on, since
-    /// it may have confirmed what it has no more. When this returns, it is on disk, and the group needs none of the
-    /// older segments.
+    /// Discards the group's entries, purge record and commit index, and keeps its vote. The group becomes untrusted,
+    /// because it may have acknowledged the discarded entries. When this returns, the reset is durable and the group
+    /// needs no older segment.
     ///
-    /// This is also how a group leaves the node: should it come back, it cannot vote twice in a term.
-    ///
-    /// # Errors
-    /// When the log has ended.
+    /// Also used when a replica leaves the node. The kept vote prevents it from voting twice in a term if it returns.
     pub async fn begin_anew(&self) -> io::Result<()> {
         self.write_synced(|group, inner, bytes| {
             inner.begin_anew();
@@ -229,10 +218,7 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Entries may be missing that this node had confirmed, although the log does not know of it.
-    ///
-    /// # Errors
-    /// When the log has ended.
+    /// Durably marks the log as untrusted, when the caller knows that acknowledged entries may be missing.
     pub async fn distrust(&self) -> io::Result<()> {
         self.write_synced(|group, inner, bytes| {
             inner.doubt_committed();

@@ -9,15 +9,16 @@ use bytes::Bytes;
 use super::super::types::{Entry, EntryPayload};
 use crate::limits::APPLY_PREFETCH_MAX_BYTES;
 
-/// Payloads up to this length are not counted: the number of entries bounds them well enough.
+/// Payloads up to this length are not counted, because the limit of 1,024 entries already bounds them.
 const SHORT_MAX_BYTES: usize = APPLY_PREFETCH_MAX_BYTES / 1024;
 
-/// The bytes of a group's long payloads that are prefetched and not yet dropped.
+/// The total size of a group's large payloads that are prefetched and not dropped yet.
 #[derive(Clone, Default)]
 pub(super) struct Prefetched(Arc<AtomicUsize>);
 
 impl Prefetched {
-    /// Counts an entry's payload, or empties it if the limit is reached. The state machine reads an empty payload again.
+    /// Counts an entry's payload, or empties it if the limit is reached. The state machine reads an emptied payload
+    /// from the log again.
     pub(super) fn admit(&self, mut entry: Entry) -> Entry {
         if let EntryPayload::Normal(payload) = &mut entry.payload
             && payload.0.len() > SHORT_MAX_BYTES

@@ -1,4 +1,4 @@
-//! What waits for the log's writer: encoded records, and who is to be told about them.
+//! The writer's queue: encoded records, and the callers waiting for them.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -11,18 +11,17 @@ use super::group::GroupState;
 use super::{Shared, record};
 use crate::limits::{LARGE_WRITE_BYTES, LOG_BUFFER_KEEP_BYTES};
 
-/// Entries of one group that lie one behind the other in a batch; the group knows which (`GroupInner::place_next`).
+/// Consecutive entries of one group in a batch. The group tracks their indexes (`GroupInner::place_next`).
 pub(super) struct Placement {
     pub(super) group: Arc<GroupState>,
-    /// Where the first of them begins in the batch.
+    /// The offset of the first entry in the batch.
     pub(super) offset: u64,
 }
 
-/// A waiter for a batch.
 pub(super) enum Waiter {
-    /// The entries of a group up to an index, as durable as the policy asks.
+    /// Waits until a group's entries up to an index are as durable as the policy requires.
     Flushed(Flushed, Arc<GroupState>, u64),
-    /// A vote or the like, durable in any case.
+    /// Waits for a record that is synced under every policy, such as a vote.
     Synced(oneshot::Sender<io::Result<()>>),
 }
 
@@ -33,31 +32,30 @@ impl Waiter {
                 group.flushes.note(last);
                 callback.io_completed(result);
             }
-            // A receiver that is gone has lost interest.
+            // The receiver may have been cancelled.
             Waiter::Synced(sender) => drop(sender.send(result)),
         }
     }
 }
 
-/// Records that are written with one write.
+/// Records that are written together.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// The records, without the large payloads.
+    /// The encoded records, without the large payloads.
     pub(super) bytes: Vec<u8>,
-    /// Those payloads, each with its place in `bytes`.
+    /// The large payloads, each with the offset in `bytes` at which it belongs.
     pub(super) payloads: Vec<(usize, Bytes)>,
     payload_bytes: usize,
     pub(super) placements: Vec<Placement>,
     pub(super) waiters: Vec<Waiter>,
-    /// A vote is among them.
+    /// The batch must be synced whatever the policy, for example because it contains a vote.
     pub(super) must_sync: bool,
-    /// Number of entries.
     pub(super) entries: u64,
-    /// No more records are taken.
+    /// The log is closing and accepts no more records.
     pub(super) closed: bool,
 }
 
-/// Whether more can be queued.
+/// Fails if the log has failed or is closed.
 pub(super) fn check_open(shared: &Shared, queue: &Batch) -> io::Result<()> {
     match shared.failure() {
         Some(error) => Err(error),
@@ -67,12 +65,12 @@ pub(super) fn check_open(shared: &Shared, queue: &Batch) -> io::Result<()> {
 }
 
 impl Batch {
-    /// Bytes of all records.
+    /// Returns the total size of the records, including the large payloads.
     pub(super) fn len(&self) -> usize {
         self.bytes.len() + self.payload_bytes
     }
 
-    /// Adds an entry's record, and returns where it begins.
+    /// Adds an entry's record, and returns its offset in the batch.
     pub(super) fn put_entry(&mut self, group: u32, entry: &Entry) -> u64 {
         let offset = self.len() as u64;
         match &entry.payload {
@@ -87,7 +85,7 @@ impl Batch {
         offset
     }
 
-    /// The records as they go into the file.
+    /// Returns the records in file order, for a vectored write.
     pub(super) fn slices(&self) -> smallvec::SmallVec<[IoSlice<'_>; 3]> {
         let (mut slices, mut start) = (smallvec::SmallVec::new(), 0);
         for (at, payload) in &self.payloads {
@@ -102,7 +100,7 @@ impl Batch {
         self.bytes.is_empty() && self.waiters.is_empty()
     }
 
-    /// Empties it, keeping moderate capacity for the next.
+    /// Empties the batch, keeping a bounded capacity for reuse.
     pub(super) fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(LOG_BUFFER_KEEP_BYTES);
@@ -125,7 +123,7 @@ mod tests {
     fn large_payloads_reach_the_file_as_if_they_were_copied() {
         let (mut batch, mut copied, framer) = (Batch::default(), Vec::new(), Framer::new(&Header::new(7, 1)));
         let sizes = [LARGE_WRITE_BYTES, 0, LARGE_WRITE_BYTES - 1, LARGE_WRITE_BYTES + 1, LARGE_WRITE_BYTES];
-        // More slices than one system call takes.
+        // Produces more slices than one system call accepts.
         for (index, size) in (0..900).zip(sizes.into_iter().cycle()) {
             let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
             let entry = Entry { log_id, payload: EntryPayload::Normal(Payload(vec![index as u8; size].into())) };

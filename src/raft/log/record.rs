@@ -1,6 +1,6 @@
-//! Records: the bytes between a segment's header and its end.
+//! The format of the records that follow a segment's header.
 //!
-//! All numbers are little endian.
+//! All integers are little endian.
 //!
 //! ```text
 //! offset
@@ -8,7 +8,7 @@
 //!  4  body check  u32   crc32 of the body
 //!  8  head check  u32   crc32 of the 8 bytes before it
 //! 12  body              length bytes
-//!       group     u32   shard whose record it is; 2^32-1: the node's own
+//!       group     u32   the record's shard, or 2^32-1 for a node-level record
 //!       kind      u8
 //!       ...             by kind:
 //!
@@ -16,28 +16,27 @@
 //! kind 2  normal entry      log id | payload, to the end of the body
 //! kind 3  membership entry  log id | membership (see `codec`), to the end of the body
 //! kind 4  vote              vote
-//! kind 5  committed         log id: entries up to it were known to be committed
-//! kind 6  truncate after    optional log id: entries after it are gone; none: all of them
-//! kind 7  purge             log id: entries up to it are gone, a snapshot has them
-//! kind 8  opened            16 bytes: identity of the operating system's boot, zero if unknown
-//! kind 9  synced            segment u64 | offset u64: everything before was on disk
-//! kind 10 reset             the group's entries before it are gone, and what was purged and committed
-//! kind 11 untrusted         u8: 1: entries that this node had confirmed may be missing, and what was committed is not
-//!                           known any more; 0: nothing is missing any more
-//! kind 12 early             u8: 1: from here on entries count as written before they are on disk; 0: all that counted
-//!                           so are on disk
+//! kind 5  committed         log id: entries up to it are committed
+//! kind 6  truncate after    optional log id: entries after it are removed; if absent, all entries
+//! kind 7  purge             log id: entries up to it are removed, because a snapshot has them
+//! kind 8  opened            16 bytes: the operating system's boot id, zero if unknown
+//! kind 9  synced            segment u64 | offset u64: everything before this position was on disk
+//! kind 10 reset             discards the group's earlier entries, purge position and commit index
+//! kind 11 untrusted         u8: 1: acknowledged entries may be missing, and the commit index is unknown
+//!                               0: the group's log is complete again
+//! kind 12 early             u8: 1: from here on, entries are acknowledged before they are synced
+//!                               0: all entries that were acknowledged early are on disk
 //! ```
 //!
-//! Kinds 10 to 12 are in segments of version 3 and later.
+//! Kinds 10 to 12 occur only in segments of version 3 and later. A log id is `term u64 | node u64 | index u64`.
 //!
-//! A log id is `term u64 | node u64 | index u64`. Both checks start from a crc32 of the log's
-//! random id and the segment's number, so that bytes a client stores, another node's file, or what an
-//! earlier segment left in the same file never look like a record. (Numbers that differ in their low 32 bits
-//! alone never lead to the same start.) Since a record's segment is known when it is written only, the checks are
-//! put in then: [`Framer::seal`].
+//! Both checksums are seeded with the log's random ID and the segment number. So client data, another node's file, or
+//! stale data in a reused file never passes as a record. (Two segment numbers that differ only in their low 32 bits
+//! never give the same seed.) A record's segment is known only when it is written, so [`Framer::seal`] fills in the
+//! checksums then.
 //!
-//! The head has its own check so that a wrong length is recognised as such: the search for valid
-//! records behind damage then costs a check of 8 bytes at each offset.
+//! The head has its own checksum so that a corrupt length is detected. Searching for valid records after corruption
+//! then costs only an 8-byte checksum per offset.
 
 use bytes::Bytes;
 
@@ -46,20 +45,18 @@ use super::super::types::{Entry, EntryPayload, LogId, Payload, Vote};
 use super::segment::Header;
 use crate::codec::{DecodeError, Reader};
 
-/// Bytes before a record's body.
+/// The size of a record's head: the length and both checksums.
 pub(super) const HEAD_BYTES: usize = 12;
-/// Bytes of the shortest body: group and kind.
+/// The size of the shortest body: group and kind.
 const BODY_MIN_BYTES: usize = 5;
-/// Bytes of an entry's record before its payload.
+/// The size of an entry's record without its payload.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = HEAD_BYTES + 5 + 24;
-/// Bytes of a vote's record.
 const VOTE_BYTES: usize = HEAD_BYTES + BODY_MIN_BYTES + 17;
-/// Bytes of a record of what is on disk.
 pub(super) const SYNCED_BYTES: usize = HEAD_BYTES + BODY_MIN_BYTES + 16;
-/// The group number of records that belong to the node.
+/// The group number of node-level records.
 pub(super) const NODE_GROUP: u32 = u32::MAX;
 
-/// What errors call the bytes that are read here.
+/// The name used in decoding errors.
 const RECORD: &str = "log record";
 
 const KIND_BLANK: u8 = 1;
@@ -75,17 +72,15 @@ const KIND_ANEW: u8 = 10;
 const KIND_UNTRUSTED: u8 = 11;
 const KIND_EARLY: u8 = 12;
 
-/// Identity of one run of the operating system.
+/// Identifies one boot of the operating system.
 pub(super) type BootId = [u8; 16];
 
-/// A place in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub(super) segment: u64,
     pub(super) offset: u64,
 }
 
-/// What a record says.
 #[derive(Debug, PartialEq)]
 pub(super) enum Body<'a> {
     Entry(LogId, EntryBody<'a>),
@@ -100,7 +95,7 @@ pub(super) enum Body<'a> {
     Early(bool),
 }
 
-/// What an entry's record carries, not copied.
+/// The content of an entry's record, borrowed from the read buffer.
 #[derive(Debug, PartialEq)]
 pub(super) enum EntryBody<'a> {
     Blank,
@@ -109,7 +104,7 @@ pub(super) enum EntryBody<'a> {
 }
 
 impl EntryBody<'_> {
-    /// Makes the entry, copying the payload.
+    /// Builds the entry, copying the payload.
     pub(super) fn to_entry(&self, log_id: LogId) -> Result<Entry, DecodeError> {
         let payload = match *self {
             EntryBody::Blank => EntryPayload::Blank,
@@ -120,7 +115,8 @@ impl EntryBody<'_> {
     }
 }
 
-/// Appends a record whose body `write` produces after group and kind. Its checks are left out.
+/// Appends a record. `write` produces the body after the group and kind. The checksums stay zero until the record is
+/// sealed.
 fn frame(out: &mut Vec<u8>, group: u32, kind: u8, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; HEAD_BYTES]);
@@ -135,14 +131,13 @@ fn set_length(record: &mut [u8], missing_bytes: usize) {
     record[..4].copy_from_slice(&length.expect("payloads are limited to LOG_PAYLOAD_MAX_BYTES").to_le_bytes());
 }
 
-/// Appends a normal entry's record up to its payload.
+/// Appends a normal entry's record without its payload.
 pub(super) fn put_entry_head(out: &mut Vec<u8>, group: u32, id: &LogId, payload_bytes: usize) {
     let start = out.len();
     frame(out, group, KIND_NORMAL, |out| codec::put_log_id(out, id));
     set_length(&mut out[start..], payload_bytes);
 }
 
-/// Appends an entry's record.
 pub(super) fn put_entry(out: &mut Vec<u8>, group: u32, entry: &Entry) {
     let id = &entry.log_id;
     match &entry.payload {
@@ -158,32 +153,26 @@ pub(super) fn put_entry(out: &mut Vec<u8>, group: u32, entry: &Entry) {
     }
 }
 
-/// Appends a vote's record.
 pub(super) fn put_vote(out: &mut Vec<u8>, group: u32, vote: &Vote) {
     frame(out, group, KIND_VOTE, |out| codec::put_vote(out, vote));
 }
 
-/// Appends what is known to be committed.
 pub(super) fn put_committed(out: &mut Vec<u8>, group: u32, id: &LogId) {
     frame(out, group, KIND_COMMITTED, |out| codec::put_log_id(out, id));
 }
 
-/// Appends a truncation.
 pub(super) fn put_truncate_after(out: &mut Vec<u8>, group: u32, last: Option<&LogId>) {
     frame(out, group, KIND_TRUNCATE_AFTER, |out| codec::put_optional_log_id(out, last));
 }
 
-/// Appends a purge.
 pub(super) fn put_purge(out: &mut Vec<u8>, group: u32, id: &LogId) {
     frame(out, group, KIND_PURGE, |out| codec::put_log_id(out, id));
 }
 
-/// Appends the boot that the records behind it were written in.
 pub(super) fn put_opened(out: &mut Vec<u8>, boot: &BootId) {
     frame(out, NODE_GROUP, KIND_OPENED, |out| out.extend_from_slice(boot));
 }
 
-/// Appends what is known to be on disk.
 pub(super) fn put_synced(out: &mut Vec<u8>, upto: Position) {
     frame(out, NODE_GROUP, KIND_SYNCED, |out| {
         out.extend_from_slice(&upto.segment.to_le_bytes());
@@ -191,35 +180,31 @@ pub(super) fn put_synced(out: &mut Vec<u8>, upto: Position) {
     });
 }
 
-/// Checks the records of one segment.
+/// Computes and verifies the record checksums of one segment.
 #[derive(Clone)]
 pub(super) struct Framer {
     seed: crc32fast::Hasher,
 }
 
-/// Appends a record that discards the group's entries and keeps its vote.
 pub(super) fn put_reset(out: &mut Vec<u8>, group: u32) {
     frame(out, group, KIND_ANEW, |_| {});
 }
 
-/// Appends whether entries of the group may be missing.
 pub(super) fn put_untrusted(out: &mut Vec<u8>, group: u32, untrusted: bool) {
     frame(out, group, KIND_UNTRUSTED, |out| out.push(u8::from(untrusted)));
 }
 
-/// Appends whether entries count as written before they are on disk.
 pub(super) fn put_early(out: &mut Vec<u8>, early: bool) {
     frame(out, NODE_GROUP, KIND_EARLY, |out| out.push(u8::from(early)));
 }
 
-/// Why there is no record at an offset.
+/// Why there is no valid record at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BadRecord {
-    /// The bytes end inside the record.
+    /// The input ends inside the record.
     Incomplete,
-    /// A checksum is wrong.
     Checksum,
-    /// The checksums are right, but the body makes no sense to this version.
+    /// The checksums match, but this version cannot decode the body.
     Body(DecodeError),
 }
 
@@ -234,7 +219,6 @@ impl BadRecord {
 }
 
 impl Framer {
-    /// For the segment with this header.
     pub(super) fn new(header: &Header) -> Self {
         let mut seed = crc32fast::Hasher::new();
         seed.update(&header.log_id.to_le_bytes());
@@ -250,12 +234,13 @@ impl Framer {
         hasher.finalize()
     }
 
-    /// Puts the checks into records that lie one behind the other.
+    /// Fills in the checksums of consecutive records.
     pub(super) fn seal(&self, records: &mut [u8]) {
         self.seal_around(records, &[]);
     }
 
-    /// The same for records of which some lack their payloads. Each payload comes with its place among the records.
+    /// Like `seal`, where some payloads are stored separately. Each comes with the offset in `records` at which it
+    /// belongs.
     pub(super) fn seal_around(&self, records: &mut [u8], payloads: &[(usize, Bytes)]) {
         let (total, mut rest, mut payloads) = (records.len(), records, payloads.iter().peekable());
         while let Some(length) = rest.first_chunk().map(|length| u32::from_le_bytes(*length) as usize) {
@@ -274,7 +259,7 @@ impl Framer {
         debug_assert!(rest.is_empty(), "records are whole");
     }
 
-    /// Length of the whole record at the front of `bytes`, if its head is sound.
+    /// Returns the total length of the first record in `bytes`. Verifies only its head.
     pub(super) fn record_length(&self, bytes: &[u8]) -> Result<usize, BadRecord> {
         let head = bytes.get(..HEAD_BYTES).ok_or(BadRecord::Incomplete)?;
         let mut reader = Reader::new(head, RECORD);
@@ -285,7 +270,7 @@ impl Framer {
         Ok(HEAD_BYTES + length as usize)
     }
 
-    /// Reads the record at the front of `bytes`; returns its group, body and length.
+    /// Verifies and decodes the first record in `bytes`. Returns its group, body and length.
     pub(super) fn read<'a>(&self, bytes: &'a [u8]) -> Result<(u32, Body<'a>, usize), BadRecord> {
         let length = self.record_length(bytes)?;
         let body = bytes.get(HEAD_BYTES..length).ok_or(BadRecord::Incomplete)?;
@@ -297,7 +282,8 @@ impl Framer {
         Ok((group, body, length))
     }
 
-    /// Where records go on behind a bad one, and how many votes there may be before that.
+    /// Returns the offset at which to resume after the invalid record at `at`, and the maximum number of votes in the
+    /// skipped bytes.
     pub(super) fn resume(&self, bytes: &[u8], at: usize) -> (usize, u64) {
         if let Ok(length) = self.record_length(&bytes[at..]) {
             let next = at + length;
@@ -309,7 +295,7 @@ impl Framer {
         (next, votes_in((next - at) as u64))
     }
 
-    /// Finds the first sound record at or behind `from`.
+    /// Returns the offset of the first valid record at or after `from`.
     pub(super) fn find(&self, bytes: &[u8], from: usize) -> Option<usize> {
         (from..bytes.len().saturating_sub(HEAD_BYTES)).find(|&at| {
             // Reject impossible lengths before computing a checksum.
@@ -319,7 +305,7 @@ impl Framer {
     }
 }
 
-/// How many votes there may be in a part of the log.
+/// Returns the maximum number of vote records that fit in `bytes`.
 pub(super) fn votes_in(bytes: u64) -> u64 {
     bytes / VOTE_BYTES as u64
 }
@@ -328,7 +314,7 @@ fn word(reader: &mut Reader<'_>) -> u32 {
     reader.u32().expect("the caller checked the length")
 }
 
-/// Takes a body apart. Any bytes may come in.
+/// Decodes a record body. Safe for arbitrary input.
 pub(super) fn decode_body(body: &[u8]) -> Result<(u32, Body<'_>), DecodeError> {
     let mut reader = Reader::new(body, RECORD);
     let group = reader.u32()?;

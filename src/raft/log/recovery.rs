@@ -1,4 +1,4 @@
-//! Opening a log: its files, and who may write to them.
+//! Opens a log: locks its directory, reads its segments and prepares the writer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -29,11 +29,11 @@ use crate::disk::{self, LockedFile, Reserve};
 use crate::limits::LOG_TAIL_KEPT_BYTES;
 use crate::types::{ShardId, is_damage};
 
-/// Held while a process uses the log. It holds a [`Note`], so that a log whose end was damaged or deleted is told from one that
-/// ends there. It is not synced: what it says was true at some time, and stays so.
+/// Locked while a process uses the log. It contains a [`Note`], which reveals a corrupt or deleted end of the log. The
+/// file is never synced, because any value that it has held remains true.
 const LOCK_FILE: &str = "LOCK";
 
-/// Opens a log, without starting its threads.
+/// Opens a log without starting its threads.
 pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogError> {
     let io_error = |error| LogError::io(dir, error);
     disk::create_dir_all(dir).map_err(io_error)?;
@@ -48,14 +48,14 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
         scan.groups.values().filter(|group| group.inner.lock().doubt.is_any()).map(|group| group.id).min()
         && scan.holes.is_empty()
     {
-        // An oldest segment leaves no hole.
+        // A missing oldest segment is not detected as a hole.
         scan.holes.push(LogError::Damaged { dir: dir.to_owned(), group });
     }
     if scan.has_losses && !options.has_copies {
         return Err(scan.holes.into_iter().next().expect("whatever takes something is a hole"));
     }
     let went_down = options.machine_went_down || boot_id == UNKNOWN_BOOT || scan.boot != boot_id;
-    // A log of before this was written down: the policy of today has to do for that of then.
+    // Logs of older versions have no `early` record. Assume that they were written under the current policy.
     let is_early = scan.is_early.unwrap_or(options.policy() != FsyncPolicy::Always && !scan.is_closed);
     let may_lack = went_down && is_early && !scan.groups.is_empty();
     let log_id = match log_id {
@@ -97,14 +97,14 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
     if may_lack {
         distrust_groups(&shared, scan.is_early.is_some());
     }
-    // The first write of this run tells which boot it belongs to. Before it stands what the boot before has left:
-    // however early this run ends, the next one finds one or the other.
+    // The first write records the current boot ID. It is queued after the `untrusted` records, so whenever this process
+    // dies, the next start finds either the old boot ID or those records.
     if tail.is_some() {
         record::put_opened(&mut shared.queue.lock().bytes, &shared.boot_id);
     }
     let mut writer = open_end(&shared, tail, closed, scan.tops, is_early, next, scan.synced)?;
     damage::report(&shared, &scan.holes);
-    // As long as a group may lack something of them, each start has to find them.
+    // Unreadable segments must stay in place while any group may lack their data, so that every start detects them.
     if shared.has_doubts() {
         writer.lost = lost;
     } else {
@@ -125,15 +125,15 @@ pub(super) fn open(dir: &Path, mut options: LogOptions) -> Result<Shared, LogErr
     Ok(shared)
 }
 
-/// The machine went down before everything was on disk that counted as written: groups may lack entries, except for
-/// one that is always synced. Earlier versions, which said nothing of this in the log, knew no such group.
+/// Marks the groups as untrusted after a machine crash that may have lost acknowledged entries. The always-synced group
+/// is exempt, unless the log is from a version that had no such group.
 fn distrust_groups(shared: &Shared, knows_synced_group: bool) {
     let is_safe = |id: u32| knows_synced_group && shared.always_synced == Some(id);
     for (_, group) in shared.groups.read().iter().filter(|(id, _)| !is_safe(**id)) {
         let mut inner = group.inner.lock();
         inner.doubt_committed();
         group.is_untrusted.store(true, Relaxed);
-        // The others are found at each start, see `damage`.
+        // Groups affected by a hole need no record, because every start detects the hole (see `damage`).
         if !inner.doubt.is_any() {
             record::put_untrusted(&mut shared.queue.lock().bytes, group.id, true);
         }
@@ -141,19 +141,18 @@ fn distrust_groups(shared: &Shared, knows_synced_group: bool) {
     shared.queue.lock().must_sync = true;
 }
 
-/// What the files hold.
+/// The result of reading all segments.
 struct Found {
     scan: Scan,
     log_id: Option<u64>,
     closed: VecDeque<(Header, Closed)>,
     tail: Option<Tail>,
-    /// Segments of which nothing can be read.
+    /// The segments that are completely unreadable.
     lost: Vec<u64>,
-    /// The number of a segment that begins now.
+    /// The number for the next new segment.
     next: u64,
 }
 
-/// Reads all segments.
 fn read_segments(dir: &Path, options: &LogOptions, note: &Note, boot_id: &BootId) -> Result<Found, LogError> {
     let numbers = segment::list(dir).map_err(|error| LogError::io(dir, error))?;
     let log_id = known_log_id(options, dir, &numbers).or(note.synced.map(|(_, log_id)| log_id));
@@ -190,7 +189,7 @@ fn read_segments(dir: &Path, options: &LogOptions, note: &Note, boot_id: &BootId
 }
 
 impl Found {
-    /// Notes that segments are gone, if there are any between the last one read and the next.
+    /// Records a hole if segments are missing or unreadable between the last one read and the next.
     fn note_gap(&mut self, dir: &Path, missing: std::ops::Range<u64>, why: Option<LogError>) {
         if missing.is_empty() && why.is_none() {
             return;
@@ -227,13 +226,14 @@ impl Found {
             Ok(header) if is_right(&header) => header,
             found => {
                 let reason = found.err().unwrap_or("the header does not belong to the segment's records");
-                // No group lacks anything if the records can be read without it. If not, the first of them is a hole.
+                // A bad header loses no data if the records are readable without it. Otherwise the first record is
+                // reported as a hole.
                 scan.holes.push(corrupt(reason));
                 guess.unwrap_or(Header::new(self.log_id.unwrap_or_default(), number))
             }
         };
         if bytes.len() <= HEADER_BYTES {
-            // A segment never had its name without the state of all groups in it.
+            // A segment is renamed only after the state of all groups is written, so an empty one is corrupt.
             scan.note_hole(corrupt("the segment is empty"), record::votes_in(LOG_SEGMENT_MAX_BYTES));
         }
         let end = scan.segment(path, &header, bytes, is_last, boot_id);
@@ -257,7 +257,7 @@ impl Found {
     }
 }
 
-/// The random number that all segments of the log bear.
+/// Returns the log's random ID, from the first segment with a valid header.
 fn known_log_id(options: &LogOptions, dir: &Path, numbers: &[u64]) -> Option<u64> {
     numbers.iter().find_map(|&number| {
         let mut bytes = [0; HEADER_BYTES];
@@ -267,21 +267,22 @@ fn known_log_id(options: &LogOptions, dir: &Path, numbers: &[u64]) -> Option<u64
     })
 }
 
-/// The last segment there is.
 struct Tail {
     header: Header,
-    /// Where its sound part ends.
+    /// The end of the valid records.
     end: u64,
-    /// Whether the file continues after that, with the torn tail of the log or with stale data.
+    /// Whether the file continues after `end`, with a torn tail or stale data.
     is_longer: bool,
-    /// What of it was not known to be on disk.
+    /// The bytes before `end` that are not known to be on disk.
     unsynced: Vec<u8>,
-    /// Part of it cannot be read: nothing more is written to it.
+    /// The segment is partly unreadable, so nothing more is written to it.
     is_damaged: bool,
 }
 
-/// Opens the segments to read, and the last of them to write. If there is none, or if it is damaged, a new one begins, with the
-/// state of all groups: the `next`. It tells up to where the log was on disk, `synced`, should the end of the damaged one be gone.
+/// Opens all segments for reading, and the last one for writing.
+///
+/// If there is no last segment, or it is corrupt, creates segment `next` with the state of all groups. The new segment
+/// records `synced`, so that a lost end of the corrupt segment can still be detected.
 fn open_end(
     shared: &Shared,
     tail: Option<Tail>,
@@ -297,7 +298,7 @@ fn open_end(
         shared.segments.write().insert(old.segment, Segment { file, header: *header });
     }
     let mut closed: VecDeque<Closed> = closed.into_iter().map(|(_, old)| old).collect();
-    // The process before may have ended between making a file and making its name durable.
+    // The previous process may have died before it made a file's name durable.
     let parent = shared.dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     for dir in [Some(&*shared.dir), parent].into_iter().flatten() {
         shared.files.sync_dir(dir).map_err(|error| LogError::io(dir, error))?;
@@ -356,11 +357,11 @@ fn reopen(shared: &Shared, tail: &Tail) -> Result<Segment, LogError> {
     let open = || {
         let file = shared.files.open(&path)?;
         if tail.is_longer {
-            // Whole records of this segment may be among it that belong to the torn tail.
+            // The torn tail may contain complete, valid records, which must not reappear later.
             file.truncate(tail.end)?;
         }
-        // openraft takes for durable what the log has when it is opened. If a sync failed before, the operating
-        // system may have given up what it still shows, and only writes it when it is written again.
+        // openraft assumes that everything in a newly opened log is durable. After a failed sync, the page cache may
+        // hold data that the kernel will not write back unless it is written again.
         if !tail.is_damaged {
             write_all(&*file, &tail.unsynced, tail.end - tail.unsynced.len() as u64)?;
         }
@@ -371,16 +372,16 @@ fn reopen(shared: &Shared, tail: &Tail) -> Result<Segment, LogError> {
     Ok(Segment { file, header: tail.header })
 }
 
-/// What the lock file tells of the log, whatever becomes of the segments.
+/// The content of the lock file, which survives the loss of segments.
 #[derive(Default)]
 struct Note {
-    /// The newest segment there has been, if an earlier process noted it.
+    /// The newest segment number that an earlier process recorded.
     newest: Option<u64>,
-    /// Up to where the log was on disk, and its random number. Earlier versions did not note that.
+    /// The synced position and the log's random ID. Earlier versions did not record these.
     synced: Option<(Position, u64)>,
 }
 
-/// Bytes of a note before its check.
+/// The length of an encoded note, without its checksum.
 const NOTE_BYTES: usize = 50;
 
 impl Note {
@@ -410,18 +411,18 @@ impl Note {
 }
 
 impl Shared {
-    /// Notes that the log was on disk up to here, and that there is no newer segment.
+    /// Records in the lock file that the log is on disk up to `upto`.
     pub(super) fn note_synced(&self, upto: Position) {
         if let Some(lock) = &*self.lock.lock()
             && self.failed.get().is_none()
         {
-            // Without it the log is as good; only damage to its end could be taken for that.
+            // Errors are ignored. The only consequence is that corruption at the end could be mistaken for a torn tail.
             drop(lock.write_all_at(Note::encode(upto, self.log_id).as_bytes(), 0));
         }
     }
 }
 
-/// Which of these groups the log has nothing of. Changes nothing.
+/// Returns those of `groups` that have neither entries nor a purge record. Does not change any segment.
 pub(super) fn without_log(dir: &Path, options: &LogOptions, groups: &[ShardId]) -> Result<Vec<ShardId>, LogError> {
     let lock = lock(dir)?;
     let Found { mut scan, .. } = read_segments(dir, options, &Note::read(&lock), &boot_id())?;
@@ -436,7 +437,7 @@ fn lock(dir: &Path) -> Result<LockedFile, LogError> {
     locked.ok_or_else(|| LogError::Locked { dir: dir.to_owned() })
 }
 
-/// Identity of this run of the operating system; zeros if it tells none.
+/// Returns the operating system's boot ID, or zeros if it is unavailable.
 fn boot_id() -> BootId {
     let parse = |text: String| -> Option<BootId> {
         let digits: String = text.chars().filter(char::is_ascii_hexdigit).collect();

@@ -1,7 +1,8 @@
-//! Keeps the groups that a node leads in step, so that their entries share syncs and writes to the bus.
+//! Aligns the proposals of the groups that a node leads, so that their entries share syncs and bus writes.
 //!
-//! A *round* is the entries that were proposed together. The next ones wait until those are applied, but only briefly: a group
-//! that is stuck delays the others once. A group does not wait for itself, so one shard keeps two entries in flight.
+//! A *round* is a set of entries that were proposed together. Later proposals wait until the round is applied, for at
+//! most `ROUND_MAX`, so a stuck entry delays the other groups only once. A group does not wait for itself, so a single
+//! shard can keep two entries in flight.
 
 use std::time::Duration;
 
@@ -16,15 +17,14 @@ const ROUND_MAX: Duration = Duration::from_millis(5);
 #[derive(Default)]
 struct Round {
     number: u64,
-    /// Its entries in flight.
+    /// The number of entries in flight.
     entries: usize,
-    /// The only group that has entered it, if no other waits.
+    /// The only group in the round, as long as no other group has entered or is waiting.
     sole: Option<ShardId>,
-    /// When it ends at the latest; `None` until it has an entry.
+    /// When the round ends at the latest. `None` until it has an entry.
     deadline: Option<Instant>,
 }
 
-/// The rounds of one node.
 #[derive(Default)]
 pub struct Rounds {
     current: Mutex<Round>,
@@ -32,7 +32,7 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Waits for the end of the round in flight, if there is one.
+    /// Waits for the current round to end, unless it is empty or `group` is alone in it.
     pub async fn wait(&self, group: ShardId) {
         let ended = self.ended.notified();
         let (number, deadline) = {
@@ -55,7 +55,7 @@ impl Rounds {
         round.number
     }
 
-    /// Notes that an entry of a round is applied or given up.
+    /// Records that an entry of round `number` was applied or has failed.
     pub fn leave(&self, number: u64) {
         self.leave_with(number, 1);
     }

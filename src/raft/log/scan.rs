@@ -1,4 +1,4 @@
-//! From the bytes of segments to what memory holds of the groups.
+//! Rebuilds the groups' in-memory state from the records of the segments.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -14,41 +14,41 @@ use super::segment::{HEADER_BYTES, Header};
 use super::writer::Tops;
 use crate::types::ShardId;
 
-/// What stands for a boot of the operating system that has told no identity.
+/// The boot ID used if the operating system provides none.
 pub(super) const UNKNOWN_BOOT: BootId = [0; 16];
 
-/// Reads segments, oldest first, into the groups' memory.
+/// The state of a scan over the segments, oldest first.
 pub(super) struct Scan {
     pub(super) groups: HashMap<u32, Arc<GroupState>>,
     cache_bytes: u64,
     snapshots: Contained,
     /// See [`super::LogOptions::machine_went_down`].
     pub(super) machine_went_down: bool,
-    /// The boot that the latest records were written in.
+    /// The boot in which the latest records were written.
     pub(super) boot: BootId,
-    /// Everything before was on disk.
+    /// Everything before this position is known to have been on disk.
     pub(super) synced: Position,
-    /// Where the segment before the one being read ends.
+    /// The end of the previous segment.
     before: Position,
-    /// That one was longer.
+    /// The previous segment is shorter than its synced length.
     pub(super) is_before_cut: bool,
-    /// Where the last part ends that the disk does not give back of the segment being read.
+    /// The end offset of the last unreadable page in the current segment.
     pub(super) unreadable: u64,
-    /// Of the segment being read.
+    /// Each group's last entry in the current segment.
     pub(super) tops: Tops,
-    /// What the latest record of that kind says.
+    /// The value of the latest `early` record.
     pub(super) is_early: Option<bool>,
-    /// The latest record says that everything before it is on disk, as the last one of a process does.
+    /// The latest record says that everything before it is synced, as the last record of a clean shutdown does.
     pub(super) is_closed: bool,
-    /// What cannot be read, in order; see `damage`.
+    /// The unreadable parts, in order; see `damage`.
     pub(super) holes: Vec<LogError>,
-    /// What a group may lack that was not met yet.
+    /// What a group that has not appeared yet may have lost.
     of_unmet: Doubt,
-    /// Some group may lack something. Known at the end.
+    /// Some group may have lost data. Set by `finish`.
     pub(super) has_losses: bool,
 }
 
-/// What the groups' snapshots contain, as far as it was asked.
+/// A cache of the last log ID of each group's snapshot.
 struct Contained {
     ask: Snapshots,
     known: HashMap<u32, Option<LogId>>,
@@ -81,21 +81,21 @@ impl Scan {
         }
     }
 
-    /// Notes a part that cannot be read, in which so many votes have room.
+    /// Records a hole that is large enough for `votes` vote records.
     pub(super) fn note_hole(&mut self, error: LogError, votes: u64) {
         for group in self.groups.values() {
             group.inner.lock().note_hole(votes);
-            // It may have said so.
+            // The hole may have contained an `untrusted` record.
             group.is_untrusted.store(true, Relaxed);
         }
         self.of_unmet.note(votes);
-        // It may have said so.
+        // The hole may have contained an `early` record.
         self.is_early = self.is_early.map(|_| true);
         self.is_closed = false;
         self.holes.push(error);
     }
 
-    /// Reads a segment; returns where its sound part ends. `is_last`: of the log.
+    /// Reads a segment, and returns the offset at which its records end. `is_last` is true for the log's last segment.
     pub(super) fn segment(
         &mut self,
         path: &Path,
@@ -139,13 +139,14 @@ impl Scan {
         }
         self.before = end;
         if self.holes.len() == holes && at > HEADER_BYTES {
-            // It began with all groups there were.
+            // The segment's head is intact and lists every group, so no unseen group can have lost anything.
             self.of_unmet = Doubt::default();
         }
         at as u64
     }
 
-    /// Notes that the end of the segment before is missing, if a record tells of it. Returns whether that is so.
+    /// Records a hole if a `synced` record shows that the end of the previous segment is missing. Returns whether it
+    /// did.
     fn note_cut(&mut self, path: &Path, body: &Body<'_>, at: Position) -> bool {
         let Body::Synced(upto) = body else { return false };
         let is_cut = !self.is_before_cut && upto.segment == self.before.segment && *upto > self.before;
@@ -158,8 +159,9 @@ impl Scan {
         is_cut
     }
 
-    /// Whether a bad record in the last segment is the end that a crash tore, not damage. A segment was on disk with its first records
-    /// before it had its name, and what the disk does not give back was there.
+    /// Returns whether an invalid record in the last segment is a torn tail rather than corruption. A segment's first
+    /// record is never torn, because it is synced before the rename. Nor is a record that starts before the end of an
+    /// unreadable page.
     fn is_torn_end(&self, framer: &Framer, bytes: &[u8], at: Position, bad: BadRecord, boot_now: &BootId) -> bool {
         let was_there = at < self.synced || at.offset <= HEADER_BYTES as u64 || at.offset < self.unreadable;
         if was_there || matches!(bad, BadRecord::Body(_)) {
@@ -213,7 +215,7 @@ impl Scan {
                 inner.recover(entry, at).map_err(|error| error.to_string())?;
                 tops.note(group, &inner, id.index);
             }
-            // A vote is never taken back, whatever the order in which votes were written.
+            // Keep the highest vote, whatever the order of the records.
             Body::Vote(vote) => {
                 if inner.vote.is_none_or(|before| before <= *vote) {
                     inner.vote = Some(*vote);
@@ -241,13 +243,13 @@ impl Scan {
         Ok(())
     }
 
-    /// Settles what only the whole log can tell.
+    /// Runs the checks that need the whole log, and sets `has_losses`.
     pub(super) fn finish(&mut self) {
         let Self { groups, snapshots, has_losses, of_unmet, .. } = self;
         *has_losses = of_unmet.votes > 0;
         for group in groups.values() {
             let mut inner = group.inner.lock();
-            // The oldest segments are gone, and with them entries that no snapshot has.
+            // The oldest segments are missing, and the snapshot does not cover their entries.
             if inner
                 .first_behind_gap()
                 .is_some_and(|first| snapshots.of(group.id).is_none_or(|id| id.index + 1 < first))
@@ -256,8 +258,8 @@ impl Scan {
                 inner.truncate_after(purged);
                 inner.doubt.entries = true;
             }
-            // What was committed is not all here: it was only in memory, or in an oldest segment that was deleted. An only
-            // voter commits nothing that it has not written.
+            // Committed entries are missing: they were only in memory, or in an oldest segment that was deleted. A sole
+            // voter commits only entries that it has written.
             if inner.committed > inner.last() || inner.committed.map(|id| id.index) > inner.last().map(|id| id.index) {
                 inner.doubt.entries = true;
             }
@@ -268,7 +270,7 @@ impl Scan {
             group.is_untrusted.store(true, Relaxed);
             let had_nothing = inner.last().is_none() && (inner.is_anew || !inner.doubt.entries);
             if had_nothing && inner.doubt.votes > 0 {
-                // All that it had is its vote. Without that it is as good as unknown.
+                // The group had only a vote. With that vote lost, it is treated as unknown.
                 inner.vote = None;
                 inner.doubt = Doubt::default();
             } else {
@@ -278,11 +280,10 @@ impl Scan {
     }
 }
 
-/// Reads arbitrary bytes as the last segment of a log, for tests and fuzzing; returns where the
-/// sound part ends.
+/// Scans arbitrary bytes as the last segment of a log, and returns the end of its valid records. For tests and fuzzing.
 ///
 /// # Errors
-/// The offset and kind of damage.
+/// The offset and reason of the first corruption.
 pub fn check_segment(bytes: &[u8]) -> Result<u64, (u64, String)> {
     let header = Header::decode(bytes).map_err(|reason| (0, reason.to_owned()))?;
     let mut scan = Scan::new(1 << 16, Arc::new(|_| None));
@@ -293,8 +294,8 @@ pub fn check_segment(bytes: &[u8]) -> Result<u64, (u64, String)> {
     }
 }
 
-/// Reads arbitrary bytes as bodies of records, each behind its length as a `u16`: what lies
-/// behind the checksums, for tests and fuzzing. Returns how many made sense.
+/// Decodes arbitrary bytes as record bodies, each prefixed with a `u16` length, and returns how many were valid. Lets
+/// tests and fuzzers bypass the checksums.
 pub fn check_body(mut bytes: &[u8]) -> usize {
     let mut scan = Scan::new(1 << 16, Arc::new(|_| None));
     let mut sound = 0;
@@ -319,9 +320,9 @@ mod tests {
     use super::*;
     use crate::raft::types::{Entry, EntryPayload, LeaderId, LogId, Payload, Vote};
 
-    /// A crash of the operating system may lose unsynced pages and keep later ones: damage behind the
-    /// last known sync is then the end of the log, and before it is not. Within one boot, damage
-    /// with anything sound behind it is damage.
+    /// An operating system crash may lose unsynced pages and keep later ones. So after a reboot, an invalid record is a
+    /// torn tail if it is after the last known sync. Within one boot, an invalid record followed by a valid one is
+    /// corruption.
     #[test]
     fn what_counts_as_a_torn_end_depends_on_the_boot_and_on_syncs() {
         let header = Header::new(5, 1);
@@ -363,7 +364,7 @@ mod tests {
         }
     }
 
-    /// The state at the head of a segment may be older than a vote that was written before it.
+    /// The state at the head of a segment may be older than a vote in the previous segment.
     #[test]
     fn a_vote_is_never_taken_back() {
         let vote = |term, committed| Vote { leader_id: LeaderId { term, node_id: 1 }, committed };

@@ -1,4 +1,4 @@
-//! Segments: files named by their number, each a header and records.
+//! Segment files. Each is named by its number, and contains a header and records.
 //!
 //! ```text
 //! offset
@@ -10,18 +10,18 @@
 //! 32  records
 //! ```
 //!
-//! A segment is written under a temporary name, with the state of every group as its first
-//! records (see `writer`), synced, and only then given its name: a segment that has its name has
-//! a whole header.
+//! A segment is created under a temporary name, with the state of every group as its first records (see `writer`). It
+//! is renamed only after a sync, so a segment with its final name has a complete header.
 //!
-//! Overwriting a file is much cheaper than making it longer (docs/internals/log.md, "Segment
-//! reuse"), so the files of purged segments become *spare* ones, and new segments are written over them. What an
-//! earlier life left behind the end of a segment is no record of it: checks of records depend on the
-//! number of the segment. In version 1 they did not, and a file ended with its last record; version 2 has no records of the
-//! kinds that came with 3. Both are read, and not written to any more.
+//! Overwriting a file is much cheaper than extending it (docs/internals/log.md, "Segment reuse"), so purged segments
+//! become *spare* files that new segments overwrite. Stale data after the end of a segment is never a valid record,
+//! because record checksums depend on the segment number.
 //!
-//! **A later version has to keep the header, with the crc32 of its version and of bytes 16 to 31 as the check.** Only that tells
-//! its segments from those whose version is damaged.
+//! In version 1 they did not, and a file ended with its last record. Version 2 lacks the record kinds added in version
+//! 3. Both versions are still read, but not written.
+//!
+//! **Later format versions must keep this header, and compute its check over the version and bytes 16 to 31.** Only
+//! that distinguishes a newer segment from one with a corrupt version field.
 
 use std::fs;
 use std::io;
@@ -32,15 +32,13 @@ use crate::codec::Reader;
 use crate::disk::own_files;
 use crate::ordered::ColdSort;
 
-/// Bytes before the first record.
 pub(super) const HEADER_BYTES: usize = 32;
 const MAGIC: &[u8; 8] = b"kvorumWL";
-/// The version that is written.
+/// The format version of new segments.
 const VERSION: u32 = 3;
 const SUFFIX: &str = ".log";
 const DAMAGED_SUFFIX: &str = ".damaged";
 
-/// What a header says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) version: u32,
@@ -49,17 +47,16 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Of a new segment.
     pub(super) fn new(log_id: u64, segment: u64) -> Self {
         Self { version: VERSION, log_id, segment }
     }
 
-    /// Whether every kind of record may be in it.
+    /// Returns whether the segment's version supports every record kind.
     pub(super) fn takes_all_records(&self) -> bool {
         self.version == VERSION
     }
 
-    /// Whether checks of records depend on the segment's number.
+    /// Returns whether record checksums depend on the segment number.
     pub(super) fn binds_records(&self) -> bool {
         self.version >= 2
     }
@@ -75,14 +72,15 @@ impl Header {
         bytes
     }
 
-    /// Whether a newer server wrote the segment, as far as its header tells.
+    /// Returns whether the header is valid and has a newer format version.
     pub(super) fn is_of_newer_version(bytes: &[u8]) -> bool {
         let word = |at: usize| bytes.get(at..at + 4).and_then(|word| word.try_into().ok()).map(u32::from_le_bytes);
         let check = bytes.get(..HEADER_BYTES).map(|header| crc32fast::hash(&[&header[8..12], &header[16..]].concat()));
         bytes.starts_with(MAGIC) && word(8) > Some(VERSION) && check.is_some() && word(12) == check
     }
 
-    /// The header that the first record behind it tells of, whatever became of it; `None` if that is damaged too.
+    /// Infers the header from the checksum of the first record, for use if the header itself is corrupt. Returns `None`
+    /// if that record's head is corrupt too.
     pub(super) fn guess(log_id: u64, segment: u64, bytes: &[u8]) -> Option<Self> {
         let new = Self::new(log_id, segment);
         let rest = bytes.get(HEADER_BYTES..)?;
@@ -109,32 +107,32 @@ impl Header {
     }
 }
 
-/// The name of a segment's file.
 pub(super) fn path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}{SUFFIX}"))
 }
 
-/// The name a segment has until it is whole.
+/// Returns the path of a segment that is still being created.
 pub(super) fn temporary_path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}.tmp"))
 }
 
-/// The name of a file that waits for its next life, by the segment that it was or that it was made for.
+/// Returns the path of a spare file. `segment` is the number that the file had as a segment, or 0 for a zero-filled
+/// file.
 pub(super) fn spare_path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}.spare.tmp"))
 }
 
-/// The name under which a damaged segment is kept when nothing needs it any more.
+/// Returns the path under which a corrupt segment is kept for diagnosis.
 pub(super) fn damaged_path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}{DAMAGED_SUFFIX}"))
 }
 
-/// The damaged segments that are kept, oldest first.
+/// Lists the corrupt segments that are kept, oldest first.
 pub(super) fn list_damaged(dir: &Path) -> io::Result<Vec<PathBuf>> {
     own_files::list(dir, |name| own_files::is_segment(name) && name.ends_with(DAMAGED_SUFFIX))
 }
 
-/// Numbers of the segments in a directory, in order; deletes unfinished and spare ones.
+/// Returns the segment numbers in `dir`, in order. Deletes temporary and spare files.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<u64>> {
     let mut segments = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -1,4 +1,5 @@
-//! The log's part in keeping a full disk usable: it holds the node's [`Reserve`], and gives back what it does not need.
+//! Keeps the node usable on a full disk: the log owns the node's [`Reserve`], and frees the space that it does not
+//! need.
 
 use std::io;
 
@@ -6,38 +7,39 @@ use super::writer::{Caller, Progress};
 use super::{FsyncPolicy, SharedLog};
 use crate::disk::Reserve;
 
-/// Like all temporary files of the log, it is deleted at each start. That gives a start on a full disk the room it needs.
+/// Deleted at every start, like all of the log's temporary files. This frees the space needed to start on a full disk.
 pub(super) const RESERVE_FILE: &str = "reserve.tmp";
-/// A shorter segment is not worth a new file.
+/// A segment smaller than this is not worth sealing.
 const SEAL_MIN_BYTES: u64 = 64 << 10;
 
 impl SharedLog {
-    /// The node's reserve of disk space.
     #[inline]
     pub fn reserve(&self) -> &Reserve {
         &self.shared.reserve
     }
 
-    /// Whether ordinary writes are refused for lack of disk space. A log in memory needs none.
+    /// Returns whether ordinary writes must be rejected for lack of disk space. An in-memory log ignores a low reserve.
     #[inline]
     pub fn is_disk_full(&self) -> bool {
         self.is_stalled().is_some() || (self.reserve().is_low() && self.policy() != FsyncPolicy::Memory)
     }
 
-    /// Counts an ordinary write against the free space; returns whether it fits.
+    /// Deducts an ordinary write from the free space. Returns whether it fits.
     #[inline]
     pub fn admit(&self, bytes: usize) -> bool {
         self.policy() == FsyncPolicy::Memory || self.reserve().admit(bytes)
     }
 
-    /// Whether a deletion is small enough for a full disk. One that used up the reserve would stall the log, and all others.
+    /// Returns whether a deletion's log entry is small enough for a full disk. An entry that exhausted the reserve
+    /// would stall the log, and with it all other deletions.
     pub fn fits_reserve(&self, bytes: usize) -> bool {
         const SMALL_BYTES: u64 = 64 << 10;
         let room_bytes = || self.reserve().held_bytes().saturating_add(self.reserve().free_bytes()) / 2;
         self.policy() == FsyncPolicy::Memory || bytes as u64 <= room_bytes().max(SMALL_BYTES)
     }
 
-    /// Moves the cached entries in memory. Those of a mass deletion lie where it has just freed memory, and each keeps a slab alive.
+    /// Reallocates the cached entries. Entries cached during a mass deletion occupy the memory that it has just freed,
+    /// and each keeps an allocator slab alive.
     pub fn compact_caches(&self) {
         const STEP_ENTRIES: usize = 256;
         let groups = Vec::from_iter(self.shared.groups.read().values().cloned());
@@ -56,10 +58,7 @@ impl SharedLog {
         }
     }
 
-    /// Begins a new segment, so that the current one can be deleted once every group has a snapshot. Blocking.
-    ///
-    /// # Errors
-    /// When the log cannot be written.
+    /// Starts a new segment, so that the current one can be deleted once every group has a snapshot. Blocking.
     pub fn seal_segment(&self) -> io::Result<()> {
         let shared = &self.shared;
         let progress = shared.with_writer(|writer| {
@@ -67,7 +66,7 @@ impl SharedLog {
                 return Progress::Idle;
             }
             writer.is_over = true;
-            // The writer rotates when it has something to write.
+            // The writer rotates only when it has something to write.
             super::record::put_synced(&mut shared.queue.lock().bytes, writer.synced);
             writer.flush(shared, Caller::Thread, 1)
         });
@@ -75,7 +74,7 @@ impl SharedLog {
             shared.order(|orders| orders.work = true);
             return Err(io::ErrorKind::StorageFull.into());
         }
-        // No purge follows if every group has its snapshot already.
+        // Request this now, because no purge follows if every group already has a current snapshot.
         shared.order(|orders| orders.collect = true);
         shared.failure().map_or(Ok(()), Err)
     }

@@ -1,9 +1,10 @@
-//! Spare files: what new segments are written over.
+//! Spare files, which new segments overwrite.
 //!
-//! They are segments that nothing needs any more, or, under `always`, files of zeros that the syncing thread makes when
-//! there is none: syncing a file that has its size already takes two thirds of the time. A spare file lasts as long as
-//! the process; the next one deletes what it finds (see [`segment::list`]), so that no two lives of a file can have
-//! the same number.
+//! Syncing a file is faster if its size does not change. A spare is a segment that is no longer needed. Under `always`,
+//! the sync thread creates a zero-filled spare if there is none.
+//!
+//! Spare files are deleted at startup (see [`segment::list`]), so that one file is never used twice for the same
+//! segment number.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,31 +16,28 @@ use super::file::{LogFile, PAGE_BYTES, write_all};
 use super::{Segment, Shared, segment};
 use crate::limits::LOG_SPARE_MAX_BYTES;
 
-/// Zeros written and synced at a time: a sync of the log waits for no more than that.
+/// Zeros are synced in steps of this size, which bounds how long they can delay a sync of the log.
 const FILL_STEP_BYTES: usize = 1024 * 1024;
-/// How much longer than a segment that had to grow the file of zeros behind it is, while that is less than a segment.
+/// A zero-filled spare is this many times the size of the current segment, up to the full segment size.
 const FILL_FACTOR: u64 = 4;
-/// The number, as of a segment, of a file of zeros; segments begin with 1.
+/// The number in the name of a zero-filled spare. Real segments start at 1.
 const ZEROS: u64 = 0;
 
-/// One file.
 pub(super) struct Spare {
     pub(super) file: Arc<dyn LogFile>,
     pub(super) path: PathBuf,
-    /// Its length.
     pub(super) bytes: u64,
 }
 
-/// Those there are.
 #[derive(Default)]
 pub(super) struct Spares {
     files: VecDeque<Spare>,
     bytes: u64,
-    /// A file of zeros is being made: never two at a time, since they have the same name.
+    /// A zero-filled spare is being created. There is at most one, because they all have the same name.
     is_ordered: bool,
-    /// The segment that goes without, since making one failed.
+    /// The segment during which creating a spare failed. There is no retry until the next segment.
     given_up: u64,
-    /// A file may still come back under its old name, so none must be written over.
+    /// The renames are not durable yet. A crash could restore a file's old name, so no spare may be overwritten.
     pub(super) are_unsynced: bool,
 }
 
@@ -65,8 +63,8 @@ impl Spares {
         Some(spare)
     }
 
-    /// Has a file of zeros made to go on in behind this segment, if there is no other. A log that has come to
-    /// `written` bytes is not yet thought to need a whole segment more.
+    /// Requests a zero-filled spare to follow `segment`, unless a spare exists. Its size is proportional to `written`,
+    /// so that a small log does not allocate a full segment.
     pub(super) fn order(&mut self, shared: &Shared, segment: u64, written: u64) {
         if self.files.is_empty() && !self.is_ordered && self.given_up != segment && shared.has_threads {
             self.is_ordered = true;
@@ -74,20 +72,19 @@ impl Spares {
         }
     }
 
-    /// Deletes them all.
     pub(super) fn clear(&mut self, shared: &Shared) {
         while let Some(spare) = self.pop(shared) {
-            // One that stays takes room until the next start, no more.
+            // A file that cannot be deleted only wastes space until the next start.
             drop(shared.files.remove(&spare.path));
         }
     }
 
-    /// Takes a segment's file that nothing needs, or deletes it. Nobody finds it under its number any more.
+    /// Renames an unneeded segment to a spare file, or deletes it.
     pub(super) fn keep_or_remove(&mut self, shared: &Shared, old: &Segment, bytes: u64) -> io::Result<()> {
         let path = segment::path(&shared.dir, old.header.segment);
         let fits = (shared.segment_bytes..2 * shared.segment_bytes).contains(&bytes)
             && self.bytes + bytes <= LOG_SPARE_MAX_BYTES
-            // A reader may still be using it.
+            // A file that a reader still has open must not be reused.
             && Arc::strong_count(&old.file) == 1
             && old.header.binds_records();
         if !fits {
@@ -102,7 +99,7 @@ impl Spares {
     }
 }
 
-/// What was done to a file that nothing needs; `None` if it is already deleted.
+/// Maps a `NotFound` error to `Ok(None)`, for operations on a file that may already be deleted.
 pub(super) fn or_gone(done: io::Result<()>) -> io::Result<Option<()>> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -110,14 +107,14 @@ pub(super) fn or_gone(done: io::Result<()>) -> io::Result<Option<()>> {
     }
 }
 
-/// Makes a file of zeros and hands it to the writer.
+/// Creates a zero-filled spare and passes it to the writer.
 pub(super) fn fill(shared: &Shared, bytes: u64) {
     let path = segment::spare_path(&shared.dir, ZEROS);
     let file = write_zeros(shared, &path, bytes);
     shared.with_writer(|writer| {
         writer.spares.is_ordered = false;
         match file {
-            // Those there are go when the log is closed.
+            // Closing the log deletes the spares, so none may be added after that.
             Ok(Some(file)) if !shared.is_closing() => {
                 writer.spares.push(shared, Spare { file, path, bytes });
             }
@@ -131,14 +128,15 @@ pub(super) fn fill(shared: &Shared, bytes: u64) {
     });
 }
 
-/// Returns `None` if the log is closed meanwhile.
+/// Returns `None` if the log is closed before the file is complete.
 fn write_zeros(shared: &Shared, path: &Path, bytes: u64) -> io::Result<Option<Arc<dyn LogFile>>> {
-    // A file that only makes syncs quicker must not be what fills the disk.
+    // A spare only speeds up syncs, so it must not fill the disk.
     if crate::disk::free_bytes(&shared.dir).is_some_and(|free| free / 4 < bytes) {
         return Err(io::ErrorKind::StorageFull.into());
     }
     let file = shared.files.create(path)?;
-    // The kernel caches a file in units as large as its writes, and later counts a whole unit as written for each sync.
+    // Write page by page. The kernel caches a file in units as large as the writes to it, and later counts a whole unit
+    // as written for each sync.
     let zeros = [0; PAGE_BYTES as usize];
     let mut at = 0;
     while at < bytes {

@@ -1,4 +1,4 @@
-//! Times the log's writes and syncs while they run, so that a disk that hangs is noticed before it returns.
+//! Times the log's writes and syncs while they run, so that a hung disk is detected before the call returns.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,14 +8,14 @@ use super::SharedLog;
 use crate::limits::DISK_STALLED_AFTER;
 use crate::raft::clock::boottime_ns;
 
-/// The time that a sound disk may need for each unsynced byte: about 32 MB/s. A sync shows no progress, and that of a large value
-/// must not count as a stall.
+/// The time that a healthy disk may need per unsynced byte: about 32 MB/s. A sync reports no progress, and syncing a
+/// large value must not count as a stall.
 const ALLOWANCE_NS_PER_BYTE: u64 = 30;
 
-/// The operations in flight. Writes take turns, and so do syncs, but one of each may run at a time.
+/// The deadlines of the operations in flight. At most one write and one sync run at a time.
 #[derive(Default)]
 pub(super) struct DiskTimer {
-    /// When the running write should have ended, by `boottime_ns`; 0 if none runs.
+    /// When the running write should finish (`boottime_ns`), or 0 if there is none.
     write_due_ns: AtomicU64,
     sync_due_ns: AtomicU64,
     unsynced_bytes: AtomicU64,
@@ -48,12 +48,12 @@ fn time<T>(due_ns: &AtomicU64, bytes: u64, operation: impl FnOnce() -> T) -> T {
 }
 
 impl SharedLog {
-    /// For how long the running write or sync has taken more time than its size explains.
+    /// Returns how long the running write or sync has exceeded the time allowed for its size.
     pub(crate) fn disk_delay(&self) -> Duration {
         self.shared.disk_timer.overdue(boottime_ns())
     }
 
-    /// Whether the disk seems to hang. A full disk is [another matter](Self::is_disk_full).
+    /// Returns whether the disk appears to hang. A [full disk](Self::is_disk_full) is reported separately.
     pub(crate) fn is_disk_stalled(&self) -> bool {
         self.disk_delay() >= DISK_STALLED_AFTER
     }

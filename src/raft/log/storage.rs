@@ -1,4 +1,4 @@
-//! openraft's view of the log: one group's reader and storage.
+//! Implements openraft's log reader and log storage traits for one group.
 
 use std::fmt::Debug;
 use std::io;
@@ -21,12 +21,12 @@ use super::{FsyncPolicy, LogError, Segment, Shared, SharedLog, segment};
 use crate::limits::{APPEND_TARGET_BYTES, LOG_QUEUE_MAX_BYTES, LOG_READ_CHUNK_BYTES};
 use crate::types::{ShardId, is_damage};
 
-/// One group's part of the [`SharedLog`], for its owner; clones are handles to the same.
+/// The owner's handle to one group's part of the [`SharedLog`]. Clones share the ownership.
 #[derive(Clone)]
 pub struct GroupLog {
     log: Arc<SharedLog>,
     group: Arc<GroupState>,
-    /// Whether a payload is synced under any policy that writes to disk.
+    /// Returns whether a payload must be synced under every policy except `Memory`.
     must_sync: fn(&[u8]) -> bool,
     prefetched: Prefetched,
     resumes_term: bool,
@@ -45,18 +45,19 @@ impl GroupLog {
         }
     }
 
-    /// Has the payloads that pass a test synced, like changes of members.
+    /// Makes the log sync the payloads that match `must_sync`, as it does memberships.
     pub(in crate::raft) fn syncing(self, must_sync: fn(&[u8]) -> bool) -> Self {
         Self { must_sync, ..self }
     }
 
-    /// Has a core's first election be for the term that this process began without a core. Never after a restart, which may have
-    /// lost entries of that term.
+    /// Makes a core's first election reuse the term that this process started without a core. Must not be used after a
+    /// restart, which may have lost entries of that term.
     pub(in crate::raft) fn resuming_term(self) -> Self {
         Self { resumes_term: true, ..self }
     }
 
-    /// Notes a commit in a group that has no other member. Nobody but a backup would read the entry from a log in memory.
+    /// Records a commit in a group without other members. An in-memory log drops the entry at once, unless backups need
+    /// it.
     pub(in crate::raft) fn commit_alone(&self, id: LogId) {
         let is_needed = self.shared().policy() != FsyncPolicy::Memory || self.log.archive_hold.read().is_some();
         let mut inner = self.group.inner.lock();
@@ -70,7 +71,6 @@ impl GroupLog {
         &self.log
     }
 
-    /// The group.
     pub fn shard(&self) -> ShardId {
         ShardId(self.group.id)
     }
@@ -79,22 +79,23 @@ impl GroupLog {
         &self.log.shared
     }
 
-    /// The entry up to which a snapshot has taken the log's place.
+    /// Returns the ID of the last purged entry.
     pub fn purged(&self) -> Option<LogId> {
         self.group.inner.lock().purged
     }
 
-    /// Sees to it that the log goes on where a snapshot ends that has everything up to `contained`.
+    /// Aligns the log with a snapshot that ends at `contained`, by purging any gap or conflicting tail.
     ///
     /// # Errors
-    /// [`LogError::MissingEntries`] when entries between the two are gone.
+    /// [`LogError::MissingEntries`] if entries between the snapshot and the log are missing.
     pub fn follow_snapshot(&self, contained: Option<LogId>) -> Result<(), LogError> {
         let (first, last) = {
             let inner = self.group.inner.lock();
             (inner.first_behind_gap(), inner.last())
         };
         let io_error = |error| LogError::io(&self.shared().dir, error);
-        // An earlier leader's end, in whose place the snapshot has other entries. That it was cut off may be lost.
+        // The log ends with an earlier leader's entries, which the snapshot has superseded. The truncation record may
+        // have been lost.
         let is_other = |id: LogId| last.is_some_and(|last| last.index >= id.index && last.leader_id < id.leader_id);
         if let Some(id) = contained.filter(|id| is_other(*id)) {
             return self.purge_now(id).map_err(io_error);
@@ -115,10 +116,7 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Sees to it that no leader of an earlier or the same term is elected by this voter.
-    ///
-    /// # Errors
-    /// When the log cannot be written.
+    /// Durably raises the vote to at least `leader_id`, so that this voter never elects a lower one.
     pub async fn outlive(&self, leader_id: LeaderId) -> io::Result<()> {
         if self.group.inner.lock().vote.is_some_and(|vote| vote.leader_id >= leader_id) {
             return Ok(());
@@ -131,26 +129,23 @@ impl GroupLog {
         .await
     }
 
-    /// Waits until everything that was appended is on disk.
-    ///
-    /// # Errors
-    /// When the log cannot be written.
+    /// Waits until everything that was queued is on disk.
     pub async fn sync_queued(&self) -> io::Result<()> {
         self.write_synced(|_, _, _| {}).await
     }
 
-    /// Whether another had the group's log before, since the log was opened.
+    /// Returns whether the group has had an earlier owner since the log was opened.
     pub fn is_reopened(&self) -> bool {
         self.group.owners.load(Relaxed) > 1
     }
 
-    /// There is a vote or an entry: the group was here before.
+    /// Returns whether the group has existed on this node before: it has a vote, an entry or a purge record.
     pub fn has_state(&self) -> bool {
         let inner = self.group.inner.lock();
         inner.vote.is_some() || inner.last().is_some()
     }
 
-    /// Waits until the writer has caught up to within the queue's bound.
+    /// Applies backpressure: waits until the writer's queue is within its size limit.
     async fn wait_for_room(&self) {
         let shared = self.shared();
         let is_full = || {
@@ -160,7 +155,7 @@ impl GroupLog {
         while is_full() {
             let room = shared.room.notified();
             tokio::pin!(room);
-            // From here on a notification is not missed.
+            // Register before checking, so that no notification is missed.
             room.as_mut().enable();
             if !is_full() {
                 return;
@@ -169,8 +164,8 @@ impl GroupLog {
         }
     }
 
-    /// Changes the group's state and adds the records that tell of it, which nobody waits for. A task that begins a segment
-    /// meanwhile sees both or neither.
+    /// Changes the group's state and queues the matching records, without waiting for the write. Both happen under one
+    /// lock, so a concurrent segment rotation sees both or neither.
     fn write(&self, change: impl FnOnce(&mut GroupInner, &mut Vec<u8>)) -> io::Result<()> {
         let shared = self.shared();
         {
@@ -183,7 +178,7 @@ impl GroupLog {
         Ok(())
     }
 
-    /// The same, and waits until the records are on disk.
+    /// Like `write`, but waits until the records are on disk.
     pub(super) async fn write_synced(
         &self,
         change: impl FnOnce(&GroupState, &mut GroupInner, &mut Vec<u8>),
@@ -191,7 +186,7 @@ impl GroupLog {
         self.queue_synced(|group, inner, queue| change(group, inner, &mut queue.bytes)).await
     }
 
-    /// The same with records that may be entries.
+    /// Like `write_synced`, but passes the whole batch, so that `change` can queue entries.
     pub(super) async fn queue_synced(
         &self,
         change: impl FnOnce(&Arc<GroupState>, &mut GroupInner, &mut Batch),
@@ -211,7 +206,7 @@ impl GroupLog {
     }
 }
 
-/// Encodes everything of a group that is not yet queued.
+/// Queues the group's commit index, if it has changed, and its entries that are not queued yet.
 pub(super) fn queue_entries(group: &Arc<GroupState>, inner: &mut GroupInner, queue: &mut Batch) {
     queue_committed(group, inner, queue);
     let mut placements = std::mem::take(&mut queue.placements);
@@ -220,8 +215,9 @@ pub(super) fn queue_entries(group: &Arc<GroupState>, inner: &mut GroupInner, que
     queue.placements = placements;
 }
 
-/// Queues what the groups still hold back: positions that went along with no entry, and entries that were in memory only. Where
-/// entries stay there, so do their positions: what was committed and is not in the log is missed at the next start.
+/// Queues the pending commit indexes and the in-memory entries of all groups.
+///
+/// A no-op under the `Memory` policy: a commit index without its entries would look like data loss at the next start.
 pub(super) fn queue_everything(shared: &Shared) {
     if shared.policy() == FsyncPolicy::Memory {
         return;
@@ -268,7 +264,7 @@ pub(super) fn read_run(shared: &Shared, group: u32, run: &Run, out: &mut Vec<Ent
     let mut at = 0;
     while !wanted.is_empty() {
         let corrupt = |reason: &str| LogError::Corrupt { segment: path(), offset, reason: reason.to_owned() };
-        // How much of the next record is needed at least, and how much there is.
+        // Read more if the buffer does not hold the next record's head, or the whole record.
         let rest = &buffer[at..];
         let needed = match rest.len() {
             0..HEAD_BYTES => HEAD_BYTES,
@@ -280,7 +276,7 @@ pub(super) fn read_run(shared: &Shared, group: u32, run: &Run, out: &mut Vec<Ent
             let have = buffer.len();
             buffer.resize(needed.max(LOG_READ_CHUNK_BYTES), 0);
             let read = match read_full(&*file, &mut buffer[have..], offset + have as u64) {
-                // What follows may be damaged, and none of ours.
+                // The read-ahead may have hit a bad page that this record does not need. Retry without it.
                 Err(error) if is_damage(&error) && buffer.len() > needed => {
                     read_full(&*file, &mut buffer[have..needed], offset + have as u64)?
                 }
@@ -343,7 +339,8 @@ impl RaftLogReader<TypeConfig> for GroupLog {
             for run in &runs {
                 let before = entries.len() as u64;
                 read_run(&shared, group.id, run, &mut entries).inspect_err(|error| {
-                    // The raft core ends with this error. When the group is opened again, its snapshot has to do.
+                    // This error stops the raft core. When the group is reopened, its snapshot must cover the
+                    // unreadable entry.
                     if is_damage(error) {
                         group.inner.lock().note_unreadable(run.range.start + entries.len() as u64 - before);
                     }
@@ -355,7 +352,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         blocking(read).await?
     }
 
-    /// What replication sends in one request.
+    /// Returns the entries for one append request.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         if start >= end {
             return Ok(Vec::new());
@@ -364,7 +361,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         self.try_get_log_entries(start..end).await
     }
 
-    /// Entries for the state machine. In a backlog, long payloads are left empty (`prefetch`).
+    /// Returns entries for the state machine. In a backlog, large payloads are left empty (see `prefetch`).
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -410,8 +407,8 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         .await
     }
 
-    /// Remembers the position, and writes it with the next entry: what is lost with the process is
-    /// found again when the group's next leader commits its first entry.
+    /// Keeps the commit index in memory and writes it with the next entry. If a crash loses it, it is recovered when
+    /// the next leader commits its first entry.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let mut inner = self.group.inner.lock();
         inner.committed = committed;
@@ -436,7 +433,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             for entry in entries {
                 must_sync |= match &entry.payload {
                     EntryPayload::Normal(payload) => (self.must_sync)(&payload.0),
-                    // Who votes is as important as who was voted for, and changes as seldom.
+                    // Memberships are as critical as votes, and as rare, so they are always synced.
                     other => matches!(other, EntryPayload::Membership(_)),
                 };
                 inner.push(entry)?;

@@ -1,5 +1,7 @@
-//! The log's two threads: one writes what a task of the runtime must not wait for, the other
-//! syncs once a second, gives up old segments and makes spare files. Both sleep without a timer while there is nothing to do.
+//! The log's two threads.
+//!
+//! The writer thread does the writes that would block a runtime task. The sync thread syncs once a second, releases old
+//! segments and creates spare files. Both sleep without a timer while they are idle.
 
 use std::io;
 use std::sync::Arc;
@@ -20,25 +22,25 @@ const STALL_RETRY: Duration = Duration::from_millis(100);
 /// The period of `appendfsync everysec`.
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
 
-/// How the threads end.
+/// How the threads shut down.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Close {
-    /// Write and sync what there is.
+    /// Write and sync all pending records.
     Flush,
-    /// Leave everything.
+    /// Discard the pending records.
     Abandon,
 }
 
-/// What the threads were asked to do.
+/// The pending requests to the threads.
 #[derive(Default)]
 pub(super) struct Orders {
-    /// Something was queued that needs the writer's thread.
+    /// The queue has records for the writer thread.
     pub(super) work: bool,
-    /// A group has purged: segments may have become superfluous.
+    /// A group has purged entries, so segments may no longer be needed.
     pub(super) collect: bool,
-    /// The writer has passed that on to the syncing thread.
+    /// The writer thread has passed `collect` on to the sync thread.
     collect_behind: bool,
-    /// The writer lacks a spare file of so many bytes.
+    /// The size of the zero-filled spare file to create.
     pub(super) spare: Option<u64>,
     /// Bytes written under `everysec` since the last sync began.
     pub(super) unsynced_bytes: u64,
@@ -46,7 +48,7 @@ pub(super) struct Orders {
 }
 
 impl Shared {
-    /// Changes the orders and wakes the threads.
+    /// Changes the orders and wakes the writer thread. A log without threads carries them out at once.
     pub(super) fn order(&self, change: impl FnOnce(&mut Orders)) {
         let mut orders = self.orders.lock();
         change(&mut orders);
@@ -62,18 +64,17 @@ impl Shared {
         }
     }
 
-    /// Whether the log is to end.
     pub(super) fn is_closing(&self) -> bool {
         self.orders.lock().close.is_some()
     }
 
-    /// Has the syncing thread make a spare file of so many bytes.
+    /// Asks the sync thread to create a spare file of this size.
     pub(super) fn order_spare(&self, bytes: u64) {
         self.orders.lock().spare = Some(bytes);
         self.syncer_wake.notify_one();
     }
 
-    /// Tells the syncing thread of bytes written.
+    /// Counts unsynced bytes, and wakes the sync thread for the first write or when the limit is reached.
     pub(super) fn sync_soon(&self, bytes: u64) {
         let mut orders = self.orders.lock();
         let before = orders.unsynced_bytes;
@@ -86,7 +87,6 @@ impl Shared {
     }
 }
 
-/// Starts both.
 pub(super) fn start(shared: &Arc<Shared>) -> io::Result<Vec<JoinHandle<()>>> {
     let spawn = |name: &str, run: fn(&Shared)| {
         let shared = Arc::clone(shared);
@@ -109,7 +109,7 @@ fn run_writer(shared: &Shared) {
         let mut orders = shared.orders.lock();
         let retry_at = Instant::now() + STALL_RETRY;
         while orders.close.is_none() {
-            // Appends keep giving work while the disk is full; they must not make this thread spin.
+            // On a full disk, retry only on the timer, so that new appends do not make this thread spin.
             if stalled {
                 if shared.writer_wake.wait_until(&mut orders, retry_at).timed_out() {
                     break;
@@ -128,7 +128,7 @@ fn run_writer(shared: &Shared) {
     }
 }
 
-/// Does what was ordered. Returns whether the disk is full, or `None` when the log is closed.
+/// Carries out the pending orders. Returns whether the log is stalled, or `None` once it is closed.
 fn obey(shared: &Shared, was_stalled: bool) -> Option<bool> {
     let mut orders = shared.orders.lock();
     orders.work = false;
@@ -142,7 +142,8 @@ fn obey(shared: &Shared, was_stalled: bool) -> Option<bool> {
         shared.queue.lock().closed = true;
         storage::queue_everything(shared);
     }
-    // What comes meanwhile is ordered again, if there is a thread that orders are for.
+    // One batch is enough, because records queued in the meantime wake the writer thread again. That does not apply
+    // when closing, or without threads.
     let takes = if close.is_some() || !shared.has_threads { usize::MAX } else { 1 };
     let stalled = shared.with_writer(|writer| writer.flush(shared, Caller::Thread, takes)) == Progress::Stalled;
     if was_stalled && !stalled {
@@ -166,13 +167,14 @@ fn obey(shared: &Shared, was_stalled: bool) -> Option<bool> {
     Some(stalled)
 }
 
-/// Gives up the segments that nobody needs, while others go on writing. Returns false if the disk is too full for that.
+/// Releases the unneeded segments while writes continue. Returns false if the disk is too full to do so.
 fn collect(shared: &Shared) -> io::Result<bool> {
     let count = shared.with_writer(|writer| writer.count_unneeded(shared))?;
     if count == 0 {
         return Ok(true);
     }
-    // A group purges in memory and in the queue at the same time; what makes a segment superfluous may be in neither file yet.
+    // A purge takes effect in memory as soon as it is queued. Its record must be durable before the segments are
+    // released.
     match sync_queued(shared) {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(false),
         synced => synced?,
@@ -199,10 +201,10 @@ fn collect_segments(shared: &Shared) {
     }
 }
 
-/// Syncs everything and writes down that it is synced, and that nothing counted as written that is not.
+/// Syncs the log and records a clean shutdown: everything that was acknowledged is on disk.
 fn finish(shared: &Shared) {
     if shared.failed.get().is_some() || shared.stall.load(Acquire) != 0 {
-        // Those who wait, a raft core among them, must be able to end.
+        // Fail the waiters, so that they can stop. A raft core may be among them.
         let error = io::Error::other("the raft log was closed before this could be written");
         shared.with_writer(|writer| writer.abandon(shared, &error));
         return;
@@ -241,7 +243,7 @@ fn run_syncer(shared: &Shared) {
         }
         let is_sync_due = orders.unsynced_bytes > 0 && last.elapsed() >= SYNC_PERIOD;
         if std::mem::take(&mut orders.collect_behind) {
-            // Nobody else takes it before the log closes.
+            // Uncontended until the log closes.
             let _collecting = shared.collecting.lock();
             MutexGuard::unlocked(&mut orders, || collect_segments(shared));
             if !is_sync_due || orders.close.is_some() {
@@ -262,10 +264,10 @@ fn run_syncer(shared: &Shared) {
     }
 }
 
-/// Syncs what has been written so far while others go on writing.
+/// Syncs the records written so far, without blocking further writes.
 fn sync_behind_the_writer(shared: &Shared) {
     let (file, upto) = shared.with_writer(|writer| (Arc::clone(&writer.file), writer.position()));
-    // Already logged, and reported to appenders.
+    // An error has already been logged, and fails later appends.
     drop(sync_upto(shared, &*file, upto));
 }
 
@@ -279,11 +281,12 @@ fn sync_upto(shared: &Shared, file: &dyn LogFile, upto: Position) -> io::Result<
 }
 
 impl SharedLog {
-    /// Makes everything that was appended before durable, whatever the policy, except for what
-    /// [`FsyncPolicy::Memory`] keeps in memory. Blocking.
+    /// Makes all earlier appends durable, whatever the policy, except for entries that [`FsyncPolicy::Memory`] keeps in
+    /// memory. Blocking.
     ///
     /// # Errors
-    /// [`io::ErrorKind::StorageFull`] while nothing can be written, which passes; else the log has failed.
+    /// [`io::ErrorKind::StorageFull`] while the log is stalled, which is transient. Any other error means that the log
+    /// has failed.
     pub fn sync(&self) -> io::Result<()> {
         sync_queued(&self.shared)
     }

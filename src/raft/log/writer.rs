@@ -1,25 +1,24 @@
-//! The writer: its holder writes everything queued, for all groups.
+//! The writer. Whichever task or thread holds it writes the queued records of all groups.
 //!
-//! With `appendfsync everysec` or `no` the caller of `append` takes the writer itself when it is
-//! free, and so needs no other thread ("combining"); when it is taken, its holder will find the
-//! records. With `always` it does so while syncs are quicker than the two changes of thread that
-//! it saves. For slow syncs, for votes, for a new segment and while the disk is full, the log's own
-//! thread does the work, because it may block for long.
+//! With `appendfsync everysec` or `no`, the caller of `append` takes the writer if it is free, which avoids a thread
+//! switch ("combining"). If the writer is taken, its holder writes the records. With `always`, the caller does so only
+//! while a sync is faster than the two thread switches that this saves. The writer thread handles everything that may
+//! block for long: slow syncs, votes, new segments and a full disk.
 //!
-//! One batch goes through: one write, at most one sync, placement in the groups' indexes, then
-//! the waiters. Nothing of a batch is placed or reported before all of it is as durable as asked.
+//! Each batch gets one write and at most one sync. Only when it is as durable as required are the groups' indexes
+//! updated and the waiters notified.
 //!
-//! In a file that had its size before (see `spares`), a write is filled up with zeros to the end of the page: a page that
-//! is no longer in memory need not be read then, since its first write covers it.
+//! In a preallocated file (see `spares`), a write is padded with zeros to the end of the page. The first write to a
+//! page then covers all of it, so the kernel need not read it first.
 //!
-//! A full disk is not an error: openraft would stop the group. What was written of the batch is
-//! truncated, and the batch is retried: first with space from the reserve, then until there is room. Any other error is
-//! final, and so is every error of a sync, a full disk too: the operating system may have dropped what it could not
-//! write, and the next sync would say nothing of it.
+//! A full disk is not reported as an error, because openraft would stop the group. The partial write is truncated and
+//! the batch is retried, first with space from the reserve and then until space is freed. Any other error is fatal. So
+//! is every sync error, even on a full disk: the kernel may have dropped the dirty pages, and the next sync would not
+//! report that.
 //!
-//! Under `everysec` and `no`, entries count as written before they are on disk. The log says so beforehand (`early`): the first
-//! batch after a change of the policy is synced in any case. So after a power loss it is known whether
-//! entries may be missing, whatever the policy is by then.
+//! Under `everysec` and `no`, entries are acknowledged before they are on disk. The log records this in advance with an
+//! `early` record, and the first batch after such a policy change is always synced. So after a power loss, recovery can
+//! tell whether entries may be missing, whatever the policy is by then.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -37,11 +36,11 @@ use super::{FsyncPolicy, Segment, Shared, damage};
 use crate::disk::Purpose;
 use crate::limits::LOG_GROW_MAX_BYTES;
 
-/// A sync of `everysec` that takes longer than this counts as delayed.
+/// A sync that takes longer than this counts as delayed.
 const DELAYED_SYNC: Duration = Duration::from_secs(1);
-/// A sync moves the average of how long one takes by this part of its difference.
+/// Each sync has a weight of one over this value in the moving average of sync durations.
 const FSYNC_SMOOTHING: u64 = 8;
-/// A longer sync counts as one of this length, so that one slow sync is forgotten after a few dozen quick ones.
+/// Sync durations are capped at this value in the average, so that a few dozen fast syncs outweigh one slow sync.
 pub(super) const FSYNC_SLOW_US: u64 = 10_000;
 
 /// A segment that is no longer written to.
@@ -49,9 +48,9 @@ pub(super) struct Closed {
     pub(super) segment: u64,
     pub(super) bytes: u64,
     pub(super) tops: Tops,
-    /// Part of it cannot be read.
+    /// The segment is partly unreadable.
     pub(super) is_damaged: bool,
-    /// The segment that followed is gone.
+    /// The next segment, or the end of this one, is missing.
     pub(super) precedes_gap: bool,
 }
 
@@ -60,7 +59,8 @@ impl Closed {
         Self { segment, bytes, tops, is_damaged: false, precedes_gap: false }
     }
 
-    /// Whether nobody needs it. A hole has to be seen at each start until all groups have back what it cost them.
+    /// Returns whether the segment can be released. A hole must stay visible to every start until all groups have
+    /// recovered from it.
     fn is_unneeded(&self, shared: &Shared, has_doubts: bool) -> bool {
         !(has_doubts && (self.is_damaged || self.precedes_gap)) && self.tops.are_unneeded(shared)
     }
@@ -72,7 +72,7 @@ pub(super) struct Tops(HashMap<u32, Top>);
 
 struct Top {
     index: u64,
-    /// The group's `life` that the entry belongs to.
+    /// The group's reset count (`life`) when the entry was written.
     life: u64,
 }
 
@@ -83,7 +83,7 @@ impl Tops {
         *top = Top { index: index.max(before), life: inner.life };
     }
 
-    /// Whether no group has an entry in the segment that is neither purged nor truncated nor of an earlier life.
+    /// Returns whether every entry in the segment has been purged, truncated or discarded by a reset.
     fn are_unneeded(&self, shared: &Shared) -> bool {
         let groups = shared.groups.read();
         self.0
@@ -92,54 +92,54 @@ impl Tops {
     }
 }
 
-/// The end of the log.
+/// The append state of the log.
 pub(super) struct Writer {
     pub(super) file: Arc<dyn LogFile>,
     pub(super) framer: Framer,
     pub(super) segment: u64,
-    /// Where the next record goes; everything before is whole.
+    /// The offset of the next record. Everything before it is completely written.
     pub(super) offset: u64,
-    /// Length of the file: from here on it grows.
+    /// The length of the file. Writes beyond it extend the file.
     pub(super) allocated: u64,
     pub(super) spares: Spares,
-    /// Of the current segment.
+    /// Each group's last entry in the current segment.
     pub(super) tops: Tops,
     pub(super) closed: VecDeque<Closed>,
-    /// Nothing more is written to the current segment: the next may have a name already.
+    /// Nothing more may be written to the current segment, because the next one may already have its final name.
     pub(super) is_over: bool,
-    /// The log says that entries count as written before they are on disk.
+    /// The value of the last `early` record: entries are acknowledged before they are synced.
     pub(super) is_early: bool,
-    /// What is written now is the last: it is synced.
+    /// The log is closing, so the remaining writes are synced.
     pub(super) is_closing: bool,
-    /// Everything before is durable.
+    /// Everything before this position is durable.
     pub(super) synced: Position,
-    /// The last position that a `synced` record told of.
+    /// The position in the last `synced` record.
     pub(super) marked: Position,
-    /// It was said that damaged segments are kept that only their damage keeps.
+    /// The warning that corrupt segments are being retained has been logged.
     pub(super) has_warned: bool,
-    /// Segments of which nothing can be read, as long as a group may lack something of them.
+    /// Completely unreadable segments, which stay in place while any group may lack their data.
     pub(super) lost: Vec<u64>,
-    /// What is being written, or waits for room.
+    /// The batch that is being written, or is waiting for disk space.
     pub(super) batch: Batch,
 }
 
-/// Who runs [`Writer::flush`].
+/// The context that runs [`Writer::flush`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caller {
-    /// A task of the runtime, which must not block.
+    /// A runtime task, which must not block for long.
     Task,
-    /// The log's thread.
+    /// A thread that may block.
     Thread,
 }
 
-/// How [`Writer::flush`] ended.
+/// The result of [`Writer::flush`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Progress {
-    /// Everything that was queued before is written.
+    /// Everything that was queued before the call is written.
     Idle,
-    /// The log's thread has to go on.
+    /// The writer thread must continue the work.
     NeedsThread,
-    /// The disk is full.
+    /// The log is out of disk space or file descriptors.
     Stalled,
 }
 
@@ -148,10 +148,11 @@ impl Writer {
         Position { segment: self.segment, offset: self.offset }
     }
 
-    /// Writes what is left of a batch, then what is queued, until the queue is empty or has been taken so many times.
+    /// Writes the pending batch, then further batches from the queue, until the queue is empty or `takes` batches have
+    /// been taken.
     ///
-    /// Others append meanwhile, so under load the queue may never be empty. A task that waits for the writer may have a shard's
-    /// store locked, so it is not held for longer than it takes to write what was queued before.
+    /// The limit is needed because the queue may never be empty under load, and a task that waits for the writer may be
+    /// holding a shard's store lock.
     pub(super) fn flush(&mut self, shared: &Shared, caller: Caller, mut takes: usize) -> Progress {
         loop {
             if caller == Caller::Task && !self.task_may_write(shared) {
@@ -204,7 +205,7 @@ impl Writer {
         }
     }
 
-    /// Releases reserved space for the batch; returns whether there was any.
+    /// Releases space from the reserve for the batch. Returns false if none is available.
     fn draw_on_reserve(&self, shared: &Shared) -> bool {
         let frees_segments = self.closed.front().is_some_and(|closed| closed.is_unneeded(shared, shared.has_doubts()));
         let purpose = if frees_segments || self.is_closing { Purpose::Recovery } else { Purpose::Log };
@@ -219,24 +220,24 @@ impl Writer {
             && !self.is_segment_over(shared)
     }
 
-    /// Whether entries are to count as written before they are on disk.
+    /// Returns whether entries should be acknowledged before they are synced.
     fn wants_early(&self, shared: &Shared) -> bool {
         shared.policy() != FsyncPolicy::Always && !self.is_closing
     }
 
-    /// Whether the next write goes to a new segment.
+    /// Returns whether the next write must start a new segment.
     fn is_segment_over(&self, shared: &Shared) -> bool {
         self.is_over
             || self.offset >= shared.segment_bytes
             || (self.spares.has_usable() && shared.policy() == FsyncPolicy::Always && self.has_grown(shared))
     }
 
-    /// Whether the segment has become so much longer by being written that a file of the right size is worth having.
+    /// Returns whether the segment is being extended, and is large enough that a preallocated file would pay off.
     fn has_grown(&self, shared: &Shared) -> bool {
         self.offset >= self.allocated && self.offset >= LOG_GROW_MAX_BYTES.min(shared.segment_bytes / 4)
     }
 
-    /// Cuts off what lies behind the end.
+    /// Truncates the file after the last record.
     pub(super) fn trim(&mut self) -> io::Result<()> {
         if self.allocated > self.offset {
             self.file.truncate(self.offset)?;
@@ -245,7 +246,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Gives up everything that is not written.
+    /// Fails all pending and queued records with `error`.
     pub(super) fn abandon(&mut self, shared: &Shared, error: &io::Error) {
         self.fail_batch(error);
         let queue = std::mem::take(&mut *shared.queue.lock());
@@ -284,7 +285,7 @@ impl Writer {
         self.batch.bytes.truncate(records);
         if let Err(error) = written {
             self.batch.bytes.truncate(queued);
-            // If that fails, the log's end is unknown.
+            // If the truncation fails, the end of the log is unknown, which is fatal.
             self.allocated = start;
             return Err(match self.file.truncate(start) {
                 Ok(()) => error,
@@ -327,9 +328,8 @@ impl Writer {
         self.batch.clear();
     }
 
-    /// Begins a new segment with the state of every group, so that no older segment is needed for
-    /// it. The old segment is durable before the new one has a name: only the last segment of
-    /// a log can have a torn tail.
+    /// Starts a new segment with the state of every group, so that this state does not depend on older segments. The
+    /// old segment is synced before the new one is renamed, so only the last segment can have a torn tail.
     pub(super) fn rotate(&mut self, shared: &Shared) -> io::Result<()> {
         self.trim()?;
         self.is_over = true;
@@ -338,7 +338,7 @@ impl Writer {
         let allocated = spare.as_ref().map_or(0, |spare| spare.bytes);
         let (new, length) = create(shared, segment, (self.position(), Some(&*self.file)), self.is_early, spare)?;
         if shared.policy() == FsyncPolicy::EverySec {
-            // Whatever a power loss would take with the name has not been synced either.
+            // Defer the directory sync to the next log sync. Until then, nothing in the new segment counts as synced.
             shared.has_unsynced_name.store(true, Release);
             self.synced = self.position();
         } else {
@@ -362,7 +362,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The segment in which the last `bytes` of the log begin.
+    /// Returns the segment in which the last `bytes` of the log start.
     pub(super) fn segment_of_tail(&self, bytes: u64) -> u64 {
         let (mut segment, mut length) = (self.segment, self.offset);
         for closed in self.closed.iter().rev() {
@@ -379,7 +379,7 @@ impl Writer {
         self.closed.iter().take_while(|closed| closed.segment < segment).map(|closed| closed.bytes).sum()
     }
 
-    /// How many of the oldest segments have only purged entries. The purges may not be on disk yet.
+    /// Returns how many of the oldest segments are no longer needed. The purge records may not be on disk yet.
     pub(super) fn count_unneeded(&mut self, shared: &Shared) -> io::Result<usize> {
         let has_doubts = shared.has_doubts();
         if !has_doubts {
@@ -393,7 +393,8 @@ impl Writer {
         Ok(count)
     }
 
-    /// Gives up so many of them: their files become spare ones, or are deleted. The caller must sync the directory.
+    /// Releases up to `count` of the oldest segments, as spare files or by deleting them. The caller must sync the
+    /// directory.
     pub(super) fn give_up(&mut self, shared: &Shared, count: usize) -> io::Result<()> {
         self.spares.are_unsynced = true;
         let given_up = (0..count.min(self.count_unneeded(shared)?)).try_for_each(|_| self.give_up_oldest(shared));
@@ -401,8 +402,8 @@ impl Writer {
         given_up
     }
 
-    /// Gives up the oldest closed segment. Where that fails it stays the oldest: a later one that goes before it would be missed at the
-    /// next start.
+    /// Releases the oldest closed segment. On failure it remains the oldest, because releasing a later one first would
+    /// look like a missing segment at the next start.
     fn give_up_oldest(&mut self, shared: &Shared) -> io::Result<()> {
         let Some(closed) = self.closed.front() else { return Ok(()) };
         let (segment, bytes) = (closed.segment, closed.bytes);
@@ -422,8 +423,9 @@ impl Writer {
     }
 }
 
-/// Makes a segment with the state of all groups, over a spare file if there is one; returns it and where it ends. It gets its name
-/// when the log is on disk up to `before`, for which the `old` segment is synced. The name is not durable yet.
+/// Creates a segment with the state of all groups, reusing `spare` if given. Returns the segment and its length.
+///
+/// The `old` segment is synced up to `before`, and then the new file is renamed. The rename is not durable yet.
 pub(super) fn create(
     shared: &Shared,
     segment: u64,
@@ -436,7 +438,7 @@ pub(super) fn create(
     record::put_early(&mut state, is_early);
     for group in shared.groups.read().values() {
         let inner = group.inner.lock();
-        // What may be lacking because of a hole is found at each start, until it is settled.
+        // A group affected by a hole gets no such records: every start detects the hole until the loss is settled.
         if !inner.doubt.is_any() {
             if inner.has_begun_anew() {
                 record::put_reset(&mut state, group.id);
@@ -449,7 +451,7 @@ pub(super) fn create(
         if let Some(purged) = &inner.purged {
             record::put_purge(&mut state, group.id, purged);
         }
-        // What is not written yet comes behind this, and may be lost with the machine.
+        // Unwritten entries follow this record and may be lost in a crash, so they must not be recorded as committed.
         if let Some(committed) = inner.committed.as_ref().filter(|id| inner.is_written(id.index)) {
             record::put_committed(&mut state, group.id, committed);
         }
@@ -457,7 +459,7 @@ pub(super) fn create(
     let mut bytes = header.encode().to_vec();
     record::put_opened(&mut bytes, &shared.boot_id);
     record::put_synced(&mut bytes, before);
-    // It is on disk up to here before it has its name.
+    // The head is synced before the rename, so it can declare itself as synced.
     let end = (bytes.len() + record::SYNCED_BYTES + state.len()) as u64;
     record::put_synced(&mut bytes, Position { segment, offset: end });
     bytes.append(&mut state);
@@ -470,7 +472,7 @@ pub(super) fn create(
     let write = || {
         let file = file.map_or_else(|| shared.files.create(&temporary), Ok)?;
         write_all(&*file, &bytes, 0)?;
-        // Nothing rests on this file yet: if there is no room for it, another is made later.
+        // Nothing depends on this file yet, so running out of space here is not fatal. A new file is created later.
         let sync_new = || timed_sync(shared, &*file);
         std::thread::scope(|scope| {
             let beside =
@@ -487,17 +489,17 @@ pub(super) fn create(
             Ok((Segment { file, header }, bytes.len() as u64))
         }
         Err(error) => {
-            // It is of no use, and takes room that may be what is missing; the next try replaces it.
+            // The partial file is useless, and its space may be needed for the retry.
             drop(shared.files.remove(&temporary));
             Err(error)
         }
     }
 }
 
-/// Syncs what the log has written. Every error fails the log.
+/// Syncs a segment. Any error is fatal for the log.
 ///
-/// Linux reports a failed write-back to one sync of a descriptor only. A sync beside or after that one succeeds without the pages.
-/// So syncs take turns, and each sees the outcome of the one before.
+/// Linux reports a failed writeback to only one sync per file descriptor. A concurrent or later sync succeeds without
+/// the lost pages. So syncs are serialised, and each sees the outcome of the previous one.
 pub(super) fn sync_written(shared: &Shared, file: &dyn LogFile) -> io::Result<()> {
     let _turn = shared.syncing.lock();
     let has_new_name = shared.has_unsynced_name.swap(false, Acquire);
@@ -510,7 +512,7 @@ pub(super) fn sync_written(shared: &Shared, file: &dyn LogFile) -> io::Result<()
     shared.failure().map_or(Ok(()), Err)
 }
 
-/// Syncs a file and keeps the books.
+/// Syncs a file and updates the statistics.
 fn timed_sync(shared: &Shared, file: &dyn LogFile) -> io::Result<()> {
     let start = Instant::now();
     let result = file.sync();
@@ -518,7 +520,7 @@ fn timed_sync(shared: &Shared, file: &dyn LogFile) -> io::Result<()> {
     let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
     shared.stats.fsyncs.fetch_add(1, Relaxed);
     shared.stats.last_fsync_us.store(took_us, Relaxed);
-    // Only the holder of the writer and the thread that syncs once a second come here, so little is lost between the two.
+    // This update is not atomic, but few threads sync, so lost samples are rare.
     let usual = shared.usual_fsync_us.load(Relaxed);
     shared
         .usual_fsync_us

@@ -1,8 +1,8 @@
 //! Append requests in flight to one follower: entries, commit notices and heartbeats.
 //!
-//! Requests do not wait for the answers to earlier ones; the bus keeps their order. Heartbeats have another connection than
-//! entries, so a full link delays writes but unseats no leader. All groups share one window for each node, which bounds the
-//! memory of a follower whose disk hangs.
+//! Requests are pipelined, and the bus preserves their order. Heartbeats use a different connection than entries, so a
+//! saturated link delays writes but causes no election. All groups share one flow-control window per peer, which bounds
+//! the memory use of a follower whose disk hangs.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -24,15 +24,16 @@ use crate::raft::notices::told_commit;
 use crate::raft::types::LogId;
 use crate::raft::wire;
 
-/// How long a follower that answers nothing may hold up a purge. openraft purges no entry that is in flight, so the leader's
-/// disk would fill up.
+/// How long an unresponsive follower may block a purge. openraft purges no entry that is in flight, so the leader's
+/// disk would otherwise fill up.
 const PURGE_DELAY_MAX: Duration = Duration::from_secs(5);
-/// The time that a request gets in addition for each byte: that of a link of 80 Mbit/s.
+/// The extra time allowed per byte of a request, which corresponds to an 80 Mbit/s link.
 const BYTE_NS: u64 = 100;
-/// The least that a request takes of the window. So the window cannot use up the requests that a connection may have in flight.
+/// The minimum share of the window that a request takes, so that a full window stays below the connection's limit on
+/// requests in flight.
 const REQUEST_MIN_BYTES: usize = 2 * APPENDS_IN_FLIGHT_MAX_BYTES / BUS_REQUESTS_IN_FLIGHT_MAX;
 
-/// A request that has been sent. It takes its part of the window until it is dropped.
+/// A request that has been sent. It occupies its share of the window until it is dropped.
 struct InFlight<'a> {
     term: u64,
     sent_ns: u64,
@@ -69,7 +70,7 @@ impl Peer {
         Ok(InFlight { term, sent_ns, before, last, call, window: &self.window, bytes })
     }
 
-    /// Reads an answer. Unless the follower has a newer leader, the answer counts for the lease.
+    /// Decodes a response. It counts for the lease unless the follower has a higher vote.
     fn append_answer(&self, request: &InFlight<'_>, answer: &[u8]) -> Result<wire::AppendAnswer, RpcError> {
         let answer = wire::read_append_answer(answer, request.before, request.last);
         let answer = answer.map_err(|error| RpcError::from(Unreachable::from_string(error)))?;
@@ -80,17 +81,17 @@ impl Peer {
     }
 }
 
-/// Sends a stream of requests, and yields their answers in the same order.
+/// Sends a stream of requests, and yields the responses in the same order.
 pub(super) struct Appends<'a, S> {
     peer: &'a Peer,
-    /// `None`: there is nothing more to send.
+    /// `None` when there is nothing more to send.
     input: Option<S>,
-    /// A request that waits for room.
+    /// A request that is waiting for space in the window or the connection.
     next: Option<wire::Append>,
     in_flight: VecDeque<InFlight<'a>>,
-    /// Why nothing more can be sent; reported after the answers.
+    /// The error that stopped sending. Reported after the outstanding responses.
     failed: Option<RpcError>,
-    /// Whether the follower has answered since `purge_check` was set.
+    /// Whether the follower has responded since `purge_check` was set.
     has_answered: bool,
     purge_check: Pin<Box<Sleep>>,
 }
@@ -111,13 +112,14 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
 
     fn poll_send(&mut self, context: &mut Context<'_>) {
         let peer = self.peer;
-        // The input is polled without room too: its unfinished read of the log would block a purge, and with it the raft core.
+        // Poll the input even if the window is full. Its unfinished log read would block a purge, and with it the raft
+        // core.
         while let Poll::Ready(request) = self.poll_request(context) {
             let Some(request) = request else {
                 self.input = None;
                 return;
             };
-            // A group always gets one request, whose answer wakes it. So groups need not wake each other.
+            // A group may always send one request, and the response wakes it. So groups never need to wake each other.
             let has_room = self.in_flight.is_empty()
                 || (self.in_flight.len() < APPENDS_IN_FLIGHT_MAX
                     && peer.window.load(Relaxed) < APPENDS_IN_FLIGHT_MAX_BYTES);
@@ -132,8 +134,8 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
         }
     }
 
-    /// Ready when the follower has been silent for too long about entries after `before`, and the log is to be purged of them.
-    /// They may still be travelling until `arrival_ns`.
+    /// Returns `Ready` when the follower has been silent for too long and the entries after `before` are blocking a
+    /// purge. Silence before `arrival_ns` does not count, because the request may still be in transit.
     fn poll_holds_up_purge(&mut self, before: Option<LogId>, arrival_ns: u64, context: &mut Context<'_>) -> Poll<()> {
         loop {
             ready!(self.purge_check.as_mut().poll(context));
@@ -146,7 +148,7 @@ impl<'a, S: Stream<Item = wire::Append> + Unpin> Appends<'a, S> {
         }
     }
 
-    /// Sends nothing more, and waits for no answer.
+    /// Stops sending and discards the requests in flight.
     fn end(&mut self) {
         (self.input, self.next, self.failed) = (None, None, None);
         self.in_flight.clear();
@@ -179,7 +181,7 @@ impl<S: Stream<Item = wire::Append> + Unpin> Stream for Appends<'_, S> {
         let answer = answered.map_err(|error| rpc_error(&error));
         let answer = answer.and_then(|answer| this.peer.append_answer(&first, &answer));
         if !matches!(answer, Ok(Ok(_))) {
-            // The requests behind this one cannot succeed either.
+            // The later requests cannot succeed either.
             this.end();
         }
         Poll::Ready(Some(answer))

@@ -1,8 +1,8 @@
-//! A candidate's requests for votes and pre-votes.
+//! The candidate's side of vote and pre-vote requests.
 //!
-//! An election takes two syncs and a round trip, and the winner needs another sync before it is heard. That can be longer than
-//! openraft's election timeout, and then each election would overtake the last. So a replica holds back its pre-votes for longer
-//! after each election that has brought no leader.
+//! An election takes two syncs and a round trip, and the winner needs another sync before its first heartbeat. That can
+//! exceed openraft's election timeout, so that each election would abort the previous one. A replica therefore backs
+//! off its pre-votes exponentially after each election without a winner.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ use crate::raft::types::{TypeConfig, Vote};
 use crate::raft::wire;
 use crate::types::NodeId;
 
-/// The longest back-off, in longest election timeouts.
+/// The longest backoff, in maximum election timeouts.
 const BACKOFF_MAX_TIMEOUTS: u32 = 8;
 
-/// How a candidate asks for votes.
+/// The bus services and the tally for one kind of request: votes or pre-votes.
 pub(super) struct Asking {
     service: u8,
-    /// The service of nodes that have no other.
+    /// The fallback service for older nodes that lack `service`.
     older: u8,
     tally: fn(&Member) -> &Tally,
 }
@@ -38,10 +38,11 @@ fn not_granted(why: impl ToString) -> RpcError {
     Unreachable::from_string(why).into()
 }
 
-/// For how many longest election timeouts after its last vote the replica on node `own` begins no election. `log_term` is the
-/// term of its last entry.
+/// Returns for how many maximum election timeouts after its last vote the replica on node `own` starts no election.
+/// `log_term` is the term of its last entry.
 ///
-/// A candidate hears the outcome before its voters do, so it waits half as long, and not at all after its first attempt.
+/// A candidate learns the outcome before its voters do, so it waits half as long, and not at all after its first
+/// attempt.
 fn backoff_timeouts(own: NodeId, vote: Vote, log_term: u64) -> u32 {
     let elections = if vote.committed { 0 } else { vote.leader_id.term.saturating_sub(log_term) };
     match elections.saturating_sub(u64::from(vote.leader_id.node_id == own.0)) {
@@ -51,8 +52,8 @@ fn backoff_timeouts(own: NodeId, vote: Vote, log_term: u64) -> u32 {
 }
 
 impl Peer {
-    /// Asks for this voter's vote, and answers that it is granted only when it elects, together with others (`tally`).
-    /// `patience` is the least time that the other voters get before an accepted loss counts.
+    /// Requests this peer's vote. A granted vote is returned only once the votes together satisfy `tally`. `patience`
+    /// is the minimum time that the other voters get to respond before accepted data loss counts.
     pub(super) async fn stand(
         &self,
         asking: &Asking,
@@ -79,7 +80,7 @@ impl Peer {
         let election = Election { vote: request.vote, voters, own };
         let tally = (asking.tally)(&member);
         tally.ask(&election, self.node);
-        // By then this election has been won, or overtaken by the next.
+        // By then this election has been won, or superseded by the next.
         let useless_after = 2 * BACKOFF_MAX_TIMEOUTS * member.election_max();
         let answered = tokio::time::timeout(useless_after, self.ask_for_vote(asking, request)).await;
         let answered = answered.unwrap_or(Err(BusError::Timeout));
@@ -115,7 +116,7 @@ impl Peer {
         let damaged = |error: crate::codec::DecodeError| BusError::Unreachable(error.to_string());
         match self.call(asking.service, wire::vote(request)).await {
             Err(BusError::Unserved(_)) => {
-                // An older node votes only if it has everything that it has confirmed.
+                // An older node votes only if it has lost no acknowledged entries.
                 let answer = self.call(asking.older, wire::vote(request)).await?;
                 let answer = wire::read_vote_answer(&answer).map_err(damaged)?;
                 Ok(wire::Ballot { standing: Standing::Whole, accepts_loss: false, answer })

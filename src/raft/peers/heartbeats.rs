@@ -1,7 +1,7 @@
-//! Coalesced heartbeats: one message to each peer names all idle groups that this node leads and the peer has a replica of. Since
-//! feature level 5. `quiescence` says what a replica makes of it.
+//! Coalesced heartbeats: one message per peer lists all idle groups that this node leads and that the peer replicates.
+//! Requires feature level 5. `quiescence` describes the effect on a replica.
 //!
-//! Every message names all these groups again, so nothing has to be undone after a lost message or a restart.
+//! Every message repeats the full list, so a lost message or a restart needs no recovery.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Acquire;
@@ -23,11 +23,11 @@ use crate::raft::types::{LeaderId, LogId, Vote};
 use crate::runtime::join_all;
 use crate::types::NodeId;
 
-/// Longest election timeouts without a new entry after which a group is idle.
+/// A group is idle after this many maximum election timeouts without a new entry.
 const IDLE_TIMEOUTS: u32 = 2;
 
-/// The sender leads a group in this term, and its log ends with this entry of the term, which is committed. A request is a list of
-/// these, and its answer says for each whether it is accepted.
+/// States that the sender leads `group` in `term`, and that its log ends with the committed entry `index` of that term.
+/// A request is a list of these, and the response has an accepted flag for each.
 #[derive(Clone, Copy, Encode, Decode)]
 struct Heartbeat {
     group: u32,
@@ -40,7 +40,7 @@ struct Idle {
     gate: Arc<Gate>,
     last: LogId,
     election_max: Duration,
-    /// Followers that have not accepted in this round.
+    /// The number of followers that have not accepted in this round.
     missing: usize,
 }
 
@@ -49,7 +49,7 @@ impl Member {
         Duration::from_millis(self.raft.config().election_timeout_max)
     }
 
-    /// The last entry and the followers, if this replica leads an idle group whose members all have that entry.
+    /// Returns the last entry and the followers, if this replica leads an idle group whose members all have that entry.
     fn idle(&self, now: Instant) -> Option<(LogId, Vec<u64>)> {
         let last = self.gate.applied_id().filter(|id| id.leader_id.node_id == self.node.0)?;
         if !self.gate.leads_in(last.leader_id.term)
@@ -68,7 +68,7 @@ impl Member {
         (is_settled && !followers.is_empty()).then_some((last, followers))
     }
 
-    /// Accepts only if an ordinary heartbeat would have nothing to tell either side.
+    /// Accepts a heartbeat only if an ordinary heartbeat would carry no new information in either direction.
     fn accepts(&self, from: NodeId, heartbeat: Heartbeat, now: Instant) -> bool {
         let leader_id = LeaderId { term: heartbeat.term, node_id: from.0 };
         self.gate.quiescence.follow(leader_id, now + self.election_max(), || {
@@ -81,7 +81,7 @@ impl Member {
     }
 }
 
-/// Answers a peer's coalesced heartbeat.
+/// Handles a peer's coalesced heartbeat.
 pub(super) fn answer(registry: &Registry, incoming: &Incoming) -> Answer {
     let heartbeats: Vec<Heartbeat> = codec::decode(&incoming.payload).map_err(|error| error.to_string())?;
     let now = Instant::now();
@@ -91,7 +91,7 @@ pub(super) fn answer(registry: &Registry, incoming: &Incoming) -> Answer {
     codec::encode(&accepted).map(Into::into).map_err(|error| error.to_string())
 }
 
-/// Sends this node's coalesced heartbeats until its bus is gone.
+/// Sends this node's coalesced heartbeats until the registry is dropped.
 pub(super) async fn send_forever(registry: Weak<Registry>) {
     let period = Duration::from_millis(Timing::default().heartbeat_ms);
     let mut rounds = tokio::time::interval(period);
@@ -107,16 +107,16 @@ pub(super) async fn send_forever(registry: Weak<Registry>) {
     }
 }
 
-/// One coalesced heartbeat to each peer. It keeps no group alive.
+/// One round of coalesced heartbeats to all peers. It holds no `Member`, so it keeps no group alive.
 struct Round {
     bus: Arc<Bus>,
     groups: Vec<Idle>,
-    /// For each peer, its heartbeats and the places of their groups.
+    /// For each peer, its heartbeats and the positions of their groups in `groups`.
     peers: BTreeMap<u64, (Vec<Heartbeat>, Vec<usize>)>,
 }
 
 impl Round {
-    /// Wakes the leaders that are no longer idle.
+    /// Collects the heartbeats of the idle groups, and wakes the leaders that are no longer idle.
     fn of(members: Vec<Arc<Member>>, period: Duration) -> Option<Self> {
         let mut round = Self { bus: Arc::clone(&members.first()?.bus), groups: Vec::new(), peers: BTreeMap::new() };
         let now = Instant::now();
@@ -160,7 +160,7 @@ impl Round {
     }
 }
 
-/// Which heartbeats a peer accepts, if it answers.
+/// Sends the heartbeats to a peer. Returns which were accepted, or `None` if the call fails.
 async fn call(bus: &Bus, peer: NodeId, heartbeats: &[Heartbeat], timeout: Duration) -> Option<Vec<bool>> {
     Screen::of(bus).check(peer).ok()?;
     let request = codec::encode(&heartbeats).ok()?;

@@ -1,4 +1,4 @@
-//! Replicas that are reset, and replay long-obsolete memberships.
+//! Tests of replicas that are reset and then replay obsolete memberships.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use super::super::types::{Entry, Vote};
 use super::*;
 use crate::bus::{Class, services};
 
-/// Longer than the quiet after a start and an election together.
+/// Longer than the quiet period after a restart plus an election.
 const ELECTION: Duration = Duration::from_millis(2000);
 
-/// The first nodes have founded a group, which has applied the number 0.
+/// Returns a cluster with `founders` voters and the other nodes as learners. All have applied the number 0.
 pub(super) async fn founded(founders: u64, count: u64) -> Cluster {
     let cluster = Cluster::empty(count, USUAL).await;
     let members = (1..=founders).map(|node| (NodeId(node), format!("node-{node}:1"))).collect();
@@ -28,12 +28,12 @@ pub(super) async fn founded(founders: u64, count: u64) -> Cluster {
 }
 
 impl Cluster {
-    /// Makes all nodes voters, and has one of them lead. It applies the number 1.
+    /// Makes all nodes voters, transfers leadership to `leader`, and replicates the number 1.
     pub(super) async fn grow(&self, leader: u64) {
         let voters: BTreeSet<NodeId> = self.nodes.keys().copied().map(NodeId).collect();
         self.group(self.leader().await).change_voters(&voters, true).await.expect("changed");
         while self.leader().await != leader {
-            // The other may not know yet that it votes.
+            // This can fail, because the target may not know yet that it is a voter.
             self.group(self.leader().await).transfer_leader(NodeId(leader)).await.ok();
         }
         propose(self.group(leader), 1).await.expect("applied");
@@ -44,7 +44,7 @@ impl Cluster {
         self.dir.path().join(format!("node-{node}")).join(name)
     }
 
-    /// Works on the log of a node that is stopped.
+    /// Runs `work` on the log of a stopped node.
     pub(super) async fn with_log<T>(&self, node: u64, work: impl AsyncFnOnce(&Arc<SharedLog>) -> io::Result<T>) -> T {
         let log = SharedLog::open(&self.path(node, "log"), LogOptions::new(FsyncPolicy::Always)).expect("it opens");
         let done = work(&log).await.expect("the log works");
@@ -52,7 +52,7 @@ impl Cluster {
         done
     }
 
-    /// Opens a replica again, empty and cut off from its leader. Returns the entries that it had.
+    /// Reopens a replica empty and partitioned from its leader. Returns the entries that it had.
     async fn empty_replica(&mut self, node: u64, leader: u64) -> Vec<Entry> {
         self.stop(node).await;
         self.between(node, leader, Wire::Cut);
@@ -67,7 +67,7 @@ impl Cluster {
         self.nodes[&node].log.view(GROUP).vote().expect("it has voted")
     }
 
-    /// Sends the first entries of the log, in the name of the sender's leader.
+    /// Sends the first entries of the log, using the vote of the sender's leader.
     async fn feed(&self, from: u64, to: u64, entries: &[Entry]) {
         let request =
             wire::Append { vote: self.vote(from), prev_log_id: None, entries: entries.to_vec(), leader_commit: None };
@@ -77,7 +77,7 @@ impl Cluster {
         }
     }
 
-    /// Asserts that the replicas elect nobody, and catch up when they reach their leader again.
+    /// Asserts that the replicas elect no leader, and that they catch up once they reach their leader again.
     pub(super) async fn wait_for_their_leader(&self, nodes: &[u64], leader: u64) {
         tokio::time::sleep(ELECTION).await;
         for node in nodes {

@@ -1,4 +1,4 @@
-//! Behaviour of openraft that kvorum relies on, or guards against.
+//! Tests of openraft behaviour that kvorum relies on or guards against.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,7 +8,7 @@ use super::anew::founded;
 use super::*;
 use crate::bus::services;
 
-/// Long enough for an answer that does not wait for the disk.
+/// Long enough for a response that does not wait for the disk.
 const EARLY: Duration = Duration::from_millis(700);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -107,7 +107,7 @@ async fn a_backlog_of_long_entries_is_applied_but_prefetched_only_in_part() {
         types::EntryPayload::Normal(payload) => payload.0.len(),
         other => panic!("{other:?}"),
     };
-    // Dropping the entries makes room again.
+    // Dropping the entries frees the prefetch budget, so the second pass gives the same result.
     for _ in 0..2 {
         let lengths: Vec<_> = log.entries_stream(first.0..last.0 + 1).await.map(length).collect().await;
         assert_eq!(lengths, [&[8][..], &[LONG_BYTES; 16], &[0; 12], &[8]].concat());

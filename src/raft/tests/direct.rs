@@ -1,9 +1,9 @@
-//! A group without a core, and its way into a cluster.
+//! Tests of a standalone group without a core, and of its conversion to a cluster.
 
 use super::*;
 use crate::raft::FsyncPolicy;
 
-/// Node 1 has no bus yet; nodes 2 and 3 are empty.
+/// Returns a cluster in which node 1's group has no bus yet, and nodes 2 and 3 are empty.
 async fn standalone(policy: FsyncPolicy) -> Cluster {
     let mut cluster = Cluster::empty(3, USUAL).await;
     cluster.stop(1).await;

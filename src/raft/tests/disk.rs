@@ -1,4 +1,5 @@
-//! Log files whose syncs take almost no time, unless a test holds them. On a busy machine a real sync can outlast an election timeout.
+//! Log files whose syncs are almost instant, unless a test blocks them. On a busy machine, a real sync can outlast an
+//! election timeout.
 
 use std::io;
 use std::path::Path;
@@ -15,7 +16,7 @@ pub(super) struct Disk(Arc<(Mutex<bool>, Condvar)>);
 pub(super) struct HeldSyncs(Disk);
 
 impl Disk {
-    /// The options of a cluster node's log on this disk.
+    /// Returns the options for a cluster node's log on this disk.
     pub(super) fn log_options(&self) -> LogOptions {
         LogOptions { files: Arc::new(self.clone()), task_sync_max_us: 0, ..LogOptions::new(FsyncPolicy::Always) }
     }
@@ -62,7 +63,7 @@ impl LogFile for File {
     fn sync(&self) -> io::Result<()> {
         let (is_held, released) = &*self.disk.0;
         released.wait_while(&mut is_held.lock(), |is_held| *is_held);
-        // A log whose syncs take no measurable time would run them on raft's own task.
+        // If syncs took no measurable time, the log would run them on raft's own task.
         std::thread::sleep(std::time::Duration::from_micros(100));
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Electing, replicating, losing leaders, partitions, catching up.
+//! Tests of elections, replication, leader failure, partitions and catching up.
 
 use super::*;
 use crate::limits::LOG_TAIL_KEPT_ENTRIES;
@@ -67,7 +67,7 @@ async fn a_follower_that_is_far_behind_is_sent_a_snapshot() {
     eventually("the log is purged", || cluster.group(leader).status().purged_index > Some(100)).await;
     cluster.nodes[&leader].bus.set_snapshot_rate(4_000_000);
     cluster.open(behind, USUAL).await;
-    // Interrupted on the way, it goes on.
+    // Interrupt the transfer; it must resume.
     tokio::time::sleep(Duration::from_millis(150)).await;
     cluster.between(leader, behind, Wire::Cut);
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -75,7 +75,7 @@ async fn a_follower_that_is_far_behind_is_sent_a_snapshot() {
     cluster.agree_on(&(0..=last).collect::<Vec<_>>()).await;
     let restored = cluster.nodes[&behind].machine.seen.lock().restored;
     assert!(restored.is_some_and(|index| index > last), "{restored:?}");
-    // What follows comes by the log again, and a restart finds the snapshot.
+    // Later entries are replicated from the log again, and a restart finds the snapshot.
     propose(cluster.group(cluster.leader().await), last + 1).await.expect("applied");
     cluster.agree_on(&(0..=last + 1).collect::<Vec<_>>()).await;
     cluster.stop(behind).await;
@@ -83,7 +83,7 @@ async fn a_follower_that_is_far_behind_is_sent_a_snapshot() {
     cluster.agree_on(&(0..=last + 1).collect::<Vec<_>>()).await;
 }
 
-/// Watches that no two nodes may read at the same time, until dropped.
+/// A background check that no two nodes may serve reads at the same time.
 struct OneGate(tokio::task::JoinHandle<u64>);
 
 impl OneGate {
@@ -92,9 +92,9 @@ impl OneGate {
         let (stop, stopped) = watch::channel(false);
         let watching = tokio::task::spawn_blocking(move || {
             let mut looks = 0;
-            // Also when the test has failed and the sender is gone, or the runtime would wait for this forever.
+            // Also exit if the test has failed and dropped the sender, or the runtime would wait forever.
             while !*stopped.borrow() && stopped.has_changed().is_ok() {
-                // Looked at twice: a gate may shut between two looks at different nodes.
+                // Check twice, because one gate may close and another open while the nodes are visited.
                 let first: Vec<bool> = groups.iter().map(|group| group.read_gate()).collect();
                 let second = groups.iter().zip(first).filter(|(group, first)| *first && group.read_gate()).count();
                 assert!(second <= 1, "two leaders may read");
@@ -113,14 +113,14 @@ async fn partitioned(wire: Wire) {
     propose(cluster.group(old), 1).await.expect("applied");
     let (gates, stop) = OneGate::watch(&cluster);
     cluster.around(old, wire);
-    // The proxies need a moment, and the leader longer than that to miss its followers.
+    // Long enough for the proxies to react, but too short for the leader to notice.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    // Queued before it knows that it is alone; nobody hears of it.
+    // Proposed before the leader notices the partition. No follower receives it.
     let lost = propose_later(cluster.group(old), 666).await;
     let new = cluster.leader_other_than(old).await;
     assert!(!cluster.group(old).read_gate());
     propose(cluster.group(new), 2).await.expect("applied");
-    // It still takes itself for the leader, but knows that it cannot be sure.
+    // The old leader has not seen the new term, but rejects proposals because its lease has expired.
     assert!(matches!(propose(cluster.group(old), 667).await, Err(ProposeError::NotLeader { .. })));
     cluster.around(old, Wire::Open);
     cluster.agree_on(&[1, 2]).await;

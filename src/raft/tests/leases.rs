@@ -1,9 +1,9 @@
-//! An answer acknowledges the request that it belongs to, and none that was sent later.
+//! Tests that a response acknowledges only its own request, never a later one.
 
 use super::*;
 
-/// Proposes an entry that reaches both followers. Their answers are held, and so is all that the leader sends after it.
-/// Returns the leader, the followers, since when the followers hear nothing, and what becomes of it.
+/// Proposes an entry that reaches both followers, then delays their responses and all later requests. Returns the
+/// leader, the followers, the time of the cut, and the proposal's outcome.
 async fn cut_off_with_answers_on_their_way(
     cluster: &Cluster,
 ) -> (u64, [u64; 2], Instant, oneshot::Receiver<Result<LogIndex, ProposeError>>) {
@@ -20,8 +20,8 @@ async fn cut_off_with_answers_on_their_way(
     (leader, [followers[0], followers[1]], Instant::now(), outcome)
 }
 
-/// One answer arrives, so that the leader commits, and sends the other follower what it has committed, without success. Then
-/// the other answer arrives, which is to the request before.
+/// Releases one follower's response, so that the leader commits and sends a commit notice, which is delayed. Then
+/// releases the other follower's response, which belongs to the earlier request.
 async fn answers_arrive(
     cluster: &Cluster,
     leader: u64,
@@ -40,7 +40,7 @@ async fn the_lease_rests_on_requests_that_arrived() {
     let (leader, followers, cut, outcome) = cut_off_with_answers_on_their_way(&cluster).await;
     tokio::time::sleep(Duration::from_millis(400).saturating_sub(cut.elapsed())).await;
     answers_arrive(&cluster, leader, followers, outcome).await;
-    // The followers have heard nothing since, and are free 600 ms later at most.
+    // The followers have received nothing since the cut, so their promises expire at most 600 ms after it.
     tokio::time::sleep(Duration::from_millis(640).saturating_sub(cut.elapsed())).await;
     assert!(!cluster.group(leader).read_gate(), "another may lead now");
 }

@@ -1,4 +1,4 @@
-//! Learners, voters, handing over.
+//! Tests of learners, voter changes and leadership transfer.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ async fn a_group_grows_from_one_node_to_three_and_loses_its_first() {
     assert_eq!((status.voters, status.learners), (nodes(&[1, 2, 3]), nodes(&[])));
     propose(cluster.group(1), 10).await.expect("applied");
     cluster.agree_on(&(0..=10).collect::<Vec<_>>()).await;
-    // A leader does not remove itself; it hands over first.
+    // A leader cannot remove itself; it must transfer leadership first.
     assert_eq!(cluster.group(1).remove(NodeId(1)).await, Err(MembershipError::Leads(1)));
     cluster.group(1).transfer_leader(NodeId(3)).await.expect("handed over");
     assert_eq!(cluster.leader().await, 3);
@@ -94,7 +94,7 @@ async fn the_group_recovers_when_leadership_is_handed_to_nobody() {
     let outcome = cluster.group(leader).transfer_leader(NodeId(gone)).await;
     assert!(matches!(outcome, Err(MembershipError::Unwilling { .. })), "{outcome:?}");
     eventually("nothing was given up for it", || cluster.group(leader).read_gate()).await;
-    // It may also fall silent after it was asked.
+    // The target may also fail after it has agreed to lead.
     let term = cluster.group(leader).status().term;
     cluster.group(leader).gate().give_up(term);
     cluster.group(leader).raft().expect("it has a bus").trigger().transfer_leader(gone).await.expect("runs");
@@ -155,12 +155,12 @@ async fn leadership_is_not_handed_to_a_voter_that_cannot_lead() {
     let leader = cluster.leader().await;
     let other = cluster.followers(leader)[0];
     let to = NodeId(other);
-    // Its group is not open: the bus alone is there.
+    // The target's bus is running, but its group is closed.
     cluster.group(other).shutdown().await;
     let outcome = cluster.group(leader).transfer_leader(to).await;
     assert!(matches!(outcome, Err(MembershipError::Unwilling { .. })), "{outcome:?}");
     eventually("nothing was given up for it", || cluster.group(leader).read_gate()).await;
-    // It has just started.
+    // The target has just restarted, and is in its quiet period.
     cluster.stop(other).await;
     cluster.open(other, USUAL).await;
     let outcome = cluster.group(leader).transfer_leader(to).await;

@@ -1,6 +1,6 @@
-//! Groups of several nodes in one process, over loopback.
+//! Tests of multi-node groups in one process, over loopback.
 //!
-//! Each node reaches each other node through a proxy of its own, so every direction can be cut.
+//! Each node reaches each other node through a separate proxy, so that every direction can be cut.
 
 mod anew;
 mod contract;
@@ -42,23 +42,23 @@ use crate::types::{NodeId, ShardId};
 
 const GROUP: ShardId = ShardId(3);
 const CLUSTER: u128 = 77;
-/// Longer than anything takes on a busy machine.
+/// A timeout that is long enough for any step on a busy machine.
 const LONG: Duration = Duration::from_secs(15);
 
-/// What a machine has seen.
+/// A state machine that records the numbers it has applied.
 #[derive(Clone)]
 struct Machine {
     seen: Arc<Mutex<Seen>>,
-    /// Bytes that its snapshots have besides.
+    /// Extra bytes added to each snapshot.
     padding: usize,
-    /// What the next snapshot waits for before it is written: that the sender is dropped.
+    /// If set, writing the next snapshot blocks until the sender is dropped.
     held: Arc<Mutex<Option<std::sync::mpsc::Receiver<()>>>>,
-    /// What it waits for after the next entry has had its effect: that the sender is dropped.
+    /// If set, `apply` blocks after the next entry has taken effect, until the sender is dropped.
     lingers: Arc<Mutex<Option<std::sync::mpsc::Receiver<()>>>>,
 }
 
 impl Default for Machine {
-    /// With snapshots so large that they take several chunks.
+    /// Pads snapshots so that a transfer takes several chunks.
     fn default() -> Self {
         Self { seen: Arc::default(), padding: 1_500_000, held: Arc::default(), lingers: Arc::default() }
     }
@@ -80,7 +80,7 @@ impl Machine {
         self.seen.lock().numbers.clone()
     }
 
-    /// How many numbers there are, and the last.
+    /// Returns the count of applied numbers, and the last one.
     fn end(&self) -> (usize, Option<u64>) {
         let seen = self.seen.lock();
         (seen.numbers.len(), seen.numbers.last().copied())
@@ -145,29 +145,29 @@ impl SnapshotJob for Numbers {
     }
 }
 
-/// What a proxy does with connections.
+/// How a proxy treats connections.
 #[derive(Clone, Copy, PartialEq)]
 enum Wire {
-    /// Passes bytes on.
+    /// Forwards bytes.
     Open,
-    /// Closes connections, and lets none in.
+    /// Closes existing and new connections.
     Cut,
-    /// Leaves connections open and passes nothing on, as a network that drops packets.
+    /// Keeps connections open but forwards nothing, like a network that drops packets.
     Silent,
 }
 
-/// In which directions a proxy keeps bytes back, to pass them on later.
+/// The directions in which a proxy delays bytes until they are released.
 #[derive(Clone, Copy, Default)]
 struct Held {
-    /// What the node that dialled sends.
+    /// Bytes from the node that dialled.
     requests: bool,
-    /// What comes back to it.
+    /// Bytes to the node that dialled.
     answers: bool,
 }
 
 struct Proxy {
     address: SocketAddr,
-    /// `None` while the node is down: another test may be given its port.
+    /// `None` while the node is down, because another test may get its port.
     target: Arc<Mutex<Option<SocketAddr>>>,
     wire: watch::Sender<Wire>,
     held: watch::Sender<Held>,
@@ -191,7 +191,7 @@ impl Proxy {
     }
 }
 
-/// Passes bytes on in one direction, except while they are held.
+/// Forwards bytes in one direction, pausing while that direction is held.
 async fn pass(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -243,7 +243,7 @@ struct Node {
     disk: Disk,
 }
 
-/// How a node is opened.
+/// Options for opening a node.
 #[derive(Clone, Copy)]
 struct How {
     pre_vote: bool,
@@ -255,16 +255,16 @@ struct How {
 const USUAL: How =
     How { pre_vote: true, quiet_after_start: true, may_have_lost: false, log_tail_entries: LOG_TAIL_KEPT_ENTRIES };
 
-/// Nodes 1 to n.
+/// A cluster with nodes numbered from 1.
 struct Cluster {
     dir: tempfile::TempDir,
     nodes: BTreeMap<u64, Node>,
-    /// By who dials and who is dialled.
+    /// Keyed by the dialling node and the dialled node.
     proxies: BTreeMap<(u64, u64), Proxy>,
 }
 
 impl Cluster {
-    /// Nodes that are in no group's membership yet.
+    /// Starts `count` nodes that are not members of the group yet.
     async fn empty(count: u64, how: How) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let mut cluster = Self { dir, nodes: BTreeMap::new(), proxies: BTreeMap::new() };
@@ -279,13 +279,13 @@ impl Cluster {
         cluster
     }
 
-    /// Nodes that are all voters, one of which leads.
+    /// Starts `count` voters and waits for a leader.
     async fn of_voters(count: u64, how: How) -> Self {
         let cluster = Self::empty(count, how).await;
         let members = (1..=count).map(|node| (NodeId(node), format!("node-{node}:1"))).collect();
         cluster.group(1).initialize(&members).await.expect("initializes");
         cluster.leader().await;
-        // A quorum is enough for that.
+        // A leader needs only a quorum, so wait for the other nodes too.
         let knows = |node: &Node| node.group.leadership().borrow().leader.is_some();
         eventually("all know who leads", || cluster.nodes.values().all(knows)).await;
         cluster
@@ -295,7 +295,7 @@ impl Cluster {
         Self::of_voters(3, USUAL).await
     }
 
-    /// A node's end of the bus, without its group.
+    /// Starts a node's bus without opening its group.
     async fn start_bus(&self, node: u64) -> Arc<Bus> {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let bus = Bus::start(BusOptions {
@@ -345,7 +345,7 @@ impl Cluster {
             *proxy.target.lock() = None;
         }
         let node = self.nodes.remove(&node).expect("it runs");
-        // First the bus: nobody is told good-bye.
+        // Stop the bus first, so that peers see an abrupt failure.
         node.bus.shutdown();
         node.group.shutdown().await;
         node.log.close().expect("closes");
@@ -355,18 +355,18 @@ impl Cluster {
         &self.nodes[&node].group
     }
 
-    /// What passes between two nodes, in both directions.
+    /// Sets the state of both directions between two nodes.
     fn between(&self, a: u64, b: u64, wire: Wire) {
         self.proxies[&(a, b)].wire.send_replace(wire);
         self.proxies[&(b, a)].wire.send_replace(wire);
     }
 
-    /// What is kept back of what a node asks another, and of the answers.
+    /// Sets whether requests from one node to another, and their responses, are delayed.
     fn hold(&self, from: u64, to: u64, requests: bool, answers: bool) {
         self.proxies[&(from, to)].held.send_replace(Held { requests, answers });
     }
 
-    /// What passes between a node and all others.
+    /// Sets the state of all links of a node.
     fn around(&self, node: u64, wire: Wire) {
         for ((from, to), proxy) in &self.proxies {
             if *from == node || *to == node {
@@ -375,7 +375,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until one of the nodes leads and may read.
+    /// Waits until a node is the leader and may serve reads.
     async fn leader(&self) -> u64 {
         self.leader_other_than(0).await
     }
@@ -394,7 +394,7 @@ impl Cluster {
         self.nodes.keys().copied().filter(|node| *node != leader).collect()
     }
 
-    /// Waits until all nodes have applied the same numbers.
+    /// Waits until all nodes have applied exactly `numbers`.
     async fn agree_on(&self, numbers: &[u64]) {
         let begun = Instant::now();
         while !self.nodes.values().all(|node| node.machine.numbers() == numbers) {
@@ -428,7 +428,7 @@ async fn propose_later(group: &Group, number: u64) -> oneshot::Receiver<Result<L
     let done = move |result: Result<LogIndex, ProposeError>| {
         sender.send(result).ok();
     };
-    // An error is given to the callback too.
+    // The callback receives any error too.
     group.propose(Bytes::copy_from_slice(&number.to_le_bytes()), done).await.ok();
     receiver
 }

@@ -1,10 +1,10 @@
-//! Idle groups quiesce, and behave as if they did not.
+//! Tests that idle groups quiesce without any change in behaviour.
 
 use super::votes::ask_for_vote;
 use super::*;
 use crate::level::Level;
 
-/// Three nodes that are all quiescent, and their leader.
+/// Returns a cluster of three quiescent nodes, and its leader.
 async fn quiescent_cluster() -> (Cluster, u64) {
     Level::INTEGRITY.enforce();
     let cluster = Cluster::three().await;
@@ -17,7 +17,7 @@ async fn wait_quiescent(cluster: &Cluster) -> u64 {
     cluster.leader().await
 }
 
-/// Waits until openraft's own leases have lapsed.
+/// Waits until openraft's own leases have expired.
 async fn outlast_raft_leases() {
     tokio::time::sleep(Timing::default().election_max() + Duration::from_millis(100)).await;
 }

@@ -1,4 +1,4 @@
-//! Reads without the lease.
+//! Tests of reads that use a read index.
 
 use super::*;
 
@@ -22,7 +22,7 @@ async fn every_replica_can_read_what_was_just_written() {
     cluster.group(follower).wait_applied(index).await.expect("applied");
 }
 
-/// A machine answers its clients while it applies an entry, and may be held up before raft hears that it is applied.
+/// A state machine replies to clients while it applies an entry, and may stall before raft marks the entry as applied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_misses_nothing_that_the_leader_is_still_applying() {
     let cluster = Cluster::three().await;
@@ -55,7 +55,7 @@ async fn a_follower_misses_nothing_that_the_leader_is_still_applying() {
     }
     outcome.await.expect("an outcome").expect("applied");
     last.await.expect("an outcome").expect("applied");
-    // Nobody has to write for that.
+    // The followers catch up without a further write.
     cluster.agree_on(&[1, 2, 3]).await;
 }
 

@@ -1,4 +1,4 @@
-//! Replicas whose files are an older copy, and peers that are screened off.
+//! Tests of replicas restored from an older copy, and of the peer screen.
 
 use super::anew::founded;
 use super::crash_image::copy_dir;

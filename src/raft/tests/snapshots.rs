@@ -1,4 +1,4 @@
-//! Which snapshot is a group's, when two come at a time.
+//! Tests of snapshots: races between local and received ones, and log retention during a transfer.
 
 use super::*;
 use crate::bus::{Class, services};
@@ -33,14 +33,14 @@ async fn a_snapshot_that_took_long_does_not_take_the_place_of_a_newer_one() {
         propose(cluster.group(leader), number).await.expect("applied");
     }
     cluster.agree_on(&(0..10).collect::<Vec<_>>()).await;
-    // The follower begins to write its own snapshot.
+    // The follower starts to write its own snapshot.
     let (release, held) = std::sync::mpsc::channel();
     let machine = cluster.nodes[&follower].machine.clone();
     *machine.held.lock() = Some(held);
     let own = Arc::clone(cluster.group(follower));
     let own = tokio::spawn(async move { own.snapshot().await });
     eventually("the snapshot has begun", || machine.held.lock().is_none()).await;
-    // Meanwhile it falls behind what the leader has in its log, and is sent a newer one.
+    // Meanwhile it falls behind the leader's purged log, and receives a newer snapshot.
     cluster.around(follower, Wire::Cut);
     for number in 10..30 {
         propose(cluster.group(leader), number).await.expect("applied");
@@ -50,7 +50,7 @@ async fn a_snapshot_that_took_long_does_not_take_the_place_of_a_newer_one() {
     cluster.around(follower, Wire::Open);
     eventually("the newer one is installed", || machine.seen.lock().restored == Some(newer.0)).await;
     eventually("the follower's log is cut", || cluster.group(follower).status().purged_index == Some(newer.0)).await;
-    // Now its own is written.
+    // Now let its own snapshot finish.
     drop(release);
     assert_eq!(own.await.expect("runs").expect("it has one"), newer);
     let status = cluster.group(follower).status();
@@ -66,7 +66,7 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
     let usual = How { log_tail_entries: 0, ..USUAL };
     let mut cluster = Cluster::of_voters(3, usual).await;
     let mut numbers = vec![];
-    // The copy has to be installed within one pause of 500 ms. Each round begins at another point of it.
+    // The snapshot must be installed within one 500 ms backoff. Each round starts at a different point of the backoff.
     for round in 0..4 {
         let leader = cluster.leader().await;
         let follower = cluster.followers(leader)[0];
@@ -76,7 +76,8 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
             numbers.clone()
         };
         cluster.agree_on(&write(&cluster).await).await;
-        // A stream that backs off delays the next purge, and the follower could then catch up without a copy.
+        // Purge now: a stream in backoff delays the next purge, and the follower could then catch up without a
+        // snapshot.
         cluster.group(leader).snapshot().await.expect("written");
         eventually("the log is cut", || cluster.group(leader).status().purged_index.is_some()).await;
         cluster.stop(follower).await;
@@ -86,7 +87,7 @@ async fn entries_follow_a_copy_that_was_sent_while_replication_backed_off() {
         write(&cluster).await;
         cluster.group(leader).snapshot().await.expect("written");
         cluster.open(follower, How { may_have_lost: true, ..usual }).await;
-        // The leader dials immediately when it is dialled.
+        // An incoming connection makes the leader redial at once.
         drop(
             cluster.nodes[&follower]
                 .bus
@@ -114,10 +115,10 @@ async fn one_copy_is_enough_however_much_is_written_meanwhile() {
     let purged = || cluster.group(leader).status().purged_index;
     let copied = write(0..10).await;
     eventually("the log is cut", || purged() == Some(copied.0)).await;
-    // The second of its two parts waits for a second.
+    // At this rate, the second of the snapshot's two chunks waits for a second.
     cluster.nodes[&leader].bus.set_snapshot_rate(1_000_000);
     cluster.around(follower, Wire::Open);
-    // An attempt from the time of the cut may still fail, and let the log go.
+    // An attempt that started during the partition may still fail and release the retained log.
     eventually("a copy is accepted", || cluster.group(leader).copies().values().any(|copy| copy.total_bytes > 0)).await;
     for part in 1..5 {
         let newer = write(part * 10..part * 10 + 10).await;

@@ -1,4 +1,4 @@
-//! When a voter must keep quiet.
+//! Tests of the restrictions on voters that have restarted or lost entries.
 
 use super::super::types::{LeaderId, LogId, Vote};
 use super::super::wire;
@@ -7,7 +7,7 @@ use super::*;
 use crate::bus::{BusError, Class, services};
 use crate::level::Level;
 
-/// Asks a node for its vote, as a candidate with a long log in a later term would.
+/// Requests a node's vote on behalf of a candidate with a long log and a later term.
 pub(super) async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Result<bool, BusError> {
     let last = LogId { leader_id: LeaderId { term: 90, node_id: from }, index: 1_000_000 };
     let vote = Vote { leader_id: LeaderId { term: 91, node_id: from }, committed: false };
@@ -16,7 +16,7 @@ pub(super) async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Res
     loop {
         let answer = bus.call(&NodeId(node).into(), Class::Raft, services::VOTE, GROUP.0, request.clone(), LONG).await;
         match answer {
-            // It has just restarted.
+            // The node has just restarted.
             Err(BusError::Unreachable(_) | BusError::Disconnected) => {
                 tokio::time::sleep(Duration::from_millis(1)).await
             }
@@ -25,13 +25,13 @@ pub(super) async fn ask_for_vote(cluster: &Cluster, from: u64, node: u64) -> Res
     }
 }
 
-/// A follower restarts; right after, another asks for its vote.
+/// Restarts a follower, and immediately requests its vote for the other follower.
 async fn vote_after_a_restart(quiet_after_start: bool) -> Result<bool, BusError> {
     let mut cluster = Cluster::three().await;
     let leader = cluster.leader().await;
     let (restarted, candidate) = (cluster.followers(leader)[0], cluster.followers(leader)[1]);
     assert_eq!(ask_for_vote(&cluster, candidate, restarted).await, Ok(false), "it hears its leader");
-    // The leader's lease rests on this follower alone.
+    // Make the leader's lease depend only on the follower that will restart.
     cluster.between(leader, candidate, Wire::Cut);
     tokio::time::sleep(Duration::from_millis(300)).await;
     cluster.stop(restarted).await;
@@ -85,7 +85,7 @@ async fn a_voter_that_lost_its_log_is_given_it_again_and_votes_then() {
     let (lost, other) = (cluster.followers(leader)[0], cluster.followers(leader)[1]);
     cluster.stop(lost).await;
     fs::remove_dir_all(cluster.dir.path().join(format!("node-{lost}"))).expect("removed");
-    // Without the leader nobody can tell what it lacks: the two that are left elect nobody.
+    // Without the leader, the emptied voter cannot catch up, so the two remaining nodes elect no leader.
     cluster.around(leader, Wire::Cut);
     cluster.open(lost, How { may_have_lost: true, quiet_after_start: false, ..USUAL }).await;
     assert!(cluster.group(lost).status().untrusted);
@@ -123,7 +123,8 @@ async fn distrust_outlives_a_restart_and_can_be_lifted_by_hand() {
     eventually("the third has caught up", || !cluster.group(3).status().untrusted).await;
 }
 
-/// A cluster whose nodes are all down. Each has lost the end of its log with its machine, but for so many numbers.
+/// Returns a stopped cluster after a simulated power loss. `left` gives the count of numbers that survive in each
+/// node's log.
 async fn all_have_lost_power(left: &[u64]) -> Cluster {
     let count = left.len() as u64;
     let mut cluster = Cluster::of_voters(count, USUAL).await;
@@ -131,7 +132,7 @@ async fn all_have_lost_power(left: &[u64]) -> Cluster {
     let dir = cluster.dir.path().to_owned();
     for number in 0..=*left.iter().max().expect("there are nodes") {
         for (node, _) in (1..).zip(left).filter(|(_, left)| **left == number) {
-            // A node may have applied what only the others have on disk.
+            // A node may have applied entries that only the others have synced.
             cluster.nodes[&node].log.sync().expect("synced");
             copy_dir(&dir.join(format!("node-{node}")), &dir.join(format!("left-{node}")));
         }
@@ -143,7 +144,7 @@ async fn all_have_lost_power(left: &[u64]) -> Cluster {
         let own = dir.join(format!("node-{node}"));
         fs::remove_dir_all(&own).expect("removed");
         fs::rename(dir.join(format!("left-{node}")), &own).expect("renamed");
-        // As an earlier version would note it.
+        // Use the marker file of earlier versions to make the log untrusted.
         fs::write(own.join("group").join("UNTRUSTED"), "").expect("written");
     }
     cluster
@@ -176,7 +177,7 @@ async fn who_accepts_a_loss_waits_for_a_replica_that_is_closed_in_passing() {
     let mut cluster = all_have_lost_power(&[3, 9, 5]).await;
     cluster.open(1, USUAL).await;
     cluster.open(3, USUAL).await;
-    // The second node is up, and has not opened its replica yet.
+    // Node 2 is running, but has not opened its replica yet.
     let bus = cluster.start_bus(2).await;
     note_damage(&bus, GROUP, false);
     eventually("all are connected", || [1, 3].into_iter().all(|node| bus.is_connected(NodeId(node)))).await;
@@ -214,7 +215,8 @@ async fn it_notices_it_below_its_snapshot_too() {
     notices_what_others_gave_up(true, 2).await;
 }
 
-/// Two of three lose what the third has applied, and write so many new entries. The third may have purged its own.
+/// Two of three nodes lose entries that the third has applied, and then write `new` entries. If `purges` is set, the
+/// third has purged its log.
 async fn notices_what_others_gave_up(purges: bool, new: u64) {
     let how = How { log_tail_entries: 0, ..USUAL };
     let mut cluster = Cluster::of_voters(3, how).await;
@@ -246,7 +248,7 @@ async fn notices_what_others_gave_up(purges: bool, new: u64) {
     for node in 1..=3 {
         cluster.stop(node).await;
     }
-    // Two of them lose the end of their logs, and it is accepted.
+    // Two nodes silently lose the tail of their logs, as after an accepted loss.
     for node in 1..=2 {
         fs::remove_dir_all(dir.join(format!("node-{node}"))).expect("removed");
         fs::rename(dir.join(format!("before-{node}")), dir.join(format!("node-{node}"))).expect("renamed");
@@ -255,12 +257,12 @@ async fn notices_what_others_gave_up(purges: bool, new: u64) {
     for node in 1..=3 {
         cluster.open(node, how).await;
     }
-    // The copies hold old votes too, which a real loss of entries never does. So the two hand over until they are past
-    // every term that the third has seen, however many elections that took.
+    // The copies also have old votes, which a real loss of entries never causes. So transfer leadership between the two
+    // until their term exceeds every term that the third node has seen.
     let term_before = cluster.group(3).status().term;
     let mut leader = cluster.leader().await;
     while cluster.group(leader).status().term <= term_before {
-        // It may have no leadership to hand over at the moment.
+        // This can fail if the node has just lost leadership.
         cluster.group(leader).transfer_leader(NodeId(if leader == 1 { 2 } else { 1 })).await.ok();
         tokio::time::sleep(Duration::from_millis(20)).await;
         leader = cluster.leader().await;

@@ -1,8 +1,8 @@
 //! Seeded randomness.
 //!
-//! tokio draws the order in which it wakes those who wait for one thing, and where its `select!` begins. It seeds that
-//! from std's `RandomState`, which asks the weak symbol `getrandom`: weak so that a program can answer for the operating
-//! system. Here the answer, for the thread of a simulation, follows from its seed.
+//! tokio randomises the order in which it wakes waiters and polls `select!` branches. It seeds this from std's
+//! `RandomState`, which calls the weak symbol `getrandom`. This module overrides that symbol, so that on a simulation's
+//! thread the bytes derive from the seed.
 #![expect(unsafe_code, reason = "a symbol of the C library is defined here, with the C library's signature")]
 
 use std::cell::Cell;
@@ -13,12 +13,11 @@ thread_local! {
     static STATE: Cell<Option<Rng>> = const { Cell::new(None) };
 }
 
-/// Seeds this thread's random numbers.
 pub(super) fn seed(seed: u64) {
     STATE.set(Some(Rng::new(seed)));
 }
 
-/// The next number of this thread's seed; `None` if it has none.
+/// Returns this thread's next random number, or `None` if the thread is not seeded.
 pub(super) fn draw() -> Option<u64> {
     let mut state = STATE.get()?;
     let drawn = state.next_u64();
@@ -26,23 +25,23 @@ pub(super) fn draw() -> Option<u64> {
     Some(drawn)
 }
 
-/// A number from `low` up to, and without, `high`.
+/// Returns a random number in `low..high`.
 pub(super) fn between(low: u64, high: u64) -> u64 {
     low + draw().expect("only simulations ask") % (high - low)
 }
 
-/// Whether something comes about that does so once in `odds` times.
+/// Returns true with a probability of 1 in `odds`.
 pub(super) fn one_in(odds: u64) -> bool {
     between(0, odds) == 0
 }
 
-/// Fills a buffer, as the function of the C library does.
+/// Replaces the C library's `getrandom`.
 ///
 /// # Safety
-/// `buffer` is valid for writes of `length` bytes.
+/// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
-    // SAFETY: the caller promises it.
+    // SAFETY: the caller guarantees that `buffer` is valid for writes of `length` bytes.
     let buffer = unsafe { std::slice::from_raw_parts_mut(buffer, length) };
     match STATE.try_with(Cell::get) {
         Ok(Some(_)) => {

@@ -1,6 +1,6 @@
-//! A disk that loses what was not synced when its machine goes down.
+//! A disk that loses unsynced writes in a simulated power loss.
 //!
-//! The files are real ones; what is simulated is how much of each a crash leaves.
+//! The files are real. Only the length that survives a crash is simulated.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +18,7 @@ struct Lengths {
     synced: u64,
 }
 
-/// A node's disk; clones are the same one.
+/// A node's disk. Clones share the same state.
 #[derive(Clone, Default)]
 pub(super) struct Disk(Arc<Mutex<BTreeMap<PathBuf, Arc<Mutex<Lengths>>>>>);
 
@@ -88,7 +88,7 @@ impl LogFiles for Disk {
 }
 
 impl Disk {
-    /// The machine goes down: of what was not synced any part is left.
+    /// Simulates a power loss: each file keeps a random prefix of its unsynced bytes.
     pub(super) fn crash(&self) -> io::Result<()> {
         for (path, lengths) in self.0.lock().iter() {
             let mut lengths = lengths.lock();

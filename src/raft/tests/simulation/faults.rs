@@ -1,4 +1,4 @@
-//! What goes wrong in a simulation, and when it is well again.
+//! Injects random faults into a simulation, and ends them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::world::{Order, World, name};
 use super::{Members, chance};
 use crate::types::NodeId;
 
-/// The most that a message takes beyond the distance when nothing is wrong with the network.
+/// The maximum extra latency, on top of the distance, while the network is healthy.
 pub(super) const USUAL_LATENCY: Duration = Duration::from_millis(4);
 
 /// How a fault ends.
@@ -22,7 +22,7 @@ enum End {
     Loss,
 }
 
-/// The first changes of the members: node 1 leaves, and comes back to a snapshot in which it is the only voter.
+/// The scripted first membership changes: node 1 leaves, and returns to a snapshot in which it is the only voter.
 /// Random faults alone rarely reach this state.
 #[derive(Clone, Copy)]
 enum Founder {
@@ -31,10 +31,9 @@ enum Founder {
     Back,
 }
 
-/// The faults of one simulation.
 pub(super) struct Faults {
     nodes: u64,
-    /// What every message takes at least.
+    /// The minimum latency of every message.
     distance: Duration,
     next: Duration,
     next_change: Duration,
@@ -43,16 +42,16 @@ pub(super) struct Faults {
     empty: BTreeSet<u64>,
     ends: Vec<(Duration, End)>,
     down: BTreeSet<u64>,
-    /// Pairs of nodes between which something is wrong.
+    /// Pairs of nodes whose link has a fault.
     cut: BTreeSet<(u64, u64)>,
     pub(super) crashes: u64,
-    /// Faults that began while the leader was quiescent.
+    /// The number of faults that started while the leader was quiescent.
     pub(super) quiescent_faults: u64,
 }
 
 impl Faults {
     pub(super) fn new(nodes: u64, distance: Duration) -> Self {
-        // First they are to become a group.
+        // Give the nodes time to form a group first.
         let next = Duration::from_millis(1500);
         Self {
             nodes,
@@ -69,13 +68,13 @@ impl Faults {
         }
     }
 
-    /// Ends what is due, and lets something new happen if it is time.
+    /// Ends the faults that have expired, and starts a new one if it is due.
     pub(super) fn come_and_go(&mut self, sim: &mut Sim<'_>, world: &World) {
         let now = sim.elapsed();
         let due: Vec<End> = self.ends.iter().filter(|(at, _)| *at <= now).map(|(_, end)| *end).collect();
         self.ends.retain(|(at, _)| *at > now);
         due.into_iter().for_each(|end| self.finish(sim, end));
-        // A lull leaves the group time to quiesce, and then a fault comes soon.
+        // During a lull, faults are rarer so that the group can quiesce. Once it has, a fault follows soon.
         let slowness = if world.is_lull() { 4 } else { 1 };
         if now >= self.next || (world.is_quiescent() && chance::one_in(800)) {
             self.next = now + slowness * Duration::from_millis(chance::between(50, 1500));
@@ -91,7 +90,7 @@ impl Faults {
         }
     }
 
-    /// Cuts a replica off from its leader when it has begun to catch up, and takes itself for a voter.
+    /// Partitions a new replica from its leader when it has started to catch up and sees itself as a voter.
     fn interrupt_newcomers(&mut self, sim: &mut Sim<'_>, world: &World) {
         for node in 1..=self.nodes {
             let Some(group) = world.group(node) else { continue };
@@ -127,7 +126,7 @@ impl Faults {
         let any = || chance::between(1, self.nodes + 1);
         match chance::between(0, 5) {
             0 => world.tell(any(), Order::Empty),
-            // A newcomer is given this snapshot when its membership is over.
+            // A new replica may receive this snapshot after the membership in it has become obsolete.
             1 => (1..=self.nodes).for_each(|node| world.tell(node, Order::Snapshot)),
             _ => {
                 let count = any() as usize;
@@ -140,7 +139,7 @@ impl Faults {
         }
     }
 
-    /// Everything is well again.
+    /// Ends all faults.
     pub(super) fn end(&mut self, sim: &mut Sim<'_>) {
         for (_, end) in std::mem::take(&mut self.ends) {
             self.finish(sim, end);
@@ -151,7 +150,7 @@ impl Faults {
         let lasts = Duration::from_millis(chance::between(100, 3000));
         let until = sim.elapsed() + lasts;
         let any = chance::between(1, self.nodes + 1);
-        // Leaders have more to lose.
+        // Prefer the leader, where faults have more effect.
         let node = if chance::one_in(2) { world.leader().unwrap_or(any) } else { any };
         let other = 1 + (node - 1 + chance::between(1, self.nodes)) % self.nodes;
         match chance::between(0, 11) {
@@ -162,7 +161,7 @@ impl Faults {
                 }
             }
             4 => {
-                // The nodes fall into two parts.
+                // Partition the nodes into two sets.
                 for a in 1..=self.nodes / 2 {
                     for b in self.nodes / 2 + 1..=self.nodes {
                         let (a, b) = (1 + (a + node) % self.nodes, 1 + (b + node) % self.nodes);

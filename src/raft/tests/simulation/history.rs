@@ -1,20 +1,20 @@
-//! What the simulated clients asked and saw, and whether a single list could have answered so.
+//! Records the operations of the simulated clients, and checks them for linearizability.
 //!
-//! The state is a list of numbers, each proposed once, so a read is known by how much of the list it saw. Such a history
-//! is linearizable if and only if every read saw a beginning of the final list that holds what was acknowledged
-//! before it began, nothing that was proposed after it ended, and no less than a read that ended before.
+//! The state is a list of unique numbers, so a read is identified by the length of the list that it saw. The history is
+//! linearizable if and only if every read saw a prefix of the final list which contains everything acknowledged before
+//! the read began, contains nothing proposed after it ended, and is at least as long as that of any earlier completed
+//! read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What became of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Outcome {
-    /// Nobody knows, or nobody knows yet.
+    /// The outcome is unknown, or not known yet.
     Open,
-    /// It is in the list.
+    /// The number was acknowledged at this time, so it must be in the list.
     Acknowledged(Duration),
-    /// It is not in the list and never will be.
+    /// The number must never appear in the list.
     Refused,
 }
 
@@ -24,25 +24,24 @@ struct Proposal {
     outcome: Outcome,
 }
 
-/// A read: when it began and ended, and what it saw.
+/// A completed read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Read {
     pub(super) node: u64,
     pub(super) how: &'static str,
     pub(super) invoked: Duration,
     pub(super) returned: Duration,
-    /// Numbers in the list.
+    /// The length of the list that the read saw.
     pub(super) length: usize,
-    /// The last of them.
+    /// The last number of that list.
     pub(super) last: Option<u64>,
 }
 
-/// All that was asked and seen.
 #[derive(Default)]
 pub(super) struct History {
     proposals: Vec<Proposal>,
     reads: Vec<Read>,
-    /// A digest of everything in the order in which it came about.
+    /// A hash of all events in order, which shows whether two runs were identical.
     trace: u64,
 }
 
@@ -53,7 +52,7 @@ impl History {
         }
     }
 
-    /// A number is about to be proposed; returns which.
+    /// Records a new proposal, and returns its number.
     pub(super) fn propose(&mut self, now: Duration) -> u64 {
         self.proposals.push(Proposal { invoked: now, outcome: Outcome::Open });
         let number = self.proposals.len() as u64 - 1;
@@ -61,7 +60,6 @@ impl History {
         number
     }
 
-    /// What became of it.
     pub(super) fn decide(&mut self, number: u64, outcome: Outcome, now: Duration) {
         self.proposals[number as usize].outcome = outcome;
         let code = match outcome {
@@ -72,7 +70,6 @@ impl History {
         self.note(&[code, number, now.as_nanos() as u64]);
     }
 
-    /// A read is over.
     pub(super) fn read(&mut self, read: Read) {
         let (from, to) = (read.invoked.as_nanos() as u64, read.returned.as_nanos() as u64);
         self.note(&[5, read.node, read.how.len() as u64, from, to, read.length as u64]);
@@ -83,14 +80,14 @@ impl History {
         self.trace
     }
 
-    /// Proposals that were acknowledged, and reads.
+    /// Returns the number of acknowledged proposals and the number of reads.
     pub(super) fn counts(&self) -> (usize, usize) {
         let acknowledged =
             self.proposals.iter().filter(|proposal| matches!(proposal.outcome, Outcome::Acknowledged(_)));
         (acknowledged.count(), self.reads.len())
     }
 
-    /// What is wrong with it, given the final list.
+    /// Checks the history against the final list, and describes the first violation.
     pub(super) fn check(&self, list: &[u64]) -> Result<(), String> {
         let mut places = BTreeMap::new();
         for (place, number) in list.iter().enumerate() {
@@ -98,7 +95,7 @@ impl History {
                 return Err(format!("number {number} is in the list at {before} and at {place}"));
             }
         }
-        // By time of acknowledgement, how long a list has to be that misses nothing.
+        // For each point in time, the minimum list length that a later read must see.
         let mut needed: Vec<(Duration, usize)> = Vec::new();
         for (number, proposal) in (0..).zip(&self.proposals) {
             let place = places.get(&number);
@@ -152,7 +149,7 @@ mod tests {
         Read { node: 1, how: "lease", invoked: ms(invoked), returned: ms(returned), length, last }
     }
 
-    /// Numbers 0, 1 and 2, acknowledged at 10, 20 and never.
+    /// Returns a history in which number 0 is acknowledged at 10 ms, 1 at 20 ms, and 2 never.
     fn history(reads: &[Read]) -> History {
         let mut history = History::default();
         for at in [5, 15, 25] {

@@ -1,7 +1,7 @@
-//! Replicas that come and go, as the cluster has them do it.
+//! Adds and removes replicas as the cluster's controller does.
 //!
-//! The faults say which nodes are wanted. The leader adds them as learners, and makes them voters when they are
-//! trusted. A node asks the leader before it opens or deletes a replica. These questions do not cross the simulated
+//! The fault injector chooses the desired voters. The leader adds them as learners, and promotes them once they are
+//! trusted. A node checks with the leader before it opens or deletes a replica. These checks bypass the simulated
 //! network.
 
 use std::collections::BTreeSet;
@@ -16,12 +16,12 @@ use super::chance;
 use super::world::{World, address, pause, sides};
 use crate::types::NodeId;
 
-/// Changes the members towards the wanted ones, while this replica leads.
+/// Moves the membership towards the desired voters, while this replica is the leader.
 pub(super) async fn reconcile(world: Arc<World>, id: u64, group: Arc<Group>) {
     loop {
         pause(20, 300).await;
         if group.read_gate() {
-            // A step that fails is taken again.
+            // A failed step is retried in the next iteration.
             drop(step(&world, NodeId(id), &group).await);
         }
     }
@@ -32,7 +32,7 @@ async fn step(world: &World, own: NodeId, group: &Group) -> Result<(), Membershi
     let status = group.status();
     let is_trusted = |node: &&NodeId| world.group(node.0).is_some_and(|group| !group.status().untrusted);
     if status.is_changing {
-        // A leader does not remove itself: if the new voters lack it, it goes back to the old ones.
+        // A leader cannot remove itself, so it reverts to the old voters if it is not among the new ones.
         let Some(side) = sides(group).into_iter().rfind(|side| side.contains(&own.0)) else { return Ok(()) };
         return group.change_voters(&side.into_iter().map(NodeId).collect(), false).await;
     }
@@ -55,7 +55,7 @@ async fn step(world: &World, own: NodeId, group: &Group) -> Result<(), Membershi
     }
 }
 
-/// Waits until a node is to have a replica, and returns the leader's vote.
+/// Waits until node `id` should have a replica, and returns the leader's vote.
 pub(super) async fn wait_to_come(world: &World, id: u64) -> Promise {
     loop {
         pause(20, 100).await;
@@ -68,7 +68,7 @@ pub(super) async fn wait_to_come(world: &World, id: u64) -> Promise {
     }
 }
 
-/// Waits until the leader says that a node is no member. Some nodes ask late, and keep their old membership meanwhile.
+/// Waits until the leader no longer needs node `id`. Some nodes check late, and keep their old membership until then.
 pub(super) async fn wait_to_go(world: &World, id: u64) {
     loop {
         pause(20, if chance::one_in(8) { 5000 } else { 200 }).await;
@@ -81,7 +81,7 @@ pub(super) async fn wait_to_go(world: &World, id: u64) {
 fn is_needed(world: &World, leader: &Group, id: u64) -> bool {
     let metrics = leader.raft().expect("it has a bus").metrics();
     let now = metrics.borrow_watched();
-    // A removal that is not committed may be undone.
+    // An uncommitted removal may still be undone.
     let memberships = [&now.membership_config, &now.committed_membership_config];
     world.wanted.lock().contains(&id) || memberships.iter().any(|membership| membership.get_node(&id).is_some())
 }

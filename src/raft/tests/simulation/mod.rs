@@ -1,27 +1,26 @@
-//! The raft layer in a simulated world.
+//! Deterministic simulation of the raft layer.
 //!
-//! Three or five nodes, each with a bus, a log and a group as in a server, live in one thread on turmoil's network and
-//! clock. Clients at every node propose and read while nodes crash, alone or with what they had not synced, and the
-//! network delays, holds back, loses and parts. Then everything is healed; the nodes must come to agree, and
-//! what the clients saw must be what one list could have answered (`history`).
+//! Three or five nodes, each with a real bus, log and group, run in one thread on turmoil's simulated network and
+//! clock. Clients on every node propose and read. Meanwhile nodes crash, with or without losing unsynced writes, and
+//! the network delays, holds, drops and partitions messages. Then all faults end. The nodes must converge, and the
+//! clients' history must be linearizable (`history`).
 //!
-//! In a second kind of run the group begins with one voter, and replicas come and go meanwhile (`members`).
-//! `KVORUM_SIMULATION_MEMBERS=changing` chooses it for `one_simulation`.
+//! In a second kind of run, the group starts with one voter, and replicas are added and removed (`members`).
+//! `KVORUM_SIMULATION_MEMBERS=changing` selects it for `one_simulation`.
 //!
-//! With two seeds of five the clients write in bursts, so that the group quiesces and faults find it so.
+//! For two in five seeds, clients write in bursts, so that faults hit a quiescent group. For one in four seeds with
+//! fixed members, round trips take up to 250 ms for the whole run. After the faults end, those nodes must keep one
+//! leader and its lease.
 //!
-//! With one seed of four, fixed members are up to 250 ms apart for the whole run. Once healed, they must keep one leader, and its lease.
-//!
-//! Everything follows from a seed: the faults, the network, elections, and the order in which tasks wake
-//! (`chance`). So a run that failed can be reproduced:
+//! The seed determines the faults, the network, the election timeouts and the order in which tasks wake (`chance`). So
+//! a failed run can be reproduced:
 //!
 //! ```text
 //! KVORUM_SIMULATIONS=500 KVORUM_SIMULATION_SEED=1000 scripts/cargo-tests test --release --lib seeded_faults     or: make simulate
 //! KVORUM_SIMULATION_SEED=1017 RUST_LOG=debug scripts/cargo-tests test --release --lib one_simulation -- --ignored --nocapture
 //! ```
 //!
-//! What is different from a server: blocking work is done synchronously, and the log has no threads of its own, because
-//! threads of the operating system would answer when they like.
+//! Unlike in a server, blocking work runs inline and the log has no threads, because OS threads are not deterministic.
 
 mod chance;
 mod disk;
@@ -45,29 +44,29 @@ use faults::Faults;
 pub(in crate::raft) use runtime::{SeededRng, seeded_rng};
 use world::World;
 
-/// For how long faults come.
+/// How long faults are injected.
 const STORM: Duration = Duration::from_secs(20);
-/// How long nodes may take to agree when there are no more faults.
+/// How long the nodes may take to converge after the faults end.
 const RECOVERY: Duration = Duration::from_secs(60);
-/// How long distant nodes may take to elect a leader after the last fault, and for how long they must then keep it.
+/// How long distant nodes may take to elect a leader after the last fault, and how long they must then keep it.
 const CALM: Duration = Duration::from_secs(5);
-/// Simulations of the short form.
+/// The default number of simulations with fixed members.
 const SIMULATIONS: u64 = 8;
-/// Simulations of the short form in which the members change.
+/// The default number of simulations with changing members.
 const CHANGING_SIMULATIONS: u64 = 3;
-/// Steps of a millisecond between two comparisons of the nodes' lists.
+/// The nodes' lists are compared every this many steps. A step is one millisecond.
 const COMPARED_EVERY: u64 = 50;
 
 thread_local! {
     static OUTSIDE: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
-/// The time in the simulation that this thread runs; `None` where it runs none.
+/// Returns the simulated time, or `None` if this thread is not running a simulation.
 pub(in crate::raft) fn elapsed() -> Option<Duration> {
     turmoil::sim_elapsed().or_else(|| OUTSIDE.get())
 }
 
-/// The kind of a run.
+/// Whether the membership changes during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Members {
     Fixed,
@@ -83,7 +82,7 @@ impl Members {
     }
 }
 
-/// What is wrong on purpose.
+/// A deliberately injected bug that the simulation must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Defect {
     None,
@@ -105,7 +104,6 @@ impl Defect {
     }
 }
 
-/// What a simulation came to.
 struct Summary {
     acknowledged: usize,
     reads: usize,
@@ -119,7 +117,7 @@ fn has_lulls(seed: u64) -> bool {
     matches!(seed % 5, 0 | 2)
 }
 
-/// The least time that a message takes.
+/// Returns the minimum one-way message latency for a run.
 fn distance(seed: u64, members: Members) -> Duration {
     let is_distant = members == Members::Fixed && seed % 4 == 2;
     if is_distant { Duration::from_millis(50 + 25 * (seed % 7) / 2) - faults::USUAL_LATENCY } else { Duration::ZERO }
@@ -192,8 +190,8 @@ fn run(seed: u64, members: Members, defect: Defect) -> Result<Summary, String> {
     Ok(Summary { acknowledged, reads, crashes, wipes, quiescent_faults, trace: history.trace() })
 }
 
-/// Runs a simulation in a process of its own: tokio counts what it seeds, for all threads together. Returns the summary, or
-/// what is wrong.
+/// Runs a simulation in a child process, because tokio's seeding uses a counter that all threads share. Returns the
+/// summary, or the output of a failed run.
 fn simulate(seed: u64, members: Members, defect: Defect) -> Result<String, String> {
     let program = std::env::current_exe().expect("this is a program");
     let name = concat!(module_path!(), "::one_simulation");
@@ -224,7 +222,7 @@ fn one_simulation() {
     let is_changing = std::env::var("KVORUM_SIMULATION_MEMBERS").is_ok_and(|name| name == Members::Changing.name());
     let members = if is_changing { Members::Changing } else { Members::Fixed };
     Level::INTEGRITY.enforce();
-    // A thread on which nothing was drawn yet.
+    // Use a new thread, whose thread-local random state is not initialised yet.
     let thread = std::thread::spawn(move || {
         chance::seed(seed);
         OUTSIDE.set(Some(Duration::ZERO));
@@ -269,7 +267,7 @@ fn simulate_seeds(members: Members, count: u64) {
         }
     }
     assert!(failed.is_empty(), "{} of {count} simulations failed: seeds {:?}", failed.len(), failed.keys());
-    // While members change, a group is seldom idle for long enough.
+    // While members change, a group is rarely idle for long enough.
     let must_quiesce = members == Members::Fixed && (first..first + count).any(has_lulls);
     assert!(has_quiesced || !must_quiesce, "no fault has met a quiescent group");
 }
@@ -282,7 +280,7 @@ fn a_seed_gives_the_same_run_again() {
     }
 }
 
-/// How many simulations it takes to find a defect, and what is said of it.
+/// Returns the first seed that detects a defect, and the failure message.
 fn simulations_until_found(defect: Defect) -> (u64, String) {
     for seed in 1..=20 {
         if let Err(problem) = simulate(seed, Members::Fixed, defect) {
@@ -301,7 +299,7 @@ fn reads_without_a_lease_are_found() {
 
 #[test]
 fn trusting_newcomers_is_found() {
-    // Where the first leader has no lease at that moment, a run ends with different entries instead.
+    // If the first leader has no lease at that moment, the run reports diverged entries instead.
     let mut problems = (1..=20).filter_map(|seed| simulate(seed, Members::Changing, Defect::TrustsNewcomers).err());
     assert!(problems.any(|problem| problem.contains("two leaders")));
 }

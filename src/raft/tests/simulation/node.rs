@@ -17,12 +17,12 @@ use crate::types::NodeId;
 
 const WRITERS: u64 = 2;
 const READERS: u64 = 2;
-/// Entries behind a snapshot that a node keeps: so few that who was away needs the snapshot.
+/// The number of entries kept before a snapshot. Small, so that a node that was down needs the snapshot.
 const TAIL_ENTRIES: u64 = 20;
-/// How long a client waits.
+/// The clients' request timeout.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The life of a node, from a start to a crash.
+/// Runs a node from its start until it crashes.
 pub(super) async fn live(world: Arc<World>, id: u64) -> turmoil::Result {
     let listener = turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await?;
     let bus = Bus::start(BusOptions {
@@ -85,7 +85,7 @@ pub(super) async fn live(world: Arc<World>, id: u64) -> turmoil::Result {
     }
 }
 
-/// Serves clients until the replica leaves or is to be emptied, and closes it.
+/// Serves clients until the replica is removed or must be emptied, and then closes it.
 async fn serve(world: &Arc<World>, id: u64, group: Arc<Group>, machine: Machine) {
     let (orders, told) = mpsc::unbounded_channel();
     world.live.lock().insert(id, Live { group: Arc::clone(&group), machine: machine.clone(), orders });
@@ -110,11 +110,11 @@ async fn serve(world: &Arc<World>, id: u64, group: Arc<Group>, machine: Machine)
     group.shutdown().await;
 }
 
-/// Carries out orders until the replica is to be emptied.
+/// Executes orders. Returns when the replica must be emptied.
 async fn obey(world: &World, id: u64, group: &Group, mut told: mpsc::UnboundedReceiver<Order>) {
     loop {
         match told.recv().await.expect("the world keeps the sender while the node runs") {
-            // Whether it can be done depends on the weather.
+            // These operations may fail because of injected faults.
             Order::Snapshot => drop(group.snapshot().await),
             Order::HandOver(to) => drop(group.transfer_leader(NodeId(to)).await),
             Order::Empty if world.leader() != Some(id) && world.can_lose_entries() => return,
@@ -153,7 +153,7 @@ async fn read(world: Arc<World>, node: u64, group: Arc<Group>, machine: Machine)
         let invoked = now();
         let (how, may_read) = match chance::between(0, 3) {
             0 => ("lease", group.read_gate()),
-            // Its heartbeats would renew the leases that quiescence has to keep by itself.
+            // Mostly skip read indexes in a lull: their heartbeats would renew the lease that quiescence must maintain.
             1 if world.is_lull() && !chance::one_in(200) => continue,
             1 => {
                 let read = async {

@@ -1,4 +1,4 @@
-//! The random numbers of openraft's runtime, drawn from the thread's seed. They decide its election timeouts.
+//! Seeds the random numbers of openraft's runtime, which determine its election timeouts.
 
 use std::future::Future;
 use std::pin::pin;
@@ -14,7 +14,7 @@ type Deterministic = DeterministicRng<TokioRuntime>;
 pub(in crate::raft) type SeededRng = <Deterministic as AsyncRuntime>::ThreadLocalRng;
 
 pub(in crate::raft) fn seeded_rng() -> SeededRng {
-    // Outside of simulations any number will do that is different every time.
+    // Outside a simulation, use a fresh random seed.
     let seed = chance::draw().unwrap_or_else(entropy);
     let mut drawing = pin!(Deterministic::scope(seed, async { Deterministic::thread_rng() }));
     match drawing.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

@@ -1,4 +1,4 @@
-//! What outlives the simulated nodes, and what can be seen of them from outside.
+//! The simulation state that survives node crashes, and checks across all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use super::{Defect, Members, chance, elapsed};
 
 pub(super) const PORT: u16 = 9000;
 
-/// What a node is told from outside.
+/// A command from the fault injector to a node.
 pub(super) enum Order {
     Snapshot,
     HandOver(u64),
-    /// The replica is reset, as after damage.
+    /// Reset the replica, as after corruption.
     Empty,
 }
 
@@ -31,7 +31,6 @@ pub(super) struct Live {
     pub(super) orders: mpsc::UnboundedSender<Order>,
 }
 
-/// What outlives the nodes.
 pub(super) struct World {
     pub(super) dir: tempfile::TempDir,
     pub(super) nodes: u64,
@@ -39,19 +38,18 @@ pub(super) struct World {
     pub(super) disks: BTreeMap<u64, Disk>,
     pub(super) live: Mutex<BTreeMap<u64, Live>>,
     pub(super) members: Members,
-    /// The nodes that are to be the voters.
+    /// The desired voters.
     pub(super) wanted: Mutex<BTreeSet<u64>>,
     /// The nodes that have a replica, open or not.
     pub(super) replicas: Mutex<BTreeSet<u64>>,
-    /// Replicas that were deleted or emptied.
+    /// The number of replicas that were deleted or emptied.
     pub(super) wipes: AtomicU64,
-    /// Nodes that have run.
+    /// The nodes that have started at least once.
     pub(super) known: Mutex<BTreeSet<u64>>,
-    /// When an entry counts as written.
     pub(super) policy: FsyncPolicy,
-    /// Nodes whose machine went down and that have not run since.
+    /// The nodes that lost power and have not restarted since.
     pub(super) lost: Mutex<BTreeSet<u64>>,
-    /// Nodes that may lack what they had confirmed.
+    /// The nodes that may lack acknowledged entries.
     pub(super) cut: Mutex<BTreeSet<u64>>,
     pub(super) writing: AtomicBool,
     /// Clients write in bursts.
@@ -67,7 +65,7 @@ pub(super) fn address(id: u64) -> String {
     format!("{}:{PORT}", name(id))
 }
 
-/// The voters that a replica knows; the old and the new ones while they change.
+/// Returns a replica's voter sets: one, or two in a joint configuration.
 pub(super) fn sides(group: &Group) -> Vec<BTreeSet<u64>> {
     group.raft().expect("it has a bus").metrics().borrow_watched().membership_config.get_joint_config().clone()
 }
@@ -110,34 +108,35 @@ impl World {
         self.writing.store(false, Ordering::Relaxed);
     }
 
-    /// Whether clients keep from whatever makes raft send a message. The first burst is longer: there may be no leader yet.
+    /// Returns whether clients currently avoid operations that send raft messages. The first burst is longer, because
+    /// there may be no leader yet.
     pub(super) fn is_lull(&self) -> bool {
         self.has_lulls && now().as_millis().checked_sub(2500).is_some_and(|ms| ms % 6000 < 5000)
     }
 
-    /// Whether a leader is quiescent.
     pub(super) fn is_quiescent(&self) -> bool {
         self.leading_group().is_some_and(|group| group.is_quiescent())
     }
 
-    /// A node is about to crash: nobody looks at it any more.
+    /// Removes a node from the live set, before it crashes or closes its replica.
     pub(super) fn forget(&self, id: u64) {
         self.live.lock().remove(&id);
     }
 
-    /// A node has crashed, with its machine.
+    /// Applies a power loss to a crashed node.
     pub(super) fn lose_power(&self, id: u64) {
         self.disks[&id].crash().expect("the files can be cut");
         self.lost.lock().insert(id);
         self.cut.lock().insert(id);
     }
 
-    /// Whether one more node may lose what it has not synced.
+    /// Returns whether one more node may lose its unsynced writes.
     pub(super) fn can_lose_power(&self) -> bool {
         self.can_lose_entries() || self.policy == FsyncPolicy::Always
     }
 
-    /// Whether one more node may lose entries: one node of each majority must keep what it has confirmed.
+    /// Returns whether one more node may lose entries. Every majority must keep a node with all its acknowledged
+    /// entries.
     pub(super) fn can_lose_entries(&self) -> bool {
         let mut cut = self.cut.lock();
         cut.retain(|id| {
@@ -153,7 +152,7 @@ impl World {
         }
     }
 
-    /// A node's replica, if it is open.
+    /// Returns a node's replica, if it is open.
     pub(super) fn group(&self, id: u64) -> Option<Arc<Group>> {
         self.live.lock().get(&id).map(|node| Arc::clone(&node.group))
     }
@@ -164,24 +163,24 @@ impl World {
 
     pub(super) fn tell(&self, id: u64, order: Order) {
         if let Some(node) = self.live.lock().get(&id) {
-            // It may have just ended.
+            // The node may have just stopped.
             drop(node.orders.send(order));
         }
     }
 
-    /// The leader, if there certainly is one.
+    /// Returns the leader, if one holds a valid lease.
     pub(super) fn leader(&self) -> Option<u64> {
         self.live.lock().iter().find(|(_, node)| node.group.read_gate()).map(|(id, _)| *id)
     }
 
-    /// No two nodes may read at the same time by their leases.
+    /// Checks that at most one node holds a valid lease.
     pub(super) fn check_gates(&self) -> Result<(), String> {
         let live = self.live.lock();
         let open: Vec<u64> = live.iter().filter(|(_, node)| node.group.read_gate()).map(|(id, _)| *id).collect();
         if open.len() > 1 { Err(format!("two leaders: nodes {open:?} may read at {:?}", elapsed())) } else { Ok(()) }
     }
 
-    /// The list of each node is the beginning of every longer one.
+    /// Checks that each node's list is a prefix of every longer list.
     pub(super) fn check_lists(&self) -> Result<(), String> {
         let mut lists: Vec<(u64, Vec<u64>)> =
             self.live.lock().iter().map(|(id, node)| (*id, node.machine.numbers())).collect();
@@ -195,7 +194,8 @@ impl World {
         Ok(())
     }
 
-    /// The list, if the wanted nodes are the voters, all have the same, and one leads.
+    /// Returns the final list once the group has converged: it has a leader, its voters are the desired ones, and all
+    /// have applied the same entries.
     pub(super) fn agreed(&self) -> Option<Vec<u64>> {
         let voters = sides(&*self.leading_group()?);
         let wanted = self.wanted.lock().clone();
@@ -206,7 +206,7 @@ impl World {
         (all && live.values().all(|node| node.machine.numbers() == first)).then_some(first)
     }
 
-    /// How the nodes are, for people.
+    /// Returns each node's status, for failure messages.
     pub(super) fn describe(&self) -> Vec<String> {
         let live = self.live.lock();
         live.iter().map(|(id, node)| format!("{id}: {:?}", node.group.status())).collect()
