@@ -1,16 +1,16 @@
-//! Proves from a script's tokens that it stays within some bounds. In case of doubt, each answer is false.
+//! Conservative static analysis of a script's tokens. Each check returns false unless it can prove its property.
 
 use super::tokens::Token::{Name, String, Symbol};
 use super::tokens::Tokens;
 use crate::command::{CommandSpec, Flags, Group, Handler, KeySpec, ServerCommand, find};
 
-/// With these, a script can reach a global without naming it.
+/// Names through which a script can access a global without naming it.
 pub(super) const INDIRECT: [&[u8]; 3] = [b"_G", b"load", b"loadstring"];
 
-/// Whether each command of a script is spelled out, and changes nothing.
+/// Returns whether every command that the script calls is named by a literal and is read-only.
 pub(super) fn only_reads(text: &[u8]) -> bool {
     use ServerCommand::{Echo, Info, Memory, Ping, Pubsub, Select, Time};
-    // A script that only reads may not call PFCOUNT, which writes in Redis.
+    // Read-only scripts may not call PFCOUNT, which can write in Redis.
     only_calls(text, |spec, _| {
         !spec.flags.has(Flags::MAY_REPLICATE)
             && matches!(
@@ -20,12 +20,13 @@ pub(super) fn only_reads(text: &[u8]) -> bool {
     })
 }
 
-/// Whether each command of a script is spelled out, and concerns no key.
+/// Returns whether every command that the script calls is named by a literal and accesses no keys.
 pub(super) fn uses_no_keys(text: &[u8]) -> bool {
     only_calls(text, |spec, _| matches!(spec.handler, Handler::Server(command) if command != ServerCommand::Memory))
 }
 
-/// Whether each command of a script is spelled out and has no key but an element of KEYS, which the script leaves unchanged.
+/// Returns whether every command is named by a literal and only accesses elements of KEYS, and the script never
+/// modifies KEYS.
 pub(super) fn keeps_to_declared_keys(text: &[u8]) -> bool {
     let mut mentions = Tokens::of(text).filter(|&token| token == Name(b"KEYS")).count();
     let are_calls_fit = only_calls(text, |spec, arguments| {
@@ -45,7 +46,8 @@ pub(super) fn keeps_to_declared_keys(text: &[u8]) -> bool {
     are_calls_fit && mentions == 0
 }
 
-/// Whether every call names its command with a literal, and `is_fit` accepts the command with the tokens behind its name.
+/// Returns whether every call names its command with a literal that `is_fit` accepts. `is_fit` also gets the tokens
+/// after the command name.
 fn only_calls(text: &[u8], mut is_fit: impl FnMut(&CommandSpec, &Tokens<'_>) -> bool) -> bool {
     let mut tokens = Tokens::of(text);
     while let Some(token) = tokens.next() {
@@ -59,7 +61,8 @@ fn only_calls(text: &[u8], mut is_fit: impl FnMut(&CommandSpec, &Tokens<'_>) -> 
                 _ => false,
             },
             Name(name) => !INDIRECT.contains(&name),
-            // Lua takes a NUL byte in a number for an exponent, whose sign can hide a `--`.
+            // Lua's lexer treats a NUL byte in a number as an exponent marker, so a following `--` may not start a
+            // comment.
             Symbol(symbol) => symbol != b"\0",
             String(_) => true,
         };

@@ -1,4 +1,4 @@
-//! The scripts and libraries that clients can call by name.
+//! The script cache and the function libraries, through which clients call scripts by name.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,22 +11,21 @@ use super::source::{Sha1, Source, sha1_hex};
 use crate::level::Level;
 use crate::limits::{SCRIPT_CACHE_MAX_BYTES, SCRIPT_TEXT_MAX_BYTES};
 
-/// A script or a function.
+/// A callable script or function.
 #[derive(Debug)]
 pub struct Program {
-    /// Its text, or that of its library.
+    /// The source of the script, or of the function's library.
     pub source: Arc<Source>,
     /// The SHA-1 of a script, or the name of a function.
     pub name: String,
-    /// The number of the function in its library, from 1.
+    /// The function's 1-based number in its library, or 0 for a script.
     pub function: usize,
-    /// Its flags.
     pub flags: ScriptFlags,
-    /// Its text shows that it changes nothing.
+    /// Static analysis proves that the program is read-only.
     pub only_reads: bool,
-    /// Its text shows that it calls no command that concerns keys.
+    /// Static analysis proves that the program accesses no keys.
     pub uses_no_keys: bool,
-    /// Its text shows that it uses no key but those in KEYS.
+    /// Static analysis proves that the program only accesses the keys in KEYS.
     pub keeps_to_declared_keys: bool,
 }
 
@@ -41,10 +40,10 @@ impl Program {
     /// Compiles a script.
     ///
     /// # Errors
-    /// The reply to a text that is none.
+    /// Returns the error reply if the script is invalid or too large.
     pub fn script(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, flags) = (source_of(text)?, flags_of_script(text)?);
-        // The image is kept, so it is made for the level that calls will most likely have.
+        // The image is cached, so compile it for the feature level that calls will most likely have.
         compile(&source, (false, Level::newest()), is_late)?;
         let name = String::from_utf8_lossy(&sha1_hex(text)).into_owned();
         Ok(Arc::new(Self {
@@ -59,14 +58,12 @@ impl Program {
     }
 }
 
-/// Functions that share a text.
+/// A function library.
 #[derive(Debug)]
 pub struct Library {
-    /// Its name.
     pub name: String,
-    /// Its text.
     pub source: Arc<Source>,
-    /// Its functions, in the order of their registration.
+    /// In order of registration.
     pub functions: Vec<Declaration>,
     only_reads: bool,
     uses_no_keys: bool,
@@ -74,13 +71,13 @@ pub struct Library {
 }
 
 impl Library {
-    /// Compiles a library and lets it register its functions.
+    /// Compiles a library and runs it to register its functions.
     ///
     /// # Errors
-    /// The reply to a text that is none.
+    /// Returns the error reply if the library is invalid or too large.
     pub fn load(text: &[u8], is_late: IsLate<'_>) -> Result<Arc<Self>, String> {
         let (source, name) = (source_of(text)?, name_of_library(text)?);
-        // Libraries are stored, so every build and level has to accept the same ones.
+        // Libraries are stored, so every build and feature level must accept the same ones.
         let functions = compile(&source, (true, Level::PROGRAMS), is_late)?;
         if functions.is_empty() {
             return Err("ERR No functions registered".to_owned());
@@ -95,7 +92,7 @@ impl Library {
         }))
     }
 
-    /// The memory of its text and its functions. A short text can declare much.
+    /// Returns the memory used by the source and the functions. Even a short source can register many functions.
     pub fn bytes(&self) -> usize {
         const FUNCTION_BYTES: usize = 256;
         let bytes = |it: &Declaration| FUNCTION_BYTES + 3 * it.name.len() + it.description.as_ref().map_or(0, Vec::len);
@@ -103,49 +100,48 @@ impl Library {
     }
 }
 
-/// Libraries whose functions all have different names.
+/// A set of libraries in which all function names are distinct.
 #[derive(Clone, Default)]
 pub struct Libraries {
     by_name: BTreeMap<String, Arc<Library>>,
-    /// By the name in lower case.
+    /// Keyed by the lower-case name.
     functions: BTreeMap<Vec<u8>, Arc<Program>>,
     bytes: usize,
 }
 
 impl Libraries {
-    /// The libraries in the order of their names.
+    /// Iterates over the libraries in name order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Library>> {
         self.by_name.values()
     }
 
-    /// The library with a name.
     pub fn get(&self, name: &str) -> Option<&Arc<Library>> {
         self.by_name.get(name)
     }
 
-    /// The function with a name, in any case.
+    /// Looks up a function by name, ignoring case.
     pub fn function(&self, name: &[u8]) -> Option<&Arc<Program>> {
         self.functions.get(name).or_else(|| self.functions.get(&name.to_ascii_lowercase()))
     }
 
-    /// The number of all functions.
     pub fn function_count(&self) -> usize {
         self.functions.len()
     }
 
-    /// The memory of all libraries.
+    /// Returns the memory used by all libraries.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Only the library with a name, and those that have one of these functions.
+    /// Returns the subset that a new library could conflict with: the library called `name`, and those that define one
+    /// of `functions`.
     #[must_use]
     pub fn concerning(&self, name: &str, functions: &[Declaration]) -> Self {
         let owner =
             |it: &Declaration| self.get(&name_of_library(&self.function(it.name.as_bytes())?.source.text).ok()?);
         let mut some = Self::default();
         for library in functions.iter().filter_map(owner).chain(self.get(name)) {
-            // It fails only for a library that is there already.
+            // This only fails if the library was already added.
             let _ = some.add(library);
         }
         some
@@ -154,7 +150,7 @@ impl Libraries {
     /// Adds a library.
     ///
     /// # Errors
-    /// The reply, if its name or that of a function is taken.
+    /// Returns the error reply if the library's name or one of its function names is taken.
     pub fn add(&mut self, library: &Arc<Library>) -> Result<(), String> {
         if self.by_name.contains_key(&library.name) {
             return Err(format!("ERR Library '{}' already exists", library.name));
@@ -180,7 +176,7 @@ impl Libraries {
         Ok(())
     }
 
-    /// Removes a library. Returns whether it was there.
+    /// Removes a library. Returns whether it existed.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.by_name.remove(name) else { return false };
         self.bytes -= library.bytes();
@@ -191,7 +187,8 @@ impl Libraries {
     }
 }
 
-/// The cache of scripts. When it is full, the oldest goes that came by EVAL, or else the oldest.
+/// The script cache. When full, it evicts the oldest script added by EVAL or, if there is none, the oldest added by
+/// SCRIPT LOAD.
 #[derive(Default)]
 pub struct Catalog {
     by_name: BTreeMap<String, Arc<Program>>,
@@ -202,22 +199,21 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// The script with a SHA-1.
     pub fn named(&self, name: &Sha1) -> Option<&Arc<Program>> {
         self.by_name.get(std::str::from_utf8(name).ok()?)
     }
 
-    /// The script with a text.
     pub fn with_text(&self, text: &[u8]) -> Option<&Arc<Program>> {
         self.by_text.get(text)
     }
 
-    /// The number of scripts, and their memory.
+    /// Returns the number of scripts and their size in bytes.
     pub fn size(&self) -> (usize, usize) {
         (self.by_name.len(), self.bytes)
     }
 
-    /// Adds a script, unless its name is taken. `is_loaded` says that it came by SCRIPT LOAD.
+    /// Adds a script unless its SHA-1 is already cached. `is_loaded` marks a new or cached script as added by SCRIPT
+    /// LOAD.
     pub fn add(&mut self, script: &Arc<Program>, is_loaded: bool) {
         if self.by_name.contains_key(&script.name) {
             let at = is_loaded.then(|| self.evaluated.iter().position(|other| Arc::ptr_eq(other, script))).flatten();

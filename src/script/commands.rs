@@ -27,22 +27,23 @@ const UNKNOWN: CommandError = CommandError::Static("ERR Unknown Redis command ca
 const ARITY: CommandError = CommandError::Static("ERR Wrong number of args calling Redis command from script");
 const NOT_ALLOWED: CommandError = CommandError::Static("ERR This Redis command is not allowed from script");
 const READ_ONLY: CommandError = CommandError::Static("ERR Write commands are not allowed from read-only scripts.");
-/// The error for a key outside the one slot that a script or its command may use.
+/// The error for a key outside the single slot that a script or its command may access.
 pub const OTHER_SLOT: CommandError =
     CommandError::Static("ERR Script attempted to access keys that do not hash to the same slot");
 const NO_SLOT: CommandError = CommandError::Static(
     "ERR Script attempted to access a non local key in a cluster node: pass a key of its slot in KEYS",
 );
-/// The error for a search in a script that was not expected to search.
+/// The error for a search in a script that was not detected in advance as one that may search.
 pub const NO_SEARCH: CommandError = CommandError::Static(
     "ERR to search, a script must name the command in its text or its arguments, and cross-shard-transactions must be on",
 );
 const ALL_SHARDS: CommandError =
     CommandError::Static("ERR This Redis command is not allowed from script: it concerns all shards");
 
-/// Below level 5 these are not allowed at all, and other commands not when they would block.
+/// Below feature level 5, scripts may not call these at all. Other blocking commands are rejected only if the request
+/// is a blocking one.
 const BLOCKING_POPS: [&str; 6] = ["BLMOVE", "BLPOP", "BRPOP", "BRPOPLPUSH", "BZPOPMAX", "BZPOPMIN"];
-/// Subcommands that are unknown below a level.
+/// Subcommands that are treated as unknown below a feature level.
 const NEW_SUBCOMMANDS: &[(&str, &str, Level)] = &[
     ("CLIENT", "CAPA", Level::REDIS_8),
     ("CLIENT", "ORDERED", Level::ORDER),
@@ -53,30 +54,31 @@ const NEW_SUBCOMMANDS: &[(&str, &str, Level)] = &[
     ("CLUSTER", "UNSET", Level::RECOVERY_COMMANDS),
 ];
 
-/// The commands of one call.
+/// Checks and executes the commands of one script call.
 pub(super) struct Commands<'c> {
     pub(super) host: &'c mut dyn Host,
-    /// The protocol in which the script gets replies.
+    /// The protocol of the replies that the script receives, set by `redis.setresp`.
     pub(super) protocol: Protocol,
     invocation: Invocation<'c>,
     environment: Environment<'c>,
     permissions: Option<Arc<Permissions>>,
     renames: Renames,
-    /// The slot of the keys, if the shard has not all of them.
+    /// The slot of the first declared key, if the call is restricted to one slot.
     slot: Option<Slot>,
-    /// The slots of an undoable call.
+    /// The slots of the declared keys, for an undoable call.
     declared: DeclaredSlots,
-    /// It has needed others.
+    /// A call that may cross slots has accessed a slot outside `declared`.
     pub(super) has_left: bool,
-    /// It is undoable and may be in the log. Then even a script that only reads must go the same way on all replicas.
+    /// The call is undoable and may be in the log, so even a read-only script must behave identically on all replicas.
     must_agree: bool,
     pub(super) has_written: bool,
-    /// Full keyspaces refuse writes. That ends when the script has removed data, which it may be moving there.
+    /// Writes to full keyspaces are rejected. Cleared once the script has removed data, which it may be moving into
+    /// such a keyspace.
     is_bounded: bool,
-    /// The last error. It is counted when it is known not to end the script.
+    /// The most recent command error. It is counted in the statistics once it is clear that it did not end the script.
     last_error: Option<String>,
     spare: Vec<u8>,
-    /// Those of the invocation, from its first message on.
+    /// The invocation's subscriptions, decoded when the script first publishes.
     subscriptions: Option<Box<Subscriptions>>,
 }
 
@@ -113,7 +115,8 @@ impl<'c> Commands<'c> {
         }
     }
 
-    /// The command of a request. One of a later feature level is unknown, and costs what it costs in a build that lacks it.
+    /// Looks up a request's command. A command of a later feature level is treated as unknown, so it costs the same
+    /// steps as in a build that lacks it.
     fn find(&self, args: &[&[u8]]) -> Option<&'static CommandSpec> {
         let spec = self.renames.find(args[0]).filter(|spec| spec.level <= self.environment.level)?.in_transaction();
         Some(match self.invocation.is_read_only && !self.must_agree {
@@ -123,7 +126,8 @@ impl<'c> Commands<'c> {
         })
     }
 
-    /// The same, and the first argument becomes the declared name: handlers and the log know no other.
+    /// Like `find`, but also replaces a renamed command's name with its declared name, which handlers and the log
+    /// require.
     pub(super) fn resolve(&self, args: &mut [&[u8]]) -> Option<&'static CommandSpec> {
         let spec = self.find(args)?;
         if !self.renames.is_empty() && !args[0].eq_ignore_ascii_case(spec.name.as_bytes()) {
@@ -136,10 +140,10 @@ impl<'c> Commands<'c> {
         self.environment.level >= Level::REDIS_8
     }
 
-    /// The price of a command. Each byte that it may store is a step.
+    /// Returns the cost of a command in steps. Each argument byte, which the command may store, costs one step.
     pub(super) fn steps(&self, spec: Option<&CommandSpec>, args: &[&[u8]]) -> usize {
         let of_command = match spec.map_or(Growth::Arguments, |spec| spec.growth) {
-            // The shard measures what such a command really does.
+            // From feature level 5 on, the shard measures the actual growth and work instead.
             _ if self.environment.level >= Level::INTEGRITY => 0,
             Growth::Arguments | Growth::Estimated(_) => 0,
             Growth::Copy => 10_000,
@@ -153,7 +157,7 @@ impl<'c> Commands<'c> {
         300 + of_command + prepared.map_or(0, <[u8]>::len) + args.iter().map(|arg| 32 + arg.len()).sum::<usize>()
     }
 
-    /// Executes a command, or refuses it. Returns the reply.
+    /// Executes or rejects a command, and returns the encoded reply.
     pub(super) fn call(
         &mut self,
         spec: Option<&'static CommandSpec>,
@@ -188,20 +192,21 @@ impl<'c> Commands<'c> {
         Ok(reply)
     }
 
-    /// Takes the memory of a reply back.
+    /// Keeps a reply's buffer for reuse.
     pub(super) fn recycle(&mut self, mut reply: Vec<u8>) {
         reply.clear();
         self.spare = reply;
     }
 
-    /// Counts the last error of a command, unless the script has ended with it.
+    /// Counts the most recent command error, unless the script ended with that error. `of_script` is the script's own
+    /// error.
     pub(super) fn count_error(&mut self, of_script: Option<&str>) {
         if let Some(text) = self.last_error.take().filter(|text| !of_script.is_some_and(|own| own.starts_with(text))) {
             self.host.note(Event::Error(&text));
         }
     }
 
-    /// `redis.acl_check_cmd`
+    /// Implements `redis.acl_check_cmd`.
     pub(super) fn is_allowed(&self, args: &[&[u8]]) -> Result<bool, &'static str> {
         let is_known = |spec: &&CommandSpec| {
             !self.is_redis_8()
@@ -252,7 +257,7 @@ impl<'c> Commands<'c> {
         if self.is_bounded && self.environment.full_keyspaces.refuses((spec, self.environment.db, args)) {
             return Err(CommandError::Static(OUT_OF_MEMORY));
         }
-        // From level 5 on it tries once, as in a transaction.
+        // From feature level 5 on, a blocking command makes one non-blocking attempt, as in a transaction.
         let would_wait = |_: Waiting| spec.group != Group::Stream || asks_to_wait(args, Level::SLOTS);
         if !self.is_redis_8() && Waiting::of(spec, args).is_some_and(would_wait) {
             let name = spec.name.to_ascii_lowercase();
@@ -282,7 +287,8 @@ impl<'c> Commands<'c> {
         buffer: &mut ReplyBuffer,
         claim: &Claim,
     ) -> Result<CommandOutcome, Abort> {
-        /// Where exactly a buffer cuts a reply must not matter.
+        /// Extra room above the memory budget, so that the outcome does not depend on exactly where the buffer
+        /// truncates a reply.
         const SLACK_BYTES: usize = 16 << 20;
         let (db, max_bytes) = (self.environment.db, self.invocation.budget.memory_bytes.saturating_add(SLACK_BYTES));
         self.has_written |= spec.is_write();
@@ -295,7 +301,8 @@ impl<'c> Commands<'c> {
                 let answered = self.answer(command, args, &mut buffer.reply(self.protocol));
                 answered.map_or_else(CommandOutcome::Failed, |()| CommandOutcome::Done)
             }
-            // A script that cannot write may repeat a command. So it does not hold a large reply while it waits for memory.
+            // A read-only script can safely repeat a command, so try with a small reply limit first. This avoids
+            // holding a large reply while waiting for memory.
             _ if self.invocation.is_read_only && !self.must_agree && !claim.is_exclusive() => {
                 buffer.limit(SCRIPT_UNCLAIMED_REPLY_BYTES);
                 let mut outcome = self.host.execute(spec, db, args, &mut buffer.reply(self.protocol))?;
@@ -353,7 +360,7 @@ impl<'c> Commands<'c> {
             (ServerCommand::Debug, [what, name]) if what.eq_ignore_ascii_case(b"protocol") => {
                 samples::write(name, reply).map_err(CommandError::Static)?;
             }
-            // A script's clock does not advance in the meantime.
+            // The script's clock does not advance while it sleeps.
             (ServerCommand::Debug, [what, seconds]) if what.eq_ignore_ascii_case(b"sleep") => {
                 let wanted = parse_f64(seconds).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
                 std::thread::sleep(wanted.unwrap_or_default().min(SCRIPT_SLEEP_MAX));
@@ -365,7 +372,7 @@ impl<'c> Commands<'c> {
     }
 }
 
-/// The flags of a request's command or subcommand, if it has as many arguments as it must.
+/// Checks a request's arity, and returns the flags of its command or subcommand.
 fn flags_of(spec: &CommandSpec, args: &[&[u8]], level: Level) -> Result<Flags, CommandError> {
     let (arity, flags) = match args.get(1).filter(|_| !spec.subcommands.is_empty()) {
         Some(name) => {
@@ -382,7 +389,7 @@ fn flags_of(spec: &CommandSpec, args: &[&[u8]], level: Level) -> Result<Flags, C
     if arity.accepts(args.len()) { Ok(flags) } else { Err(ARITY) }
 }
 
-/// Whether a command that deletes or pops has found something, as far as its reply tells.
+/// Returns whether a command that deletes or pops has removed anything, judging by its reply.
 fn has_removed(spec: &CommandSpec, args: &[&[u8]], reply: &[u8]) -> bool {
     const NOTHING: [&[u8]; 6] = [b"-", b":0\r", b"$-1", b"*-1", b"*0\r", b"_"];
     let removes = |&(_, access): &(usize, Access)| matches!(access, Access::Take | Access::Remove | Access::Delete);

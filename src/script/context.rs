@@ -1,4 +1,4 @@
-//! The state of one call outside of Lua's memory.
+//! The state of one script call that lives outside the Lua heap.
 
 use std::cell::{Cell, RefCell};
 
@@ -9,25 +9,26 @@ use super::header::Declaration;
 use super::host::{Abort, IsLate};
 use super::memory::Claim;
 
-/// Deepest nesting of JSON, whatever a script asks for: each level takes a frame of the thread's stack.
+/// The maximum JSON nesting depth, regardless of the script's `cjson` settings, because each level uses a native stack
+/// frame.
 pub(super) const JSON_DEPTH_MAX: usize = 1000;
 
 pub(crate) struct Context<'c> {
-    /// `None` while a text is compiled or a library is loaded.
+    /// `None` while compiling a script or loading a library.
     pub(super) commands: Option<RefCell<Commands<'c>>>,
     /// The functions that a library has registered.
     pub(super) declared: RefCell<Vec<Declaration>>,
-    /// Takes the host's place while there are no commands.
+    /// Polled instead of the host while `commands` is `None`.
     pub(super) is_late: IsLate<'c>,
     /// The state of `math.random`.
     pub(super) random_state: Cell<u64>,
-    /// The settings of `cjson`, then those of each instance that `cjson.new` has made.
+    /// The settings of `cjson`, followed by those of each instance created by `cjson.new`.
     pub(super) json: RefCell<SmallVec<[JsonOptions; 1]>>,
-    /// The budget of memory.
+    /// The call's memory budget.
     pub(super) memory_bytes: usize,
-    /// The call's share of the memory of all scripts.
+    /// The call's share of the memory pool for all scripts.
     pub(super) claim: Claim,
-    /// Where the error was raised that ends the script, in words.
+    /// The source position of the error that ended the script, formatted for the error message.
     pub(super) error_position: Cell<String>,
     buffered_bytes: Cell<usize>,
 }
@@ -82,7 +83,7 @@ impl<'c> Context<'c> {
         }
     }
 
-    /// Asks the host whether the call may go on.
+    /// Polls the host, and returns an error if the call must be aborted.
     pub(super) fn poll(&self) -> Result<(), Abort> {
         match &self.commands {
             Some(commands) => commands.try_borrow_mut().map_or(Ok(()), |mut commands| commands.host.poll()),
@@ -96,7 +97,8 @@ impl<'c> Context<'c> {
     }
 }
 
-/// Bytes that a native keeps while code of the script runs. That code may call the native again, so all are counted together.
+/// A buffer that a native function holds while it calls back into the script. The script may re-enter the function, so
+/// the sizes of all such buffers are summed.
 pub(super) struct Buffer<'c> {
     bytes: Vec<u8>,
     all_bytes: &'c Cell<usize>,

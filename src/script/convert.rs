@@ -1,11 +1,11 @@
-//! Replies as values of Lua, and values as replies.
+//! Converts RESP replies to Lua values, and Lua values to RESP replies.
 
 use super::vm::{Lua, Raise, Type};
 use crate::level::Level;
 use crate::resp::{Protocol, Reply};
 use crate::types::number::{parse_f64, parse_i64};
 
-/// Tables that are nested deeper are answered with an error.
+/// A table that is nested deeper than this is converted to an error reply.
 const DEPTH_MAX: usize = 500;
 
 /// Pushes a table with one string, such as `{ok = "OK"}`.
@@ -14,14 +14,14 @@ pub(super) fn push_wrapped(lua: Lua<'_>, field: &str, text: &[u8]) {
     wrap(lua, field);
 }
 
-/// Replaces the top value by a table that has it as a field.
+/// Replaces the top value with a table that holds it in `field`.
 fn wrap(lua: Lua<'_>, field: &str) {
     lua.push_table(0, 1);
     lua.insert(-2);
     lua.set_field(-2, field);
 }
 
-/// Takes a reply that a handler has written, and pushes its value.
+/// Consumes one encoded reply from `rest`, and pushes it as a Lua value.
 pub(super) fn push_reply<'r>(lua: Lua<'_>, rest: &mut &'r [u8]) -> Result<(), Raise> {
     let take = |rest: &mut &'r [u8], bytes: usize| &rest.split_off(..bytes + 2).expect("replies are whole")[..bytes];
     lua.charge(8);
@@ -80,7 +80,7 @@ pub(super) fn push_reply<'r>(lua: Lua<'_>, rest: &mut &'r [u8]) -> Result<(), Ra
     Ok(())
 }
 
-/// The text of a value that stands for an error.
+/// Returns the message if the value is an error table, `{err = "…"}`.
 pub(super) fn error_of(lua: Lua<'_>, at: i32) -> Option<String> {
     let is_error = lua.type_of(at) == Type::Table && has(lua, at, "err", Type::String);
     is_error.then(|| {
@@ -92,14 +92,14 @@ pub(super) fn error_of(lua: Lua<'_>, at: i32) -> Option<String> {
     })
 }
 
-/// A text without line breaks at its end, and perhaps at its start.
+/// Strips trailing line breaks, and leading ones too if `at_start` is set.
 pub(super) fn without_line_breaks(text: &[u8], at_start: bool) -> &[u8] {
     let is_break = |byte: &&u8| matches!(byte, b'\r' | b'\n');
     let text = &text[..text.len() - text.iter().rev().take_while(is_break).count()];
     &text[text.iter().take_while(|byte| at_start && is_break(byte)).count()..]
 }
 
-/// Pushes a field if it has a type.
+/// Pushes a table's field and returns true if it has the wanted type. Otherwise leaves the stack unchanged.
 fn has(lua: Lua<'_>, table: i32, field: &str, wanted: Type) -> bool {
     let has = lua.field(table, field) == wanted;
     if !has {
@@ -108,17 +108,17 @@ fn has(lua: Lua<'_>, table: i32, field: &str, wanted: Type) -> bool {
     has
 }
 
-/// The string on top, without line breaks.
+/// Returns the string on top of the stack, with line breaks replaced by spaces.
 fn top_line(lua: Lua<'_>) -> String {
     lua.line(-1).unwrap_or_default()
 }
 
-/// Writes the result of a script. No code of the script runs meanwhile.
+/// Writes a script's result as a reply, without running any script code.
 pub(super) struct Writer<'w, 'r> {
     pub(super) lua: Lua<'w>,
-    /// The protocol that the script has chosen.
+    /// The protocol that the script selected with `redis.setresp`.
     pub(super) chosen: Protocol,
-    /// The length of the replies before this one.
+    /// The length of the reply buffer before this reply.
     pub(super) start: usize,
     pub(super) reply: &'w mut Reply<'r>,
 }
@@ -127,7 +127,7 @@ impl Writer<'_, '_> {
     pub(super) fn value(&mut self, at: i32, depth: usize) -> Result<(), Raise> {
         let (lua, reply) = (self.lua, &mut *self.reply);
         lua.charge(16);
-        // A small table can name one string or table any number of times.
+        // Check the reply's size, because a small table can reference one string or table any number of times.
         lua.check_size(reply.len().saturating_sub(self.start));
         match lua.type_of(at) {
             Type::String => {
@@ -153,7 +153,7 @@ impl Writer<'_, '_> {
         Ok(())
     }
 
-    /// Writes a table that stands for a single value, if it is one.
+    /// Writes a table that represents a single value, such as `{ok = "…"}`. Returns false for any other table.
     fn scalar(&mut self, table: i32) -> bool {
         let (lua, reply) = (self.lua, &mut *self.reply);
         if let Some(text) = error_of(lua, table) {
@@ -180,7 +180,8 @@ impl Writer<'_, '_> {
         true
     }
 
-    /// Writes a map, a set or an array. Pairs are copied first, because the collector may empty a weak table.
+    /// Writes a map, a set or an array. Map and set entries are copied first, because the garbage collector may empty a
+    /// weak table.
     fn collection(&mut self, table: i32, depth: usize) -> Result<(), Raise> {
         let lua = self.lua;
         let (copy, mut count) = (lua.push_table(0, 0), 0);

@@ -1,4 +1,4 @@
-//! The slots of the keys that a call declares.
+//! The slots of a script call's declared keys.
 
 use smallvec::SmallVec;
 
@@ -6,7 +6,7 @@ use crate::command::{CommandError, CommandSpec, keys_of};
 use crate::types::Slot;
 use crate::types::slot::{hash_tag, slot_of};
 
-/// The slots, in ascending order. They are the script's in every database.
+/// The slots in ascending order. They apply to every database.
 #[derive(Default)]
 pub(super) struct DeclaredSlots(SmallVec<[Slot; 8]>);
 
@@ -17,7 +17,7 @@ impl DeclaredSlots {
         Self(slots)
     }
 
-    /// Whether a read or a write uses these slots only. One without keys concerns all slots.
+    /// Returns whether a command accesses only these slots. A command without keys counts as accessing all slots.
     pub(super) fn cover(&self, spec: &CommandSpec, args: &[&[u8]]) -> Result<bool, CommandError> {
         let keys = keys_of(spec, args)?;
         let has = |key: &[u8]| self.0.binary_search_by_key(&slot_of(key).0, |slot| slot.0).is_ok();
@@ -25,9 +25,10 @@ impl DeclaredSlots {
     }
 }
 
-/// Whether a pattern of SORT may name a key outside the slot of the sorted key.
+/// Returns whether a SORT pattern may name a key outside the slot of the sorted key.
 ///
-/// SORT's own parser finds fewer patterns in malformed requests. Using it would change which logged scripts a replay undoes.
+/// SORT's own parser finds fewer patterns in malformed requests. Using it would change which logged scripts a replay
+/// undoes.
 fn has_wide_pattern(args: &[&[u8]]) -> bool {
     let is_wide = |prefix: &[u8]| hash_tag(prefix).len() == prefix.len() || slot_of(prefix) != slot_of(args[1]);
     args[2..].windows(2).any(|pair| {

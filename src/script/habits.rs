@@ -1,7 +1,8 @@
-//! What this process has seen of scripts: whether they stay in the slots of their declared keys.
+//! Remembers whether each script has stayed within the slots of its declared keys.
 //!
-//! It chooses the way of a call, and what waits for it in a pipeline. The table has a fixed size, so a script may displace another,
-//! which is new again then.
+//! This history determines whether a call goes straight to the transaction driver, and which later commands of a
+//! pipeline must wait for the call. The table is per process and has a fixed size, so one script may evict another,
+//! which then counts as new.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,28 +12,28 @@ use crate::command::split_keys;
 use crate::types::slot::hashed_part;
 
 const PLACES: usize = 1 << 14;
-/// The lowest bits of a place. The others are those of its [`HabitKey`].
+/// The states, stored in the lowest two bits of a table entry. The other bits hold the [`HabitKey`].
 const STAYS: u64 = 1;
 const LEAVES: u64 = 2;
-/// The last call has stayed, but an earlier one has left.
+/// The last call stayed in its slots, but an earlier one did not.
 const VARIES: u64 = 3;
 const STATE: u64 = STAYS | LEAVES;
 
 static TABLE: [AtomicU64; PLACES] = [const { AtomicU64::new(0) }; PLACES];
 
-/// What to expect of a call.
+/// The predicted behavior of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Habit {
-    /// Nothing is known, or the last call has stayed in its slots and an earlier one has not.
+    /// There is no history, or the last call stayed in its slots but an earlier one did not.
     New,
     /// All calls have stayed in their slots.
     Stays,
-    /// The last call has left them, or this one declares no keys and may use some.
+    /// The last call left its slots, or this call declares no keys but may access some.
     Leaves,
 }
 
 impl Habit {
-    /// The habit of a request that ends with an [`Invocation`].
+    /// Returns the prediction for a request that ends with an [`Invocation`].
     #[doc(hidden)]
     pub fn of(args: &[&[u8]]) -> Self {
         let Some((invocation, request)) = Invocation::split(args).filter(|(it, _)| it.is_undoable) else {
@@ -44,18 +45,18 @@ impl Habit {
         }
     }
 
-    /// The habit of an undoable call with these declared keys.
+    /// Returns the prediction for an undoable call with these declared keys.
     pub fn of_call(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
         HabitKey::new(invocation, keys).habit()
     }
 }
 
-/// A script or a function, with or without a hash tag in its keys.
+/// Identifies a script or function in the table. Calls whose first key has a hash tag are tracked separately from the
+/// others.
 #[derive(Clone, Copy, Debug)]
 pub struct HabitKey(u64);
 
 impl HabitKey {
-    /// The key of a call with these declared keys.
     pub fn new(invocation: &Invocation<'_>, keys: &[&[u8]]) -> Self {
         const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
         let has_tag = keys.first().is_some_and(|key| hashed_part(key).len() < key.len());
@@ -76,7 +77,7 @@ impl HabitKey {
         }
     }
 
-    /// Notes how a call has ended.
+    /// Records whether a call left its slots.
     pub fn note(self, has_left: bool) {
         let known = self.place().load(Relaxed) ^ self.0;
         let state = match known {
@@ -84,7 +85,7 @@ impl HabitKey {
             LEAVES | VARIES => VARIES,
             _ => STAYS,
         };
-        // A store would take the line out of the other processors' caches.
+        // Skip a redundant store, which would invalidate the cache line on other cores.
         if state != known {
             self.place().store(self.0 | state, Relaxed);
         }

@@ -1,4 +1,4 @@
-//! What scripts and libraries declare: the line that begins with `#!`, and flags.
+//! Parses the shebang line of scripts and libraries, and their flags.
 
 pub(super) const BAD_NAME: &str =
     "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
@@ -7,19 +7,20 @@ pub(super) const BAD_NAME: &str =
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScriptFlags(u8);
 
-/// Each name has the bit of its position.
+/// The flag names, indexed by bit position.
 const NAMES: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 impl ScriptFlags {
-    /// It changes nothing.
+    /// The script is read-only.
     pub const NO_WRITES: Self = Self(1);
-    /// It may write beyond `maxmemory`.
+    /// The script may write while memory usage is above `maxmemory`.
     pub const ALLOW_OOM: Self = Self(1 << 1);
-    /// It is refused in a cluster.
+    /// The script is rejected in a cluster.
     pub const NO_CLUSTER: Self = Self(1 << 3);
-    /// On a member port, it may use keys of several slots.
+    /// On a member port, the script may access keys in several slots.
     pub const ALLOW_CROSS_SLOT_KEYS: Self = Self(1 << 4);
-    /// It has declared its flags, perhaps none. Of other scripts nobody knows beforehand whether they write.
+    /// The script declares its flags, possibly none. Without a declaration, the flags do not tell whether a script
+    /// writes.
     pub const DECLARED: Self = Self(1 << 7);
 
     pub(super) fn named(name: &[u8]) -> Option<Self> {
@@ -30,42 +31,39 @@ impl ScriptFlags {
         Self(self.0 | other.0)
     }
 
-    /// Whether a flag is set.
     pub fn has(self, flag: Self) -> bool {
         self.0 & flag.0 != 0
     }
 
-    /// The names of the flags.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         NAMES.into_iter().enumerate().filter(move |(bit, _)| self.0 >> bit & 1 == 1).map(|(_, name)| name)
     }
 }
 
-/// A function as its library has registered it.
+/// A function registered by a library.
 #[derive(Clone, Debug)]
 pub struct Declaration {
-    /// Its name. Callers may write it in any case.
+    /// Callers may use any letter case.
     pub name: String,
-    /// Its description.
     pub description: Option<Vec<u8>>,
-    /// Its flags.
     pub flags: ScriptFlags,
 }
 
-/// The name of a library or a function, if it is a valid one.
+/// Validates the name of a library or function.
 pub(super) fn name_of(name: &[u8]) -> Option<String> {
     let is_valid = !name.is_empty() && name.iter().all(|&byte| byte.is_ascii_alphanumeric() || byte == b'_');
     is_valid.then(|| String::from_utf8_lossy(name).into_owned())
 }
 
-/// The first line without its `#!`, and the code. The code keeps the line break, so lines keep their numbers.
+/// Splits a source into its shebang line, without the `#!`, and its code. The code keeps the line break to preserve
+/// line numbers.
 pub(super) fn split(text: &[u8]) -> Option<(String, &[u8])> {
     let text = text.strip_prefix(b"#!")?;
     let (line, code) = text.split_at(memchr::memchr(b'\n', text)?);
     Some((String::from_utf8_lossy(line).replace(['"', '\''], ""), code))
 }
 
-/// The engine and the options of a first line.
+/// Splits a shebang line into the engine and the options.
 fn words(line: &str) -> (&str, impl Iterator<Item = &str>) {
     let (engine, options) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     (engine, options.split_whitespace())

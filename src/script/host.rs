@@ -1,4 +1,4 @@
-//! What a script needs of its shard.
+//! The interface between a script and the shard or transaction driver that runs it.
 
 use std::io;
 
@@ -9,94 +9,94 @@ use crate::resp::Reply;
 use crate::storage::StorageError;
 use crate::types::{Db, UnixMs};
 
-/// Why a script was ended. The script cannot catch it. What it has written stays, unless it has left its slots.
+/// The reason for aborting a script. The script cannot catch an abort. Its earlier writes persist, except after `Left`.
 #[derive(Debug)]
 pub enum Abort {
-    /// It has used up its steps.
+    /// The script exhausted its step budget.
     Steps,
-    /// It has used up its memory.
+    /// The script exhausted its memory budget.
     Memory,
-    /// The host has ended it, with this error for the client.
+    /// The host aborted the script, with this error for the client.
     Ended(&'static str),
-    /// It needs a slot that it has not declared, and [is to be undone](super::Invocation::is_undoable).
+    /// The script accessed a slot that it has not declared, and [must be undone](super::Invocation::is_undoable).
     Left,
-    /// An error that other replicas would not have.
+    /// A local failure that other replicas would not have.
     Storage(StorageError),
 }
 
-/// Why this process cannot finish a script that other replicas may finish. Its stored data is intact.
+/// A local failure to finish a script that other replicas may finish. The stored data is intact.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
-    /// The system refused a memory mapping.
+    /// The operating system refused a memory mapping.
     #[error(
         "cannot map memory for a Lua interpreter: {0}; raise the server's address space limit (ulimit -v) or free memory"
     )]
     NoAddressSpace(io::Error),
-    /// A logged script has exceeded its CPU time on a replica among others.
+    /// A logged script exceeded its CPU time limit on a replica that has peers.
     #[error("a script took far more CPU time than script-max-steps should allow; the replica restarts without it")]
     CutOff,
 }
 
 impl Fault {
-    /// The fault that an error carries, if any.
+    /// Extracts the fault from a storage error, if it wraps one.
     pub fn of(error: &StorageError) -> Option<&Self> {
         if let StorageError::Io(error) = error { error.get_ref()?.downcast_ref() } else { None }
     }
 
-    /// Words an error for a client whose script is not in the log, so that no replica has to stop.
+    /// Converts a fault to an ordinary error reply. Used for scripts that are not in the log, where no replica has to
+    /// stop.
     pub fn to_reply(error: CommandError) -> CommandError {
         let fault = if let CommandError::Storage(error) = &error { Self::of(error) } else { None };
         fault.map(|fault| CommandError::Text(format!("ERR {fault}"))).unwrap_or(error)
     }
 }
 
-/// In the log, a fault stops the replica like an I/O error that is not damage.
+/// In a logged script, a fault stops the replica like an I/O error that does not indicate corruption.
 impl From<Fault> for StorageError {
     fn from(fault: Fault) -> Self {
         Self::Io(io::Error::other(fault))
     }
 }
 
-/// Returns true when a client's text has taken too long to load. A text that was accepted once must never be late.
+/// Returns true once a client's script has taken too long to load. It must never return true for a script that was
+/// already accepted.
 pub type IsLate<'l> = &'l dyn Fn() -> bool;
 
-/// The circumstances of a call.
+/// The inputs of a call besides its request.
 #[derive(Clone, Copy)]
 pub struct Environment<'e> {
-    /// The selected database.
     pub db: Db,
-    /// The time, which does not advance.
+    /// The current time, which is frozen for the duration of the call.
     pub now: UnixMs,
-    /// What TIME adds to it, so that scripts of one millisecond differ.
+    /// Microseconds that TIME adds to `now`, so that scripts in the same millisecond see different times.
     pub micros: u64,
     /// The seed of `math.random`.
     pub seed: u64,
-    /// Decides prices and the interpreter's behaviour. Commands of a later feature level are unknown.
+    /// Determines step costs and the interpreter's behavior. Commands of a later feature level are treated as unknown.
     pub level: Level,
-    /// Settings.
     pub shared: Shared,
     /// The keyspaces that were at their `maxmemory` on the leader.
     pub full_keyspaces: &'e FullKeyspaces,
 }
 
-/// Something for statistics, MONITOR or ACL LOG.
+/// An event to report to the statistics, MONITOR or ACL LOG.
 pub enum Event<'e> {
-    /// A command was executed in a database; the flag says that it failed.
+    /// A command was executed in a database. The flag is true if it failed.
     Executed(&'static CommandSpec, Db, &'e [&'e [u8]], bool),
-    /// A command was refused.
+    /// A command was rejected before execution.
     Rejected(&'static CommandSpec),
     /// The user with this name lacks a permission.
     Denied(&'e [u8], &'e Denial),
-    /// The error of a command that did not become the script's own.
+    /// A command returned an error that did not become the script's own error.
     Error(&'e str),
 }
 
 /// Executes the commands of a script.
 pub trait Host {
-    /// Executes a read, a write, PUBLISH or SPUBLISH. The arguments and the permissions are checked.
+    /// Executes a read, a write, PUBLISH or SPUBLISH. The caller has already checked the arity and the permissions.
     ///
     /// # Errors
-    /// When the script must end.
+    /// Fails if the script must be aborted.
     fn execute(
         &mut self,
         spec: &'static CommandSpec,
@@ -105,10 +105,11 @@ pub trait Host {
         reply: &mut Reply<'_>,
     ) -> Result<CommandOutcome, Abort>;
 
-    /// Whether the shard's writes wait for this script, rather than one client.
+    /// Returns whether this script blocks the shard's writes, rather than just one client.
     fn is_urgent(&self) -> bool;
 
-    /// Whether its commands wait for shards, and so for the scripts that run there.
+    /// Returns whether the script's commands wait for shards, and therefore for the scripts running there. True for the
+    /// transaction driver.
     fn waits_for_shards(&self) -> bool {
         false
     }
@@ -116,12 +117,11 @@ pub trait Host {
     /// Tracks a key that is about to be read, for the [client's cache](super::Invocation::tracker).
     fn track(&mut self, _tracker: u64, _key: &[u8]) {}
 
-    /// Takes note of an event.
     fn note(&mut self, event: Event<'_>);
 
-    /// Is called again and again while a script runs long.
+    /// Called periodically while a long script runs.
     ///
     /// # Errors
-    /// When the script must end.
+    /// Fails if the script must be aborted.
     fn poll(&mut self) -> Result<(), Abort>;
 }

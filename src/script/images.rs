@@ -1,4 +1,4 @@
-//! A bounded cache of compiled texts.
+//! A bounded cache of interpreter images, one per compiled script or library.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::limits::IMAGES_MAX_BYTES;
 
 type Key = (SourceId, Edition);
 
-/// Images of one interpreter.
+/// The images of one interpreter.
 pub(super) struct Images {
     by_key: BTreeMap<Key, Image>,
     bytes: usize,
@@ -24,10 +24,10 @@ impl Images {
         self.by_key.get(key)
     }
 
-    /// Adds an image, even one that exceeds the bound by itself, and evicts others to make room.
+    /// Adds an image, evicting others to make room. It is added even if it exceeds the limit by itself.
     pub(super) fn insert(&mut self, key: Key, image: Image) {
         self.remove(&key);
-        // The neighbour of a digest is as good as a random choice.
+        // Keys are digests, so evicting the next key amounts to random eviction.
         while self.bytes + image.bytes() > self.max_bytes
             && let Some((&neighbour, _)) = self.by_key.range(key..).chain(&self.by_key).next()
         {
@@ -37,7 +37,8 @@ impl Images {
         self.by_key.insert(key, image);
     }
 
-    /// Evicts the images of libraries that were deleted or replaced. A small cache keeps them, since a replay may call them.
+    /// Evicts the images of deleted or replaced libraries. They are kept while the cache is small, because a replay may
+    /// still call them.
     pub(super) fn evict_unloaded(&mut self) {
         if self.bytes > IMAGES_MAX_BYTES {
             self.by_key.retain(|(id, _), _| Source::find(id).is_some_and(|source| source.is_loaded()));

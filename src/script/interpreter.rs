@@ -1,4 +1,4 @@
-//! Compiles texts into images, and runs calls on them.
+//! Compiles scripts into images, and runs calls on those images.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,24 +27,25 @@ use crate::limits::{
 use crate::resp::{Protocol, Reply};
 use crate::storage::StorageError;
 
-/// The stack of an image: the globals, the handler of errors, and the script or a library's functions.
+/// The stack slots of an image: the globals, the error handler, and the script or the table of a library's functions.
 const GLOBALS: i32 = 1;
 const HANDLER: i32 = 2;
 const CODE: i32 = 3;
 
-/// Parsed permissions that an interpreter keeps.
+/// The maximum number of parsed permission sets that an interpreter caches.
 const PERMISSIONS_MAX: usize = 64;
 
-/// Interpreters that nobody uses now. Any of them gives the same result.
+/// The pool of idle interpreters. They are interchangeable: each gives the same result.
 static IDLE: Mutex<Vec<Interpreter>> = Mutex::new(Vec::new());
 
-/// A script of this size compiles within milliseconds.
+/// A script of up to this size compiles within milliseconds.
 const QUICK_TEXT_MAX_BYTES: usize = 64 << 10;
 
-/// The budget in which a client's text has to load.
+/// The budget for loading a script or library that a client sends.
 const LOAD: Budget = Budget { steps: SCRIPT_LOAD_MAX_STEPS, memory_bytes: SCRIPT_LOAD_MAX_BYTES };
 
-/// The budget for loading a text that was accepted before. The first edition may have accepted it, with slightly other costs.
+/// Returns the budget for recompiling a source that was already accepted. The second edition gets a larger one, because
+/// the source may have been accepted under the first edition's slightly different costs.
 fn reload_budget(edition: Edition) -> Budget {
     match edition {
         Edition::First => LOAD,
@@ -54,7 +55,7 @@ fn reload_budget(edition: Edition) -> Budget {
 
 struct Interpreter {
     vm: Vm,
-    /// The images of scripts, and those of libraries.
+    /// The image caches for scripts and for libraries.
     images: [Images; 2],
     permissions: BTreeMap<Vec<u8>, Arc<Permissions>>,
 }
@@ -80,7 +81,7 @@ fn with_interpreter<T>(work: impl FnOnce(&mut Interpreter) -> Result<T, CommandE
     result
 }
 
-/// Checks a text. Returns the functions of a library.
+/// Compiles a source to validate it. For a library, returns its functions.
 pub(super) fn compile(
     source: &Source,
     (is_library, level): (bool, Level),
@@ -89,7 +90,7 @@ pub(super) fn compile(
     let edition = Edition::of(level);
     with_interpreter(|interpreter| {
         let (image, functions) = interpreter.compile(source, is_library, (LOAD, edition), is_late)?;
-        // Calls will most likely have the newest level, and the image of another edition would only take room.
+        // Calls will most likely use the newest feature level, so an image of another edition is not worth caching.
         if edition == Edition::of(Level::newest()) {
             interpreter.images[usize::from(is_library)].insert((source.id, edition), image);
         }
@@ -101,7 +102,7 @@ pub(super) fn compile(
 /// Runs the script of a request that ends with an [`Invocation`].
 ///
 /// # Errors
-/// The script's error. Unlike a command, a script that fails may have written.
+/// Returns the script's error. Unlike a command, a failed script may have changed data.
 pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, reply: &mut Reply<'_>) -> CommandResult {
     let (invocation, request) = Invocation::split(args).ok_or(CommandError::Static("ERR the script is not named"))?;
     if !invocation.refusal.is_empty() {
@@ -116,7 +117,8 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
             let missing = || StorageError::Corrupt { what: "script", detail: "its text is missing".to_owned() };
             let source = Source::find(&key.0).ok_or_else(missing)?;
             let mut compile = || interpreter.compile(&source, is_library, (reload_budget(edition), edition), &|| false);
-            // No host is polled meanwhile, and loading a library runs its code.
+            // Compiling does not poll the host, and loading a library runs its code, so slow cases must use
+            // `block_in_place`.
             let is_slow = is_library || source.text.len() > QUICK_TEXT_MAX_BYTES;
             let (image, _) = if is_slow { crate::runtime::block_in_place(compile) } else { compile() }?;
             if is_library {
@@ -135,7 +137,8 @@ pub fn run(args: &[&[u8]], environment: Environment<'_>, host: &mut dyn Host, re
         });
         let mut commands = context.commands.expect("it was given above").into_inner();
         let has_left = commands.has_left || matches!(result, Err(Abort::Left));
-        // A call that stays but exceeds a limit of transactions would otherwise go to the driver, and fail there, forever.
+        // Record failed calls on the driver too. Otherwise a script that stays in its slots but exceeds a transaction
+        // limit would be sent to the driver, and fail there, forever.
         if invocation.is_undoable && !keys.is_empty() && (has_left || is_driven || result.is_ok()) {
             HabitKey::new(&invocation, keys).note(has_left);
         }
@@ -174,7 +177,7 @@ impl Interpreter {
             } else {
                 load_script(lua, code)?
             }
-            // Else each call would begin with the same work of the collector.
+            // Collect now, or every call would start by repeating the same collection.
             lua.collect_garbage();
             Ok(())
         });
@@ -227,7 +230,7 @@ fn load_library(lua: Lua<'_>, code: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// Leaves the result or the error on the stack.
+/// Calls the script or function, leaving its result or error on the stack.
 fn call(
     lua: Lua<'_>,
     invocation: &Invocation<'_>,
@@ -236,7 +239,8 @@ fn call(
 ) -> Result<(), Raise> {
     let is_function = invocation.kind.is_function();
     if is_function && lua.is_redis_8() {
-        // The numbers are those of the first edition, and what a library registers may depend on the version.
+        // Look up by name: function numbers come from the first edition, and a library may register other functions
+        // depending on the Redis version.
         lua.field(CODE, &String::from_utf8_lossy(name).to_ascii_lowercase());
     } else if is_function {
         lua.element(CODE, invocation.function);
@@ -263,14 +267,14 @@ fn answer(lua: Lua<'_>, reply: &mut Reply<'_>) -> Result<(), String> {
         .map_err(|_| "ERR the script's result cannot be answered".to_owned())
 }
 
-/// The handler of errors: notes where the script was.
+/// The Lua error handler. Records the source position of the error.
 fn locate(lua: Lua<'_>) -> Returned {
     let position = lua.position().map(|(name, line)| format!(", on {}:{line}.", String::from_utf8_lossy(name)));
     lua.context().error_position.set(position.unwrap_or_default());
     Ok(1)
 }
 
-/// The reply for the error on the stack.
+/// Formats the error on top of the stack as an error reply.
 fn describe(lua: Lua<'_>, name: &[u8]) -> String {
     let text = error_of(lua, lua.top()).unwrap_or_else(|| match lua.type_of(-1) {
         Type::Nil if lua.is_redis_8() => "ERR nil".to_owned(),

@@ -1,16 +1,16 @@
-//! The last argument of a request for a script, on the bus and in the log.
+//! The invocation: an extra last argument of a script request, on the bus and in the log.
 //!
-//! The node of the client appends it. It has all that this node has decided, so that replicas need no catalog, no users and no
-//! settings. The request before it has the SHA-1 in the place of a script's text.
+//! The client's node appends it. It carries all of that node's decisions, so replicas need no script cache, users or
+//! settings. In the arguments before it, a script's source is replaced by its SHA-1.
 //!
 //! ```text
 //! invocation = kind u8 | flags u8 | source: 32 bytes | function | steps | memory_bytes | user | rules | refusal
 //!              | [info] | [subscriptions] | [renames] | [tracker u64]
-//! kind       = 0 EVAL | 1 EVALSHA | 2 FCALL, and 3 more for the form with _RO; since level 5, 128 more if it is undoable;
-//!              since level 6, 64 more if it has a tracker
+//! kind       = 0 EVAL | 1 EVALSHA | 2 FCALL, plus 3 for the _RO form; since level 5, plus 128 if undoable;
+//!              since level 6, plus 64 if a tracker follows
 //! flags      = 1 read-only | 2 over maxmemory | 4 DEBUG is allowed | 8 keys of any slot
-//!            | 16 full keyspaces refuse writes | 32 it has info | 64 it has subscriptions | 128 it has renames;
-//!              these four since level 5
+//!            | 16 full keyspaces reject writes | 32 has info | 64 has subscriptions | 128 has renames;
+//!              the last four since level 5
 //! function, steps, memory_bytes = varint
 //! user, rules, refusal, info, subscriptions, renames = length varint | bytes
 //! ```
@@ -19,101 +19,97 @@ use super::source::SourceId;
 use crate::codec::{DecodeError, Reader, push_sized, push_varint};
 use crate::command::{CommandSpec, Flags, SCRIPT_CALLS};
 
-/// The bit of [`Invocation::is_undoable`], beside the kind.
+/// The bit of the kind byte that encodes [`Invocation::is_undoable`].
 const UNDOABLE: u8 = 128;
-/// The bit that announces [`Invocation::tracker`].
+/// The bit of the kind byte that indicates an [`Invocation::tracker`].
 const TRACKED: u8 = 64;
 
-/// What a call may use.
+/// The resource limits of a call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Budget {
-    /// An instruction of Lua is one step. Other work is converted.
+    /// One Lua instruction costs one step. Other work is converted to steps.
     pub steps: u64,
-    /// Memory of the interpreter.
+    /// The limit on the interpreter's memory.
     pub memory_bytes: usize,
 }
 
-/// One of the six commands that call a script.
+/// One of the six commands that call a script, as an index into `SCRIPT_CALLS`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kind(u8);
 
 impl Kind {
     const FORMS: u8 = 3;
 
-    /// The kind of a command that calls a script.
     pub fn of(spec: &CommandSpec) -> Self {
         Self(SCRIPT_CALLS.iter().position(|other| std::ptr::eq(other, spec)).expect("it calls a script") as u8)
     }
 
-    /// Its declaration.
     pub fn spec(self) -> &'static CommandSpec {
         &SCRIPT_CALLS[usize::from(self.0)]
     }
 
-    /// Whether the client sends the text.
+    /// Returns whether the request contains the script's source, as in EVAL.
     pub fn has_text(self) -> bool {
         self.0.is_multiple_of(Self::FORMS)
     }
 
-    /// Whether it calls a function.
     pub fn is_function(self) -> bool {
         self.0 % Self::FORMS == 2
     }
 
-    /// The form with `_RO`.
+    /// Returns the `_RO` form.
     #[must_use]
     pub fn read_only(self) -> Self {
         Self(self.0 % Self::FORMS + Self::FORMS)
     }
 
-    /// The form without `_RO`.
+    /// Returns the form without `_RO`.
     #[must_use]
     pub fn writing(self) -> Self {
         Self(self.0 % Self::FORMS)
     }
 }
 
-/// A call of a script.
+/// The parameters of one script call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Invocation<'a> {
-    /// The command that the client has sent.
     pub kind: Kind,
-    /// Writes are refused.
+    /// Writes are rejected.
     pub is_read_only: bool,
-    /// Commands that need memory are refused, until the script has written.
+    /// Commands that need memory are rejected, unless the script has already written.
     pub is_over_memory: bool,
-    /// `DEBUG SET-DISABLE-DENY-SCRIPTS` is on.
+    /// The script may call DEBUG, because `DEBUG SET-DISABLE-DENY-SCRIPTS` is on.
     pub may_debug: bool,
-    /// The shard has all keys, and the script may use them.
+    /// All keys are available, and the script may access any of them.
     pub may_cross_slots: bool,
-    /// It may use the slots of its declared keys. Unless it may cross slots, any other ends it, and its request is handed back.
+    /// The script may access the slots of its declared keys. Unless `may_cross_slots` is set, accessing any other slot
+    /// aborts the script, and its request is undone and handed back.
     pub is_undoable: bool,
-    /// Commands that add to a full keyspace are refused, until the script has removed data.
+    /// Commands that add to a full keyspace are rejected, unless the script has already removed data.
     pub obeys_keyspace_limits: bool,
-    /// The text.
     pub source: SourceId,
-    /// The number of the function in its library, from 1.
+    /// The function's 1-based number in its library.
     pub function: usize,
-    /// What it may use.
     pub budget: Budget,
-    /// The name of a user with restrictions.
+    /// The name of the calling user, if that user has restrictions.
     pub user: &'a [u8],
-    /// That user's permissions; empty for all.
+    /// The user's ACL rules. Empty means unrestricted.
     pub rules: &'a [u8],
-    /// If not empty, nothing runs and this error is the reply. A transaction needs a reply for each command.
+    /// If not empty, the script does not run and this error is the reply. It exists because a transaction needs a reply
+    /// for each command.
     pub refusal: &'a [u8],
-    /// The sections of INFO that it may ask for, from the client's node.
+    /// The INFO sections that the script may request, as generated on the client's node.
     pub info: Option<&'a [u8]>,
-    /// That node's encoded [`Subscriptions`](super::Subscriptions), if it may call PUBSUB.
+    /// The encoded [`Subscriptions`](super::Subscriptions) of the client's node, if the script may need them for PUBSUB
+    /// or PUBLISH.
     pub subscriptions: Option<&'a [u8]>,
-    /// That node's encoded [`Renames`](crate::command::renames::Renames), if it has any.
+    /// The encoded [`Renames`](crate::command::renames::Renames) of the client's node, if it has any.
     pub renames: Option<&'a [u8]>,
-    /// The ID under which the keys that it reads are tracked, if its client caches the reply.
+    /// The ID under which the keys that the script reads are tracked for client-side caching.
     pub tracker: Option<u64>,
 }
 
 impl<'a> Invocation<'a> {
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         let flags = u8::from(self.is_read_only)
             | u8::from(self.is_over_memory) << 1
@@ -140,7 +136,7 @@ impl<'a> Invocation<'a> {
         out
     }
 
-    /// Splits the invocation off a request.
+    /// Decodes a request's last argument as an invocation, and returns it with the other arguments.
     pub fn split<'r>(args: &'r [&'a [u8]]) -> Option<(Self, &'r [&'a [u8]])> {
         let (last, request @ [_, _, _, ..]) = args.split_last()? else { return None };
         Some((Self::decode(&mut Reader::new(last, "invocation")).ok()?, request))
@@ -174,7 +170,7 @@ impl<'a> Invocation<'a> {
     }
 }
 
-/// The command that a client has sent, and the arguments without an invocation.
+/// Returns the command that the client sent, and its arguments without the invocation.
 #[inline]
 pub fn as_sent<'r, 'a>(spec: &'static CommandSpec, args: &'r [&'a [u8]]) -> (&'static CommandSpec, &'r [&'a [u8]]) {
     let split = spec.flags.has(Flags::SCRIPT).then(|| Invocation::split(args)).flatten();

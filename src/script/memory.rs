@@ -1,9 +1,11 @@
-//! The bound on the memory of all running scripts of a process.
+//! The shared memory limit for all running scripts of a process.
 //!
-//! Each call has a small allowance, and takes what it needs beyond that from a shared pool. When the pool has too little, the
-//! call waits to become the one *exclusive* call, which only its own budget bounds.
+//! Each call has a small allowance, and claims any further memory from a shared pool. If the pool has too little left,
+//! the call waits until it has enough, or until the call can become the single *exclusive* call, which is limited only
+//! by its own budget.
 //!
-//! The exclusive call never waits, so there is no deadlock. A call is only ever delayed, never ended, so replicas agree.
+//! The exclusive call never waits, so there is no deadlock. The limit only delays calls and never aborts one, so all
+//! replicas get the same result.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -15,19 +17,19 @@ use super::host::Abort;
 use crate::limits::{SCRIPT_ALLOWANCE_BYTES, SCRIPT_POOL_BYTES, SCRIPT_POOL_FOR_READS_BYTES};
 use crate::runtime::block_in_place;
 
-/// Claims grow in these units.
+/// Claims are rounded up to a multiple of this.
 const UNIT_BYTES: usize = 1 << 20;
-/// How often a waiting call asks its host whether it was killed.
+/// How often a waiting call polls its host to check whether it was killed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static POOL: Pool = Pool::new();
-/// For calls that wait for shards. A shard's script must never wait for their memory.
+/// A separate pool for calls that wait for shards, because a script on a shard must never wait for their memory.
 static POOL_ACROSS_SHARDS: Pool = Pool::new();
 
-/// Returns an error when the call has to end.
+/// Returns an error if the call must be aborted.
 pub(super) type Poll<'p> = &'p mut dyn FnMut() -> Result<(), Abort>;
 
-/// A place in the queue: whether the call only reads, and its number. The least is first.
+/// A position in the wait queue: `(is not urgent, sequence number)`. The smallest ticket goes first.
 type Ticket = (bool, u64);
 
 struct Pool {
@@ -49,13 +51,13 @@ impl Pool {
     }
 }
 
-/// The memory of one call. It goes back to the pool when the claim is dropped.
+/// The memory claimed by one call. Dropping the claim returns it to the pool.
 pub(super) struct Claim {
     pool: &'static Pool,
-    /// Writes wait for the call: it gets more of the pool, and waits ahead of reads.
+    /// The call blocks writes, so it may use more of the pool and is queued ahead of reads.
     is_urgent: bool,
     heap_bytes: Cell<usize>,
-    /// The largest buffer outside of the heap so far.
+    /// The size of the largest buffer outside the Lua heap so far.
     buffer_bytes: Cell<usize>,
     pooled_bytes: Cell<usize>,
     is_exclusive: Cell<bool>,
@@ -72,22 +74,22 @@ impl Claim {
         Self { pool, is_urgent, heap_bytes, buffer_bytes, pooled_bytes, is_exclusive, ticket }
     }
 
-    /// The claim of a call that waits for shards.
+    /// Creates a claim for a call that waits for shards.
     pub(super) fn across_shards() -> Self {
         Self::on(&POOL_ACROSS_SHARDS, false)
     }
 
-    /// Whether the call will not have to wait again, whatever it takes.
+    /// Returns whether this is the exclusive call, which never waits for memory.
     pub(super) fn is_exclusive(&self) -> bool {
         self.is_exclusive.get()
     }
 
-    /// Waits until the heap may have this size.
+    /// Blocks until the Lua heap may grow to `bytes`.
     pub(super) fn cover_heap(&self, bytes: usize, poll: Poll<'_>) -> Result<(), Abort> {
         self.cover(&self.heap_bytes, bytes, poll)
     }
 
-    /// Waits until a buffer may have this size.
+    /// Blocks until a buffer may grow to `bytes`.
     #[inline]
     pub(super) fn cover_buffer(&self, bytes: usize, poll: Poll<'_>) -> Result<(), Abort> {
         self.cover(&self.buffer_bytes, bytes, poll)
@@ -162,7 +164,7 @@ mod tests {
 
     const LARGE_BYTES: usize = 2 * SCRIPT_POOL_BYTES;
 
-    /// A claim that got so many bytes without waiting.
+    /// Returns a claim on `bytes`, or `None` if it would have to wait.
     fn granted(pool: &'static Pool, is_urgent: bool, bytes: usize) -> Option<Claim> {
         let claim = Claim::on(pool, is_urgent);
         claim.cover_heap(bytes, &mut || Err(Abort::Ended("it waits"))).is_ok().then_some(claim)

@@ -1,12 +1,34 @@
 //! Lua scripts and functions.
 //!
-//! The dispatcher finds the [`Program`] of a request in the [`Catalog`], and appends an [`Invocation`] to the request. A shard
-//! gives both to [`run`], with a [`Host`] that executes the script's commands. `docs/internals/scripts.md` has the reasons.
+//! A script that may write is a single command in a log entry. Every replica runs it, and so does every replay, so it
+//! must behave identically everywhere, even if it never terminates. `docs/internals/scripts.md` describes the design in
+//! full.
+//!
+//! # A call
+//! On the client's node, the dispatcher finds the request's [`Program`] in the [`Catalog`] or the function libraries.
+//! It appends an [`Invocation`] to the request, with the source's digest, the budgets, the user's permissions and
+//! everything else that depends on that node.
+//!
+//! A shard or the transaction driver passes the request to [`run`], together with a [`Host`]. `run` restores the
+//! script's *image*, a copy of the Lua heap taken after compilation (`vm`), and runs the script on it with the
+//! sandboxed `libraries`. `commands` checks each `redis.call`, and the host executes it with the command's normal
+//! handler.
+//!
+//! `analysis`, `usage` and `habits` predict what a script will do, so that the dispatcher can route it and prepare its
+//! inputs.
 //!
 //! # Invariants
-//! - A call depends on its text, its request, the time, the seed and the replies of its host, and on nothing else.
-//! - That includes the step at which a budget ends it. So the price of a step, and the contents of an image, change only with
-//!   a feature level, and the old behaviour stays for the entries of earlier levels.
+//! - No Lua state outlives a call. A call depends only on its source, its request, its `Environment` and the host's
+//!   replies. The time and the random seed are inputs, never read from the system.
+//! - Budgets count steps, not time, so all replicas abort a script at the same point.
+//! - Step costs and the contents of an image therefore change only with a new feature level, and entries of earlier
+//!   levels keep the old behavior.
+//! - All running scripts share one memory limit (`memory`). A script may wait for memory, but that limit never aborts
+//!   it.
+//!
+//! # Caveats
+//! Unlike a command, a script that fails keeps its earlier writes. The exception is a script that leaves the slots of
+//! its declared keys, which is undone and run again by the driver (`docs/internals/cross-shard.md`).
 
 mod analysis;
 mod catalog;

@@ -1,7 +1,7 @@
-//! INFO, PUBSUB, WAIT and WAITAOF in a script, from level 5 on.
+//! INFO, PUBSUB, WAIT and WAITAOF in scripts, from feature level 5 on.
 //!
-//! Each replica has its own statistics and subscribers. So the client's node puts its own into the
-//! [`Invocation`](super::Invocation), and all replicas answer from there.
+//! Statistics and subscribers differ between replicas. So the client's node copies its own into the
+//! [`Invocation`](super::Invocation), and all replicas reply from that copy.
 //!
 //! ```text
 //! subscriptions = patterns varint | channels | shard channels | [patterns, encoded as channels; since level 6]
@@ -25,27 +25,25 @@ const TOO_MANY_CHANNELS: CommandError = CommandError::Static(
     "ERR too many channels have subscribers: PUBSUB in a script knows only those that are passed in KEYS or ARGV",
 );
 
-/// The subscribers of a node's channels.
+/// The subscriber counts of a node's channels.
 #[derive(Default)]
 pub struct Channels {
-    /// Channels that are not named have no subscribers.
+    /// If true, channels that are not listed have no subscribers.
     pub is_complete: bool,
-    /// By the channel's name.
     pub subscribers: BTreeMap<Vec<u8>, usize>,
 }
 
-/// What PUBSUB tells.
+/// The data that PUBSUB and PUBLISH report.
 pub struct Subscriptions {
     /// The number of patterns.
     pub patterns: usize,
     /// The ordinary channels and the shard channels.
     pub channels: [Channels; 2],
-    /// The subscribers of patterns, if PUBLISH is to count its receivers.
+    /// The subscriber counts of patterns. Present only if PUBLISH must count its receivers.
     pub of_patterns: Option<Channels>,
 }
 
 impl Subscriptions {
-    /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         push_varint(&mut out, self.patterns as u64);
@@ -70,7 +68,7 @@ impl Subscriptions {
         })
     }
 
-    /// The reply of PUBLISH or SPUBLISH, if it was prepared.
+    /// Returns the reply to PUBLISH or SPUBLISH, or `None` if the counts were not included.
     pub(super) fn receivers(&self, is_sharded: bool, channel: &[u8]) -> Option<usize> {
         let patterns = self.of_patterns.as_ref()?.subscribers.iter();
         let matching = patterns.filter(|(pattern, _)| !is_sharded && Pattern::new(pattern, false).matches(channel));
@@ -137,7 +135,8 @@ pub(super) fn info(prepared: Option<&[u8]>, names: &[&[u8]], reply: &mut Reply<'
     Ok(())
 }
 
-/// `WAIT numreplicas timeout` and `WAITAOF numlocal numreplicas timeout`. A script cannot wait, and knows of no other replica.
+/// `WAIT numreplicas timeout` and `WAITAOF numlocal numreplicas timeout`. A script cannot block, so these only validate
+/// their arguments and report zero.
 pub(super) fn wait(now: UnixMs, args: &[&[u8]], reply: &mut Reply<'_>) -> CommandResult {
     let refuse = |text| Err(CommandError::Static(text));
     let (first, is_aof) = (parse_i64(args[1]).ok_or(NOT_INTEGER)?, args.len() > 3);

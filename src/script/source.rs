@@ -1,7 +1,7 @@
-//! The texts of scripts and libraries, found by their digests.
+//! The sources of scripts and libraries, interned by digest.
 //!
-//! A call names its text by SHA-256. Clients name scripts by SHA-1, of which collisions can be made: with those, replicas
-//! would run different code.
+//! An invocation identifies its source by SHA-256. The SHA-1 that clients use is not enough, because a crafted
+//! collision could make replicas run different code.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -13,28 +13,26 @@ use sha2::{Digest, Sha256};
 use super::header::name_of_library;
 use super::usage::Usage;
 
-/// The SHA-256 of a text.
+/// The SHA-256 of a source.
 pub type SourceId = [u8; 32];
 /// A SHA-1 in lower-case hexadecimal digits.
 pub type Sha1 = [u8; 40];
 
-/// All texts that anybody in this process holds.
+/// All sources that are referenced in this process.
 static SOURCES: RwLock<BTreeMap<SourceId, Weak<Source>>> = RwLock::new(BTreeMap::new());
 
-/// The text of a script or a library. The process has each only once.
+/// The source of a script or library. Each distinct text is stored once per process.
 #[derive(Debug)]
 pub struct Source {
-    /// Its digest.
     pub id: SourceId,
-    /// The text.
     pub text: Arc<[u8]>,
     usage: OnceLock<Usage>,
-    /// Each loaded library with this text holds a clone.
+    /// Each loaded library with this source holds a clone.
     loads: Arc<()>,
 }
 
 impl Source {
-    /// Registers a text for as long as it is referenced.
+    /// Interns a text. It stays registered while it is referenced.
     pub fn of(text: &[u8]) -> Arc<Self> {
         let id: SourceId = Sha256::digest(text).into();
         let mut sources = SOURCES.write();
@@ -46,32 +44,33 @@ impl Source {
         })
     }
 
-    /// The text with a digest, if it is still referenced.
+    /// Looks up a source by digest. Returns `None` if it is no longer referenced.
     pub fn find(id: &SourceId) -> Option<Arc<Self>> {
         SOURCES.read().get(id)?.upgrade()
     }
 
-    /// What it may need of the server.
+    /// Returns the server features that the source may use, computed on first access.
     pub fn usage(&self) -> &Usage {
         self.usage.get_or_init(|| Usage::of(&self.text))
     }
 
-    /// Whether its first line is that of a function library. A shard's state depends on the answer.
+    /// Returns whether the first line declares a function library. A shard's replicated state depends on the result.
     pub fn is_library(&self) -> bool {
         name_of_library(&self.text).is_ok()
     }
 
-    /// Marks the text as that of a loaded library, for as long as the result is held.
+    /// Marks the source as belonging to a loaded library, until the returned guard is dropped.
     pub(super) fn mark_loaded(&self) -> Arc<()> {
         Arc::clone(&self.loads)
     }
 
-    /// Whether a loaded library has this text. Shards keep the text of a deleted one for longer.
+    /// Returns whether a loaded library has this source. Shards keep the source of a deleted library for a while, so a
+    /// source can exist without being loaded.
     pub(super) fn is_loaded(&self) -> bool {
         Arc::strong_count(&self.loads) > 1
     }
 
-    /// The memory that it takes, with its places in tables.
+    /// Returns the memory used, including an allowance for table entries.
     pub fn bytes(&self) -> usize {
         const OVERHEAD_BYTES: usize = 512;
         self.text.len() + OVERHEAD_BYTES
@@ -81,7 +80,7 @@ impl Source {
 impl Drop for Source {
     fn drop(&mut self) {
         let mut sources = SOURCES.write();
-        // The same text may have been registered again.
+        // The same text may have been interned again in the meantime.
         if sources.get(&self.id).is_some_and(|known| known.strong_count() == 0) {
             sources.remove(&self.id);
         }

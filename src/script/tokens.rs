@@ -1,8 +1,8 @@
-//! Splits Lua 5.1 text into tokens, without comments, white space and the `#!` line.
+//! A Lua 5.1 tokenizer. It skips comments, whitespace and the shebang line.
 //!
-//! The tokens are exact for a text that compiles and has no NUL byte in a number. Any text is read in linear time.
+//! The tokens are exact for any source that compiles and has no NUL byte in a number. It runs in linear time on any
+//! input.
 
-/// A token of Lua.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Token<'t> {
     /// A name, a keyword, or the digits and letters of a number.
@@ -13,7 +13,7 @@ pub(super) enum Token<'t> {
     Symbol(&'t [u8]),
 }
 
-/// The remaining tokens of a text. A clone looks ahead.
+/// An iterator over tokens. Clone it to look ahead.
 #[derive(Clone)]
 pub(super) struct Tokens<'t>(&'t [u8]);
 
@@ -30,7 +30,7 @@ impl<'t> Tokens<'t> {
         tokens
     }
 
-    /// The next `N` tokens, which are not consumed. Empty symbols follow the end of the text.
+    /// Returns the next `N` tokens without consuming them, padded with empty symbols at the end of the input.
     pub(super) fn peek<const N: usize>(&self) -> [Token<'t>; N] {
         let mut ahead = self.clone();
         std::array::from_fn(|_| ahead.next().unwrap_or(Token::Symbol(b"")))
@@ -44,7 +44,7 @@ impl<'t> Tokens<'t> {
         self.advance(self.0.iter().take_while(|byte| test(byte)).count())
     }
 
-    /// Consumes `[[…]]` or `[==[…]==]`, if the text begins with such a bracket.
+    /// Consumes `[[…]]` or `[==[…]==]` if the input starts with such a bracket, and returns the contents.
     fn long_string(&mut self) -> Option<&'t [u8]> {
         let level = self.0.strip_prefix(b"[")?.iter().take_while(|&&byte| byte == b'=').count();
         self.0 = self.0[1 + level..].strip_prefix(b"[")?;

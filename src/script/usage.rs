@@ -1,7 +1,7 @@
-//! Which commands about the server a text may call, as far as its string literals tell.
+//! Guesses from a script's string literals which server-level commands it may call.
 //!
-//! The client's node prepares the replies of these commands before the script runs. A wrong guess costs time or gives the script an
-//! error, but never makes replicas differ.
+//! The client's node prepares the replies of these commands before the script runs. A wrong guess wastes time or gives
+//! the script an error, but never makes replicas diverge.
 
 use std::collections::BTreeSet;
 
@@ -10,30 +10,31 @@ use super::tokens::{Tokens, is_in_name};
 use crate::command::{CommandSpec, Handler, ServerCommand, find};
 use crate::ordered::IntoTree;
 
-/// Stands for all sections of INFO.
+/// The INFO argument that selects all sections.
 const EVERYTHING: &[u8] = b"everything";
-/// A text that names more sections gets all.
+/// A script that names more INFO sections than this gets all of them.
 const SECTIONS_MAX: usize = 32;
-/// How deep the scan looks into strings, which may hold code for `loadstring` or a command in JSON.
+/// How many levels of nested string literals are scanned. A string may hold code for `loadstring`, or a command in
+/// JSON.
 const NESTING_MAX: usize = 3;
 
-/// What a text may need of the server.
+/// The server features that a script may use.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The sections of INFO that it names.
+    /// The INFO sections that the script names.
     sections: BTreeSet<Vec<u8>>,
-    /// The name of INFO may reach a call through a variable.
+    /// The literal `info` may reach a call through a variable.
     stores_info: bool,
     names_pubsub: bool,
     names_search: bool,
     names_flush: bool,
-    /// It calls commands whose names are not literals.
+    /// The script calls commands whose names are not literals.
     has_variable_commands: bool,
-    /// It may call PUBLISH or SPUBLISH.
+    /// The script may call PUBLISH or SPUBLISH.
     pub may_publish: bool,
-    /// It may use the reply of a PUBLISH or SPUBLISH that it names.
+    /// The script names PUBLISH or SPUBLISH and may use the reply.
     counts_receivers: bool,
-    /// It names a command about all keys.
+    /// The script names a command that operates on all keys.
     pub names_all_keys: bool,
 }
 
@@ -50,7 +51,7 @@ impl Usage {
 
     fn scan(&mut self, text: &[u8], nesting: usize) {
         let (mut tokens, mut before) = (Tokens::of(text), [Symbol(b";"); 2]);
-        // The two tokens before the last dotted name, such as `redis.call`.
+        // `before_name` holds the two tokens before the most recent dotted name, such as `redis.call`.
         let (mut before_name, mut open_tables) = (before, 0);
         while let Some(token) = tokens.next() {
             match token {
@@ -61,7 +62,7 @@ impl Usage {
                         !matches!(tokens.peek(), [String(_), Symbol(b"," | b")")] | [Name(b"function"), _]);
                 }
                 Name(_) if before[1] != Symbol(b".") => before_name = before,
-                // The scan follows only aliases with a name like `rcall`.
+                // `call` is being aliased. The scan can only follow aliases whose names end in `call`, such as `rcall`.
                 Name(b"call" | b"pcall") if !matches!(tokens.peek(), [Symbol(b"(") | String(_)]) => {
                     self.has_variable_commands |= !is_call(before_name[0]);
                 }
@@ -88,7 +89,8 @@ impl Usage {
         self.names_pubsub |= word == b"pubsub" && role != Role::Data;
         if word == b"info" {
             match (role, literal_arguments(behind.clone())) {
-                // An unknown function with variable arguments probably takes a log level.
+                // As the first argument of an unknown function with non-literal arguments, `info` is probably a log
+                // level.
                 (Role::Data, _) | (Role::FirstArgument, None) => {}
                 (Role::Stored, _) => self.stores_info = true,
                 (_, None) => self.sections.extend([EVERYTHING.to_vec()]),
@@ -98,12 +100,12 @@ impl Usage {
         }
     }
 
-    /// Whether a call with these keys and arguments may use the reply of PUBLISH or SPUBLISH.
+    /// Returns whether a call with these keys and arguments may use the reply of PUBLISH or SPUBLISH.
     pub fn may_count_receivers(&self, values: &[&[u8]]) -> bool {
         self.counts_receivers || self.is_passed(values, CommandSpec::is_message)
     }
 
-    /// The sections of INFO that a call with these keys and arguments may ask for.
+    /// Returns the INFO sections that a call with these keys and arguments may request.
     pub fn info_sections(&self, values: &[&[u8]]) -> Vec<&[u8]> {
         if self.is_passed(values, |spec| matches!(spec.handler, Handler::Server(ServerCommand::Info))) {
             vec![EVERYTHING]
@@ -112,18 +114,18 @@ impl Usage {
         }
     }
 
-    /// Whether a call with these keys and arguments may call PUBSUB.
+    /// Returns whether a call with these keys and arguments may run PUBSUB.
     pub fn may_call_pubsub(&self, values: &[&[u8]]) -> bool {
         self.names_pubsub
             || self.is_passed(values, |spec| matches!(spec.handler, Handler::Server(ServerCommand::Pubsub)))
     }
 
-    /// Whether a call with these keys and arguments may call `FT.*`.
+    /// Returns whether a call with these keys and arguments may read a search index.
     pub fn may_search(&self, values: &[&[u8]]) -> bool {
         self.names_search || self.is_passed(values, CommandSpec::reads_indexes)
     }
 
-    /// The same for FLUSHALL and FLUSHDB.
+    /// Returns whether a call with these keys and arguments may run FLUSHALL or FLUSHDB.
     pub fn may_flush(&self, values: &[&[u8]]) -> bool {
         self.names_flush || self.is_passed(values, CommandSpec::is_flush)
     }
@@ -142,7 +144,7 @@ enum Role {
     },
     /// The first argument of another function.
     FirstArgument,
-    /// It is assigned, begins a table, or is passed on by `pcall`. It may become a command.
+    /// Assigned to a variable, first in a table, or passed through `pcall`, so it may become a command name.
     Stored,
     Data,
 }
@@ -163,7 +165,7 @@ fn is_call(token: Token<'_>) -> bool {
     matches!(token, Name(name) if name.ends_with(b"call"))
 }
 
-/// Whether a name behind this token begins a statement.
+/// Returns whether a name that follows this token starts a new statement.
 fn ends_statement(token: Token<'_>, is_in_table: bool) -> bool {
     match token {
         Name(b"return" | b"if" | b"elseif" | b"while" | b"until" | b"and" | b"or" | b"not" | b"in") => false,
@@ -172,7 +174,7 @@ fn ends_statement(token: Token<'_>, is_in_table: bool) -> bool {
     }
 }
 
-/// The remaining arguments of a call, if they are a few string literals of one word each.
+/// Returns the remaining arguments of a call, if they are at most `SECTIONS_MAX` single-word string literals.
 fn literal_arguments(mut tokens: Tokens<'_>) -> Option<Vec<&[u8]>> {
     let mut words = Vec::new();
     loop {

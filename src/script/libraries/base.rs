@@ -1,13 +1,13 @@
-//! Lua's basic functions, `table` and `coroutine`, as far as scripts may have them.
+//! The sandboxed versions of Lua's base functions, `table` and `coroutine`.
 
 use std::ffi::CString;
 
 use crate::script::vm::{GLOBALS, Lua, ORIGINAL, Raise, Returned, Standard, Type, upvalue};
 
 const READ_ONLY: &str = "Attempt to modify a readonly table";
-/// The field by which the metatable of a read-only view is known.
+/// The metatable field that marks a read-only view.
 const MARK: &str = "__kvorum_view";
-/// Most values that Lua lets a C function return.
+/// The maximum number of values that Lua allows a C function to return.
 const RESULTS_MAX: i64 = 8000;
 
 pub(super) fn restrict(lua: Lua<'_>, globals: i32) {
@@ -26,7 +26,7 @@ pub(super) fn restrict(lua: Lua<'_>, globals: i32) {
     }
 }
 
-/// Replaces a read-only view by its table. Any other value stays.
+/// If the value at `at` is a read-only view, replaces it with the underlying table.
 pub(super) fn look_behind_view(lua: Lua<'_>, at: i32) {
     let top = lua.top();
     if lua.type_of(at) == Type::Table && lua.metatable(at) && lua.field(-1, MARK) != Type::Nil {
@@ -36,13 +36,14 @@ pub(super) fn look_behind_view(lua: Lua<'_>, at: i32) {
     lua.truncate(top);
 }
 
-/// Guards a function that only reads its first argument.
+/// Guard that lets a read-only function see the table behind a view in its first argument.
 fn read_behind_view(lua: Lua<'_>) -> Returned {
     look_behind_view(lua, 1);
     ORIGINAL
 }
 
-/// Lua's `next` is bound to it. The table behind a view can be written, so only the iterator gets it.
+/// `pairs`, with Lua's `next` as its upvalue. The table behind a view is writable, so only the iterator may access it,
+/// never the script.
 fn pairs(lua: Lua<'_>) -> Returned {
     if lua.type_of(1) != Type::Table {
         return Err(lua.expected(1, "table"));
@@ -67,7 +68,8 @@ pub(super) fn open_coroutine(lua: Lua<'_>) {
     lua.guard(lua.top(), &[("create", create), ("wrap", create)]);
 }
 
-/// Each coroutine has its own count, so any number of short ones could run without a call of the hook.
+/// Guard for `coroutine.create` and `wrap`. Each coroutine has its own instruction counter, so without a hook on every
+/// instruction, any number of short coroutines could run uncharged.
 fn create(lua: Lua<'_>) -> Returned {
     if lua.type_of(1) != Type::Function || lua.is_built_in(1) {
         return Err(lua.bad_argument(1, "Lua function expected"));
@@ -77,7 +79,7 @@ fn create(lua: Lua<'_>) -> Returned {
     Ok(1)
 }
 
-/// Passes the arguments to the function that is bound to the running native.
+/// Calls the function in the running native's upvalue with the native's arguments, and charges for them.
 fn call_bound(lua: Lua<'_>) -> Returned {
     charge_strings(lua)?;
     lua.push_copy(upvalue(1));
@@ -85,13 +87,14 @@ fn call_bound(lua: Lua<'_>) -> Returned {
     lua.call(lua.top() - 1, Some(1), None).map(|()| 1)
 }
 
-/// Guards a function that reads all its arguments. They may be one large string a thousand times.
+/// Guard that charges for the length of all string arguments, which may repeat one large string a thousand times.
 pub(super) fn charge_strings(lua: Lua<'_>) -> Returned {
     lua.charge((1..=lua.top()).map(|at| 1 + lua.string_length(at)).sum());
     ORIGINAL
 }
 
-/// Replaces the table on top by a read-only view of it. That is for the errors that Redis gives: no change outlives a call.
+/// Replaces the table on top of the stack with a read-only view. This only reproduces Redis's errors. Isolation does
+/// not depend on it, since no change outlives a call.
 pub(super) fn protect(lua: Lua<'_>) {
     let table = lua.top();
     let view = lua.push_table(0, 0);
@@ -105,7 +108,7 @@ pub(super) fn protect(lua: Lua<'_>) {
     lua.replace(table);
 }
 
-/// Makes it an error to read a field that a table lacks.
+/// Makes reading a missing field of the table an error.
 pub(super) fn refuse_missing(lua: Lua<'_>, table: i32) {
     fn missing(lua: Lua<'_>) -> Returned {
         let name = match lua.line(2) {
@@ -121,7 +124,7 @@ pub(super) fn refuse_missing(lua: Lua<'_>, table: i32) {
     lua.set_metatable(table);
 }
 
-/// Whether the metatable of the first argument has a field.
+/// Returns whether the metatable of the first argument has this field.
 fn has_metafield(lua: Lua<'_>, name: &str) -> bool {
     let top = lua.top();
     let has = top > 0 && lua.metatable(1) && lua.field(-1, name) != Type::Nil;
@@ -136,7 +139,7 @@ fn refuse_views(lua: Lua<'_>) -> Returned {
     if !lua.is_redis_8() {
         return Err(READ_ONLY.into());
     }
-    // Redis names no line here.
+    // Redis does not prefix this error with a source position.
     lua.push_bytes(READ_ONLY.as_bytes());
     Err(Raise::Top)
 }
@@ -156,7 +159,7 @@ fn getmetatable(lua: Lua<'_>) -> Returned {
     Ok(1)
 }
 
-/// An address would differ between replicas.
+/// Prints heap offsets instead of addresses, which would differ between replicas.
 fn tostring(lua: Lua<'_>) -> Returned {
     let is_object = matches!(lua.type_of(1), Type::Table | Type::Function | Type::Thread | Type::Null);
     if !is_object || has_metafield(lua, "__tostring") {
@@ -169,7 +172,7 @@ fn tostring(lua: Lua<'_>) -> Returned {
     lua.return_bytes(format!("{}: 0x{:08x}", lua.type_name(1), lua.offset(1)).as_bytes())
 }
 
-/// The error of a command is a table. As in Redis, `pcall` returns its text.
+/// A command error is a table. As in Redis, `pcall` returns its message instead.
 fn pcall(lua: Lua<'_>) -> Returned {
     if lua.top() == 0 {
         return Err(lua.bad_argument(1, "value expected"));
@@ -194,7 +197,7 @@ fn loadstring(lua: Lua<'_>) -> Returned {
     compile(lua, text, lua.bytes(2).unwrap_or(text))
 }
 
-/// The reader runs before the parser does.
+/// Collects all pieces from the reader function before parsing starts.
 fn load(lua: Lua<'_>) -> Returned {
     if lua.is_redis_8() && lua.type_of(1) != Type::Function {
         return Err(lua.expected(1, "function"));
@@ -222,7 +225,8 @@ fn compile(lua: Lua<'_>, text: &[u8], name: &[u8]) -> Returned {
     Ok(2)
 }
 
-/// The pace of the collector stays: a script could make each allocation a whole collection.
+/// `collectgarbage`. Options that tune the collector are ignored, because a script could otherwise force a full
+/// collection on every allocation.
 fn collect(lua: Lua<'_>) -> Returned {
     match lua.bytes(1).unwrap_or(b"collect") {
         b"count" => return lua.return_number(lua.used_kilobytes() as f64),
@@ -238,7 +242,7 @@ fn collect(lua: Lua<'_>) -> Returned {
     lua.return_number(0)
 }
 
-/// The error about an argument that is none of the known words.
+/// Returns the error for an argument that is not a valid option.
 pub(super) fn invalid_option(lua: Lua<'_>, at: i32) -> Raise {
     lua.bad_argument(at, &format!("invalid option '{}'", lua.line(at).unwrap_or_default()))
 }
@@ -247,7 +251,7 @@ fn length(lua: Lua<'_>) -> i64 {
     if lua.type_of(1) == Type::Table { lua.length(1) as i64 } else { 0 }
 }
 
-/// An argument that Lua takes as a C `int`.
+/// Parses an optional argument that Lua reads as a C `int`.
 fn position(lua: Lua<'_>, at: i32, default: i64) -> Result<i64, Raise> {
     let position = lua.optional_integer(at, default)?;
     i32::try_from(position).map(i64::from).map_err(|_| lua.bad_argument(at, "out of range"))
@@ -258,7 +262,7 @@ fn charge_elements(lua: Lua<'_>, elements: i64) -> Returned {
     ORIGINAL
 }
 
-/// Lua's own count overflows (CVE-2025-46817).
+/// Checks the result count, because Lua's own calculation can overflow (CVE-2025-46817).
 fn unpack(lua: Lua<'_>) -> Returned {
     let count = position(lua, 3, length(lua))? - position(lua, 2, 1)?;
     if count >= RESULTS_MAX { Err("too many results to unpack".into()) } else { charge_elements(lua, count) }
@@ -273,7 +277,8 @@ fn remove(lua: Lua<'_>) -> Returned {
     charge_elements(lua, length - position(lua, 2, length)?)
 }
 
-/// No price can be named beforehand: a prepared order makes Lua's quicksort quadratic.
+/// Charges for each comparison. The cost is not known in advance, because crafted input makes Lua's quicksort
+/// quadratic.
 fn sort(lua: Lua<'_>) -> Returned {
     if lua.type_of(2) != Type::Nil {
         return visit(lua);
@@ -283,7 +288,8 @@ fn sort(lua: Lua<'_>) -> Returned {
     walk(lua)
 }
 
-/// Guards a function that calls its second argument again and again. The hook does not see a built-in function.
+/// Guard for a function that repeatedly calls its second argument. A built-in callback is wrapped to charge for each
+/// call, because the hook only counts Lua instructions.
 fn visit(lua: Lua<'_>) -> Returned {
     if lua.is_built_in(2) {
         lua.truncate(2);

@@ -1,4 +1,4 @@
-//! `bit`: operations on numbers as 32 bits with a sign.
+//! The `bit` library: bitwise operations on signed 32-bit integers.
 
 use crate::script::vm::{Lua, Raise, Returned};
 
@@ -23,7 +23,7 @@ pub(super) fn open(lua: Lua<'_>) {
 }
 
 fn bits(lua: Lua<'_>, at: i32) -> Result<i32, Raise> {
-    /// In a sum with 2^52 + 2^51, the low bits of the significand are those of the rounded number, if that is below 2^51.
+    /// 2^52 + 2^51. Adding it to a number below 2^51 leaves the rounded number in the low bits of the significand.
     const BIAS: f64 = 6_755_399_441_055_744.0;
     let number = lua.number_argument(at)?;
     let is_biased = lua.is_redis_8() && !number.is_nan();

@@ -1,4 +1,4 @@
-//! `cjson`. Its strings are bytes and need not be UTF-8, which Rust's libraries for JSON refuse.
+//! The `cjson` library. Rust's JSON crates are unsuitable, because Lua strings need not be valid UTF-8.
 
 mod decode;
 mod decode_first_edition;
@@ -9,7 +9,7 @@ use crate::script::context::{JSON_DEPTH_MAX, JsonOptions};
 use crate::script::vm::{Lua, Native, Raise, Returned, Type, format_number};
 use options::{depth, invalid_numbers, precision, sparse_array, switch};
 
-/// The field of a metatable that makes its table an array, even an empty one.
+/// The metatable field that makes a table encode as an array, even if it is empty.
 const ARRAY_MARK: &str = "__is_cjson_array";
 
 const FUNCTIONS: &[(&str, Native)] = &[
@@ -43,7 +43,7 @@ fn add_constants(lua: Lua<'_>, json: i32) {
     }
 }
 
-/// `cjson.new`: the same functions, bound to settings of their own.
+/// `cjson.new`: returns the same functions, bound to a separate set of settings.
 fn new(lua: Lua<'_>) -> Returned {
     let (instance, json) = (options::add_instance(lua), lua.push_table(0, 16));
     for &(name, native) in FUNCTIONS.iter().chain(FUNCTIONS_SINCE_LEVEL_5) {
@@ -105,7 +105,7 @@ fn write_number(lua: Lua<'_>, options: &JsonOptions, at: i32, out: &mut Vec<u8>)
     Ok(())
 }
 
-/// Bytes, and the letters that stand for them behind a backslash.
+/// The bytes that have a short escape sequence. `LETTERS` has the corresponding characters after the backslash.
 const ESCAPED: &[u8] = b"\"\\/\x08\x0c\n\r\t";
 const LETTERS: &[u8] = b"\"\\/bfnrt";
 
@@ -131,7 +131,7 @@ fn write_string(lua: Lua<'_>, at: i32, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// The number of a table's pairs, and its highest key if all keys are positive integers.
+/// Returns a table's number of entries, and its highest key if all keys are positive integers.
 pub(super) fn shape(lua: Lua<'_>, table: i32) -> Result<(usize, Option<usize>), Raise> {
     let (mut count, mut highest) = (0, Some(0));
     lua.each_pair(table, |key, _| {

@@ -1,4 +1,5 @@
-//! `math`, with random numbers from the call's seed and with functions that do not depend on the machine's C library.
+//! The `math` library. Random numbers come from the call's seed, and transcendental functions from `libm` instead of
+//! the platform's C library.
 
 use super::base::charge_strings;
 use crate::script::vm::{Lua, Raise, Returned, Standard};
@@ -16,14 +17,14 @@ pub(super) fn open(lua: Lua<'_>) {
     lua.guard(math, &[("min", charge_strings), ("max", charge_strings)]);
 }
 
-/// POSIX's `lrand48`. Redis has it too, so a script that sets the seed gets the same numbers from both.
+/// POSIX's `lrand48`, as in Redis, so a script that sets the seed gets the same numbers on both servers.
 fn next_random(lua: Lua<'_>) -> i32 {
     let state = &lua.context().random_state;
     state.update(|state| state.wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) % (1 << 48));
     (state.get() >> 17) as i32
 }
 
-/// Redis takes a bound as a C `int`.
+/// Reads a bound of `math.random`, which Redis converts to a C `int`.
 fn bound(lua: Lua<'_>, at: i32) -> Result<f64, Raise> {
     let number = lua.number_argument(at)?;
     Ok(if lua.is_redis_8() { f64::from(lua.integer_of(number) as i32) } else { number.trunc() })

@@ -1,7 +1,7 @@
-//! The globals of a script.
+//! The global environment of scripts.
 //!
-//! A script gets no files, no real clock, no debugger, no bytecode and no finalisers. A function whose work depends on its
-//! arguments takes that work from the budget.
+//! Scripts have no access to files, the real clock, the debug library, bytecode or finalizers. A function whose work
+//! depends on its arguments charges that work to the step budget.
 
 mod base;
 mod bit;
@@ -22,7 +22,7 @@ use base::protect;
 /// Pushes a library's table.
 type Open = fn(Lua<'_>);
 
-/// Each call copies the image, so it has only those of these that its text can name.
+/// Libraries that are included in an image only if its source may reference them, because each call copies the image.
 const OPTIONAL: &[(&str, Open)] = &[
     ("table", base::open_table),
     ("coroutine", base::open_coroutine),
@@ -33,7 +33,8 @@ const OPTIONAL: &[(&str, Open)] = &[
     ("struct", packing::open),
 ];
 
-/// Whether a script may use a global. Words in comments count too: an image's contents must stay the same for logged calls.
+/// Returns whether a script may use a global. Words in comments count too. This must not change, because logged calls
+/// depend on an image's exact contents.
 fn may_name(text: &[u8], global: &str) -> bool {
     let has_word = |word: &[u8]| {
         let is_whole = |at: usize| !text[..at].last().into_iter().chain(text.get(at + word.len())).any(is_in_name);
@@ -42,7 +43,7 @@ fn may_name(text: &[u8], global: &str) -> bool {
     has_word(global.as_bytes()) || INDIRECT.into_iter().any(has_word)
 }
 
-/// Makes the globals for a text, and pushes their table. Code sees them through a read-only view.
+/// Creates the globals for a source and pushes their table. Scripts access it through a read-only view.
 pub(super) fn open(lua: Lua<'_>, text: &[u8]) {
     let globals = lua.open(Standard::Base);
     base::restrict(lua, globals);
@@ -66,13 +67,13 @@ pub(super) fn open(lua: Lua<'_>, text: &[u8]) {
     lua.replace(GLOBALS);
 }
 
-/// `os.clock` counts steps, because CPU time would differ between replicas.
+/// `os.clock` is derived from the step count, because CPU time would differ between replicas.
 fn open_os(lua: Lua<'_>) {
     const STEPS_PER_SECOND: f64 = 1e8;
     lua.define(lua.push_table(0, 1), &[("clock", |lua| lua.return_number(lua.steps() as f64 / STEPS_PER_SECOND))]);
 }
 
-/// Gives a library the fields by which scripts recognise it.
+/// Sets a library's `_NAME` and `_VERSION` fields, which scripts use to identify it.
 fn add_name(lua: Lua<'_>, library: i32, name: &str, version: &str) {
     for (field, text) in [("_NAME", name), ("_VERSION", version)] {
         lua.push_bytes(text.as_bytes());
@@ -80,7 +81,8 @@ fn add_name(lua: Lua<'_>, library: i32, name: &str, version: &str) {
     }
 }
 
-/// Pushes the globals of a library while it is loaded. The functions that it registers go into a table.
+/// Pushes the globals that a function library sees while it loads. The functions that it registers are stored in the
+/// table at index `functions`.
 pub(super) fn open_for_loading(lua: Lua<'_>, functions: i32) {
     let globals = lua.push_table(0, 2);
     let api = lua.push_table(0, 8);
@@ -95,7 +97,7 @@ pub(super) fn open_for_loading(lua: Lua<'_>, functions: i32) {
     base::refuse_missing(lua, globals);
 }
 
-/// Pops a table, which all code sees as its globals from now on.
+/// Pops a table and makes it the globals for all code from now on.
 pub(super) fn show(lua: Lua<'_>) {
     lua.metatable(GLOBALS);
     lua.insert(-2);
@@ -103,7 +105,7 @@ pub(super) fn show(lua: Lua<'_>) {
     lua.pop();
 }
 
-/// Scripts for Valkey say `server`.
+/// Adds `server` as an alias of `redis`, for scripts written for Valkey.
 fn add_alias(lua: Lua<'_>, globals: i32) {
     lua.field(globals, "redis");
     lua.set_field(globals, "server");

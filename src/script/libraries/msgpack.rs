@@ -1,11 +1,11 @@
-//! `cmsgpack`.
+//! The `cmsgpack` library.
 
 use rmp::{Marker, decode, encode};
 
 use super::json::shape;
 use crate::script::vm::{Lua, Raise, Returned, Type};
 
-/// A table that is nested deeper is packed as nil, as in Redis.
+/// As in Redis, a table that is nested deeper than this is packed as nil.
 const PACK_DEPTH_MAX: usize = 16;
 const UNPACK_DEPTH_MAX: usize = 500;
 const MISSING: &str = "Missing bytes in input.";
@@ -78,11 +78,11 @@ fn write(lua: Lua<'_>, at: i32, depth: usize, out: &mut Vec<u8>) -> Result<(), R
     Ok(())
 }
 
-/// Returns the offset of the rest, or -1, and up to `limit` values.
+/// Returns to Lua the offset of the remaining input, or -1 at its end, followed by up to `limit` values.
 fn unpack(lua: Lua<'_>, limit: i64, offset: i64) -> Returned {
     let all = lua.bytes_argument(1)?;
     if limit < 0 || offset < 0 {
-        // Redis shows the length in the place of the limit.
+        // Redis's message shows the input length instead of the limit.
         let limit = if lua.is_redis_8() { all.len() as i64 } else { limit };
         return Err(format!("Invalid request to unpack with offset of {offset} and limit of {limit}.").into());
     }

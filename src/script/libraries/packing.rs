@@ -1,4 +1,5 @@
-//! `struct`: numbers and strings as the bytes of C structures. Sizes and order are those of x86-64 on every machine.
+//! The `struct` library, which packs numbers and strings as C structures. Default sizes and byte order are those of
+//! x86-64 on every platform.
 
 use crate::script::vm::{Lua, Raise, Returned, Type};
 
@@ -14,9 +15,9 @@ enum Kind {
     Unsigned,
     Float,
     Padding,
-    /// So many bytes; with a size of 0, as many as the data say.
+    /// A fixed number of bytes. A size of 0 takes the length from the data.
     Bytes,
-    /// Bytes up to a zero.
+    /// A NUL-terminated string.
     Terminated,
 }
 
@@ -29,7 +30,7 @@ struct Field {
 struct Format<'l> {
     lua: Lua<'l>,
     rest: &'l [u8],
-    /// Unknown letters and digits are no error.
+    /// Ignore unknown letters and digits instead of failing.
     is_lenient: bool,
     is_big_endian: bool,
     alignment: usize,
@@ -51,7 +52,7 @@ impl<'l> Format<'l> {
         Ok(String::from_utf8_lossy(digits).parse::<i32>().or(Err("integral size overflow"))? as usize)
     }
 
-    /// The next field, which begins at `offset` or behind it.
+    /// Parses the next field, and places it at the first aligned position at or after `offset`.
     fn next(&mut self, offset: usize) -> Result<Option<Field>, Raise> {
         while let Some(&letter) = self.rest.split_off_first() {
             let integer = if letter.is_ascii_lowercase() { Kind::Signed } else { Kind::Unsigned };
@@ -102,7 +103,7 @@ impl<'l> Format<'l> {
 fn pack(lua: Lua<'_>) -> Returned {
     let (mut format, mut out, mut at) = (Format::new(lua)?, Vec::new(), 1);
     if lua.is_redis_8() {
-        // Redis's errors call the first missing argument nil.
+        // Redis's error messages report the first missing argument as nil.
         lua.push_nil();
     }
     while let Some(Field { kind, offset, size }) = format.next(out.len())? {

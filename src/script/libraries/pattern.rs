@@ -1,4 +1,5 @@
-//! Lua's patterns. Lua's own matcher has no bound of time or of depth, and no hook interrupts it.
+//! A matcher for Lua patterns. It replaces Lua's own, which has no time or depth limit and cannot be interrupted by a
+//! hook.
 
 use smallvec::SmallVec;
 
@@ -8,7 +9,7 @@ use crate::types::number::is_c_space;
 const DEPTH_MAX: usize = 200;
 const CAPTURES_MAX: usize = 32;
 
-/// Where a match ends, if there is one.
+/// The end offset of a match, or `None` if there is no match.
 type End = Result<Option<usize>, Raise>;
 
 #[derive(Clone, Copy)]
@@ -22,7 +23,7 @@ pub(super) struct Matcher<'l> {
     lua: Lua<'l>,
     text: &'l [u8],
     captures: SmallVec<[Capture; 4]>,
-    /// The last match.
+    /// The start and end of the most recent match.
     whole: (usize, usize),
 }
 
@@ -58,7 +59,7 @@ fn is_in_set(mut set: &[u8], byte: u8) -> bool {
     }
 }
 
-/// Splits off the part of a pattern that stands for one byte.
+/// Splits off the leading pattern item that matches a single byte.
 fn split_item(pattern: &[u8]) -> Result<(&[u8], &[u8]), Raise> {
     let length = match pattern {
         [b'%'] => return Err("malformed pattern (ends with '%')".into()),
@@ -82,7 +83,7 @@ impl<'l> Matcher<'l> {
         Self { lua, text, captures: SmallVec::new(), whole: (0, 0) }
     }
 
-    /// The first match that begins in a range.
+    /// Returns the first match that starts within `starts`.
     pub(super) fn search(
         &mut self,
         pattern: &[u8],
@@ -98,7 +99,7 @@ impl<'l> Matcher<'l> {
         Ok(None)
     }
 
-    /// Pushes a capture. Without captures the first is the whole match.
+    /// Pushes a capture. If the pattern has no captures, index 0 is the whole match.
     pub(super) fn push_capture(&self, index: usize) -> Result<(), Raise> {
         match self.captures.get(index) {
             None if index == 0 => self.lua.push_bytes(&self.text[self.whole.0..self.whole.1]),

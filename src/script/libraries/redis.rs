@@ -1,4 +1,4 @@
-//! `redis`: commands, replies and the log.
+//! The `redis` library: calling commands, building replies and logging.
 
 use std::cell::RefMut;
 
@@ -12,10 +12,10 @@ use crate::script::source::sha1_hex;
 use crate::script::vm::{Lua, Raise, Returned, Type, abort};
 use crate::types::number::{format_f64, format_f64_17_digits};
 
-/// A script may store the version, so it changes only with a feature level.
+/// A script may store the version, so it can only change with a new feature level.
 const VERSION: (&str, u32) = ("7.4.0", 0x07_04_00);
 const VERSION_BELOW_LEVEL_5: (&str, u32) = ("7.2.0", 0x07_02_00);
-/// Redis writes a larger number with the fewest digits that identify it.
+/// Redis formats larger numbers as floats, with the shortest representation that round-trips.
 const INTEGER_ARGUMENT_MAX: f64 = (1u64 << 62) as f64;
 const LOG_STEPS: usize = 10_000;
 
@@ -41,7 +41,7 @@ pub(super) fn open(lua: Lua<'_>) {
     constants(lua, api, &[("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)]);
 }
 
-/// Adds what a library may use while it is loaded.
+/// Adds the part of the API that a function library may use while it loads.
 pub(super) fn add_basics(lua: Lua<'_>, api: i32) {
     lua.define(api, &[("log", log)]);
     constants(lua, api, &[("LOG_DEBUG", 0), ("LOG_VERBOSE", 1), ("LOG_NOTICE", 2), ("LOG_WARNING", 3)]);
@@ -58,7 +58,7 @@ fn constants(lua: Lua<'_>, table: i32, values: &[(&str, u32)]) {
     }
 }
 
-/// An error in the form of a command's.
+/// Raises an error table, like the one for a failed command.
 pub(super) fn error(lua: Lua<'_>, text: &str) -> Raise {
     push_wrapped(lua, "err", format!("ERR {text}").as_bytes());
     Raise::Top
@@ -68,7 +68,7 @@ fn commands(lua: Lua<'_>) -> Result<RefMut<'_, Commands<'_>>, Raise> {
     Ok(lua.context().commands.as_ref().ok_or("a library cannot call commands while it is loaded")?.borrow_mut())
 }
 
-/// The arguments as a request.
+/// Converts the Lua arguments to the arguments of a request.
 fn request(lua: Lua<'_>) -> Result<SmallVec<[&[u8]; 8]>, Raise> {
     if lua.top() == 0 {
         return Err(error(lua, "Please specify at least one argument for this redis lib call"));
@@ -76,7 +76,7 @@ fn request(lua: Lua<'_>) -> Result<SmallVec<[&[u8]; 8]>, Raise> {
     let mut args = SmallVec::new();
     for at in 1..=lua.top() {
         if lua.type_of(at) == Type::Number {
-            // Lua would keep 14 digits.
+            // Lua's own conversion would keep only 14 digits.
             let number = lua.number_argument(at)?;
             let is_integer = number as i64 as f64 == number && number < i64::MAX as f64;
             if is_integer && (!lua.is_redis_8() || number.abs() <= INTEGER_ARGUMENT_MAX) {
@@ -128,7 +128,8 @@ fn sha1hex(lua: Lua<'_>) -> Returned {
     lua.return_bytes(&sha1_hex(text))
 }
 
-/// The argument of a function that makes a reply. Without one, an error is pushed.
+/// Returns the argument of `redis.error_reply` or `redis.status_reply`. If it is invalid, pushes an error and returns
+/// `None`.
 fn reply_text(lua: Lua<'_>) -> Option<&[u8]> {
     if lua.top() == 1 && lua.type_of(1) == Type::String {
         return lua.bytes(1);
@@ -158,7 +159,7 @@ fn status_reply(lua: Lua<'_>) -> Returned {
     Ok(1)
 }
 
-/// The first argument as a number. Redis drops the fraction, and takes anything else as 0.
+/// Returns the first argument as a number. Redis truncates the fraction, and treats a non-number as 0.
 fn option_number(lua: Lua<'_>) -> Option<f64> {
     let number = lua.number(1);
     if lua.is_redis_8() { Some(number.map_or(0.0, f64::trunc)) } else { number }
@@ -174,7 +175,7 @@ fn setresp(lua: Lua<'_>) -> Returned {
     Ok(0)
 }
 
-/// All writes reach all replicas, whatever the script asks for.
+/// Only validates its argument. Writes always reach all replicas.
 fn set_repl(lua: Lua<'_>) -> Returned {
     match (lua.top(), option_number(lua)) {
         (1, Some(0.0..=3.0)) => Ok(0),

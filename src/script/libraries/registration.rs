@@ -5,13 +5,13 @@ use crate::limits::LIBRARY_FUNCTIONS_MAX;
 use crate::script::header::{BAD_NAME, Declaration, ScriptFlags, name_of};
 use crate::script::vm::{Lua, Returned, Type, upvalue};
 
-/// Where the parts of a declaration are put on the stack.
+/// The stack slots that hold the parts of a declaration.
 const NAME: i32 = 1;
 const CALLBACK: i32 = 2;
 const DESCRIPTION: i32 = 3;
 const FLAGS: i32 = 4;
 
-/// Adds a function to the table that is its upvalue.
+/// Adds a function to the table in this native's upvalue.
 pub(super) fn register_function(lua: Lua<'_>) -> Returned {
     register(lua).map(|()| 0).map_err(|text| error(lua, text))
 }
@@ -62,7 +62,7 @@ fn register(lua: Lua<'_>) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Puts the named arguments into their places.
+/// Moves the named arguments from their table to their stack slots.
 fn spread(lua: Lua<'_>) -> Result<(), &'static str> {
     for _ in 0..FLAGS {
         lua.push_nil();

@@ -1,4 +1,5 @@
-//! `string`: the functions that search, and bounds for the others.
+//! The `string` library. The pattern functions and `rep` are replaced, and other expensive functions are charged to the
+//! budget.
 
 use super::base::charge_strings;
 use super::pattern::Matcher;
@@ -13,7 +14,7 @@ pub(super) fn open(lua: Lua<'_>) {
     lua.guard(string, &[("char", charge_strings), ("format", format)]);
 }
 
-/// Appends to a buffer, within the budgets.
+/// Appends to a buffer, charging the step and memory budgets.
 pub(super) fn append(lua: Lua<'_>, buffer: &mut Buffer<'_>, bytes: &[u8]) {
     lua.charge(1 + bytes.len() / 16);
     lua.check_size(buffer.all_bytes() + bytes.len());
@@ -31,13 +32,13 @@ fn rep(lua: Lua<'_>) -> Returned {
     lua.return_bytes(&text.repeat(times))
 }
 
-/// The offset at which `find` and `match` begin.
+/// Returns the offset at which `find` and `match` start.
 fn start(lua: Lua<'_>, text: &[u8]) -> Result<usize, Raise> {
     let (position, length) = (lua.optional_integer(3, 1)?, text.len() as i64);
     Ok(if position < 0 { position + length } else { position - 1 }.clamp(0, length) as usize)
 }
 
-/// A pattern without its anchor, and the last offset at which a match may begin.
+/// Strips a leading `^`. Returns the pattern and the last offset at which a match may start.
 fn unanchored<'p>(pattern: &'p [u8], start: usize, text: &[u8]) -> (&'p [u8], usize) {
     pattern.strip_prefix(b"^").map_or((pattern, text.len()), |rest| (rest, start))
 }
@@ -111,7 +112,7 @@ fn gsub(lua: Lua<'_>) -> Returned {
     Ok(2)
 }
 
-/// Appends what the third argument of `gsub` makes of a match.
+/// Appends the replacement for a match, as given by the third argument of `gsub`.
 fn substitute(lua: Lua<'_>, matcher: &Matcher<'_>, whole: &[u8], out: &mut Buffer<'_>) -> Result<(), Raise> {
     if let Some(template) = lua.bytes(3) {
         let mut bytes = template.iter().copied();

@@ -1,9 +1,11 @@
-//! The allocator of a Lua state. Its memory is one [`Region`], which can be saved and put back.
+//! The allocator of a Lua state. All of its memory is in one [`Region`], which can be saved and restored.
 //!
-//! A block has the size of its class. A free block holds the offset of the next free block of its class.
+//! Block sizes are rounded up to a size class. Each class has a free list, linked through offsets stored in the free
+//! blocks.
 //!
-//! Without *reuse*, a free block only serves its own class. With it, a larger block is split, and adjacent free blocks are
-//! merged before the heap grows much. Scripts see offsets, so every choice here is part of an [`Edition`](super::Edition).
+//! Without *reuse*, a free block only serves its own class. With reuse, larger blocks are split, and adjacent free
+//! blocks are merged before the heap grows much. Scripts can observe offsets, so every allocation decision is part of
+//! an [`Edition`](super::Edition).
 
 #![expect(unsafe_code, reason = "an allocator for a C library")]
 
@@ -15,44 +17,47 @@ use super::region::{Region, UNIT_BYTES};
 use crate::limits::SCRIPT_MEMORY_MAX_BYTES;
 use crate::script::host::{Abort, Fault};
 
-/// Up to this size, classes are [`STEP_BYTES`] apart. Above it, four classes double the size.
+/// Up to this size, classes are [`STEP_BYTES`] apart. Above it, there are four classes per power of two.
 const SMALL_MAX_BYTES: usize = 256;
 const STEP_BYTES: usize = 8;
 const SMALL_CLASSES: usize = SMALL_MAX_BYTES / STEP_BYTES;
 const CLASSES: usize = 128;
-/// Free blocks are merged when a quarter of the heap, and at least this much, was freed since the last time.
+/// Free blocks are merged once a quarter of the heap, and at least this many bytes, has been freed since the last
+/// merge.
 const MERGE_MIN_BYTES: usize = 256 << 10;
-/// Most memory that stays resident between calls.
+/// The maximum memory that stays resident between calls.
 const RESIDENT_MAX_BYTES: usize = 16 * UNIT_BYTES;
 
-// Lua counts the bytes of a text in an `int` (CVE-2025-46819), and raises an error for a table of 2^27 fields.
+// The limit keeps scripts below two limits of Lua: it counts a source's bytes in an `int` (CVE-2025-46819), and raises
+// an error for a table with 2^27 fields.
 const _: () = assert!(SCRIPT_MEMORY_MAX_BYTES < i32::MAX as usize);
 
-/// Is asked before the heap grows to so many bytes. It may wait.
+/// Called before the heap grows to the given size. It may block.
 pub(super) type Admit<'a> = &'a dyn Fn(usize) -> Result<(), Abort>;
 
 pub(super) struct Heap {
     region: Region,
-    /// Nothing from this offset on is in use.
+    /// All memory at and above this offset is unused.
     top: Cell<usize>,
     limit: Cell<usize>,
     /// Bytes that are mapped, and admitted for the current call.
     usable_bytes: Cell<usize>,
-    /// Bytes that stay resident between calls: those of the largest image so far. A page fault costs far more than a copy.
+    /// Bytes that stay resident between calls: the size of the largest image so far. This avoids page faults, which
+    /// cost far more than the copy.
     resident_bytes: Cell<usize>,
     /// The offset of the first free block of each class, or 0.
     free: Cell<[u32; CLASSES]>,
-    /// A bit for each class that has a free block.
+    /// A bitmap of the classes that have a free block.
     stocked: Cell<u128>,
     free_bytes: Cell<usize>,
     reuses: Cell<bool>,
     /// Bytes freed since the last merge.
     unmerged_bytes: Cell<usize>,
-    /// The work of merges that was not charged yet.
+    /// Steps for merges that have not been charged yet.
     steps: Cell<usize>,
 }
 
-/// The contents of a heap. They hold addresses, so they fit only that heap.
+/// A copy of a heap. It contains absolute addresses, so it can only be restored into the same heap.
 pub(super) struct Saved {
     base: *mut u8,
     pub(super) bytes: Box<[u8]>,
@@ -61,7 +66,7 @@ pub(super) struct Saved {
     free_bytes: usize,
 }
 
-/// The class of a size, and the size of its blocks.
+/// Returns the size class for an allocation, and the class's block size.
 #[inline]
 fn class_of(bytes: usize) -> (usize, usize) {
     if bytes <= SMALL_MAX_BYTES {
@@ -101,7 +106,7 @@ impl Heap {
         })
     }
 
-    /// Starts a call with an empty heap, which may grow by `budget_bytes` and does not reuse.
+    /// Starts a call with an empty heap that may grow by `budget_bytes`, without reuse.
     pub(super) fn clear(&self, budget_bytes: usize) {
         self.free.set([0; CLASSES]);
         self.stocked.set(0);
@@ -109,7 +114,7 @@ impl Heap {
         self.begin(STEP_BYTES, budget_bytes, false);
     }
 
-    /// Starts a call with saved contents, which may grow by `budget_bytes`.
+    /// Starts a call with a saved heap that may grow by `budget_bytes`.
     pub(super) fn restore(
         &self,
         saved: &Saved,
@@ -144,26 +149,26 @@ impl Heap {
         Saved { base, bytes, free: self.free.get(), stocked: self.stocked.get(), free_bytes: self.free_bytes.get() }
     }
 
-    /// Ends a call, and returns the pages of a large state to the system.
+    /// Ends a call, and returns the pages of a large state to the operating system.
     pub(super) fn release(&self) {
         self.region.shrink(self.usable_bytes.take(), self.resident_bytes.get());
     }
 
-    /// Bytes that could still be allocated if there were no fragmentation.
+    /// Returns the bytes that could still be allocated, ignoring fragmentation.
     pub(super) fn room_bytes(&self) -> usize {
         self.limit.get() - self.top.get() + self.free_bytes.get()
     }
 
-    /// The steps that merges have cost since the last call of this function.
+    /// Returns and resets the steps that merges have cost.
     #[inline]
     pub(super) fn take_steps(&self) -> usize {
         self.steps.take()
     }
 
-    /// C's `realloc`, with the old size given.
+    /// Like C's `realloc`, but takes the old size.
     ///
     /// # Safety
-    /// `old` is null, or a block of this heap that was asked for with `old_bytes`.
+    /// `old` must be null, or a block of this heap that was allocated with size `old_bytes`.
     #[inline]
     pub(super) unsafe fn resize(
         &self,
@@ -185,7 +190,7 @@ impl Heap {
         }
         if !old.is_null() {
             if bytes > 0 {
-                // SAFETY: both blocks are that large, and blocks do not overlap.
+                // SAFETY: both blocks have at least the copied size, and blocks do not overlap.
                 unsafe { new.copy_from_nonoverlapping(old, old_bytes.min(bytes)) };
             }
             self.push(old_class, old_size, old.addr() as u32 as usize);
@@ -216,7 +221,7 @@ impl Heap {
         Some(offset)
     }
 
-    /// Finds a block for a class that has no free one.
+    /// Allocates a block for a class whose free list is empty.
     #[inline]
     fn allocate(&self, class: usize, size: usize, admit: Admit<'_>) -> Result<usize, Abort> {
         let fits = || self.top.get() + size <= self.limit.get();
@@ -250,7 +255,7 @@ impl Heap {
         Ok(())
     }
 
-    /// Takes the beginning of the smallest free block that is large enough.
+    /// Allocates from the start of the smallest sufficient free block, and frees the rest of it.
     #[inline]
     fn split(&self, class: usize, size: usize) -> Option<usize> {
         let sufficient @ 1.. = self.stocked.get() >> class else { return None };
@@ -261,7 +266,7 @@ impl Heap {
         Some(offset)
     }
 
-    /// Frees a range as blocks that are as large as possible.
+    /// Adds a range to the free lists, as the largest possible blocks.
     fn push_range(&self, mut start: usize, end: usize) {
         while start < end {
             let (above, size) = class_of(end - start);
@@ -274,7 +279,8 @@ impl Heap {
     /// Merges adjacent free blocks.
     #[cold]
     fn merge(&self) {
-        // Each block flips the bits of its two ends. Neighbours cancel out, which leaves the ends of the free ranges.
+        // Each block toggles the bits at its start and end. The bits of adjacent blocks cancel out, leaving the
+        // boundaries of the free ranges.
         let mut ends = vec![0u64; self.top.get() / STEP_BYTES / 64 + 1];
         let mut steps = ends.len();
         for class in 1..CLASSES {
@@ -318,7 +324,7 @@ mod tests {
     }
 
     fn resize(heap: &Heap, old: (*mut u8, usize), bytes: usize) -> Option<(*mut u8, usize)> {
-        // SAFETY: the tests pass what this function has returned, once.
+        // SAFETY: the tests only pass null or blocks returned by this function, and each block only once.
         unsafe { heap.resize(old, bytes, ANY) }.ok().map(|new| (new, bytes))
     }
 

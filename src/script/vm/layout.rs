@@ -1,6 +1,7 @@
-//! The leading fields of three private structures of Lua 5.1, as its `lstate.h` and `lobject.h` declare them.
+//! The leading fields of three private structures of Lua 5.1, as declared in its `lstate.h` and `lobject.h`.
 //!
-//! Lua 5.1.5 is final, so they do not change. A test in `strings` compares them with what Lua's public interface reports.
+//! Lua 5.1.5 is the final release, so the layouts will not change. A test in `strings` checks them against Lua's public
+//! API.
 
 #![expect(unsafe_code, reason = "it reads a C structure")]
 
@@ -20,12 +21,12 @@ struct Thread {
 /// `global_State`
 #[repr(C)]
 pub(super) struct Global {
-    /// The table of interned strings: a power of two of chains.
+    /// The hash table of interned strings. The number of buckets is a power of two.
     pub(super) buckets: *mut *mut Interned,
     pub(super) string_count: u32,
     pub(super) bucket_count: c_int,
     _allocate: *mut c_void,
-    /// The allocator's argument.
+    /// The allocator's user data pointer.
     pub(super) core: *mut c_void,
     /// Its low two bits are the collector's mark for new objects.
     pub(super) current_white: u8,
@@ -38,22 +39,22 @@ pub(super) struct Global {
     pub(super) total_bytes: usize,
 }
 
-/// `TString`. The bytes follow it, and then a zero.
+/// `TString`. It is followed by the string's bytes and a NUL terminator.
 #[repr(C)]
 pub(super) struct Interned {
     pub(super) next: *mut Self,
     pub(super) type_tag: u8,
     pub(super) mark: u8,
-    /// The number of a keyword, which the lexer sets.
+    /// The reserved word's number, set by the lexer.
     pub(super) keyword: u8,
     pub(super) hash: u32,
     pub(super) length: usize,
 }
 
-/// The state that a thread shares with the other threads of its interpreter.
+/// Returns the global state that a Lua thread shares with the other threads of its interpreter.
 ///
 /// # Safety
-/// `state` is alive.
+/// `state` must be a live Lua state.
 #[inline]
 pub(super) unsafe fn global_of(state: *mut ffi::lua_State) -> *mut Global {
     // SAFETY: `Thread` is a prefix of the state.

@@ -1,12 +1,13 @@
-//! The Lua interpreter, with budgets and images. All unsafe code of scripts is in this folder.
+//! The Lua interpreter, with budgets and images. This folder contains all of the unsafe code for scripts.
 //!
-//! An [`Image`] is the whole memory of a Lua state. Each call begins with a copy of one, and its state is thrown away
-//! afterwards. So no call sees a trace of another, and a call can be ended at any point.
+//! An [`Image`] is a copy of the entire memory of a Lua state. Each call starts from an image, and its state is
+//! discarded afterwards. So calls cannot affect each other, and a call can be aborted at any point.
 //!
-//! # Two ways out of a function
-//! - An error of Lua is a `longjmp`, which must not pass a Rust frame that owns anything. So [`Lua`] offers only
-//!   operations that raise no error. A [`Native`] returns its error, and `enter` raises it.
-//! - An [`Abort`] unwinds the stack, through Lua's frames too. No `pcall` sees it. The allocator never fails: it aborts.
+//! # Errors and aborts
+//! - A Lua error is a `longjmp`, which must not skip a Rust frame that owns anything. So [`Lua`] only offers operations
+//!   that cannot raise an error. A [`Native`] returns its error, and `enter` raises it.
+//! - An [`Abort`] unwinds the stack, including Lua's frames, and `pcall` cannot catch it. The allocator aborts instead
+//!   of returning null.
 
 #![expect(unsafe_code, reason = "Lua is a C library")]
 
@@ -33,23 +34,25 @@ pub(super) use stack::{GLOBALS, Lua, Native, ORIGINAL, Raise, Returned, Standard
 
 /// Instructions per call of the count hook.
 const INSTRUCTIONS_PER_HOOK: i32 = 100;
-/// Steps before the first question to the host, and between two. One step may take a second.
+/// The steps before the host is first polled, and between later polls. Polls are frequent because a single step can
+/// take as long as a second.
 const FIRST_POLL_STEPS: u64 = 4000;
 const STEPS_PER_POLL: u64 = 150;
-/// Steps of one allocation, besides those for its bytes.
+/// The fixed cost of an allocation, in addition to the cost per byte.
 const ALLOCATION_STEPS: usize = 8;
 
-/// Collections near the memory limit are at least this part of the live data apart.
+/// Near the memory limit, at least 1/`COLLECTION_GAP_DIVISOR` of the live data is allocated between two collections.
 const COLLECTION_GAP_DIVISOR: usize = 32;
 
-/// The behaviour of the interpreter, which a script can observe. A log entry runs in the edition of its feature level.
+/// A version of the interpreter's observable behavior. The feature level of a log entry selects the edition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Edition {
-    /// Up to level 4: Lua's own string hash and incremental collector. A free block only serves its own size class.
+    /// Up to level 4: Lua's own string hash and incremental collector. A free block is only reused within its size
+    /// class.
     #[default]
     First,
-    /// From level 5 on: all bytes of a string are hashed, collections run to their end, and freed memory serves any size.
-    /// The libraries behave as those of Redis 8.
+    /// From level 5 on: strings are hashed in full, collections run to completion, and free blocks are split and
+    /// merged. The libraries behave as in Redis 8.
     Second,
 }
 
@@ -59,7 +62,7 @@ impl Edition {
     }
 }
 
-/// What Lua's callbacks reach through the allocator's argument.
+/// The state that Lua's callbacks access through the allocator's user data pointer.
 struct Core {
     heap: Heap,
     steps: Cell<u64>,
@@ -70,7 +73,7 @@ struct Core {
     edition: Cell<Edition>,
     /// The state whose collector is [paced](Self::pace_collector), or null.
     paced: Cell<*mut Global>,
-    /// Its threshold when it was last paced.
+    /// The collector's threshold after it was last paced.
     threshold_bytes: Cell<usize>,
 }
 
@@ -85,11 +88,11 @@ impl Core {
         self.context().claim.cover_heap(bytes, &mut || self.context().poll())
     }
 
-    /// After a collection Lua waits until its memory has doubled. This brings the next one forward if the limit would come
-    /// first: Lua 5.1 cannot collect inside an allocation.
+    /// Schedules the next collection early if the memory limit would be reached first. By default Lua waits until its
+    /// memory has doubled, and Lua 5.1 cannot collect inside an allocation.
     #[inline]
     fn pace_collector(&self) {
-        // SAFETY: the state is that of the current call, and Lua does not run while the reference exists.
+        // SAFETY: the state belongs to the current call, and Lua does not run while the reference exists.
         let Some(global) = (unsafe { self.paced.get().as_mut() }) else { return };
         if global.threshold_bytes == self.threshold_bytes.get() {
             return;
@@ -100,12 +103,13 @@ impl Core {
         global.threshold_bytes = global.threshold_bytes.min(latest_bytes);
         self.threshold_bytes.set(global.threshold_bytes);
         if is_early {
-            // The allocations in between pay only for collections at the usual pace.
+            // Charge for the extra collection, since the cost of allocations only covers collections at the normal
+            // pace.
             self.charge(live_bytes / 16);
         }
     }
 
-    /// Whether garbage should be collected before a block of this size is allocated.
+    /// Returns whether to collect garbage before allocating a block of this size.
     #[inline]
     fn lacks_room_for(&self, bytes: usize) -> bool {
         bytes >= region::UNIT_BYTES / 16 && !self.paced.get().is_null() && bytes > self.heap.room_bytes() / 2
@@ -131,7 +135,7 @@ impl Core {
     }
 }
 
-/// Ends the current call.
+/// Aborts the current call by unwinding.
 #[cold]
 pub(super) fn abort(why: Abort) -> ! {
     resume_unwind(Box::new(why))
@@ -140,7 +144,7 @@ pub(super) fn abort(why: Abort) -> ! {
 type Allocate = unsafe extern "C-unwind" fn(*mut c_void, *mut c_void, usize, usize) -> *mut c_void;
 
 unsafe extern "C-unwind" fn allocate(core: *mut c_void, old: *mut c_void, had: usize, bytes: usize) -> *mut c_void {
-    // SAFETY: Lua passes what `Vm::prepare` gave it, and its own blocks with their sizes.
+    // SAFETY: Lua passes the `Core` pointer from `Vm::prepare`, and its own blocks with their sizes.
     unsafe {
         let core = &*core.cast::<Core>();
         core.pace_collector();
@@ -158,11 +162,11 @@ unsafe extern "C-unwind" fn count(state: *mut ffi::lua_State, _: *mut ffi::lua_D
 
 /// An interpreter that runs one call at a time.
 pub(super) struct Vm {
-    /// Images hold its address.
+    /// Its address must stay fixed, because images contain it.
     core: std::rc::Rc<Core>,
 }
 
-// SAFETY: nothing else refers to the core between calls, and Lua keeps nothing of a thread.
+// SAFETY: nothing else refers to the core between calls, and Lua keeps no thread-local state.
 unsafe impl Send for Vm {}
 
 /// A Lua state that is ready for a call.
@@ -172,7 +176,7 @@ pub(super) struct Image {
     edition: Edition,
 }
 
-// SAFETY: its addresses are used only by the interpreter that made it.
+// SAFETY: the image's pointers are only used by the interpreter that created it.
 unsafe impl Send for Image {}
 
 impl Image {
@@ -188,7 +192,7 @@ impl Vm {
         Ok(Self { core: core.into() })
     }
 
-    /// Makes an image of an empty state after `work`. The image does not depend on the budget.
+    /// Runs `work` on a new Lua state and saves the result as an image. The image does not depend on the budget.
     pub(super) fn prepare<T>(
         &mut self,
         context: &Context<'_>,
@@ -197,7 +201,8 @@ impl Vm {
     ) -> Result<(Image, T), Abort> {
         self.guarded(context, (budget, edition), |core| {
             core.heap.clear(budget.memory_bytes);
-            // SAFETY: only C calls the allocator, and C lets it unwind. The core outlives the state.
+            // SAFETY: only C code calls the allocator, and unwinding through that code is allowed. The core outlives
+            // the state.
             let (state, lua) = unsafe {
                 let allocate = std::mem::transmute::<Allocate, ffi::lua_Alloc>(allocate);
                 let state = ffi::lua_newstate(allocate, std::ptr::from_ref(core).cast_mut().cast());
@@ -209,7 +214,7 @@ impl Vm {
         })
     }
 
-    /// Does `work` on a copy of an image of this interpreter.
+    /// Restores an image, which this interpreter must have created, and runs `work` on it.
     pub(super) fn run<T>(
         &mut self,
         image: &Image,
@@ -220,10 +225,11 @@ impl Vm {
         self.guarded(context, (budget, image.edition), |core| {
             let (is_second, admit) = (image.edition == Edition::Second, |bytes| core.admit_heap(bytes));
             core.heap.restore(&image.saved, budget.memory_bytes, is_second, &admit).unwrap_or_else(|why| abort(why));
-            // SAFETY: the heap is as it was when the state was saved.
+            // SAFETY: the heap has been restored to its contents when the state was saved.
             work(unsafe {
                 if is_second {
-                    // A step of Lua's collector does a fixed amount of work, and falls behind large allocations. 0 is no limit.
+                    // Make each collection run to completion (0 means no limit). An incremental step does a fixed
+                    // amount of work, and would fall behind large allocations.
                     ffi::lua_gc(image.state, ffi::LUA_GCSETSTEPMUL, 0);
                     core.paced.set(global_of(image.state));
                 }

@@ -1,10 +1,10 @@
 //! The address range of one Lua state.
 //!
-//! The range starts at a multiple of 2^32. Lua hashes tables and functions by the low 32 bits of their addresses, so even a
-//! table with such keys has the same order in every process.
+//! The range starts at a multiple of 2^32. Lua hashes tables and functions by the low 32 bits of their addresses, so
+//! even a table with such keys iterates in the same order in every process.
 //!
-//! The whole range is reserved, so that no other mapping can take a part of it. If the process has an address space limit, only
-//! the part in use is mapped instead: the kernel then places other mappings far away.
+//! The whole range is reserved up front, so that no other mapping can take part of it. If the process has an address
+//! space limit, only the part in use is mapped, which relies on the kernel placing other mappings far away.
 
 #![expect(unsafe_code, reason = "memory mappings")]
 
@@ -16,14 +16,14 @@ use rustix::process::{Resource, getrlimit};
 use crate::limits::SCRIPT_MEMORY_MAX_BYTES;
 
 const ALIGNMENT: usize = 1 << 32;
-/// The multiples of [`ALIGNMENT`] to try: above the executable and its heap if those are low, and within 47 bits.
+/// The multiples of [`ALIGNMENT`] to try as the base: above a low-mapped executable and its heap, and within 47 bits.
 const SLOTS: std::ops::Range<usize> = 16..1 << 15;
-/// A region grows in these units, and keeps at least the first one between calls.
+/// A region grows in multiples of this size, and keeps at least one unit between calls.
 pub(super) const UNIT_BYTES: usize = 1 << 20;
 
 pub(super) struct Region {
     base: *mut u8,
-    /// Bytes that stay mapped for as long as the region exists.
+    /// Bytes that stay mapped for the lifetime of the region.
     reserved_bytes: usize,
     mapped_bytes: Cell<usize>,
 }
@@ -72,7 +72,7 @@ impl Region {
         self.base
     }
 
-    /// Makes the first `bytes` usable, a multiple of [`UNIT_BYTES`].
+    /// Maps the first `bytes` of the region. `bytes` must be a multiple of [`UNIT_BYTES`].
     pub(super) fn extend(&self, bytes: usize) -> io::Result<()> {
         let mapped = self.mapped_bytes.get();
         if bytes > mapped {
@@ -82,8 +82,8 @@ impl Region {
         Ok(())
     }
 
-    /// Returns all memory behind `kept_bytes`, a multiple of [`UNIT_BYTES`], to the system, and all that is not reserved. No
-    /// more than `used_bytes` were touched.
+    /// Returns the pages beyond `kept_bytes`, a multiple of [`UNIT_BYTES`], to the operating system, and unmaps
+    /// everything beyond the reservation. At most `used_bytes` were touched.
     pub(super) fn shrink(&self, used_bytes: usize, kept_bytes: usize) {
         if let Some(bytes @ 1..) = used_bytes.min(self.reserved_bytes).checked_sub(kept_bytes) {
             // SAFETY: the range is inside the mapping, and its contents are no longer needed.

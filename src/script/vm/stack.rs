@@ -1,8 +1,8 @@
-//! Lua's stack, through the operations that raise no error.
+//! A wrapper for Lua's stack, restricted to operations that cannot raise a Lua error.
 //!
-//! The rules of Lua's C interface hold for callers:
-//! - A function may push 20 values. For more it calls [`Lua::reserve`].
-//! - The bytes of a string stay only while a stack or a table holds the string.
+//! Callers must follow the rules of Lua's C API:
+//! - A function may push up to 20 values. To push more, it must call [`Lua::reserve`].
+//! - A string's bytes are valid only while a stack or a table references the string.
 
 use std::ffi::{CStr, c_char, c_void};
 
@@ -11,20 +11,20 @@ use mlua_sys as ffi;
 use super::{Core, Edition};
 use crate::script::context::Context;
 
-/// The index of the globals that compiled code gets.
+/// The pseudo-index of the globals table that compiled code uses.
 pub(crate) const GLOBALS: i32 = ffi::LUA_GLOBALSINDEX;
 
-/// Returned by a native that [guards](Lua::guard) a function of Lua's: that function is to answer.
+/// Returned by a [guard](Lua::guard) to delegate the call to the Lua function that it wraps.
 pub(crate) const ORIGINAL: Returned = Ok(-1);
 
-/// A function that scripts call. Its arguments are on the stack.
+/// A Rust function that scripts can call. Its arguments are on the stack.
 pub(crate) type Native = fn(Lua<'_>) -> Returned;
 /// The number of results on the stack.
 pub(crate) type Returned = Result<i32, Raise>;
 
-/// An error for the script.
+/// An error to raise in the script.
 pub(crate) enum Raise {
-    /// A text, which gets the script's line before it.
+    /// A message, to be prefixed with the script's source position.
     Message(String),
     /// The value on top of the stack.
     Top,
@@ -36,7 +36,7 @@ impl<T: Into<String>> From<T> for Raise {
     }
 }
 
-/// The type of a value. An argument that is missing is nil.
+/// The type of a Lua value. A missing argument is `Nil`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Type {
     Nil,
@@ -50,7 +50,7 @@ pub(crate) enum Type {
     Null,
 }
 
-/// The libraries of Lua that scripts get a part of.
+/// The standard Lua libraries that scripts can partly use.
 #[derive(Clone, Copy)]
 pub(crate) enum Standard {
     Base,
@@ -59,12 +59,12 @@ pub(crate) enum Standard {
     Math,
 }
 
-/// The index of a value that [`Lua::push_closure`] has bound, from 1.
+/// Returns the pseudo-index of a value bound by [`Lua::push_closure`], numbered from 1.
 pub(crate) const fn upvalue(number: i32) -> i32 {
     ffi::lua_upvalueindex(number + 1)
 }
 
-/// C's `%.*g`.
+/// Appends a number formatted with C's `%.*g`.
 pub(crate) fn format_number(number: f64, precision: u8, out: &mut Vec<u8>) {
     let mut text = [0u8; 32];
     // SAFETY: the arguments fit the format, and the length is the buffer's.
@@ -73,11 +73,11 @@ pub(crate) fn format_number(number: f64, precision: u8, out: &mut Vec<u8>) {
     out.extend_from_slice(&text[..length as usize]);
 }
 
-/// Calls a native. It owns nothing when it raises the error, or when the original does.
+/// The C entry point of every native. It owns no Rust values when it or the wrapped function raises a Lua error.
 unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> i32 {
     #[inline(never)]
     fn call(lua: Lua<'_>, native: Native) -> Option<i32> {
-        /// A call takes as long as so many instructions.
+        /// The cost of calling a native, in equivalent Lua instructions.
         const CALL_STEPS: usize = 10;
         lua.charge(CALL_STEPS);
         match native(lua) {
@@ -103,10 +103,11 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> i32 {
     }
 }
 
-/// Gives the parser a text in small pieces. It may take the square of a text's length, and calls no hook.
+/// Feeds the source to Lua's parser in small pieces, and charges for each. Parsing can take quadratic time and never
+/// calls the hook.
 unsafe extern "C-unwind" fn read(state: *mut ffi::lua_State, text: *mut c_void, length: *mut usize) -> *const c_char {
     const PIECE_BYTES: usize = 256;
-    // SAFETY: Lua passes what `Lua::compile` gave it.
+    // SAFETY: Lua passes the pointer that `Lua::compile` gave it.
     unsafe {
         let rest = &mut *text.cast::<&[u8]>();
         let piece;
@@ -124,10 +125,11 @@ pub(crate) struct Lua<'l> {
     core: &'l Core,
 }
 
-// SAFETY, of all blocks below: the state runs, callers keep the module's rules, and no metamethod is called unprotected.
+// SAFETY, for all blocks below: the state is running, callers follow the module's rules, and metamethods are only
+// called in protected mode.
 impl<'l> Lua<'l> {
     /// # Safety
-    /// The state belongs to the current call.
+    /// `state` must belong to the current call.
     pub(super) unsafe fn of(state: *mut ffi::lua_State) -> Self {
         let mut core = std::ptr::null_mut();
         unsafe {
@@ -140,28 +142,30 @@ impl<'l> Lua<'l> {
         self.core.context()
     }
 
-    /// Whether the libraries behave as those of Redis 8. Otherwise each allocation and each step has to stay as it was released.
+    /// Returns whether the libraries behave as in Redis 8. If not, every allocation and step must stay exactly as
+    /// released in the first edition.
     pub(crate) fn is_redis_8(self) -> bool {
         self.core.edition.get() == Edition::Second
     }
 
-    /// The steps that the call has used.
+    /// Returns the steps that the call has used so far.
     pub(crate) fn steps(self) -> u64 {
         self.core.steps.get()
     }
 
-    /// A number as an integer. Redis gets the smallest one on x86-64 for any that does not fit.
+    /// Converts a number to an integer. In the second edition, NaN and out-of-range numbers give `i64::MIN`, as in
+    /// Redis on x86-64.
     pub(crate) fn integer_of(self, number: f64) -> i64 {
         if self.is_redis_8() && (number.is_nan() || number >= i64::MAX as f64) { i64::MIN } else { number as i64 }
     }
 
-    /// Takes steps from the budget. It aborts the call when none are left.
+    /// Charges steps to the budget. Aborts the call if the budget is exhausted.
     #[inline]
     pub(crate) fn charge(self, steps: usize) {
         self.core.charge(steps);
     }
 
-    /// Claims memory for a buffer outside of Lua. Aborts the call if that would be larger than the budget.
+    /// Claims memory for a buffer outside the Lua heap. Aborts the call if the buffer would exceed the memory budget.
     pub(crate) fn check_size(self, bytes: usize) {
         let context = self.context();
         if bytes > context.memory_bytes {
@@ -174,7 +178,7 @@ impl<'l> Lua<'l> {
         unsafe { ffi::lua_gettop(self.state) }
     }
 
-    /// Leaves so many values; those that are missing are nil.
+    /// Sets the stack size to `top`, padding with nil if it grows.
     pub(crate) fn truncate(self, top: i32) {
         unsafe { ffi::lua_settop(self.state, top) }
     }
@@ -183,17 +187,17 @@ impl<'l> Lua<'l> {
         self.truncate(-2);
     }
 
-    /// Makes room for so many more values.
+    /// Makes room for this many more values on the stack.
     pub(crate) fn reserve(self, values: i32) -> Result<(), Raise> {
         if unsafe { ffi::lua_checkstack(self.state, values) } == 0 { Err("stack overflow".into()) } else { Ok(()) }
     }
 
-    /// Moves the top value to an index; those above make room.
+    /// Moves the top value to index `at`, shifting the values above it up.
     pub(crate) fn insert(self, at: i32) {
         unsafe { ffi::lua_insert(self.state, at) }
     }
 
-    /// Moves the top value into the place of another.
+    /// Pops the top value into index `at`, replacing the value there.
     pub(crate) fn replace(self, at: i32) {
         unsafe { ffi::lua_replace(self.state, at) }
     }
@@ -219,7 +223,7 @@ impl<'l> Lua<'l> {
         unsafe { ffi::lua_toboolean(self.state, at) != 0 }
     }
 
-    /// A number, or a string that is one.
+    /// Returns the value of a number or a numeric string.
     pub(crate) fn number(self, at: i32) -> Option<f64> {
         let is_number = self.type_of(at) == Type::Number || {
             self.charge(self.string_length(at));
@@ -228,14 +232,14 @@ impl<'l> Lua<'l> {
         is_number.then(|| unsafe { ffi::lua_tonumber(self.state, at) })
     }
 
-    /// The length of a string, and 0 for any other value.
+    /// Returns the length of a string, or 0 for any other value.
     pub(crate) fn string_length(self, at: i32) -> usize {
         if self.type_of(at) == Type::String { self.length(at) } else { 0 }
     }
 
-    /// A string as one line of UTF-8, for a status or an error.
+    /// Returns a string as a single line of UTF-8, for a status or error reply.
     pub(crate) fn line(self, at: i32) -> Option<String> {
-        /// A byte may become three, and an error is copied before it reaches the client.
+        /// An invalid byte expands to three, and an error is copied several times before it reaches the client.
         const BYTES_PER_BYTE: usize = 12;
         let bytes = self.bytes(at)?;
         self.check_size(bytes.len() * BYTES_PER_BYTE);
@@ -243,12 +247,12 @@ impl<'l> Lua<'l> {
         Some(String::from_utf8_lossy(self.c_string(bytes)).replace(['\r', '\n'], " "))
     }
 
-    /// The part of a string that Redis's C code sees.
+    /// In the second edition, truncates at the first NUL byte, as Redis's C code does.
     pub(crate) fn c_string(self, bytes: &[u8]) -> &[u8] {
         memchr::memchr(0, bytes).filter(|_| self.is_redis_8()).map_or(bytes, |end| &bytes[..end])
     }
 
-    /// A string. A number becomes one in its place.
+    /// Returns the bytes of a string. A number is converted to a string in place.
     pub(crate) fn bytes(self, at: i32) -> Option<&'l [u8]> {
         let mut length = 0;
         unsafe {
@@ -257,12 +261,12 @@ impl<'l> Lua<'l> {
         }
     }
 
-    /// Lua's `#`.
+    /// Lua's `#` operator.
     pub(crate) fn length(self, at: i32) -> usize {
         unsafe { ffi::lua_objlen(self.state, at) }
     }
 
-    /// The offset of an object in the heap.
+    /// Returns an object's offset in the heap.
     pub(crate) fn offset(self, at: i32) -> u32 {
         unsafe { ffi::lua_topointer(self.state, at) }.addr() as u32
     }
@@ -295,13 +299,13 @@ impl<'l> Lua<'l> {
         unsafe { ffi::lua_pushlstring_(self.state, bytes.as_ptr().cast(), bytes.len()) }
     }
 
-    /// Pushes a table with room for so many elements and fields, and returns its index.
+    /// Pushes a new table with capacity for `elements` array elements and `fields` fields. Returns its index.
     pub(crate) fn push_table(self, elements: usize, fields: u8) -> i32 {
         unsafe { ffi::lua_createtable(self.state, elements.min(1 << 20) as i32, fields.into()) };
         self.top()
     }
 
-    /// Makes a function of a native and the top `bound` values.
+    /// Pops `bound` values, and pushes a closure of the native with them as upvalues.
     pub(crate) fn push_closure(self, native: Native, bound: i32) {
         unsafe {
             ffi::lua_pushlightuserdata(self.state, native as *mut c_void);
@@ -310,7 +314,7 @@ impl<'l> Lua<'l> {
         }
     }
 
-    /// Pushes Lua's `<` as a function that takes its work from the budget.
+    /// Pushes a function that compares like Lua's `<` and charges the budget.
     pub(crate) fn push_less_than(self) {
         unsafe extern "C-unwind" fn less_than(state: *mut ffi::lua_State) -> i32 {
             let lua = unsafe { Lua::of(state) };
@@ -321,12 +325,13 @@ impl<'l> Lua<'l> {
         unsafe { ffi::lua_pushcfunction(self.state, less_than) }
     }
 
-    /// Whether a value is a function that is not written in Lua.
+    /// Returns whether a value is a C function.
     pub(crate) fn is_built_in(self, at: i32) -> bool {
         unsafe { ffi::lua_iscfunction(self.state, at) != 0 }
     }
 
-    /// Makes the hook see each instruction of the coroutine on top, which `coroutine.create` or `wrap` has answered.
+    /// Sets the hook to fire on every instruction of the coroutine on top of the stack, as returned by
+    /// `coroutine.create` or `wrap`.
     pub(crate) fn count_each_instruction(self) {
         let top = self.top();
         unsafe {
@@ -379,7 +384,8 @@ impl<'l> Lua<'l> {
         Ok(())
     }
 
-    /// Visits the pairs of a table, with the indexes of copies of key and value. `visit` must not change the table.
+    /// Calls `visit` for each entry of a table, with the stack indexes of copies of the key and the value. `visit` must
+    /// not change the table.
     pub(crate) fn each_pair(
         self,
         table: i32,
@@ -396,7 +402,7 @@ impl<'l> Lua<'l> {
         Ok(())
     }
 
-    /// Replaces the key on top by its value in a table, as a script would read it.
+    /// Replaces the key on top of the stack with its value in a table, honoring metamethods.
     pub(crate) fn index(self, table: i32) -> Result<(), Raise> {
         unsafe extern "C-unwind" fn get(state: *mut ffi::lua_State) -> i32 {
             unsafe { ffi::lua_gettable_(state, 1) };
@@ -409,31 +415,34 @@ impl<'l> Lua<'l> {
         self.call(2, Some(1), None)
     }
 
-    /// Pushes the metatable of a value, if it has one.
+    /// Pushes a value's metatable and returns true, if it has one.
     pub(crate) fn metatable(self, of: i32) -> bool {
         unsafe { ffi::lua_getmetatable(self.state, of) != 0 }
     }
 
-    /// Pops a table, which becomes the metatable of a value.
+    /// Pops a table and sets it as a value's metatable.
     pub(crate) fn set_metatable(self, of: i32) {
         unsafe { ffi::lua_setmetatable(self.state, of) };
     }
 
-    /// Calls the function below its arguments. After an error, what the handler made of it is on top.
+    /// Calls the function below its arguments in protected mode. On error, the error value, as returned by `handler`,
+    /// is on top of the stack.
     pub(crate) fn call(self, arguments: i32, results: Option<i32>, handler: Option<i32>) -> Result<(), Raise> {
         let results = results.unwrap_or(ffi::LUA_MULTRET);
         let status = unsafe { ffi::lua_pcall(self.state, arguments, results, handler.unwrap_or(0)) };
         if status == 0 { Ok(()) } else { Err(Raise::Top) }
     }
 
-    /// Pushes the function of a text, or the error. Bytecode is refused: Lua does not verify it.
+    /// Compiles a source, and pushes the function or the error. Returns whether it succeeded. Bytecode is rejected,
+    /// because Lua does not verify it.
     pub(crate) fn compile(self, mut text: &[u8], name: &CStr) -> bool {
         const BYTECODE_MARK: u8 = 0x1b;
         if text.first() == Some(&BYTECODE_MARK) {
             self.push_bytes(b"attempt to load a binary chunk");
             return false;
         }
-        // The parser does not keep the name from the collector (CVE-2025-49844).
+        // Keep the chunk name on the stack, because the parser does not protect it from the garbage collector
+        // (CVE-2025-49844).
         self.push_bytes(name.to_bytes());
         let status = unsafe { ffi::lua_load(self.state, read, (&raw mut text).cast(), name.as_ptr()) };
         self.replace(-2);
@@ -453,7 +462,7 @@ impl<'l> Lua<'l> {
         self.top()
     }
 
-    /// Puts natives into a table.
+    /// Adds natives to a table.
     pub(crate) fn define(self, table: i32, natives: &[(&str, Native)]) {
         for &(name, native) in natives {
             self.push_closure(native, 0);
@@ -461,7 +470,7 @@ impl<'l> Lua<'l> {
         }
     }
 
-    /// Puts natives in front of the C functions of a table; see [`ORIGINAL`].
+    /// Wraps C functions of a table in guards: natives that run first and may delegate by returning [`ORIGINAL`].
     pub(crate) fn guard(self, table: i32, natives: &[(&str, Native)]) {
         for &(name, native) in natives {
             self.field(table, name);
@@ -488,13 +497,13 @@ impl<'l> Lua<'l> {
         }
     }
 
-    /// The name of the text and the line of the nearest caller that is written in Lua.
+    /// Returns the chunk name and line of the nearest caller that is written in Lua.
     pub(crate) fn position(self) -> Option<(&'l [u8], i32)> {
         let frame = (1..4).filter_map(|level| self.frame(level)).find(|frame| frame.currentline > 0)?;
         Some((unsafe { CStr::from_ptr(frame.source) }.to_bytes(), frame.currentline))
     }
 
-    /// The error about an argument of the running native.
+    /// Returns a `bad argument` error for the running native.
     pub(crate) fn bad_argument(self, at: i32, why: &str) -> Raise {
         let name = self.frame(0).map(|frame| frame.name).filter(|name| !name.is_null());
         let name = name.map_or(c"?", |name| unsafe { CStr::from_ptr(name) }).to_string_lossy();
@@ -506,7 +515,7 @@ impl<'l> Lua<'l> {
         }
     }
 
-    /// The error about an argument of the wrong type.
+    /// Returns the error for an argument of the wrong type.
     pub(crate) fn expected(self, at: i32, wanted: &str) -> Raise {
         self.bad_argument(at, &format!("{wanted} expected, got {}", self.type_name(at)))
     }

@@ -1,10 +1,11 @@
 //! Lua's table of interned strings, with a hash function that depends on the [`Edition`].
 //!
-//! Lua 5.1 hashes at most 31 bytes of a string, so interning many similar long ones takes quadratic time. It has no hook for
-//! the hash. This file defines all three symbols of its `lstring.c`, so the linker never takes that object from Lua's static
-//! library. If it did, it would report duplicate symbols.
+//! Lua 5.1 hashes at most 31 bytes of a string, so interning many similar long strings takes quadratic time, and it has
+//! no hook for the hash function. This file defines all three symbols of `lstring.c`, so the linker omits that object
+//! from Lua's static library. If the object were linked, the build would fail with duplicate symbols.
 //!
-//! The order of chains and of allocations decides addresses and the collector's pace. Both are those of Lua 5.1.5.
+//! The order of hash chains and of allocations determines addresses and the collector's pace. Both must match Lua
+//! 5.1.5.
 
 #![expect(unsafe_code, reason = "it replaces a part of a C library")]
 
@@ -16,17 +17,19 @@ use mlua_sys as ffi;
 use super::layout::{Interned, global_of};
 use super::{Core, Edition};
 
-/// Strings up to this length get the hash that they have in Redis, so `pairs` has the same order. It is slow for longer ones.
+/// Strings up to this length are hashed as in Redis, so `pairs` has the same order. That hash is too slow for longer
+/// strings.
 const BYTEWISE_MAX_BYTES: usize = 1024;
-/// The two bits of a mark that alternate between collections.
+/// The two white bits of a GC mark, which alternate between collections.
 const WHITES: u8 = 0b11;
-/// The phase in which the collector walks the buckets.
+/// The collector phase that sweeps the string table.
 const SWEEPING_STRINGS: u8 = 2;
-/// Bytes that are compared in one step.
+/// Comparing this many bytes costs one step.
 const COMPARED_BYTES_PER_STEP: usize = 64;
 
 unsafe extern "C-unwind" {
-    /// Calls the allocator and counts the bytes. It raises no error of Lua's, since the allocator never returns null.
+    /// Calls the allocator and updates Lua's byte count. It never raises a Lua error, because the allocator never
+    /// returns null.
     fn luaM_realloc_(state: *mut ffi::lua_State, old: *mut c_void, old_bytes: usize, bytes: usize) -> *mut c_void;
 }
 
@@ -36,7 +39,7 @@ fn hash_of(text: &[u8], edition: Edition) -> u32 {
         Edition::First => text.len() / 32 + 1,
         Edition::Second if text.len() <= BYTEWISE_MAX_BYTES => 1,
         Edition::Second => {
-            // One CRC of the whole would be the same for all strings that end with their own CRC.
+            // Hash the two halves separately: a single CRC would collide for all strings that end with their own CRC.
             let (front, back) = text.split_at(text.len() / 2);
             let halves = u64::from(crc32fast::hash(front)) << 32 | u64::from(crc32fast::hash(back));
             return (halves.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
@@ -50,20 +53,20 @@ fn hash_of(text: &[u8], edition: Edition) -> u32 {
     hash
 }
 
-/// Puts a string at the front of its chain.
+/// Inserts a string at the front of its hash chain.
 ///
 /// # Safety
-/// The string is in no chain, and there are `bucket_count` buckets.
+/// The string must not be in any chain, and `buckets` must have `bucket_count` elements.
 #[inline]
 unsafe fn link(string: *mut Interned, buckets: *mut *mut Interned, bucket_count: usize) {
     // SAFETY: the count is a power of two, so the index is below it.
     unsafe { (*string).next = buckets.add((*string).hash as usize & (bucket_count - 1)).replace(string) };
 }
 
-/// Returns the one string object with these bytes.
+/// Returns the interned string with these bytes, creating it if needed.
 #[unsafe(export_name = "luaS_newlstr")]
 unsafe extern "C-unwind" fn intern(state: *mut ffi::lua_State, bytes: *const u8, length: usize) -> *mut Interned {
-    // SAFETY: Lua passes a live state, which `Vm::prepare` has made, and `length` bytes. Chains hold only strings.
+    // SAFETY: Lua passes a live state created by `Vm::prepare`, and `length` bytes. Chains contain only strings.
     unsafe {
         let text = if length == 0 { &[] } else { std::slice::from_raw_parts(bytes, length) };
         let global = global_of(state);
@@ -87,7 +90,7 @@ unsafe extern "C-unwind" fn intern(state: *mut ffi::lua_State, bytes: *const u8,
         let white = (*global).current_white & WHITES;
         if !string.is_null() {
             if (*string).mark & (white ^ WHITES) != 0 {
-                // It was garbage that the collector had not swept yet.
+                // Resurrect the string, which was dead but not yet swept.
                 (*string).mark ^= WHITES;
             }
             return string;
@@ -134,7 +137,7 @@ unsafe extern "C-unwind" fn rehash(state: *mut ffi::lua_State, bucket_count: c_i
     }
 }
 
-/// The third symbol. Only `newproxy` and the libraries `io` and `package` make userdata, and scripts get none of them.
+/// The third symbol of `lstring.c`. Only `newproxy`, `io` and `package` create userdata, and scripts have none of them.
 #[unsafe(export_name = "luaS_newudata")]
 extern "C-unwind" fn new_userdata(_state: *mut ffi::lua_State, _bytes: usize, _globals: *mut c_void) -> *mut c_void {
     unreachable!("scripts cannot make userdata")
@@ -177,7 +180,7 @@ mod tests {
             let (image, ()) = vm.prepare(&context, (budget, edition), |lua| lua.push_bytes(&text)).unwrap();
             let check = |lua: crate::script::vm::Lua<'_>| {
                 lua.collect_garbage();
-                // SAFETY: the state runs, and a string's header precedes its bytes.
+                // SAFETY: the state is running, and a string's header precedes its bytes.
                 let (global, string, kilobytes, rest) = unsafe {
                     let count = |what| ffi::lua_gc(image.state, what, 0) as usize;
                     let string = lua.bytes(1).unwrap().as_ptr().cast::<Interned>().sub(1).read();

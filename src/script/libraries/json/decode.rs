@@ -1,4 +1,4 @@
-//! `cjson.decode`. Its errors name the tokens as Redis's do, and its numbers are those of C's `strtod`.
+//! `cjson.decode`. Error messages use Redis's token names, and numbers are parsed like C's `strtod`.
 
 use super::{ARRAY_MARK, ESCAPED, LETTERS, translate};
 use crate::script::context::{JSON_DEPTH_MAX, JsonOptions};
@@ -6,10 +6,10 @@ use crate::script::libraries::base::protect;
 use crate::script::vm::{Lua, Raise, Returned};
 use crate::types::number::parse_f64;
 
-/// Where the metatable of arrays is on the stack, if they get one.
+/// The stack slot of the metatable for arrays, if `decode_array_with_array_mt` is on.
 const ARRAY_METATABLE: i32 = 2;
 
-/// A token by its name in errors. A scalar is on the stack as well.
+/// A token, with its name for error messages. The value of a string or scalar token is pushed on the Lua stack.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Token {
     Mark(u8),
@@ -55,7 +55,7 @@ struct Parser<'l> {
     lua: Lua<'l>,
     text: &'l [u8],
     at: usize,
-    /// Where the last token begins, or where it is invalid.
+    /// The offset of the most recent token, or of the error within it.
     token_at: usize,
     string: Vec<u8>,
     options: JsonOptions,
@@ -71,7 +71,7 @@ impl Parser<'_> {
         if found == token { Ok(()) } else { Err(self.unexpected(name, found)) }
     }
 
-    /// Leaves the value that begins with a token on the stack.
+    /// Parses the value that starts with `token`, and leaves it on the stack.
     fn value(&mut self, token: Token, depth: usize) -> Result<(), Raise> {
         let (lua, is_array) = (self.lua, token == Token::Mark(b'['));
         let (close, after_value) = match token {
@@ -192,7 +192,7 @@ fn begins_with(text: &[u8], word: &str) -> bool {
     text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Whether a text begins like a number that C knows and JSON does not.
+/// Returns whether the input starts like a number that is valid in C but not in JSON.
 fn is_beyond_json(text: &[u8]) -> bool {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     text.starts_with(b"+")
@@ -201,7 +201,7 @@ fn is_beyond_json(text: &[u8]) -> bool {
         || begins_with(digits, "nan")
 }
 
-/// The longest number at the start of a text, and its length.
+/// Parses the longest number at the start of the input, and returns it with its length.
 fn leading_number(text: &[u8]) -> Option<(f64, usize)> {
     let sign = usize::from(matches!(text, [b'+' | b'-', ..]));
     let rest = &text[sign..];
@@ -215,7 +215,7 @@ fn leading_number(text: &[u8]) -> Option<(f64, usize)> {
     Some((std::str::from_utf8(&text[..length]).ok()?.parse().ok()?, length))
 }
 
-/// The length of the digits, fraction and exponent at the start of a text, if there is any digit.
+/// Returns the length of the leading digits, fraction and exponent, or `None` if there is no digit.
 fn digits_length(text: &[u8], is_digit: fn(&u8) -> bool, exponent_mark: u8) -> Option<usize> {
     let run = |from: usize, is_digit: fn(&u8) -> bool| text[from..].iter().take_while(|byte| is_digit(byte)).count();
     let whole = run(0, is_digit);

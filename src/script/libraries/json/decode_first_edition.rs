@@ -1,4 +1,5 @@
-//! `cjson.decode` for log entries below level 5. It accepts slightly other texts than Redis, and words its errors otherwise.
+//! `cjson.decode` for log entries below feature level 5. It differs slightly from Redis in the input it accepts and in
+//! its error messages.
 
 use super::{ESCAPED, LETTERS, translate};
 use crate::script::context::{JSON_DEPTH_MAX, JsonOptions};
@@ -10,7 +11,7 @@ pub(super) fn decode<'l>(lua: Lua<'l>, text: &'l [u8], options: JsonOptions) -> 
     if parser.peek().is_some() { Err(parser.expected("the end")) } else { Ok(1) }
 }
 
-/// Pushes the values that it reads.
+/// Parses JSON, pushing the values on the Lua stack.
 struct Parser<'l> {
     lua: Lua<'l>,
     text: &'l [u8],
@@ -20,7 +21,7 @@ struct Parser<'l> {
 }
 
 impl Parser<'_> {
-    /// The next byte that is no space.
+    /// Skips whitespace and returns the next byte.
     fn peek(&mut self) -> Option<u8> {
         self.at += self.text[self.at..].iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count();
         self.text.get(self.at).copied()

@@ -9,7 +9,8 @@ const PRECISION_MAX: usize = 14;
 
 type Field<T> = fn(&mut JsonOptions) -> &mut T;
 
-/// The instance of the running function. Those of `cjson` itself are bound to none.
+/// Returns the index of the running function's `cjson` instance. The functions of `cjson` itself have no upvalue and
+/// use instance 0.
 fn instance(lua: Lua<'_>) -> usize {
     if lua.type_of(upvalue(1)) == Type::Number { lua.number(upvalue(1)).unwrap_or_default() as usize } else { 0 }
 }
@@ -18,7 +19,7 @@ pub(super) fn current(lua: Lua<'_>) -> JsonOptions {
     lua.context().json.borrow()[instance(lua)]
 }
 
-/// Makes default settings, and returns their instance.
+/// Adds an instance with default settings, and returns its index.
 pub(super) fn add_instance(lua: Lua<'_>) -> usize {
     let instance = lua.context().json.borrow().len();
     lua.check_size(2 * instance * size_of::<JsonOptions>());
@@ -48,7 +49,7 @@ fn number(lua: Lua<'_>, at: i32, (least, most): (usize, usize), field: Field<usi
     lua.return_number(value as f64)
 }
 
-/// The first argument as a boolean, `on` or `off`.
+/// Parses the first argument as a boolean, `on` or `off`.
 fn wanted(lua: Lua<'_>) -> Result<Option<bool>, Raise> {
     Ok(Some(match lua.type_of(1) {
         Type::Nil => return Ok(None),
@@ -83,7 +84,7 @@ pub(super) fn precision(lua: Lua<'_>) -> Returned {
     number(lua, 1, (1, PRECISION_MAX), |it| &mut it.precision)
 }
 
-/// The setting has no effect, and the first edition does not remember it.
+/// The setting has no effect, and the first edition does not even store it.
 pub(super) fn keep_buffer(lua: Lua<'_>) -> Returned {
     if lua.is_redis_8() {
         switch(lua, |it| &mut it.keeps_buffer)
