@@ -1,14 +1,14 @@
 //! Channels and patterns with their subscribers.
 //!
-//! Other nodes get these records; 2 to 4 since level 6, and the gaps since level 7:
+//! Nodes send each other the following records. Types 2 to 4 need feature level 6, and types 5 to 7 need level 7.
 //!
 //! ```text
 //! message           0 u8, or 1 for a shard channel | length varint, channel | length varint, message
-//! keyspace event    2 u8 | the same
+//! keyspace event    2 u8 | length varint, channel | length varint, message
 //! subscribers       3 u8 | 0 for a channel, 1 for a pattern, 2 for a shard channel: u8 | length varint, name | count varint
 //! all counts follow 4 u8
 //! gap               5 u8 | `Missed` u8 | age in ms varint
-//! gap to pass on    6 u8 | node u64 | the same
+//! gap to pass on    6 u8 | node u64 | `Missed` u8 | age in ms varint
 //! unsent messages   7 u8 | length varint, `Channels`
 //! ```
 
@@ -49,44 +49,42 @@ const UNSENT: u8 = 7;
 #[derive(Default)]
 pub struct PubSub {
     state: Mutex<State>,
-    /// The clients that cache keys.
+    /// Client-side caching.
     pub tracking: Tracking,
-    /// The slots of the shard channels, as other nodes know them.
+    /// The slots of this node's shard channels, and the leases on them that other nodes hold.
     pub slot_leases: GrantedLeases,
-    /// Below level 6: what other nodes have lately said about their subscribers of shard channels.
+    /// Below feature level 6: a cache of other nodes' subscriber counts for shard channels.
     pub remote_counts: RemoteCounts,
 }
 
 /// Another node as a receiver of messages.
 #[derive(Default)]
 pub struct Peer {
-    /// The messages that wait for it.
+    /// The records that wait to be sent to the node.
     pub queue: PeerQueue,
-    /// The slots in which it has subscribers.
+    /// The slots in which the node has shard channel subscribers.
     pub slot_lease: HeldLease,
 }
 
-/// The channels or patterns that PUBSUB asks about.
+/// The channels or patterns that a PUBSUB command asks about.
 #[derive(Encode, Decode)]
 pub enum Selection {
-    /// Those with these names.
     Named(Vec<Vec<u8>>),
-    /// Those whose names match a pattern.
     Matching(Vec<u8>),
 }
 
-/// Channels or patterns that have subscribers, with the number of those.
+/// The number of subscribers for each channel or pattern that has any.
 pub type SubscriberCounts = BTreeMap<Vec<u8>, usize>;
 
 #[derive(Default)]
 struct State {
-    /// By kind of subscription.
+    /// Indexed by `Subscription`.
     topics: [HashMap<Vec<u8>, Topic>; 3],
     peers: BTreeMap<NodeId, Arc<Peer>>,
     remote: RemoteTopics,
     /// The hard output limit of subscribers; 0 for none.
     limit_bytes: usize,
-    /// Room for the push that is being delivered.
+    /// A scratch buffer for the push that is being delivered.
     encoded: Vec<u8>,
 }
 
@@ -97,7 +95,7 @@ struct Topic {
 }
 
 impl PubSub {
-    /// Publishes a message on all nodes. Returns how many subscriptions of this node got it.
+    /// Publishes a message on all nodes. Returns how many subscriptions on this node received it.
     pub fn publish_to(&self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
         self.state.lock().publish(if is_sharded { SHARD_MESSAGE } else { MESSAGE }, channel, message)
     }
@@ -107,24 +105,25 @@ impl PubSub {
         self.state.lock().publish(if Level::ALL_CLIENTS.is_in_force() { EVENT } else { MESSAGE }, channel, message);
     }
 
-    /// How many subscriptions of this node would get a message.
+    /// Returns how many subscriptions on this node would receive a message.
     pub fn local_receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
         self.state.lock().deliver_to(is_sharded, channel, &[], |_, _| false)
     }
 
-    /// How many subscriptions of other nodes get a message of PUBLISH.
+    /// Returns how many subscriptions on other nodes would receive a PUBLISH.
     pub fn remote_receivers(&self, channel: &[u8]) -> usize {
         self.state.lock().remote.receivers(channel)
     }
 
-    /// The subscribers of a channel or pattern: those of this node, and unless `is_local` those that others have told of.
+    /// Counts the subscribers of a channel or pattern on this node and, unless `is_local`, those that other nodes have
+    /// reported.
     pub fn known_subscribers(&self, kind: Subscription, is_local: bool, name: &[u8]) -> usize {
         let state = self.state.lock();
         let remote: usize = state.remote.counts(kind).filter(|_| !is_local).filter_map(|counts| counts.get(name)).sum();
         remote + state.topics[kind as usize].get(name).map_or(0, |topic| topic.subscribers.len())
     }
 
-    /// The same for all names; `None` if there are more than `max`.
+    /// Like `known_subscribers`, for all names. Returns `None` if there are more than `max` names.
     pub fn all_known_subscribers(&self, kind: Subscription, is_local: bool, max: usize) -> Option<SubscriberCounts> {
         let (state, mut all) = (self.state.lock(), SubscriberCounts::new());
         let here = state.topics[kind as usize].iter().map(|(name, topic)| (name, topic.subscribers.len()));
@@ -138,7 +137,7 @@ impl PubSub {
         (all.len() <= max).then_some(all)
     }
 
-    /// Tells a node of all channels and patterns.
+    /// Sends a node the subscriber counts of all channels and patterns.
     pub fn send_all_counts(&self, peer: &Peer) {
         let state = self.state.lock();
         PeerQueue::push_to_all([&peer.queue].into_iter(), || {
@@ -150,22 +149,24 @@ impl PubSub {
         });
     }
 
-    /// The other nodes that may have subscribers of a shard channel, each with their number if it has sent all its counts.
+    /// Returns the other nodes that may have subscribers of a shard channel, each with its count if it has sent all its
+    /// counts.
     pub fn peers_wanting(&self, channel: &[u8]) -> Vec<(NodeId, Option<usize>)> {
         let (state, slot, now) = (self.state.lock(), slot_of(channel), Instant::now());
         let wanting = state.peers.iter().filter(|(_, peer)| peer.slot_lease.may_want(slot, now));
         wanting.map(|(&id, _)| (id, state.remote.shard_subscribers(id, channel))).collect()
     }
 
-    /// Publishes a message to some of this node's subscribers. `is_for` gets each one's ID, and whether it has a pattern.
+    /// Publishes a message to some of this node's subscribers. `is_for` gets each subscriber's ID, and whether it
+    /// matched by a pattern.
     pub fn publish_here(&self, channel: &[u8], message: &[u8], is_for: impl Fn(u64, bool) -> bool) {
         self.state.lock().deliver_to(false, channel, message, |inbox, has_pattern| is_for(inbox.id, has_pattern));
     }
 
-    /// Delivers the messages that the process of another node has published. Returns whether all its counts are known.
+    /// Processes the records from another node's process. Returns whether all that node's subscriber counts are known.
     ///
     /// # Errors
-    /// When a record is damaged. Those before it are delivered.
+    /// If a record is corrupt. The records before it have been processed.
     pub fn receive(&self, sender: (NodeId, u64), records: &[u8]) -> Result<bool, DecodeError> {
         let mut reader = Reader::new(records, "published messages");
         while reader.remaining() > 0 {
@@ -198,7 +199,7 @@ impl PubSub {
         self.state.lock().close_subscribers(gap, why);
     }
 
-    /// The record that makes another node do so.
+    /// Encodes the record that makes another node close the subscribers that a gap affects.
     pub fn gap_record(gap: Gap) -> Vec<u8> {
         gap.encode(vec![GAP])
     }
@@ -214,7 +215,8 @@ impl PubSub {
         state.close_subscribers_of(channels);
     }
 
-    /// Asks the other nodes to tell a node of what this one has not delivered to it. They may still reach it.
+    /// Asks the other nodes, which may still reach `node`, to notify it of the messages that this node has not
+    /// delivered to it.
     pub fn delegate_gap(&self, node: NodeId) {
         let state = self.state.lock();
         let gap = state.peers.get(&node).and_then(|peer| peer.queue.undelivered());
@@ -224,36 +226,35 @@ impl PubSub {
         }
     }
 
-    /// Is false if a node is silent, or has no subscriber.
+    /// Returns false if a node is known to have no subscribers, or has stopped reporting.
     pub fn may_have_subscribers(&self, node: NodeId) -> bool {
         !Level::ALL_CLIENTS.is_in_force() || self.state.lock().remote.may_have_subscribers(node)
     }
 
-    /// Replaces the other nodes.
+    /// Replaces the set of other nodes.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, Arc<Peer>>) {
         let mut state = self.state.lock();
         state.remote.0.retain(|node, _| peers.contains_key(node));
         state.peers = peers;
     }
 
-    /// The other nodes.
     pub fn peers(&self) -> BTreeMap<NodeId, Arc<Peer>> {
         self.state.lock().peers.clone()
     }
 
-    /// Sends a node the messages of all slots again.
+    /// Drops this node's lease on a peer's slots, so that the peer gets the messages of all slots again.
     pub fn give_up_lease_of(&self, peer: NodeId) {
         if let Some(peer) = self.state.lock().peers.get(&peer) {
             peer.slot_lease.revoke();
         }
     }
 
-    /// Sets the bytes of messages at which an inbox overflows; 0 for [`INBOX_MAX_BYTES`].
+    /// Sets the size at which an inbox overflows; 0 for [`INBOX_MAX_BYTES`].
     pub fn set_limit(&self, bytes: usize) {
         self.state.lock().limit_bytes = bytes;
     }
 
-    /// Adds a subscription. `confirm` is called when the inbox counts it, and before the first message can arrive.
+    /// Adds a subscription. `confirm` is called after the inbox counts it, and before the first message can arrive.
     pub fn subscribe(&self, inbox: &Arc<Inbox>, kind: Subscription, name: &[u8], confirm: impl FnOnce()) {
         inbox.add(kind, name);
         confirm();
@@ -268,7 +269,7 @@ impl PubSub {
         state.send_count(kind, name);
     }
 
-    /// Removes a subscription, if the client has it. No message of it arrives afterwards.
+    /// Removes a subscription, if the client has it. No message for it arrives afterwards.
     pub fn unsubscribe(&self, inbox: &Inbox, kind: Subscription, name: &[u8]) {
         inbox.remove(kind, name);
         let mut state = self.state.lock();
@@ -280,25 +281,24 @@ impl PubSub {
             if kind == Subscription::ShardChannel {
                 self.slot_leases.remove_channel(slot_of(name));
             }
-            // Each message walks the table of patterns, with its empty places.
+            // Each message iterates over the table of patterns, including its empty buckets.
             topics.shrink_to(4 * topics.len());
         }
         state.send_count(kind, name);
     }
 
-    /// Removes all subscriptions of a client.
     pub fn unsubscribe_all(&self, inbox: &Inbox) {
         for kind in Subscription::ALL {
             inbox.subscriptions(kind).iter().for_each(|name| self.unsubscribe(inbox, kind, name));
         }
     }
 
-    /// Number of channels or patterns that have subscribers.
+    /// Returns the number of channels or patterns that have subscribers.
     pub fn count(&self, kind: Subscription) -> usize {
         self.state.lock().topics[kind as usize].len()
     }
 
-    /// Is true if any client of this node has a subscription.
+    /// Returns whether any client of this node has a subscription.
     pub fn has_subscribers(&self) -> bool {
         self.state.lock().topics.iter().any(|topics| !topics.is_empty())
     }
@@ -312,7 +312,7 @@ impl PubSub {
                 names.iter().filter_map(find).into_map()
             }
             Selection::Matching(pattern) => {
-                // Publishers do not wait for the matching.
+                // Match outside the lock, so that publishers do not wait.
                 let all: Vec<_> = self.state.lock().topics[kind as usize].iter().map(count).collect();
                 let pattern = Pattern::new(pattern, false);
                 all.into_iter().filter(|(name, _)| pattern.matches(name)).into_map()

@@ -1,8 +1,9 @@
-//! Messages that subscribers have missed.
+//! Gaps: messages that subscribers may have missed.
 //!
-//! On one Redis, a subscriber misses a message only if its connection ends, so programs reload their state only then. A gap
-//! therefore closes the connections of all who were subscribed at its time. Nodes exchange its age, since their clocks differ.
-//! Delay on the way makes a gap seem later, which closes more connections, never fewer.
+//! With a single Redis, a subscriber misses a message only if its connection ends, so programs reload their state only
+//! then. A gap therefore closes the connections of all clients that were subscribed at its time. Nodes exchange the
+//! gap's age, since their clocks differ. Network delay makes a gap seem more recent, which closes more connections,
+//! never fewer.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::types::glob::literal_prefix;
 /// The channels of all keyspace notifications begin with one of these.
 const EVENT_PREFIXES: [&[u8]; 4] = [b"__keyspace@", b"__keyevent@", b"__subkeyspace", b"__subkeyevent@"];
 
-/// What subscribers may have missed. Each includes those before it.
+/// What subscribers may have missed. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Missed {
     /// The keyspace notifications of [local](Inbox::is_local) subscribers.
@@ -36,17 +37,17 @@ pub struct Gap {
 }
 
 impl Gap {
-    /// A gap that concerns the present subscribers.
+    /// Creates a gap that affects all current subscribers.
     pub fn until_now(missed: Missed) -> Self {
         Self { missed, until: Instant::now() }
     }
 
-    /// The smallest gap that includes both.
+    /// Returns the smallest gap that includes both.
     pub(super) fn merge(self, other: Option<Self>) -> Self {
         other.map_or(self, |other| Self { missed: self.missed.max(other.missed), until: self.until.max(other.until) })
     }
 
-    /// Whether a client may have missed a message of one of its subscriptions.
+    /// Returns whether a client may have missed a message for one of its subscriptions.
     pub(super) fn affects(self, inbox: &Inbox, kind: Subscription, name: &[u8]) -> bool {
         inbox.was_subscribed_at(self.until)
             && match self.missed {
@@ -70,12 +71,11 @@ impl Gap {
     }
 }
 
-/// The channels of some messages: for each `is_sharded u8 | length varint, name`.
+/// A list of channels, each encoded as `is_sharded u8 | length varint, name`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Channels(pub Vec<u8>);
 
 impl Channels {
-    /// Adds a channel.
     pub fn push(&mut self, is_sharded: bool, name: &[u8]) {
         self.0.push(is_sharded.into());
         push_sized(&mut self.0, name);

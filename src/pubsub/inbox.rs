@@ -1,4 +1,4 @@
-//! A client as a receiver of pushes.
+//! A client's subscriptions and its queue of pushes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use crate::codec::{Decode, Encode};
 use crate::limits::INBOX_MAX_BYTES;
 use crate::resp::{Protocol, Reply};
 
-/// Room that an empty inbox takes for its first push, so that the next few need no more.
+/// The capacity that an empty inbox reserves at its first push, so that the next few need no allocation.
 const FIRST_ROOM_BYTES: usize = 1024;
 
-/// The kinds of subscription. Each has its own names.
+/// The kinds of subscription. Each has its own namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Subscription {
     /// `SUBSCRIBE`
@@ -27,26 +27,24 @@ pub enum Subscription {
 }
 
 impl Subscription {
-    /// All kinds.
     pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
 }
 
-/// An inbox has exceeded its limit and lost pushes, or [has a gap](Inbox::has_gap). Its connection has to end.
+/// An inbox has exceeded its limit and lost pushes, or [has a gap](Inbox::has_gap). Its connection must be closed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Overflow;
 
 /// The subscriptions of a client, and the pushes that its connection has not taken yet.
 pub struct Inbox {
-    /// The client's id.
     pub(super) id: u64,
-    /// The client listens on every node, and hears from each only what happens there.
+    /// The client subscribes on every node, so each node sends it only its own events.
     pub is_local: AtomicBool,
     state: Mutex<State>,
     /// Changed only while `state` is locked.
     has_pushes: AtomicBool,
     is_subscribed: AtomicBool,
     is_closed: AtomicBool,
-    /// By kind of subscription.
+    /// Indexed by `Subscription`.
     names: Mutex<[BTreeSet<Vec<u8>>; 3]>,
     names_bytes: AtomicUsize,
     wake: Box<dyn Fn() + Send + Sync>,
@@ -57,7 +55,7 @@ struct State {
     bytes: Vec<u8>,
     protocol: Protocol,
     loss: Option<Loss>,
-    /// Since when the client has had a subscription without interruption.
+    /// The start of the client's current uninterrupted period of having a subscription.
     subscribed_at: Option<Instant>,
 }
 
@@ -68,7 +66,7 @@ enum Loss {
 }
 
 impl Inbox {
-    /// An empty inbox. It calls `wake` when it ceases to be empty.
+    /// Creates an empty inbox. `wake` is called whenever it becomes non-empty.
     pub fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             id,
@@ -83,12 +81,12 @@ impl Inbox {
         })
     }
 
-    /// Chooses the RESP version of the pushes to come.
+    /// Sets the RESP version of future pushes.
     pub fn set_protocol(&self, protocol: Protocol) {
         self.state.lock().protocol = protocol;
     }
 
-    /// Notes that the connection ends, for the clients that redirect invalidations to it.
+    /// Marks the connection as closed, so that clients that redirect invalidations to it can notice.
     pub fn close(&self) {
         self.is_closed.store(true, Relaxed);
     }
@@ -97,7 +95,7 @@ impl Inbox {
         self.is_closed.load(Relaxed)
     }
 
-    /// Is true if [`take`](Self::take) has something to say.
+    /// Returns whether [`take`](Self::take) would return pushes or an error.
     #[inline]
     pub fn has_pushes(&self) -> bool {
         self.has_pushes.load(Relaxed)
@@ -106,19 +104,19 @@ impl Inbox {
     /// Takes all pushes.
     ///
     /// # Errors
-    /// When some were lost.
+    /// If pushes were lost.
     pub fn take(&self) -> Result<Vec<u8>, Overflow> {
         let mut state = self.state.lock();
         self.has_pushes.store(false, Relaxed);
         if state.loss.is_some() { Err(Overflow) } else { Ok(std::mem::take(&mut state.bytes)) }
     }
 
-    /// Is true if a message was lost before it reached this inbox.
+    /// Returns whether a message was lost before it reached this inbox.
     pub fn has_gap(&self) -> bool {
         self.state.lock().loss == Some(Loss::Gap)
     }
 
-    /// Makes the connection end without a further push. Returns false if it is ending already.
+    /// Discards all pushes and makes the connection close. Returns false if it is already closing because of a loss.
     pub(super) fn note_gap(&self) -> bool {
         let mut state = self.state.lock();
         if state.loss.is_some() {
@@ -135,12 +133,12 @@ impl Inbox {
         self.state.lock().subscribed_at.is_some_and(|since| since <= time)
     }
 
-    /// Appends a push that is made for this client alone.
+    /// Appends a push that is encoded for this client alone.
     pub fn push(&self, write: impl FnOnce(&mut Reply<'_>)) {
         self.append(INBOX_MAX_BYTES, |bytes, protocol| write(&mut Reply::new(bytes, protocol)));
     }
 
-    /// Appends a push that is encoded as an array of strings. The RESP versions differ only in its first byte.
+    /// Appends a push that is encoded as a RESP2 array of strings. The RESP3 form differs only in its first byte.
     pub(super) fn push_encoded(&self, array: &[u8], max_bytes: usize) {
         self.append(max_bytes, |bytes, protocol| {
             let start = bytes.len();
@@ -172,23 +170,20 @@ impl Inbox {
         }
     }
 
-    /// Is true if the client has a subscription of any kind.
     #[inline]
     pub fn is_subscribed(&self) -> bool {
         self.is_subscribed.load(Relaxed)
     }
 
-    /// The channels or patterns that the client has subscribed to.
     pub fn subscriptions(&self, kind: Subscription) -> Vec<Vec<u8>> {
         self.names.lock()[kind as usize].iter().cloned().collect()
     }
 
-    /// Number of subscriptions of a kind.
     pub fn count(&self, kind: Subscription) -> usize {
         self.names.lock()[kind as usize].len()
     }
 
-    /// Bytes of the names of its subscriptions, and of the pushes that wait.
+    /// Returns the size of the subscribed names and of the queued pushes.
     pub fn memory_bytes(&self) -> usize {
         self.names_bytes.load(Relaxed) + self.state.lock().bytes.len()
     }
@@ -203,7 +198,7 @@ impl Inbox {
         }
     }
 
-    /// Removes a name from that list.
+    /// Removes a name from the client's own list of subscriptions.
     pub(super) fn remove(&self, kind: Subscription, name: &[u8]) {
         let mut names = self.names.lock();
         if names[kind as usize].remove(name) {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::gaps::{Gap, Missed};
 use crate::limits::{PEER_CHUNK_BYTES, PEER_QUEUE_MAX_BYTES};
 
-/// A bounded queue that never makes its writers wait. One task reads it, in chunks of whole records.
+/// A bounded queue that never blocks its writers. One task reads it, in chunks of whole records.
 #[derive(Default)]
 pub struct PeerQueue {
     state: Mutex<State>,
@@ -26,14 +26,15 @@ struct State {
     open: Vec<u8>,
     bytes: usize,
     has_dropped: bool,
-    /// Bytes that were ever appended, and those of them that the reader has finished.
+    /// The total bytes ever appended. `finished_bytes` is how many of them the reader has finished.
     pushed_bytes: u64,
     finished_bytes: u64,
     /// A flush has timed out since the reader last advanced.
     is_stalled: bool,
-    /// Where the newest message ends, in `pushed_bytes`, and when it was published. Losing other records is no gap.
+    /// The end offset of the newest message, counted like `pushed_bytes`, and its publication time. Losing other
+    /// records is not a gap.
     last_message: Option<(u64, Instant)>,
-    /// The gap that the node has not been told of.
+    /// A gap that has not been reported to the node yet.
     gap: Option<Gap>,
 }
 
@@ -55,13 +56,13 @@ impl State {
 }
 
 impl PeerQueue {
-    /// Appends a record to some queues. They share a long one, so its memory does not grow with the cluster.
+    /// Appends a record to several queues. They share a long record, so its memory does not grow with the cluster.
     pub(super) fn push_to_all<'q>(queues: impl Iterator<Item = &'q Self>, encode: impl Fn() -> Vec<u8>) {
         let mut record = None;
         queues.for_each(|queue| queue.push(record.get_or_insert_with(|| encode().into()), None));
     }
 
-    /// The same for a message, whose loss is a gap.
+    /// Like `push_to_all`, for a message, whose loss is a gap.
     pub(super) fn publish_to_all<'q>(queues: impl Iterator<Item = &'q Self>, encode: impl Fn() -> Vec<u8>) {
         let mut message = None;
         for queue in queues {
@@ -100,7 +101,8 @@ impl PeerQueue {
         }
     }
 
-    /// Waits until the reader has finished the records so far. A stalled reader is not waited for a second time.
+    /// Waits until the reader has finished the records appended so far. Returns at once if an earlier flush timed out
+    /// and the reader has not advanced since.
     pub async fn flush(&self, deadline: Instant) {
         let wanted_bytes = self.state.lock().pushed_bytes;
         loop {
@@ -115,7 +117,7 @@ impl PeerQueue {
         }
     }
 
-    /// The same, but gives a stalled reader another chance.
+    /// Like `flush`, but waits even for a stalled reader.
     pub async fn drain(&self, deadline: Instant) {
         self.state.lock().is_stalled = false;
         self.flush(deadline).await;
@@ -133,7 +135,7 @@ impl PeerQueue {
         self.advanced.notify_waiters();
     }
 
-    /// Finishes the previous chunk, and waits for the oldest one. Nothing is lost if the future is dropped.
+    /// Marks the previous chunk as finished, and waits for the next one. Cancel-safe.
     pub async fn next(&self) -> Bytes {
         self.note_finished();
         loop {
@@ -154,17 +156,17 @@ impl PeerQueue {
         Some(chunk)
     }
 
-    /// The gap that the node would have if nothing more reached it.
+    /// Returns the gap that the node would have if nothing more reached it.
     pub(super) fn undelivered(&self) -> Option<Gap> {
         self.state.lock().undelivered()
     }
 
-    /// Notes a gap that the node has to be told of.
+    /// Records a gap that must be reported to the node.
     pub fn note_gap(&self, gap: Gap) {
         self.state.lock().note_gap(gap);
     }
 
-    /// Takes that gap.
+    /// Takes the gap that must be reported to the node.
     pub fn take_gap(&self) -> Option<Gap> {
         self.state.lock().gap.take()
     }
@@ -176,7 +178,7 @@ impl PeerQueue {
         (state.closed, state.open, state.bytes, state.has_dropped) = (VecDeque::new(), Vec::new(), 0, true);
     }
 
-    /// Is true if records were dropped since the last call.
+    /// Returns whether records were dropped since the last call.
     pub fn take_dropped(&self) -> bool {
         std::mem::take(&mut self.state.lock().has_dropped)
     }

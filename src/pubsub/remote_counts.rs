@@ -1,4 +1,4 @@
-//! Remembers for a moment how many subscribers shard channels have on other nodes, so that few calls of SPUBLISH ask them.
+//! A short-lived cache of other nodes' subscriber counts for shard channels, so that SPUBLISH rarely has to query them.
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -6,17 +6,17 @@ use tokio::time::Instant;
 
 use crate::limits::{REMOTE_COUNT_CHANNEL_MAX_BYTES, REMOTE_COUNT_LIFETIME, REMOTE_COUNTS_MAX};
 
-/// By channel, the number of subscribers on other nodes, and until when it is used.
+/// For each channel, the number of subscribers on other nodes and the entry's expiry time.
 #[derive(Default)]
 pub struct RemoteCounts(Mutex<HashMap<Vec<u8>, (usize, Instant)>>);
 
 impl RemoteCounts {
-    /// The count of a channel, if it is recent.
+    /// Returns a channel's count, unless it has expired.
     pub fn get(&self, channel: &[u8], now: Instant) -> Option<usize> {
         self.0.lock().get(channel).filter(|(_, end)| now < *end).map(|(count, _)| *count)
     }
 
-    /// Notes a count. Zero is not kept, so that a channel's first subscriber is counted immediately.
+    /// Caches a count. Zero is not cached, so that a channel's first subscriber is counted immediately.
     pub fn note(&self, channel: Vec<u8>, count: usize, now: Instant) {
         if count == 0 || channel.len() > REMOTE_COUNT_CHANNEL_MAX_BYTES {
             return;

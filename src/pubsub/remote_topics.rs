@@ -1,7 +1,7 @@
-//! The channels and patterns that have subscribers on other nodes, so that PUBLISH can count them without asking.
+//! The channels and patterns that have subscribers on other nodes, so that PUBLISH can count them without a round trip.
 //!
-//! Each node sends its changes among its messages, and everything again if some were lost. While it has subscribers it sends
-//! something every second, so the counts of a silent node lapse.
+//! Each node sends its changes along with its messages, and resends all counts if some were lost. While it has
+//! subscribers it sends something every second, so the counts of a silent node expire.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,22 +16,22 @@ use crate::types::glob::Pattern;
 
 const LIFETIME: Duration = Duration::from_secs(4);
 
-/// What the other nodes may not know yet about a client's subscriptions. The second includes the first.
+/// Changes to a client's subscriptions that other nodes may not know yet. The second variant includes the first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Unannounced {
-    /// Their numbers have changed.
+    /// Subscriber counts have changed.
     Counts,
-    /// There are new shard channels, whose messages they may not be sending.
+    /// There are new shard channels, whose messages other nodes may not be sending yet.
     ShardChannels,
 }
 
-/// What one process has told.
+/// The counts that one process of a node has reported.
 pub(super) struct OfNode {
     process: u64,
     heard_at: Instant,
-    /// It has sent all its counts since.
+    /// The node has sent all its counts, not just changes.
     pub(super) is_complete: bool,
-    /// By kind of subscription.
+    /// Indexed by `Subscription`.
     counts: [HashMap<Vec<u8>, usize>; 3],
     patterns: BTreeMap<Vec<u8>, Pattern>,
 }
@@ -41,7 +41,7 @@ impl OfNode {
         Self { process, heard_at: Instant::now(), is_complete, counts: Default::default(), patterns: BTreeMap::new() }
     }
 
-    /// All counts follow.
+    /// Clears the counts, because the node is about to send all of them.
     pub(super) fn reset(&mut self) {
         *self = Self::new(self.process, true);
     }
@@ -71,7 +71,8 @@ impl OfNode {
 pub(super) struct RemoteTopics(pub(super) VecMap<NodeId, OfNode>);
 
 impl RemoteTopics {
-    /// Notes a sign of life from a node's process.
+    /// Records contact with a node's process, and returns its counts. They are reset if they had expired or the node
+    /// has restarted.
     pub(super) fn hear(&mut self, (node, process): (NodeId, u64)) -> &mut OfNode {
         let known = self.0.entry(node).or_insert_with(|| OfNode::new(process, false));
         if known.process != process || !known.is_current() {
@@ -81,24 +82,24 @@ impl RemoteTopics {
         known
     }
 
-    /// Each node's counts of one kind.
+    /// Returns each node's unexpired counts of one kind.
     pub(super) fn counts(&self, kind: Subscription) -> impl Iterator<Item = &HashMap<Vec<u8>, usize>> {
         self.0.values().filter(|node| node.is_current()).map(move |node| &node.counts[kind as usize])
     }
 
-    /// Whether a node has subscribers, or is about to send its counts.
+    /// Returns whether a node has subscribers, or is about to send its counts.
     pub(super) fn may_have_subscribers(&self, node: NodeId) -> bool {
         let known = self.0.get(&node).filter(|it| it.is_current());
         known.is_some_and(|it| !it.is_complete || it.counts.iter().any(|counts| !counts.is_empty()))
     }
 
-    /// A node's subscribers of a shard channel, if all its counts are known.
+    /// Returns a node's number of subscribers of a shard channel, if all its counts are known.
     pub(super) fn shard_subscribers(&self, node: NodeId, channel: &[u8]) -> Option<usize> {
         let known = self.0.get(&node).filter(|it| it.is_complete && it.is_current())?;
         Some(known.counts[Subscription::ShardChannel as usize].get(channel).copied().unwrap_or(0))
     }
 
-    /// How many subscriptions get a message.
+    /// Returns how many subscriptions on other nodes match a channel.
     pub(super) fn receivers(&self, channel: &[u8]) -> usize {
         let of_node = |node: &OfNode| {
             let [channels, patterns, _] = &node.counts;

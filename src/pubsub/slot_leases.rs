@@ -1,8 +1,9 @@
-//! Spares a node the messages of shard channels in whose slots it has no subscriber.
+//! Avoids sending a node the messages of shard channels in whose slots it has no subscriber.
 //!
-//! A publishing node sends a peer all messages, unless it holds the peer's *slot lease*. The lease lists the slots in which
-//! the peer has subscribers. Before the peer confirms a subscription in another slot, it revokes its leases. If a holder
-//! does not answer, the peer waits for that lease to end. So a lease never costs a confirmed subscription a message.
+//! A publishing node sends a peer all messages, unless it holds the peer's *slot lease*. The lease lists the slots in
+//! which the peer has subscribers. Before the peer confirms a subscription in another slot, it revokes its leases. If a
+//! holder does not respond, the peer waits for that lease to expire. So a lease never makes a confirmed subscription
+//! miss a message.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ impl SlotBits {
 /// The slots of this node's shard channels, and the leases that it has granted.
 pub struct GrantedLeases {
     state: Mutex<Granted>,
-    /// Leases of the node's previous process may last until then.
+    /// Leases granted by the node's previous process may be valid until this time.
     pub unknown_until: Instant,
 }
 
@@ -40,9 +41,9 @@ pub struct GrantedLeases {
 struct Granted {
     channel_counts: BTreeMap<Slot, usize>,
     slots: SlotBits,
-    /// By holder, the ends of the leases that have all of `slots`.
+    /// By holder, the expiry of each lease that includes all of `slots`.
     current: BTreeMap<NodeId, Instant>,
-    /// The same for those that may lack one.
+    /// By holder, the expiry of each lease that may lack one of `slots`.
     outdated: BTreeMap<NodeId, Instant>,
 }
 
@@ -53,7 +54,7 @@ impl Default for GrantedLeases {
 }
 
 impl GrantedLeases {
-    /// Notes a shard channel that has got its first subscriber.
+    /// Records that a shard channel has got its first subscriber.
     pub(super) fn add_channel(&self, slot: Slot) {
         let Granted { channel_counts, slots, current, outdated } = &mut *self.state.lock();
         *channel_counts.entry(slot).or_default() += 1;
@@ -63,7 +64,7 @@ impl GrantedLeases {
         }
     }
 
-    /// Notes a shard channel that has lost its last subscriber.
+    /// Records that a shard channel has lost its last subscriber.
     pub(super) fn remove_channel(&self, slot: Slot) {
         let mut state = self.state.lock();
         let count = state.channel_counts.get_mut(&slot).expect("the channel was added");
@@ -73,21 +74,21 @@ impl GrantedLeases {
         }
     }
 
-    /// Grants a node a lease.
+    /// Grants a node a lease, and returns its slots.
     pub fn grant(&self, holder: NodeId) -> SlotBits {
         let mut state = self.state.lock();
         state.current.insert(holder, Instant::now() + SLOT_LEASE);
         state.slots.clone()
     }
 
-    /// The holders and the ends of the leases that have to be revoked.
+    /// Returns the holder and expiry of each lease that must be revoked.
     pub fn outdated(&self) -> BTreeMap<NodeId, Instant> {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.outdated.retain(|_, end| *end > now);
         state.outdated.clone()
     }
 
-    /// Notes that a holder has given up the lease with this end.
+    /// Records that a holder has released the lease that expires at `end`.
     pub fn note_revoked(&self, holder: NodeId, end: Instant) {
         let outdated = &mut self.state.lock().outdated;
         if outdated.get(&holder) == Some(&end) {
@@ -96,33 +97,33 @@ impl GrantedLeases {
     }
 }
 
-/// This node's lease of one peer's slots.
+/// This node's lease on one peer's slots.
 #[derive(Default)]
 pub struct HeldLease(Mutex<Held>);
 
 #[derive(Default)]
 struct Held {
-    /// The end of the lease that was requested last. No other is requested before.
+    /// The expiry of the last requested lease. No new lease is requested before then.
     end: Option<Instant>,
     slots: Option<SlotBits>,
-    /// A revocation may overtake the answer that grants the lease.
+    /// A revocation may overtake the response that grants the lease.
     is_revoked: bool,
-    /// A message was sent after the end.
+    /// A message was published while there was no unexpired lease.
     is_needed: bool,
 }
 
 impl HeldLease {
-    /// Is true if the peer may have a subscriber in a slot.
+    /// Returns whether the peer may have a subscriber in a slot.
     pub(super) fn may_want(&self, slot: Slot, now: Instant) -> bool {
         let mut held = self.0.lock();
         held.is_needed = held.end.is_none_or(|end| end <= now);
         held.is_needed || held.is_revoked || held.slots.as_ref().is_none_or(|slots| slots.contains(slot))
     }
 
-    /// Takes a new lease from `request` if a message has lacked one. One task alone may call this.
+    /// Gets a new lease from `request` if a message has needed one. Only one task may call this.
     pub async fn renew(&self, request: impl Future<Output = Option<SlotBits>>) {
         if self.0.lock().is_needed {
-            // The peer's clock may be faster.
+            // End the lease early, because the peer's clock may run faster.
             *self.0.lock() = Held { end: Some(Instant::now() + SLOT_LEASE * 9 / 10), ..Held::default() };
             let slots = request.await;
             self.0.lock().slots = slots;

@@ -1,4 +1,4 @@
-//! The table of keys that clients have read. As in Redis, it does not tell databases apart.
+//! The table of keys that tracking clients have read. As in Redis, it does not distinguish databases.
 
 use std::hash::BuildHasher;
 
@@ -12,39 +12,36 @@ use crate::types::rng::Rng;
 #[derive(Clone, Copy)]
 pub(super) struct KeyReader {
     pub(super) tracker: TrackerId,
-    /// The writes that it had begun before its first read.
+    /// The number of writes that the client had started before its first read of the key.
     pub(super) writes: u64,
 }
 
-/// A key with its readers, in the order of their ids.
+/// A key with its readers, sorted by tracker ID.
 pub(super) struct TrackedKey {
     pub(super) key: SmallVec<[u8; 24]>,
     pub(super) readers: SmallVec<[KeyReader; 1]>,
 }
 
-/// Keys with their readers.
 #[derive(Default)]
 pub(super) struct TrackedKeys {
     table: HashTable<TrackedKey>,
     hasher: DefaultHashBuilder,
     readers: usize,
     key_bytes: usize,
-    /// Counts the random choices, and is the seed of the next.
+    /// The number of random choices so far, used as the seed of the next.
     draws: u64,
 }
 
 impl TrackedKeys {
-    /// Number of keys.
     pub(super) fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Bytes of all keys.
     pub(super) fn key_bytes(&self) -> usize {
         self.key_bytes
     }
 
-    /// Number of pairs of a key and a reader.
+    /// Returns the number of (key, reader) pairs.
     pub(super) fn readers(&self) -> usize {
         self.readers
     }
@@ -53,7 +50,7 @@ impl TrackedKeys {
         self.table.find(self.hasher.hash_one(key), |other| *other.key == *key).is_some()
     }
 
-    /// Adds a reader. Before a list of readers grows, it loses those for which `is_on` is false.
+    /// Adds a reader. Before a list of readers is reallocated, readers for which `is_on` is false are removed from it.
     pub(super) fn insert(&mut self, key: &[u8], reader: KeyReader, is_on: impl Fn(TrackerId) -> bool) {
         let hash = |key: &[u8]| self.hasher.hash_one(key);
         let entry = self.table.entry(hash(key), |other| *other.key == *key, |other| hash(&other.key));
@@ -90,7 +87,7 @@ impl TrackedKeys {
         }
     }
 
-    /// Removes a key that is chosen at random.
+    /// Removes a random key.
     pub(super) fn remove_any(&mut self) -> Option<TrackedKey> {
         if self.table.is_empty() {
             return None;

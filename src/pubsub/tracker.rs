@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use super::inbox::Inbox;
 use crate::resp::Protocol;
 
-/// Names a tracker in the whole cluster. The client's writes carry it, so that the client can tell them from others.
+/// Identifies a tracker across the cluster. A client's writes carry it, so that they can be told from other clients'
+/// writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TrackerId(pub u64);
 
@@ -18,48 +19,46 @@ impl TrackerId {
     pub const NONE: Self = Self(0);
 }
 
-/// The keys that a client hears of.
+/// The keys for which a client gets invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TrackingMode {
-    /// All that it has read.
+    /// All keys that it has read.
     #[default]
     Reads,
-    /// Those that it has read after `CLIENT CACHING YES`.
+    /// The keys that it has read after `CLIENT CACHING YES`.
     OptIn,
-    /// All that it has read, except after `CLIENT CACHING NO`.
+    /// All keys that it has read, except after `CLIENT CACHING NO`.
     OptOut,
-    /// All that have one of its prefixes.
+    /// All keys with one of its prefixes.
     Broadcast,
 }
 
 /// The options of `CLIENT TRACKING ON`.
 #[derive(Clone, Default)]
 pub struct TrackingOptions {
-    /// The keys that the client hears of.
     pub mode: TrackingMode,
     /// The client that gets the invalidations instead.
     pub redirect: Option<Arc<Inbox>>,
-    /// An invalidation has found that client gone.
+    /// An invalidation has found the redirect target disconnected.
     pub is_redirect_broken: bool,
-    /// The client does not hear of its own writes.
+    /// The client gets no invalidations for its own writes.
     pub no_loop: bool,
     /// The prefixes of [`TrackingMode::Broadcast`].
     pub prefixes: Vec<Vec<u8>>,
 }
 
-/// A client from `CLIENT TRACKING ON` to `OFF`.
+/// A client's tracking state, from `CLIENT TRACKING ON` to `OFF`.
 pub struct Tracker {
-    /// Its name in the cluster.
     pub id: TrackerId,
     pub(super) inbox: Arc<Inbox>,
     pub(super) options: Mutex<TrackingOptions>,
-    /// Counts the writes that the client has begun.
+    /// The number of writes that the client has started.
     pub(super) writes: AtomicU64,
-    /// The client has been told that tracking is on, so it may have a cache.
+    /// Tracking has been confirmed to the client, so it may have a cache.
     pub has_begun: AtomicBool,
-    /// The client's current command has caused an invalidation, which belongs behind the reply.
+    /// The client's current command has caused an invalidation, which must follow the reply.
     pub holds_pushes: AtomicBool,
-    /// Keys that the current command reads and the table cannot follow; `None` stands for any key.
+    /// Keys that the current command reads but the table cannot track; `None` stands for any key.
     untracked: Mutex<Vec<Option<Vec<u8>>>>,
 }
 
@@ -76,49 +75,47 @@ impl Tracker {
         }
     }
 
-    /// A copy of its options.
     pub fn options(&self) -> TrackingOptions {
         self.options.lock().clone()
     }
 
-    /// Number of its prefixes, and their bytes.
+    /// Returns the number of prefixes and their total length.
     pub fn prefix_sizes(&self) -> (usize, usize) {
         let prefixes = &self.options.lock().prefixes;
         (prefixes.len(), prefixes.iter().map(Vec::len).sum())
     }
 
-    /// The keys that it hears of.
     pub fn mode(&self) -> TrackingMode {
         self.options.lock().mode
     }
 
-    /// The id of the client that gets its invalidations, or 0.
+    /// Returns the ID of the client to which invalidations are redirected, or 0.
     pub fn redirect(&self) -> i64 {
         self.options.lock().redirect.as_ref().map_or(0, |inbox| inbox.id as i64)
     }
 
-    /// Notes that the client begins a write.
+    /// Records that the client starts a write.
     pub fn note_write(&self) {
         self.writes.fetch_add(1, Relaxed);
     }
 
-    /// Notes keys that the client must not cache from the next reply.
+    /// Records keys that the client must not cache from the next reply.
     pub fn note_untracked<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.untracked.lock().extend(keys.map(|key| Some(key.to_vec())));
     }
 
-    /// The same if the keys are not known.
+    /// Like `note_untracked`, when the keys are not known.
     pub fn note_unknown_reads(&self) {
         self.untracked.lock().push(None);
     }
 
-    /// Invalidates those keys. Must be called when the reply is made.
+    /// Invalidates the keys recorded as untracked. Must be called after the reply has been written.
     pub fn invalidate_untracked(&self) {
         let keys = std::mem::take(&mut *self.untracked.lock());
         keys.iter().for_each(|key| self.invalidate(key.as_deref().as_ref().map(std::slice::from_ref)));
     }
 
-    /// Tells the client to drop some keys, or with `None` all.
+    /// Tells the client to drop some keys, or all keys with `None`.
     pub fn invalidate(&self, keys: Option<&[&[u8]]>) {
         let options = &mut *self.options.lock();
         let receiver = options.redirect.as_ref().unwrap_or(&self.inbox);
@@ -136,13 +133,13 @@ impl Tracker {
     }
 }
 
-/// Appends an invalidation of some keys, or with `None` of all, in the form that the receiver understands.
+/// Appends an invalidation of some keys, or of all keys with `None`, in the receiver's protocol.
 pub fn push_invalidation(receiver: &Inbox, is_redirected: bool, keys: Option<&[&[u8]]>) {
     receiver.push(|reply| {
         let head: &[&[u8]] = match reply.protocol() {
             Protocol::Resp3 => &[b"invalidate"],
             Protocol::Resp2 if is_redirected && receiver.is_subscribed() => &[b"message", b"__redis__:invalidate"],
-            // The client would take a push for a reply.
+            // The client would mistake a push for a reply.
             Protocol::Resp2 => return,
         };
         reply.push(head.len() + 1);

@@ -1,9 +1,10 @@
 //! Client-side caching: the clients of this node that cache keys, and the other nodes that have such clients.
 //!
-//! A connection notes a key *before* the read is executed, and takes invalidations only *behind* its reply. So a write
+//! A connection records a key *before* the read is executed, and sends invalidations only *after* its reply. So a write
 //! that races with the read costs a needless invalidation at worst.
 //!
-//! A shard's leader reports changed keys. Another node with trackers gets all of them through its *feed*, as these records:
+//! A shard's leader reports changed keys. Every other node with trackers gets all of them through its *feed*, as these
+//! records:
 //!
 //! ```text
 //! all keys   0 u8
@@ -35,7 +36,7 @@ pub struct Tracking {
     is_wanted: AtomicBool,
     /// Signalled for each new tracker.
     pub demand: Notify,
-    /// Is true once this node of a cluster has heard from the leaders of all shards, or has given up waiting for them.
+    /// Becomes true once this cluster node has heard from the leaders of all shards, or has timed out waiting for them.
     pub is_listening: watch::Sender<bool>,
 }
 
@@ -49,15 +50,15 @@ struct State {
     feeds: Vec<Arc<PeerQueue>>,
 }
 
-/// The figures of INFO.
+/// The tracking statistics for INFO.
 pub struct TrackingCounts {
-    /// Clients that track.
+    /// Clients with tracking on.
     pub clients: usize,
-    /// Keys that they have read.
+    /// Tracked keys.
     pub keys: usize,
-    /// Pairs of such a key and a client.
+    /// (Key, client) pairs.
     pub items: usize,
-    /// Different prefixes.
+    /// Distinct prefixes.
     pub prefixes: usize,
 }
 
@@ -72,7 +73,7 @@ impl Tracking {
         tracker
     }
 
-    /// Replaces the options of a tracker. The prefixes must include those that it has.
+    /// Replaces the options of a tracker. The new prefixes must include its current ones.
     pub fn configure(&self, tracker: &Arc<Tracker>, options: TrackingOptions) {
         let mut state = self.state.lock();
         for prefix in &options.prefixes {
@@ -81,7 +82,7 @@ impl Tracking {
         *tracker.options.lock() = options;
     }
 
-    /// Removes a tracker. Its keys stay in the table until they change, are evicted, or nobody tracks.
+    /// Removes a tracker. Its keys stay in the table until they change or are evicted, or the last tracker is removed.
     pub fn stop(&self, tracker: &Tracker) {
         let mut state = self.state.lock();
         state.trackers.remove(&tracker.id);
@@ -115,7 +116,7 @@ impl Tracking {
         state.evict();
     }
 
-    /// Notes keys that a client is about to read.
+    /// Records keys that a client is about to read.
     pub fn note_read<'k>(&self, tracker: &Tracker, keys: impl Iterator<Item = &'k [u8]>) {
         let reader = KeyReader { tracker: tracker.id, writes: tracker.writes.load(Relaxed) };
         for key in keys {
@@ -123,7 +124,7 @@ impl Tracking {
         }
     }
 
-    /// Notes a key that a script is about to read. Its client may be on any node.
+    /// Records a key that a script is about to read. The script's client may be on any node.
     pub fn note_script_read(&self, tracker: TrackerId, key: &[u8]) {
         let mut state = self.state.lock();
         if !state.note_script_read(tracker, key) {
@@ -135,19 +136,19 @@ impl Tracking {
         }
     }
 
-    /// Is true if anybody wants to hear of changed keys.
+    /// Returns whether any local tracker or other node needs invalidations.
     #[inline]
     pub fn is_wanted(&self) -> bool {
         self.is_wanted.load(Relaxed)
     }
 
-    /// Is true if anybody wants to hear of this key.
+    /// Returns whether any local tracker or other node may need an invalidation of this key.
     pub fn wants(&self, key: &[u8]) -> bool {
         let state = self.state.lock();
         !state.feeds.is_empty() || state.keys.contains(key) || state.prefixes_matching(key).next().is_some()
     }
 
-    /// Tells the trackers of all nodes that keys have changed.
+    /// Notifies the trackers of all nodes that keys have changed.
     pub fn invalidate(&self, writer: TrackerId, keys: &[&[u8]]) {
         let mut state = self.state.lock();
         PeerQueue::push_to_all(state.feeds.iter().map(Arc::as_ref), || {
@@ -165,13 +166,13 @@ impl Tracking {
         state.invalidate(writer, keys, true);
     }
 
-    /// Tells the trackers of all nodes that any key may have changed.
+    /// Notifies the trackers of all nodes that any key may have changed.
     pub fn invalidate_all(&self) {
         PeerQueue::push_to_all(self.state.lock().feeds.iter().map(Arc::as_ref), || vec![0]);
         self.invalidate_all_here();
     }
 
-    /// The same for local trackers only.
+    /// Like `invalidate_all`, for this node's trackers only.
     pub fn invalidate_all_here(&self) {
         let mut state = self.state.lock();
         let _freed_without_the_lock = std::mem::take(&mut state.keys);
@@ -181,10 +182,10 @@ impl Tracking {
         drop(state);
     }
 
-    /// Tells this node's trackers what another node has put into this node's feed.
+    /// Applies the records that another node has sent through its feed for this node.
     ///
     /// # Errors
-    /// When a record is damaged.
+    /// If a record is corrupt.
     pub fn receive(&self, records: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(records, "invalidations");
         while reader.remaining() > 0 {
@@ -202,7 +203,6 @@ impl Tracking {
         Ok(())
     }
 
-    /// The figures of INFO.
     pub fn counts(&self) -> TrackingCounts {
         let State { trackers, keys, prefixes, .. } = &*self.state.lock();
         TrackingCounts { clients: trackers.len(), keys: keys.len(), items: keys.readers(), prefixes: prefixes.len() }
@@ -219,13 +219,13 @@ impl State {
     fn note_script_read(&mut self, tracker: TrackerId, key: &[u8]) -> bool {
         let is_here = self.trackers.contains_key(&tracker);
         if is_here {
-            // Any write that the client has begun may follow the read.
+            // Use 0, because any write that the client has started may execute after this read.
             self.insert(key, KeyReader { tracker, writes: 0 });
         }
         is_here
     }
 
-    /// The tracked prefixes that a key starts with.
+    /// Returns the tracked prefixes that a key starts with.
     fn prefixes_matching<'s>(&'s self, key: &[u8]) -> impl Iterator<Item = &'s [u8]> {
         let matching = prefixes_of(key, move |bound| {
             let floor = self.prefixes.range::<[u8], _>((Unbounded, Included(bound))).next_back();
@@ -234,15 +234,15 @@ impl State {
         matching.map(|(prefix, ())| prefix)
     }
 
-    /// `is_local` says that this node has executed the write. Only then it is sure that the writer's later reads see it: a
-    /// forwarded write with an unknown outcome may be executed late.
+    /// `is_local` means that this node executed the write. Only then is it certain that the writer's later reads see
+    /// it, because a forwarded write with an unknown outcome may be executed late.
     fn invalidate(&mut self, writer: TrackerId, keys: &[&[u8]], is_local: bool) {
         let is_deaf = |tracker: &Tracker| tracker.id == writer && tracker.options.lock().no_loop;
         for &key in keys {
             self.keys.retain(key, |reader| {
                 let Some(tracker) = self.trackers.get(&reader.tracker) else { return false };
                 let reads_behind = is_local && tracker.id == writer && reader.writes == tracker.writes.load(Relaxed);
-                // A reader that is not told must stay: it may have the key in its cache.
+                // A reader that gets no invalidation must stay in the table, because it may have the key in its cache.
                 let stays = reads_behind || is_deaf(tracker);
                 if !stays {
                     tracker.invalidate(Some(&[key]));

@@ -6,20 +6,19 @@ use std::io::IoSlice;
 use super::{Protocol, Reply};
 use crate::limits::OUTPUT_CHUNK_BYTES;
 
-/// Bytes of replies, appended at one end and sent from the other.
+/// A queue of reply bytes, appended at one end and sent from the other.
 ///
-/// They are appended to the *open* chunk, an ordinary vector. When it is full it is closed and another is opened, so
-/// that a buffer of any size grows without copying what it holds, and without room that it does not need. A
-/// client that takes its replies as they come has the open chunk only, and for it this is a vector. A reply's large string has a
-/// chunk of its own, as long as it.
+/// Bytes are appended to the *open* chunk, an ordinary vector. When that is full, it is closed and another is opened,
+/// so a buffer of any size grows without copying its contents and without much spare capacity. For a client that reads
+/// its replies promptly, there is only the open chunk. A large string gets its own chunk of exactly its size.
 ///
-/// A buffer can have a [limit](Self::limit). What would exceed it is not taken, nor anything after that: the buffer is
-/// *cut*, and its replies are not to be sent.
+/// A buffer can have a [limit](Self::limit). Data that would exceed it is dropped, and so is everything after that: the
+/// buffer is *cut*, and its replies must not be sent.
 #[derive(Debug, Default)]
 pub struct ReplyBuffer {
     closed: Closed,
     open: Vec<u8>,
-    /// Bytes of the first chunk that were sent.
+    /// Bytes of the first chunk that have been sent.
     sent: usize,
 }
 
@@ -27,28 +26,26 @@ pub struct ReplyBuffer {
 #[derive(Debug, Default)]
 pub(super) struct Closed {
     chunks: VecDeque<Vec<u8>>,
-    /// Bytes in the chunks.
+    /// Total length of the chunks.
     bytes: usize,
-    /// Bytes that the chunks take in memory.
+    /// Total capacity of the chunks.
     allocated: usize,
-    /// Most bytes of chunks and open chunk together; 0 for no limit.
+    /// Limit on the length of the closed and open chunks together; 0 for no limit.
     limit: usize,
-    /// Something was not taken.
+    /// Data was dropped because of the limit.
     is_cut: bool,
 }
 
 impl Closed {
-    /// Bytes in the chunks.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether something was not taken.
     pub(super) fn is_cut(&self) -> bool {
         self.is_cut
     }
 
-    /// Cuts the buffer if it is beyond its limit; returns whether it is cut.
+    /// Cuts the buffer if it exceeds its limit. Returns whether it is cut.
     pub(super) fn check_limit(&mut self, open: &[u8]) -> bool {
         self.is_cut |= self.is_beyond(open.len());
         self.is_cut
@@ -61,13 +58,13 @@ impl Closed {
         }
     }
 
-    /// Makes `open` ready for a string: in a new chunk, unless there is little in the open one. Returns false if the
-    /// string is not to be written, because the buffer is cut.
+    /// Reserves capacity in `open` for a string, after closing that chunk if it is at least half full. Returns false if
+    /// the string must not be written, because the buffer is cut.
     #[cold]
     pub(super) fn make_room(&mut self, open: &mut Vec<u8>, bytes: usize) -> bool {
         if self.is_cut {
             if self.chunks.is_empty() {
-                // Its beginning may have been sent, so it stays.
+                // Keep the first chunk, because part of it may have been sent.
                 self.close(open);
             }
             open.clear();
@@ -91,17 +88,17 @@ impl Closed {
         true
     }
 
-    /// Whether so many bytes behind the chunks are too many.
+    /// Returns whether `bytes` in addition to the closed chunks would exceed the limit.
     fn is_beyond(&self, bytes: usize) -> bool {
         self.limit > 0 && self.bytes + bytes > self.limit
     }
 
-    /// How many bytes may still come; 0 for no limit.
+    /// Returns how many more bytes fit, but at least 1; 0 for no limit.
     pub(super) fn left(&self, open: &[u8]) -> usize {
         if self.limit == 0 { 0 } else { self.limit.saturating_sub(self.bytes + open.len()).max(1) }
     }
 
-    /// Takes back everything after the first `len` bytes, which end in a closed chunk.
+    /// Truncates the buffer to `len` bytes, where `len` falls within a closed chunk.
     #[cold]
     pub(super) fn reopen(&mut self, open: &mut Vec<u8>, len: usize) {
         while len < self.bytes {
@@ -126,7 +123,7 @@ impl Closed {
         Some(chunk)
     }
 
-    /// Moves all chunks of another behind these.
+    /// Moves all chunks of `other` to the end of these.
     fn take(&mut self, other: &mut Self) {
         self.bytes += std::mem::take(&mut other.bytes);
         self.allocated += std::mem::take(&mut other.allocated);
@@ -135,61 +132,62 @@ impl Closed {
 }
 
 impl ReplyBuffer {
-    /// An empty buffer for what is to be appended to a reply later, which has to fit into what the reply's buffer can take.
+    /// Creates an empty buffer for data that will be appended to `reply` later. It is limited to the space left in the
+    /// reply's buffer.
     pub fn beside(reply: &Reply<'_>) -> Self {
         let mut buffer = Self::default();
         buffer.closed.limit = reply.left();
         buffer
     }
 
-    /// Sets how many bytes the buffer takes at most, from now on; 0 for no limit.
+    /// Sets the size limit for further appends; 0 for no limit.
     #[inline]
     pub fn limit(&mut self, bytes: usize) {
         self.closed.limit = bytes;
     }
 
-    /// Whether something was not taken, so that the replies are not whole.
+    /// Returns whether data was dropped because of the limit, so that the replies are incomplete.
     #[inline]
     pub fn is_cut(&self) -> bool {
         self.closed.is_cut
     }
 
-    /// Appends replies.
+    /// Returns a writer that appends replies.
     #[inline]
     pub fn reply(&mut self, protocol: Protocol) -> Reply<'_> {
         Reply::chunked(&mut self.open, &mut self.closed, protocol)
     }
 
-    /// The open chunk, for replies that are made of small parts.
+    /// Returns the open chunk, for replies that are built from small parts.
     pub fn open(&mut self) -> &mut Vec<u8> {
         &mut self.open
     }
 
-    /// Number of bytes, with those of the first chunk that were sent. What [`truncate`](Self::truncate) takes.
+    /// Returns the length, including the sent part of the first chunk. [`truncate`](Self::truncate) takes such a
+    /// length.
     #[inline]
     pub fn len(&self) -> usize {
         self.closed.bytes + self.open.len()
     }
 
-    /// Whether there is nothing.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Number of bytes that are to be sent.
+    /// Returns the number of bytes left to send.
     #[inline]
     pub fn unsent(&self) -> usize {
         self.len() - self.sent
     }
 
-    /// Bytes of memory that are taken by what is to be sent.
+    /// Returns the memory that the unsent data occupies.
     pub fn held(&self) -> usize {
         let sent = if self.closed.chunks.is_empty() { self.sent } else { 0 };
         self.closed.allocated + self.open.len() - sent
     }
 
-    /// Takes back everything after the first `len` bytes.
+    /// Removes everything after the first `len` bytes.
     pub fn truncate(&mut self, len: usize) {
         match len.checked_sub(self.closed.bytes) {
             Some(len) => self.open.truncate(len),
@@ -197,18 +195,18 @@ impl ReplyBuffer {
         }
     }
 
-    /// Takes back a reply that nobody is to have: everything after the first `start` bytes, and that it did not fit.
+    /// Discards a reply that starts at `start`, and restores the cut flag from before it.
     pub fn take_back(&mut self, start: usize, was_cut: bool) {
         self.truncate(start);
         self.closed.is_cut = was_cut;
     }
 
-    /// What is in the open chunk from `start` on: a short reply that began there.
+    /// Returns the contents of the open chunk from offset `start` on. Meant for a short reply that began there.
     pub fn since(&self, start: usize) -> &[u8] {
         self.open.get(start.saturating_sub(self.closed.bytes)..).unwrap_or_default()
     }
 
-    /// Appends everything that is in another buffer, of which nothing was sent, and empties it.
+    /// Moves the contents of `other`, none of which may have been sent, to the end of this buffer.
     #[inline]
     pub fn append(&mut self, other: &mut Self) {
         if self.is_empty() && !self.is_cut() {
@@ -218,7 +216,7 @@ impl ReplyBuffer {
         }
     }
 
-    /// Moves everything behind other chunks.
+    /// Moves the contents to the end of another buffer, given as its closed and open chunks.
     #[inline]
     pub(super) fn move_behind(&mut self, closed: &mut Closed, open: &mut Vec<u8>) {
         debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
@@ -235,7 +233,7 @@ impl ReplyBuffer {
         }
     }
 
-    /// Appends bytes that are protocol already.
+    /// Appends bytes that are already RESP-encoded.
     pub fn push(&mut self, bytes: Vec<u8>) {
         if bytes.is_empty() {
             return;
@@ -243,7 +241,7 @@ impl ReplyBuffer {
         self.append(&mut Self { open: bytes, ..Self::default() });
     }
 
-    /// Gives away all bytes, of which nothing was sent, chunk by chunk.
+    /// Passes all chunks to `take`. Nothing may have been sent.
     pub fn into_chunks(mut self, mut take: impl FnMut(Vec<u8>)) {
         debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         while let Some(chunk) = self.closed.pop() {
@@ -254,8 +252,8 @@ impl ReplyBuffer {
         }
     }
 
-    /// All bytes, of which nothing was sent, in one vector. Each chunk is let go when it was copied, and a single one is not
-    /// copied.
+    /// Returns all bytes in one vector. Nothing may have been sent. Each chunk is freed as soon as it is copied, and a
+    /// single chunk is not copied.
     pub fn into_vec(mut self) -> Vec<u8> {
         debug_assert_eq!(self.sent, 0, "an intermediate buffer is never partly sent");
         if self.closed.chunks.is_empty() {
@@ -270,7 +268,7 @@ impl ReplyBuffer {
         bytes
     }
 
-    /// Closes the open chunk if it is large. Must be called when what it holds has to stay: it will not be copied to grow.
+    /// Closes the open chunk if it is large, so that later appends do not reallocate and copy it.
     #[inline]
     pub fn close_large(&mut self) {
         if self.open.len() >= OUTPUT_CHUNK_BYTES {
@@ -278,19 +276,19 @@ impl ReplyBuffer {
         }
     }
 
-    /// The bytes to be sent first.
+    /// Returns the unsent part of the first chunk.
     #[inline]
     pub fn first(&self) -> &[u8] {
         &self.closed.chunks.front().unwrap_or(&self.open)[self.sent..]
     }
 
-    /// Whether [`first`](Self::first) is all there is.
+    /// Returns whether [`first`](Self::first) is all the unsent data.
     #[inline]
     pub fn is_one_chunk(&self) -> bool {
         self.closed.chunks.is_empty()
     }
 
-    /// The bytes to be sent, as many of the chunks as there is room for in `slices`; returns how many.
+    /// Fills `slices` with as many unsent chunks as fit, and returns their number.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let chunks = self.closed.chunks.iter().chain([&self.open]).filter(|chunk| !chunk.is_empty());
         let mut count = 0;
@@ -302,7 +300,7 @@ impl ReplyBuffer {
         count
     }
 
-    /// Notes that the first `count` bytes were sent; `recycle` gets the closed chunks that were sent as a whole.
+    /// Marks the next `count` bytes as sent. `recycle` gets each closed chunk that has been sent completely.
     #[inline]
     pub fn advance(&mut self, count: usize, mut recycle: impl FnMut(Vec<u8>)) {
         self.sent += count;
@@ -315,7 +313,7 @@ impl ReplyBuffer {
         debug_assert!(self.sent <= self.len(), "no more was sent than there was");
     }
 
-    /// Empties the buffer, of which everything was sent, and hands out the open chunk for another use.
+    /// Resets a buffer that has been sent completely, and returns its open chunk for reuse.
     #[inline]
     pub fn take_open(&mut self) -> Vec<u8> {
         self.sent = 0;
@@ -324,7 +322,8 @@ impl ReplyBuffer {
         open
     }
 
-    /// Prepares for waiting until the socket takes more: drops the sent part of the open chunk, or closes the chunk.
+    /// Prepares to wait for a writable socket: closes the open chunk if it is large, or else drops its sent part if
+    /// that is over half.
     pub fn settle(&mut self) {
         self.close_large();
         if self.closed.chunks.is_empty() && self.sent > self.open.len() / 2 {
@@ -333,12 +332,12 @@ impl ReplyBuffer {
         }
     }
 
-    /// All bytes, including those of the first chunk that were sent.
+    /// Returns all chunks, including the sent part of the first.
     pub fn chunks(&self) -> impl Iterator<Item = &[u8]> {
         self.closed.chunks.iter().chain([&self.open]).map(Vec::as_slice)
     }
 
-    /// All bytes that are to be sent, in one vector.
+    /// Copies all unsent bytes into one vector.
     pub fn to_vec(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.unsent());
         for chunk in self.closed.chunks.iter().chain([&self.open]) {
@@ -349,7 +348,7 @@ impl ReplyBuffer {
     }
 }
 
-/// Whether one open chunk is to be copied behind another: there is room for it, or both are small.
+/// Returns whether `other` should be copied onto the end of `open`: there is enough capacity, or both are small.
 #[inline]
 fn fits(open: &Vec<u8>, other: &[u8]) -> bool {
     open.capacity() - open.len() >= other.len() || open.len() + other.len() <= OUTPUT_CHUNK_BYTES

@@ -1,8 +1,9 @@
-//! The client side of RESP2, for the CLI, MIGRATE and live import: requests to bytes, replies from bytes.
+//! The client side of RESP2, for the CLI, MIGRATE and live import: encodes requests and decodes replies.
 //!
-//! The `redis-protocol` crate encodes and decodes. Its decoder recurses without a limit, and starts over whenever its input is
-//! incomplete. So [`ReplyDecoder`] first finds the end of a reply and enforces the [`ReplyLimits`]; the crate then sees the
-//! reply once. Nothing behind a reply is read, because an RDB file or a replication stream may follow.
+//! The `redis-protocol` crate does the encoding and decoding. Its decoder recurses without a limit, and restarts
+//! whenever its input is incomplete. So [`ReplyDecoder`] first finds the end of a reply and enforces the
+//! [`ReplyLimits`]; the crate then sees the reply once. Nothing after a reply is read, because an RDB file or a
+//! replication stream may follow.
 
 use std::io::{self, BufRead, Read};
 
@@ -20,7 +21,7 @@ pub fn push_request(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
     encode_borrowed(&mut out[start..], &request, false).expect("the buffer has the length of the request");
 }
 
-/// A reply of another server.
+/// A reply from another server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// A simple string, a bulk string, or an integer in decimal.
@@ -29,12 +30,11 @@ pub enum Value {
     Nil,
     /// An error, with its code. Invalid UTF-8 is replaced.
     Error(String),
-    /// An array.
     Array(Vec<Value>),
 }
 
 impl Value {
-    /// The reply as text, with invalid UTF-8 replaced and array elements separated by spaces.
+    /// Returns the reply as text, with invalid UTF-8 replaced and array elements separated by spaces.
     pub fn text(&self) -> String {
         match self {
             Self::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
@@ -62,11 +62,11 @@ impl Value {
 /// The largest reply that a client accepts.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplyLimits {
-    /// Longest line, with its line ending.
+    /// Maximum length of a line, including its line ending.
     pub line_max_bytes: u64,
-    /// Longest bulk string.
+    /// Maximum length of a bulk string.
     pub bulk_max_bytes: u64,
-    /// Levels of nested arrays; 0 allows no array.
+    /// Maximum levels of nested arrays; 0 allows no array.
     pub depth_max: usize,
 }
 
@@ -76,7 +76,6 @@ pub enum ReplyError {
     /// The input ended before the reply did.
     #[error("the server closed the connection")]
     Closed,
-    /// The bytes are not RESP2.
     #[error("the reply is not valid RESP")]
     Invalid,
     /// A line or a bulk string exceeds its limit.
@@ -109,18 +108,17 @@ pub struct ReplyDecoder {
 }
 
 impl ReplyDecoder {
-    /// A decoder at the start of a reply.
     pub fn new(limits: ReplyLimits) -> Self {
         let needed = Needed::Line(limits.line_max_bytes);
         Self { limits, input: Vec::new(), checked_bytes: 0, needed, open_arrays: Vec::new() }
     }
 
-    /// What to read next.
+    /// Returns what to read next.
     pub fn needed(&self) -> Needed {
         self.needed
     }
 
-    /// The buffer to append it to.
+    /// Returns the buffer to which the caller appends what it reads.
     pub fn input(&mut self) -> &mut Vec<u8> {
         &mut self.input
     }
@@ -128,7 +126,7 @@ impl ReplyDecoder {
     /// Checks the bytes that were appended, and returns the reply if it is complete.
     ///
     /// # Errors
-    /// When the reply is truncated, invalid or over a limit.
+    /// If the reply is truncated, invalid or over a limit.
     pub fn advance(&mut self) -> Result<Option<Value>, ReplyError> {
         let new_bytes = (self.input.len() - self.checked_bytes) as u64;
         let ends_element = match std::mem::replace(&mut self.needed, Needed::Line(self.limits.line_max_bytes)) {
@@ -182,7 +180,7 @@ impl ReplyDecoder {
 
     fn decode(&mut self) -> Result<Value, ReplyError> {
         match decode_range(&self.input) {
-            // The reply to DUMP can take gigabytes, so it keeps its buffer.
+            // The reply to DUMP can be gigabytes, so reuse the buffer instead of copying.
             Ok(Some((RangeFrame::BulkString((start, end)), _))) => {
                 let mut bytes = std::mem::take(&mut self.input);
                 bytes.truncate(end);

@@ -12,15 +12,15 @@ use crate::clock;
 use crate::command::{Flags, ServerCommand, find, find_subcommand};
 use crate::server::replies::Pending;
 
-/// The target of its log events.
+/// The `tracing` target of audit events.
 pub(in crate::server) const TARGET: &str = "audit";
-/// The most lines about one kind of event in a window. So failed logins cannot crowd out a change of users.
+/// Limit on the lines for each kind of event in one window. The limit is per kind so that failed logins cannot crowd
+/// out a change of users.
 const LINES_MAX: u64 = 100;
 const WINDOW: Duration = Duration::from_secs(10);
-/// The most bytes of a user's name or a command in a line, before they are escaped.
+/// Limit on the length of a user name or a command in a line, before escaping.
 const TEXT_MAX_BYTES: usize = 512;
 
-/// What has happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Event {
     Login,
@@ -34,7 +34,7 @@ pub(in crate::server) enum Event {
 const EVENT_NAMES: [&str; 6] = ["login", "users", "settings", "membership", "flush", "restore"];
 
 impl Event {
-    /// What a command of the server does, if that is audited.
+    /// Returns the event for a server command, if the command is audited.
     pub(in crate::server) fn of(command: ServerCommand, args: &[&[u8]]) -> Option<Self> {
         let is = |names: &[&str]| {
             args.get(1).is_some_and(|arg| names.iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes())))
@@ -57,7 +57,7 @@ impl Event {
     }
 }
 
-/// Words in quotes, escaped and truncated.
+/// Joins words into one quoted string, escaped and truncated.
 fn quoted(words: &[&[u8]]) -> String {
     let mut bytes = words.iter().flat_map(|word| b" ".iter().chain(*word)).skip(1).copied();
     let shown = Vec::from_iter(bytes.by_ref().take(TEXT_MAX_BYTES));
@@ -69,18 +69,19 @@ pub(in crate::server) struct Entry {
     event: Event,
     who: String,
     command: String,
-    /// The command without its operands. Those of a failed command may be a mistyped secret.
+    /// The command without its operands, which in a failed command may be a mistyped secret.
     name: String,
 }
 
 impl Entry {
-    /// `args` must have no secrets.
+    /// `args` must not contain secrets.
     pub(in crate::server) fn new(event: Event, user: &[u8], address: impl Display, args: &[&[u8]]) -> Self {
         let who = format!("user={} address={address}", quoted(&[user]));
         Self { event, who, command: quoted(args), name: quoted(&args[..args.len().min(2)]) }
     }
 
-    /// The entry for a failed login. If only the password is a user's name, the two were swapped.
+    /// Creates the entry for a failed login. If the password is a user's name and the name is not, the two were
+    /// swapped, so the name is redacted.
     pub(in crate::server) fn of_login(
         users: &Users,
         [name, password]: [&[u8]; 2],
@@ -91,7 +92,7 @@ impl Entry {
         Self::new(Event::Login, if is_swapped { REDACTED } else { name }, address, &[way])
     }
 
-    /// The entry for a command of the server, if that is audited.
+    /// Creates the entry for a server command, if the command is audited.
     pub(in crate::server) fn of(
         command: ServerCommand,
         user: &[u8],
@@ -109,16 +110,16 @@ impl Entry {
     }
 }
 
-/// What became of a request.
 #[derive(Clone, Copy)]
 pub(in crate::server) enum Outcome {
     Ok,
     Failed,
-    /// It was passed on for execution.
+    /// The request was passed on for execution, and its result is not known.
     Submitted,
 }
 
-/// Writes the lines. By event, it has the start of the current window and the events since.
+/// Writes the audit lines. For each kind of event, holds the start of the current window and the number of events in
+/// it.
 #[derive(Default)]
 pub(in crate::server) struct Audit(Mutex<[Option<(Instant, u64)>; EVENT_NAMES.len()]>);
 
@@ -142,7 +143,7 @@ impl Audit {
         }
     }
 
-    /// Logs a command when its reply is there, or when its client leaves before that.
+    /// Logs a command when its reply is ready, or when its client disconnects before that.
     pub(in crate::server) fn log_later(self: &Arc<Self>, entry: Entry, reply: Pending) -> Pending {
         struct Unlogged(Arc<Audit>, Entry, Outcome);
         impl Drop for Unlogged {
@@ -159,7 +160,7 @@ impl Audit {
         })
     }
 
-    /// Ends the windows that are over, and says how many lines each has left out.
+    /// Closes the expired windows, and logs how many lines each has suppressed.
     pub(in crate::server) fn end_windows(&self) {
         let ended = self.0.lock().each_mut().map(|window| window.take_if(|(start, _)| start.elapsed() >= WINDOW));
         for (event, window) in EVENT_NAMES.iter().zip(ended) {

@@ -5,7 +5,6 @@ use std::io;
 use crate::acl::AclError;
 use crate::cluster::shared::error::SharedError;
 
-/// Why users cannot be loaded, changed or stored.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum UsersError {
     #[error("the settings 'users' and 'aclfile' are mutually exclusive")]

@@ -1,4 +1,4 @@
-//! Access control: the users in force, authentication, the audit trail, and the secrets that stay out of logs.
+//! Access control: the active users, authentication, the audit trail, and redaction of secrets in logs.
 
 pub(super) mod audit;
 pub(super) mod error;

@@ -1,13 +1,12 @@
-//! Secrets in arguments, kept out of the slow log and of MONITOR.
+//! Keeps secrets in arguments out of the slow log and MONITOR.
 
 use crate::command::ServerCommand;
 use crate::settings::Setting;
 
-/// What stands in a secret's place.
 pub(super) const REDACTED: &[u8] = b"(redacted)";
 
-/// The arguments without their secrets, if the command has any: passwords of AUTH and HELLO, users and their rules, and
-/// settings that are secret.
+/// Returns the arguments with secrets replaced: passwords, users and their rules, and sensitive settings. Returns
+/// `None` for a command that cannot contain any.
 pub(in crate::server) fn redacted<'a>(command: ServerCommand, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let mut shown = args.to_vec();
     match command {
@@ -36,7 +35,7 @@ pub(in crate::server) fn redacted<'a>(command: ServerCommand, args: &[&'a [u8]])
                     shown[at + 1..end].fill(REDACTED);
                     at = end;
                 } else {
-                    // Whatever else is there may be a password in the wrong place.
+                    // Anything else may be a misplaced password.
                     shown[at..].fill(REDACTED);
                     break;
                 }

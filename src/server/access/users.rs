@@ -1,4 +1,4 @@
-//! Puts users in force, authenticates sessions, and closes the connections that a change leaves without permission.
+//! Applies user changes, authenticates sessions, and closes the connections that a change leaves without permission.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,18 +18,18 @@ use crate::server::connection::session::Session;
 use crate::settings::{Setting, Settings};
 use crate::types::Db;
 
-/// The channels that a new user may use.
+/// Returns the channels that a new user may use.
 pub(in crate::server) fn default_channels(settings: &Settings) -> Channels {
     if settings.word(Setting::AclPubsubDefault) == "allchannels" { Channels::All } else { Channels::None }
 }
 
-/// The ACL file, if there is one. A relative path begins in the data directory.
+/// Returns the path of the ACL file, if there is one. A relative path starts in the data directory.
 pub(in crate::server) fn acl_file(settings: &Settings) -> Option<PathBuf> {
     let name = settings.string(Setting::Aclfile);
     (!name.is_empty()).then(|| settings.dir().join(&*name))
 }
 
-/// Reads the users that the settings `requirepass`, `users` and `aclfile` give.
+/// Reads the users that the settings `requirepass`, `users` and `aclfile` define.
 pub(in crate::server) fn read_configured(settings: &Settings) -> Result<Users, UsersError> {
     let lines = settings.string(Setting::Users);
     let (origin, text) = match acl_file(settings) {
@@ -49,7 +49,8 @@ pub(in crate::server) fn read_configured(settings: &Settings) -> Result<Users, U
     })
 }
 
-/// Words each unchanged user as the configuration does, so that CONFIG REWRITE can leave that line alone.
+/// Replaces the line of each unchanged user by its original text in the configuration, so that CONFIG REWRITE leaves
+/// that line alone.
 fn as_declared(settings: &Settings, users: &str) -> String {
     let declared = settings.string(Setting::Users);
     let by_canonical = |line| {
@@ -62,7 +63,7 @@ fn as_declared(settings: &Settings, users: &str) -> String {
 }
 
 impl Server {
-    /// Puts the first users in force, before any client is served.
+    /// Installs the initial users. Called before any client is served.
     pub(in crate::server) fn start_users(self: &Arc<Self>, configured: Users) -> Result<(), UsersError> {
         self.set_users(configured, false);
         self.share_users()?;
@@ -74,7 +75,7 @@ impl Server {
         Ok(())
     }
 
-    /// On a node, applies the cluster's list of users from now on.
+    /// On a cluster node, starts applying the cluster's user list.
     pub(in crate::server) fn share_users(self: &Arc<Self>) -> Result<(), UsersError> {
         if let Some(node) = self.cluster.as_ref() {
             let server = Arc::downgrade(self);
@@ -90,8 +91,8 @@ impl Server {
         Ok(())
     }
 
-    /// Puts users in force. A client stays when its password is taken away, as in Redis. On a node that is catching up it does
-    /// not: the cluster may have dropped the password before the client gave it.
+    /// Installs new users. As in Redis, a client stays authenticated when its password is removed. The exception is a
+    /// node that is catching up: the cluster may have removed the password before the client sent it.
     fn set_users(&self, users: Users, is_catching_up: bool) {
         let mut in_force = self.acl.users.write();
         let before = std::mem::replace(&mut *in_force, Arc::new(users));
@@ -102,7 +103,8 @@ impl Server {
             let mut login = client.login.lock();
             let stays = before.get(&login.user).zip(in_force.get(&login.user)).is_some_and(|(before, user)| {
                 if is_catching_up && !user.admits_all_of(before) && client.authenticated.load(Relaxed) {
-                    // One that has run no command yet may be about to give the right password.
+                    // A client that has run no command yet stays connected, because it may be about to send the right
+                    // password.
                     client.authenticated.store(false, Relaxed);
                     return client.commands.load(Relaxed) == 0 && login.user == DEFAULT_USER;
                 }
@@ -116,7 +118,8 @@ impl Server {
         }
     }
 
-    /// Checks a client that has just begun to wait or to listen. A change since the generation that allowed it has not seen that.
+    /// Rechecks a client that has just started to block or listen. A change of users after `generation`, which
+    /// authorized it, could not see that state.
     pub(in crate::server) fn check_again(&self, client: &Client, generation: u64) {
         let users = self.acl.users.read();
         let is_closed = || client.waits.load(Relaxed) && self.restore_record().is_some();
@@ -127,9 +130,10 @@ impl Server {
         }
     }
 
-    /// Changes users for a client; in a cluster on all nodes. `edit` may be called several times.
+    /// Changes users on a client's behalf, on all nodes of a cluster. `edit` may be called several times.
     ///
-    /// The client's `command` and subcommand are checked again, because a node that was cut off has allowed them by old rules.
+    /// The client's `command` and subcommand are authorized again, because a partitioned node may have allowed them
+    /// under stale rules.
     pub(in crate::server) async fn change_users<T>(
         &self,
         client: &Client,
@@ -142,7 +146,7 @@ impl Server {
         result
     }
 
-    /// The same for a caller that holds `acl.changing`, and calls [`Client::end_changing_users`] afterwards.
+    /// Like `change_users`, for a caller that holds `acl.changing` and calls [`Client::end_changing_users`] afterwards.
     pub(in crate::server) async fn edit_users<T>(
         &self,
         client: &Client,
@@ -175,7 +179,7 @@ impl Server {
         if self.acl.shared.get().is_some_and(|shared| shared.is_confirmed())
             && self.cluster.as_ref().and_then(|node| node.state()).is_some_and(|state| state.level < Level::PROGRAMS)
         {
-            // Among older builds each node has its own password.
+            // Below this feature level, each node has its own password.
             let _turn = self.acl.changing.lock().await;
             let mut users = Users::clone(&self.acl.users());
             return edit(&mut users).map(|()| self.set_users(users, false));
@@ -183,7 +187,8 @@ impl Server {
         self.change_users(client, ["CONFIG", "SET"], edit).await
     }
 
-    /// Makes the setting `users` say who is in force, for CONFIG REWRITE. Users of an ACL file stay there.
+    /// Stores the active users in the setting `users`, for CONFIG REWRITE. Does nothing if the users come from an ACL
+    /// file.
     pub(in crate::server) fn store_users_in_settings(&self) -> Result<(), UsersError> {
         let (settings, text) = (&*self.settings, self.acl.users().text());
         if acl_file(settings).is_none() && !read_configured(settings).is_ok_and(|users| users.text() == text) {
@@ -193,13 +198,13 @@ impl Server {
         Ok(())
     }
 
-    /// Authenticates a session that has proved otherwise who it is, as by a certificate. Returns false, and changes nothing, if
-    /// the user is unknown or disabled.
+    /// Authenticates a session that has proved its identity another way, such as by a certificate. Returns false, and
+    /// changes nothing, if the user is unknown or disabled.
     pub fn authenticate_as(&self, session: &mut Session, name: &[u8]) -> bool {
         self.authenticate_if(session, name, |_| true)
     }
 
-    /// Authenticates a session as an enabled user that passes a test.
+    /// Authenticates a session as an enabled user for which `test` returns true.
     pub(in crate::server) fn authenticate_if(
         &self,
         session: &mut Session,
@@ -211,7 +216,8 @@ impl Server {
         let Some(user) = users.get(name).filter(|user| user.is_enabled() && test(user)) else { return false };
         session.set_user(Arc::clone(user));
         session.set_authenticated(true);
-        // Otherwise it would go on listening by the permission of a user whose deletion does not reach it.
+        // Otherwise the client would keep receiving data under its previous user's permissions, which deleting that
+        // user no longer revokes.
         if !may_go_on(&session.client, user) {
             session.closing = true;
         }
@@ -223,12 +229,12 @@ fn may_run(client: &Client, user: &User, args: &[&[u8]]) -> bool {
     find(args[0]).is_some_and(|spec| user.permissions().check(spec, Db(client.db.load(Relaxed)), args).is_ok())
 }
 
-/// Whether a client gets data without asking again.
+/// Returns whether a client receives data without sending further requests.
 fn is_receiving(client: &Client) -> bool {
     client.inbox.is_subscribed() || client.waits.load(Relaxed) || client.tracker.lock().is_some()
 }
 
-/// Whether a user is allowed the commands whose effect lasts on a connection.
+/// Returns whether a user may run the commands that are still in effect on a connection, such as its subscriptions.
 fn may_go_on(client: &Client, user: &User) -> bool {
     let may_run = |args: &[&[u8]]| may_run(client, user, args);
     let may_listen = |kind| {

@@ -1,4 +1,4 @@
-//! New connections: who is let in, and who is told why not.
+//! Accepts new connections, or rejects them with an error.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -18,10 +18,9 @@ use crate::server::network::loading::Entrance;
 use crate::server::network::tls::Tls;
 use crate::settings::Setting;
 
-/// Pause after the operating system refused to accept.
+/// Delay after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// The answer to a client for which there is no place.
 pub(in crate::server) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 
 const PROTECTED: &str = "DENIED kvorum is running in protected mode because protected mode is enabled and no password \
@@ -42,7 +41,8 @@ pub(in crate::server) async fn accept_forever(entrance: Entrance, listener: TcpL
                             enter(&entrance, stream, peer);
                         }
                     });
-                    // A handshake costs a signature. A crowd waits in the backlog, and connected clients have their turns.
+                    // Each handshake costs a signature. Yield, so that a burst waits in the listen backlog and does not
+                    // starve connected clients.
                     tokio::task::yield_now().await;
                 }
             },
@@ -61,7 +61,8 @@ pub(in crate::server) async fn accept_unix_forever(entrance: Entrance, listener:
     }
 }
 
-/// Out of file descriptors, most likely: closing connections will fix it.
+/// Backs off after a failed `accept`. The likely cause is a lack of file descriptors, which ends when connections
+/// close.
 async fn pause_after(error: &std::io::Error) {
     tracing::warn!(%error, "accepting a connection failed");
     tokio::time::sleep(ACCEPT_RETRY).await;
@@ -74,13 +75,13 @@ fn enter(entrance: &Entrance, stream: Stream, peer: SocketAddr) {
     }
 }
 
-/// Serves a new connection, if there is a place for it.
+/// Serves a new connection, unless protected mode or `maxclients` rejects it.
 pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer: SocketAddr, input: Vec<u8>) {
     if server.drain.has_begun() {
         return;
     }
     server.stats.connections.fetch_add(1, Ordering::Relaxed);
-    // Until the client is listed, so that no change of users overlooks it.
+    // Held until the client is listed, so that a concurrent change of users cannot miss it.
     let _users = server.acl.users.read();
     let password_required = server.limits.password_required.load(Ordering::Relaxed);
     let loopback = peer.ip().to_canonical().is_loopback();
@@ -99,7 +100,8 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, mut stream: Stream, peer:
         (Peer::Tcp(peer), local)
     };
     let fd = std::os::fd::AsRawFd::as_raw_fd(stream.tcp());
-    // Each process counts from a random number of its own. With 46 bits, an ID survives a double and Lua's `tostring`.
+    // In a cluster, each process counts IDs from its own random number. A 46-bit ID survives conversion to a double and
+    // Lua's `tostring`.
     static FIRST_ID: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| clock::entropy() >> (u64::BITS - 46));
     let first_id = if server.cluster.is_some() { *FIRST_ID } else { 0 };
     let client = Client::new(first_id + server.clients.next_id(), peer, local, fd, clock::now().0, !password_required);

@@ -1,8 +1,8 @@
-//! The way in for administrators when `maxclients` is reached.
+//! Admits administrators when `maxclients` is reached.
 //!
-//! A few connections from this machine are let in beyond the limit. Whoever begins with anything but an administrator's
-//! command is refused as everybody else is, and whoever goes on with something else is disconnected: otherwise the clients that
-//! have used up all places would take these too.
+//! A few loopback connections are accepted beyond the limit. Such a connection is rejected like any other unless its
+//! first command is administrative, and is closed if it later runs another kind of command. Otherwise the clients that
+//! have exhausted `maxclients` would take these connections too.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,14 +18,14 @@ use crate::resp::{ParseLimits, Parsed, RequestParser};
 use crate::server::Server;
 use crate::server::dispatch::renames;
 
-/// How long the first command may take to arrive: who says nothing must not take the places.
+/// Timeout for the first command, so that silent clients do not occupy the reserved connections.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the connection is looked at.
+/// How often the connection is polled.
 const LOOK: Duration = Duration::from_millis(50);
-/// Bytes in which the name of the first command has to be.
+/// The first request must fit into this many bytes.
 const FIRST_BYTES: usize = 4096;
 
-/// Serves a connection beyond the limit for as long as it is an administrator's.
+/// Serves a connection beyond the limit for as long as it runs only administrative commands.
 pub(super) async fn serve(server: Arc<Server>, mut stream: Stream, client: Arc<Client>) {
     let begins = tokio::select! {
         begins = tokio::time::timeout(TIMEOUT, begins_as_administrator(&mut stream)) => matches!(begins, Ok(true)),
@@ -35,7 +35,7 @@ pub(super) async fn serve(server: Arc<Server>, mut stream: Stream, client: Arc<C
         server.stats.rejected_connections.fetch_add(1, Ordering::Relaxed);
         server.clients.remove(client.id);
         serve::refuse(&mut stream, TOO_MANY_CLIENTS);
-        // A socket with unread input is reset when it is closed, and the client may lose the reply.
+        // Closing a socket with unread input resets it, and the client may lose the reply.
         let _ = stream.tcp().try_read(&mut [0; FIRST_BYTES]);
         return;
     }
@@ -54,7 +54,7 @@ pub(super) async fn serve(server: Arc<Server>, mut stream: Stream, client: Arc<C
     }
 }
 
-/// Waits until another has taken the client's place.
+/// Waits until the client is killed, for example to make room for another.
 async fn until_killed(client: &Client) {
     std::future::poll_fn(|context| {
         while client.mailbox.poll_poked(context).is_ready() {
@@ -67,7 +67,7 @@ async fn until_killed(client: &Client) {
     .await;
 }
 
-/// Looks at the first request without taking it from the socket.
+/// Peeks at the first request without consuming it.
 async fn begins_as_administrator(stream: &mut Stream) -> bool {
     let mut first = [0; FIRST_BYTES];
     loop {
@@ -83,7 +83,7 @@ async fn begins_as_administrator(stream: &mut Stream) -> bool {
     }
 }
 
-/// Whether a request is an administrator's; `None` while it is not complete.
+/// Returns whether a request is administrative, or `None` while it is incomplete.
 fn is_administrators(request: &[u8]) -> Option<bool> {
     let limits = ParseLimits { max_args: 1024, max_bulk_bytes: FIRST_BYTES as i64, authenticated: true };
     let mut parser = RequestParser::new();

@@ -1,4 +1,4 @@
-//! Buffers between two uses: an idle connection has none.
+//! A per-thread pool of I/O buffers, so that idle connections hold none.
 
 use std::cell::RefCell;
 
@@ -8,19 +8,20 @@ thread_local! {
     static BUFFERS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// An empty buffer with room for a read.
+/// Returns an empty buffer with capacity for one read.
 pub(super) fn fresh_buffer() -> Vec<u8> {
     BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_else(|| Vec::with_capacity(READ_CHUNK_BYTES))
 }
 
-/// Takes a buffer back, unless it is too small or too large to be of use.
+/// Returns a buffer to the pool, unless it is too small or too large to be useful.
 pub(super) fn recycle(mut buffer: Vec<u8>) {
     if !(READ_CHUNK_BYTES..=POOLED_BUFFER_MAX_BYTES).contains(&buffer.capacity()) {
         return;
     }
     buffer.clear();
     BUFFERS.with_borrow_mut(|buffers| {
-        // The chunks of long replies come here without having been taken, and would fill the pool permanently.
+        // The chunks of long replies are recycled although they did not come from the pool, and would fill it
+        // permanently.
         let is_grown = |buffer: &Vec<u8>| buffer.capacity() > READ_CHUNK_BYTES;
         let is_wanted =
             !is_grown(&buffer) || buffers.iter().filter(|it| is_grown(it)).count() < POOLED_GROWN_BUFFERS_MAX;

@@ -1,13 +1,13 @@
-//! Whether a connection belongs to a client that asks every node, or to one that takes its node for the whole server.
+//! Decides whether a client is cluster-aware and queries every node, or treats its node as the whole server.
 //!
-//! The port decides, with one exception. `redis-cli --cluster` keeps the connection to the address on its command line, and
-//! adds that node's keys to those of the others. It is known by its first commands: perhaps AUTH, then INFO and CLUSTER NODES.
+//! The port decides, with one exception. `redis-cli --cluster` keeps its connection to the address on its command line,
+//! and adds that node's keys to those of the other nodes. It is recognized by its first commands: an optional AUTH,
+//! then INFO and CLUSTER NODES.
 
-/// What is known about the client of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::server) struct ClientKind {
     is_member: bool,
-    /// How many of its first commands were those of `redis-cli --cluster`.
+    /// How many of the connection's first commands match those of `redis-cli --cluster`.
     matched: u64,
     has_sent_info: bool,
 }
@@ -17,27 +17,27 @@ impl ClientKind {
         Self { is_member, ..Self::default() }
     }
 
-    /// Whether the node answers it as a member of a Redis Cluster.
+    /// Returns whether the node acts as a member of a Redis Cluster for this client.
     #[inline]
     pub(in crate::server) fn is_member(&self) -> bool {
         self.is_member
     }
 
-    /// Notes that the connection's command with this number, from 1, is AUTH.
+    /// Records an AUTH. `number` counts the connection's commands from 1.
     pub(in crate::server) fn note_auth(&mut self, number: u64) {
         if number == 1 {
             self.matched = 1;
         }
     }
 
-    /// The same for INFO without arguments.
+    /// Records an INFO without arguments.
     pub(in crate::server) fn note_info(&mut self, number: u64) {
         if number == self.matched + 1 && !self.has_sent_info {
             (self.matched, self.has_sent_info) = (number, true);
         }
     }
 
-    /// The same for CLUSTER NODES, in a cluster that uses member ports.
+    /// Records a CLUSTER NODES, in a cluster that uses member ports.
     pub(in crate::server) fn note_nodes(&mut self, number: u64) {
         self.is_member |= self.has_sent_info && number == self.matched + 1;
     }

@@ -1,4 +1,4 @@
-//! The connected clients, as CLIENT LIST and CLIENT KILL see them.
+//! The registry of connected clients, for CLIENT LIST and CLIENT KILL.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,30 +18,25 @@ use crate::pubsub::{Inbox, Subscription, Tracker, TrackingMode};
 use crate::shard::Mailbox;
 use crate::types::NodeId;
 
-/// Bytes that a watched key, a subscription or a tracked prefix is taken to cost.
+/// Estimated memory for one watched key, subscription or tracked prefix.
 const NAME_BYTES: usize = 128;
 
-/// What others may see and change of a connection.
+/// The state of a connection that other tasks may read and change.
 pub struct Client {
-    /// Counts the connections since start.
     pub id: u64,
-    /// The client's end.
     pub peer: Peer,
-    /// Our end. For a client of the Unix socket, the server's port on the loopback address.
+    /// The server's address. For a client of the Unix socket, the server's port on the loopback address.
     pub local: SocketAddr,
-    /// The socket's file descriptor.
     pub fd: i32,
-    /// When it connected, in ms since the Unix epoch.
+    /// Connection time, in ms since the Unix epoch.
     pub created_ms: i64,
-    /// When it last sent something, in ms since the Unix epoch.
+    /// Time of the last activity, in ms since the Unix epoch.
     pub active_ms: AtomicI64,
-    /// Its selected database.
     pub db: AtomicU16,
-    /// 2 or 3.
+    /// The RESP version: 2 or 3.
     pub protocol: AtomicU8,
-    /// Whether it has authenticated or need not.
+    /// The client has authenticated, or does not need to.
     pub authenticated: AtomicBool,
-    /// Its user.
     pub login: Mutex<Login>,
     /// `CLIENT NO-EVICT`.
     pub no_evict: AtomicBool,
@@ -49,78 +44,72 @@ pub struct Client {
     pub no_touch: AtomicBool,
     /// `CLIENT CAPA redirect`.
     pub follows_redirects: AtomicBool,
-    /// Position of its last command in the table, plus one; 0 before the first.
+    /// Index of the last command in the command table, plus one; 0 before the first command.
     pub last_command: AtomicUsize,
-    /// The address of that command's declaration, which spares a repeated command the search for its position.
+    /// The address of the last command's spec, which saves the index lookup when a command is repeated.
     last_spec: AtomicUsize,
-    /// Its last subcommand, in lower case, if the last command has any.
+    /// The last subcommand in lower case, if the last command has subcommands.
     pub last_subcommand: Mutex<Option<&'static str>>,
     /// Bytes of requests that wait to be parsed or executed.
     pub query_bytes: AtomicUsize,
     /// Free capacity of the request buffer.
     pub query_free_bytes: AtomicUsize,
-    /// Arguments of the request that is incomplete.
+    /// Size of the arguments of the incomplete request.
     pub argument_bytes: AtomicUsize,
     /// Bytes of replies that wait to be sent.
     pub output_bytes: AtomicUsize,
-    /// Its bytes in the sum that `maxmemory-clients` bounds.
+    /// This client's contribution to the sum that `maxmemory-clients` limits.
     pub counted_bytes: AtomicUsize,
-    /// Bytes received.
     pub bytes_in: AtomicU64,
-    /// Bytes sent.
     pub bytes_out: AtomicU64,
-    /// Commands executed.
     pub commands: AtomicU64,
     /// Commands queued since MULTI, or -1 outside of a transaction.
     pub queued: AtomicI64,
-    /// Bytes of those.
+    /// Size of the queued commands.
     pub queued_bytes: AtomicUsize,
-    /// Keys it watches.
     pub watched_keys: AtomicUsize,
-    /// It waits for the end of a pause.
+    /// The client is reported as blocked, by a pause or a blocking command.
     pub blocked: AtomicBool,
-    /// It waits for a key to have something.
+    /// The client is in a blocking command.
     pub waits: AtomicBool,
-    /// How to end that.
+    /// The handle that cancels the blocking command.
     pub waiter: Mutex<Option<Arc<Waiter>>>,
-    /// It is shown the commands of all (`MONITOR`).
+    /// The client has run `MONITOR`.
     pub monitor: AtomicBool,
-    /// Lines for a monitor that its connection has not taken yet.
+    /// MONITOR lines that the connection has not taken yet.
     pub feed: Mutex<Vec<u8>>,
-    /// Its subscriptions, and the pushes that its connection has not taken yet.
+    /// The client's subscriptions, and the pushes that its connection has not taken yet.
     pub inbox: Arc<Inbox>,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Mutex<Option<Arc<Tracker>>>,
-    /// The clients of other nodes that its command or block names in REDIRECT, each with its node and relay.
+    /// The clients on other nodes that the current command or block names in REDIRECT, by ID, each with its node and
+    /// relay.
     pub(in crate::server) remote_targets: Mutex<BTreeMap<u64, (NodeId, u64)>>,
-    /// The relays that bring it invalidations from other nodes, each with the end of its lease.
+    /// The relays that bring this client invalidations from other nodes, each with the end of its lease.
     pub(in crate::server) relays: Mutex<BTreeMap<u64, Instant>>,
-    /// Its progress, after SYNC or PSYNC.
+    /// Replication progress, after SYNC or PSYNC.
     pub replica: OnceLock<RedisReplica>,
-    /// It is loading a backup (`RESTORING BEGIN`), and is never redirected.
+    /// The client is loading a backup (`RESTORING BEGIN`), and is never redirected.
     pub restores: AtomicBool,
-    /// Its SHUTDOWN has succeeded, so its connection ends with the process.
+    /// The client's SHUTDOWN has succeeded, so its connection stays open until the process exits.
     pub(in crate::server) awaits_exit: AtomicBool,
-    /// It is to be closed.
     killed: AtomicBool,
-    /// Its name and its library's.
     pub labels: Mutex<Labels>,
-    /// How its task is woken.
+    /// Receives replies, and wakes the connection's task.
     pub mailbox: Arc<Mailbox>,
 }
 
 /// The user of a connection.
 #[derive(Debug, Default)]
 pub struct Login {
-    /// The user's name.
     pub user: Vec<u8>,
-    /// A change of users has ended the connection's permission to stay.
+    /// A change of users has revoked the connection's access.
     pub is_revoked: bool,
-    /// The client waits for a change of users. It gets the reply before its connection is closed.
+    /// The client is waiting for its own change of users. It gets the reply before its connection is closed.
     pub is_changing_users: bool,
 }
 
-/// What a client says of itself.
+/// The names that a client reports for itself.
 #[derive(Clone, Debug, Default)]
 pub struct Labels {
     /// `CLIENT SETNAME`
@@ -132,7 +121,6 @@ pub struct Labels {
 }
 
 impl Client {
-    /// A fresh connection.
     pub fn new(
         id: u64,
         peer: impl Into<Peer>,
@@ -191,7 +179,8 @@ impl Client {
         })
     }
 
-    /// Bytes of its requests, replies, transaction, watches and subscriptions. Room that was never filled takes no memory.
+    /// Returns the memory of the client's requests, replies, transaction, watches and subscriptions. Unused capacity is
+    /// not counted, because it takes no memory.
     pub fn memory_bytes(&self) -> usize {
         let buffers = [&self.query_bytes, &self.output_bytes, &self.queued_bytes];
         let buffers: usize = buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum();
@@ -204,12 +193,12 @@ impl Client {
             + (self.watched_keys.load(Ordering::Relaxed) + subscriptions + prefixes) * NAME_BYTES
     }
 
-    /// Our end, as CLIENT LIST shows it.
+    /// Returns the server's address, as CLIENT LIST shows it.
     pub fn local_address(&self) -> String {
         if self.peer.is_unix() { self.peer.to_string() } else { self.local.to_string() }
     }
 
-    /// The letters of its `flags` in CLIENT LIST.
+    /// Returns the `flags` field of CLIENT LIST.
     pub fn flags(&self) -> String {
         let tracking = self.tracker.lock().as_ref().map(|tracker| tracker.options());
         let flags = [
@@ -230,19 +219,18 @@ impl Client {
         if letters.is_empty() { "N".to_owned() } else { letters }
     }
 
-    /// The letters of its `capa` in CLIENT LIST.
+    /// Returns the `capa` field of CLIENT LIST.
     pub fn capabilities(&self) -> &'static str {
         if self.follows_redirects.load(Ordering::Relaxed) { "r" } else { "" }
     }
 
-    /// Orders the connection to close.
     pub fn kill(&self) {
         self.killed.store(true, Ordering::Release);
         self.mailbox.requester().inspect(|requester| requester.disconnect());
         self.mailbox.poke();
     }
 
-    /// Ends its change of users. It is closed if that has left it without permission.
+    /// Ends the client's own change of users, and closes the connection if the change has revoked its access.
     pub(in crate::server) fn end_changing_users(&self) {
         let mut login = self.login.lock();
         login.is_changing_users = false;
@@ -251,22 +239,21 @@ impl Client {
         }
     }
 
-    /// Whether it was ordered to close.
     pub fn is_killed(&self) -> bool {
         self.killed.load(Ordering::Acquire)
     }
 
-    /// The id of the client that gets its invalidations: 0 for itself, -1 if it does not track.
+    /// Returns the ID of the client that gets this client's invalidations: 0 for itself, -1 if tracking is off.
     pub fn redirect(&self) -> i64 {
         self.tracker.lock().as_ref().map_or(-1, |tracker| tracker.redirect())
     }
 
-    /// Is true for a monitor, a subscriber or a Redis replica. Such a client may be silent for any time.
+    /// Returns whether the client is a monitor, a subscriber or a Redis replica. Such a client may be idle
+    /// indefinitely.
     pub fn is_listening(&self) -> bool {
         self.monitor.load(Ordering::Relaxed) || self.inbox.is_subscribed() || self.replica.get().is_some()
     }
 
-    /// Changes the client's name.
     pub fn set_name(&self, name: &str) {
         self.labels.lock().name = name.to_owned();
         let origin =
@@ -274,7 +261,7 @@ impl Client {
         self.mailbox.set_origin(origin);
     }
 
-    /// Notes the command it runs.
+    /// Records and counts the client's current command.
     #[inline]
     pub fn note_command(&self, spec: &'static CommandSpec) {
         let address = std::ptr::from_ref(spec).addr();
@@ -286,7 +273,7 @@ impl Client {
     }
 }
 
-/// Ends the connections that have been silent for longest, until so many are left.
+/// Kills the longest-idle clients until `left` remain.
 fn end_silent(clients: &mut Vec<Arc<Client>>, left: usize) {
     while clients.len() > left {
         let silent = (0..clients.len()).min_by_key(|&at| clients[at].active_ms.load(Ordering::Relaxed)).unwrap_or(0);
@@ -294,22 +281,22 @@ fn end_silent(clients: &mut Vec<Arc<Client>>, left: usize) {
     }
 }
 
-/// All connected clients, in the order in which they came.
+/// All connected clients, in order of arrival.
 #[derive(Default)]
 pub struct Clients {
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
-    /// Those of them that were let in beyond `maxclients`. Locked after `by_id`.
+    /// The clients that were admitted beyond `maxclients`. Lock after `by_id`.
     administrators: Mutex<Vec<Arc<Client>>>,
     next_id: AtomicU64,
 }
 
 impl Clients {
-    /// The id of the next connection.
+    /// Allocates a client ID.
     pub fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Adds a connection, if there are fewer than `max` without the administrators'; returns whether it did.
+    /// Adds a connection if there are fewer than `max`, not counting administrators. Returns whether it was added.
     pub fn insert(&self, client: Arc<Client>, max: usize) -> bool {
         let mut by_id = self.by_id.lock();
         if by_id.len() >= max.saturating_add(self.administrators.lock().len()) {
@@ -319,8 +306,8 @@ impl Clients {
         true
     }
 
-    /// Adds a connection in the place of the oldest one that nobody has authenticated on, if there is one; returns whether it
-    /// did. So idle unauthenticated connections cannot lock clients out.
+    /// Adds a connection in place of the oldest unauthenticated one, so that idle unauthenticated connections cannot
+    /// lock clients out. Returns false if there is none.
     pub fn insert_for_stranger(&self, client: Arc<Client>, is_admitted: impl Fn(&Client) -> bool) -> bool {
         let mut by_id = self.by_id.lock();
         let administrators = self.administrators.lock();
@@ -333,9 +320,10 @@ impl Clients {
         true
     }
 
-    /// Adds the connection of somebody who may be an administrator. `is_known` tells those that have shown it. Newcomers take
-    /// places from each other only. Among those that are known the ones that have been silent for longest have to go:
-    /// clients that begin as an administrator does, and are idle then, must not keep the places.
+    /// Adds a connection that may be an administrator's. `is_known` identifies those that have proved to be.
+    ///
+    /// Unproven connections only displace each other. Proven ones are limited too, and the longest idle are closed, so
+    /// that clients that start like an administrator and then idle cannot hold the reserved connections.
     pub fn insert_administrator(&self, client: Arc<Client>, is_known: impl Fn(&Client) -> bool) {
         let mut by_id = self.by_id.lock();
         let mut administrators = self.administrators.lock();
@@ -347,45 +335,40 @@ impl Clients {
         by_id.insert(client.id, client);
     }
 
-    /// Removes a connection.
     pub fn remove(&self, id: u64) {
         let mut by_id = self.by_id.lock();
         by_id.remove(&id);
         self.administrators.lock().retain(|client| client.id != id);
     }
 
-    /// Number of connections.
     pub fn len(&self) -> usize {
         self.by_id.lock().len()
     }
 
-    /// Whether nobody is connected.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// A connection.
     pub fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.by_id.lock().get(&id).cloned()
     }
 
-    /// All connections, oldest first.
+    /// Returns all connections, oldest first.
     pub fn all(&self) -> Vec<Arc<Client>> {
         self.by_id.lock().values().cloned().collect()
     }
 }
 
-/// The memory of all clients, beside `maxmemory-clients`.
+/// The memory of all clients, and its limit `maxmemory-clients`.
 #[derive(Default)]
 pub(in crate::server) struct ClientMemory {
     /// 0 for no limit.
     pub(in crate::server) max_bytes: AtomicUsize,
-    /// The sum of the clients' `counted_bytes`. Those that have left are in it until the next count.
+    /// The sum of the clients' `counted_bytes`. Includes disconnected clients until the next recount.
     pub(in crate::server) counted_bytes: Mutex<usize>,
 }
 
 impl ClientMemory {
-    /// Is true if there is a limit.
     #[inline]
     pub(in crate::server) fn is_limited(&self) -> bool {
         self.max_bytes.load(Ordering::Relaxed) != 0

@@ -1,4 +1,4 @@
-//! Notices that a connection's requests are [delayed](Requester).
+//! Detects that a connection's requests are [delayed](Requester).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use crate::shard::Requester;
 pub(super) struct DelayWatch<'a> {
     server: &'a Server,
     requester: Arc<Requester>,
-    /// When to check whether the client is waiting for its replies, by `clock::steady_us`.
+    /// When to check whether the client is still waiting for its replies, on the `clock::steady_us` clock.
     due_us: Option<i64>,
-    /// Left running between requests, so that a busy connection sets it only ten times a second.
+    /// Left running between requests, so that a busy connection resets it only ten times a second.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -28,7 +28,8 @@ impl<'a> DelayWatch<'a> {
         Self { server, requester, due_us: None, timer: None }
     }
 
-    /// Returns false if the client has given up on the last turn's requests, so that the rest of its input must be dropped.
+    /// Returns false if the client has abandoned the last turn's requests, so that the rest of its input must be
+    /// dropped.
     #[inline]
     pub(super) fn begin_turn(&mut self, session: &Session, router: &Router) -> bool {
         // A single local shard retries nothing.
@@ -51,7 +52,7 @@ impl<'a> DelayWatch<'a> {
         true
     }
 
-    /// All requests so far are answered.
+    /// Records that all requests so far have their replies.
     #[inline]
     pub(super) fn end_pipeline(&self) {
         self.requester.begin(i64::MAX);

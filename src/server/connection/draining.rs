@@ -1,4 +1,4 @@
-//! A planned stop. Connections read no more, execute what they have read, send the replies and close.
+//! Graceful shutdown. Connections stop reading, execute the requests already read, send the replies and close.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::clients::{Client, Clients};
 use crate::clock;
 
-/// How long requests in flight get to finish, and their clients to read the replies.
+/// Time allowed for requests in flight to finish, and for clients to read the replies.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(5);
 
-/// How far the stop has come.
+/// The progress of the shutdown.
 #[derive(Default)]
 pub(in crate::server) struct Drain {
     has_begun: AtomicBool,
@@ -18,19 +18,20 @@ pub(in crate::server) struct Drain {
 }
 
 impl Drain {
-    /// Whether no more connections are accepted, and no more requests read.
+    /// Returns whether the server has stopped accepting connections and reading requests.
     #[inline]
     pub(in crate::server) fn has_begun(&self) -> bool {
         self.has_begun.load(SeqCst)
     }
 
-    /// Whether the shards are stopping. Their errors are not sent: libraries retry after a closed connection, but not after `ERR`.
+    /// Returns whether the shards are stopping. Their errors are not sent, because client libraries retry after a
+    /// closed connection, but not after `ERR`.
     #[inline]
     pub(super) fn is_over(&self) -> bool {
         self.is_over.load(SeqCst)
     }
 
-    /// Closes the connections, except those that end with the process.
+    /// Closes the connections, except those that stay open until the process exits.
     pub(in crate::server) async fn run(&self, clients: &Clients) {
         self.has_begun.store(true, SeqCst);
         clients.all().iter().for_each(|client| client.mailbox.poke());

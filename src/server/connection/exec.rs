@@ -1,4 +1,4 @@
-//! EXEC, from the first command of a transaction to the last.
+//! Executes a transaction that cannot be pipelined, on the connection's task.
 
 use std::borrow::Cow;
 use std::future::Future;
@@ -19,15 +19,15 @@ use crate::server::dispatch::request::Request;
 use crate::server::dispatch::transaction::{Block, Exec, Queued};
 use crate::shard::{ExecuteOptions, Replies};
 
-/// Who hears the replies of a transaction.
+/// Whether the replies of a transaction are still sent.
 struct Audience {
-    /// The connection has ended. The transaction goes on: EXEC executes all commands or none.
+    /// The connection has ended. The transaction continues, because EXEC executes all commands or none.
     gone: Option<End>,
-    /// The client has asked for no reply (`CLIENT REPLY`).
+    /// The client has turned replies off (`CLIENT REPLY`).
     is_silent: bool,
 }
 
-/// The replies of a block, of which one after the other is taken.
+/// The replies of a block, consumed one at a time.
 #[derive(Default)]
 struct BlockReplies {
     /// An array, or the error that is the reply to each command.
@@ -59,8 +59,9 @@ impl BlockReplies {
     }
 }
 
-/// Is true if nobody can tell that the block was executed before the commands in front of it. Then a block that is refused
-/// leaves the whole transaction unexecuted. Messages belong behind the block: their receivers must find its writes.
+/// Returns whether the block can run before the commands queued ahead of it without any visible difference. A rejected
+/// block then leaves the whole transaction unexecuted. Messages always follow the block, so that their receivers see
+/// its writes.
 fn may_begin_with_block(commands: &[Queued]) -> bool {
     use ServerCommand::{Echo, Ping, Publish, Select, Spublish};
     let first = commands
@@ -69,7 +70,7 @@ fn may_begin_with_block(commands: &[Queued]) -> bool {
     first.is_none_or(Queued::is_in_block)
 }
 
-/// Is true if a block is known to have been executed, though its replies may have been too long.
+/// Returns whether a block is known to have been executed, even if its replies were too long.
 fn is_executed(outcome: &CommandOutcome) -> bool {
     match outcome {
         CommandOutcome::Done => true,
@@ -79,7 +80,6 @@ fn is_executed(outcome: &CommandOutcome) -> bool {
 }
 
 impl Connection {
-    /// Executes a transaction.
     pub(super) async fn exec(&mut self, transaction: Exec) -> Result<(), End> {
         let is_silent = self.session.reply_mode != ReplyMode::On;
         let mut audience = Audience { gone: None, is_silent };
@@ -131,7 +131,7 @@ impl Connection {
                 has_failed = !is_executed(&replies.outcome);
                 block_replies = BlockReplies::of(replies);
             }
-            // A block that ran outside of the log has sent no message.
+            // A block that ran outside the log has not sent its messages.
             let is_sent = has_messages && queued.spec.is_message() && !has_failed && block_replies.next() != b":-1\r\n";
             if is_sent {
                 let receivers = self.server.receivers(&self.session, queued.spec, queued.borrowed()[1]);
@@ -148,7 +148,7 @@ impl Connection {
                 });
             }
             if let Some(source) = &queued.script {
-                // It has compiled before, and only the cache depends on this.
+                // Only adds the script to the cache. It has already compiled once.
                 let _ = self.server.script_with_text(&source.text, false);
             }
             if self.is_turn_over(turn_began) {
@@ -159,7 +159,7 @@ impl Connection {
         self.session.track_late(&commands);
     }
 
-    /// Executes the reads and writes of a transaction, at one moment.
+    /// Executes the reads and writes of a transaction atomically.
     async fn execute_block(&mut self, block: Block, audience: &mut Audience) -> Replies {
         let Block { shard, batch, watches, policy } = block;
         let (server, router) = (Arc::clone(&self.server), Arc::clone(&self.router));
@@ -173,7 +173,7 @@ impl Connection {
         let single = Single { watches, options, ..Single::of(&server, &self.session, batch, shard.is_none()) };
         let executing = Box::pin(async move {
             let Some(shard) = shard else { return Box::pin(single.at_driver(&server)).await };
-            // Only the shard of a watch can be missing. No other knows the watch, so any answers nil.
+            // Only the shard of a watch can be missing. No other shard has that watch, so any of them replies nil.
             let target = server.target_of(&router, shard).unwrap_or(Cow::Borrowed(router.target(0)));
             single.at_shard(&server, &target).await
         });
@@ -210,7 +210,7 @@ impl Connection {
         self.answer(audience, |out| out.append(&mut replies));
     }
 
-    /// Waits for a part of the transaction. It goes on without the client.
+    /// Awaits a part of the transaction to completion, even if the client disconnects.
     async fn see_through<T>(
         &mut self,
         mut part: Pin<Box<dyn Future<Output = T> + Send + '_>>,
@@ -225,14 +225,14 @@ impl Connection {
         part.await
     }
 
-    /// Appends a reply, if anybody hears it.
+    /// Appends a reply, unless the client has disconnected or turned replies off.
     fn answer(&mut self, audience: &Audience, write: impl FnOnce(&mut ReplyBuffer)) {
         if audience.gone.is_none() && !audience.is_silent {
             write(&mut self.socket.output);
         }
     }
 
-    /// Sends what there is, and lets others have a turn.
+    /// Sends the replies so far, and yields to other tasks.
     async fn give_turn(&mut self, audience: &mut Audience) {
         if audience.gone.is_none() {
             audience.gone = self.flush().err();

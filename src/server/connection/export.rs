@@ -1,6 +1,7 @@
-//! Live export: a connection after SYNC or PSYNC. It gets an RDB file, and then the [`Feed`] of all later changes.
+//! Live export: serves a connection after SYNC or PSYNC. It gets an RDB file, and then the [`Feed`] of all later
+//! changes.
 //!
-//! There is no backlog: a Redis replica that comes back gets a new copy.
+//! There is no backlog, so a Redis replica that reconnects gets a full sync.
 
 use std::future::{Future, poll_fn};
 use std::io::{self, Read};
@@ -30,7 +31,7 @@ use crate::shard::Feed;
 use crate::storage::rdb::functions;
 use crate::types::number::parse_i64;
 
-/// The time between two signs of life before the copy, and between two looks at the libraries after it.
+/// The interval between keepalives before the copy, and between checks for changed function libraries after it.
 const TICK: Duration = Duration::from_secs(1);
 const ACK_LIMITS: ParseLimits = ParseLimits { max_args: 8, max_bulk_bytes: 64, authenticated: true };
 
@@ -43,7 +44,7 @@ struct Export<'c> {
     input: Vec<u8>,
 }
 
-/// Serves a Redis replica until its connection has to end.
+/// Serves a Redis replica until its connection ends.
 pub(super) async fn export(server: &Arc<Server>, session: &Session, socket: &mut Socket) {
     let (client, options) = (&*session.client, session.wishes);
     let limit = usize::try_from(server.settings.output_buffer_limits().replica.hard_bytes).ok();
@@ -56,7 +57,7 @@ pub(super) async fn export(server: &Arc<Server>, session: &Session, socket: &mut
     tracing::info!(client = %client.peer, "a Redis replica requested a full sync");
     socket.output.limit(0);
     let mut export = Export { server, client, socket, replica, parser: RequestParser::new(), input: Vec::new() };
-    // A cluster tool syncs from every primary.
+    // A cluster-aware tool syncs from every primary, so it gets only this node's shards.
     let scope = if session.kind.is_member() { Scope::Only(server.own_shards()) } else { Scope::All };
     if let Err(why) = export.run(&feed, options, &scope).await {
         tracing::info!(client = %client.peer, %why, "closing the connection to a Redis replica");
@@ -80,13 +81,14 @@ impl Export<'_> {
             Ok(file) => file,
             Err(error) => {
                 tracing::warn!(client = %self.client.peer, %error, "a full sync failed");
-                // A replica asks again at once, and each attempt may lock all slots.
+                // Back off: a replica retries at once, and each attempt may lock all slots.
                 self.attend(tokio::time::sleep(TICK)).await?;
                 return self.send(format!("-ERR full sync failed: {error}\r\n").as_bytes()).await;
             }
         };
         if options.is_psync {
-            // Redis takes equal ids and offsets for equal data, and every feed counts from 0.
+            // Use a new ID each time: Redis assumes that equal IDs and offsets mean equal data, and every feed starts
+            // at offset 0.
             self.send(format!("+FULLRESYNC {} 0\r\n", random_id()?).as_bytes()).await?;
         }
         self.send(format!("${}\r\n", file.metadata()?.len()).as_bytes()).await?;
@@ -126,7 +128,7 @@ impl Export<'_> {
         Duration::from_secs(self.server.settings.unsigned(setting))
     }
 
-    /// Sends bytes as fast as the replica takes them.
+    /// Sends bytes as fast as the replica reads them.
     async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         for chunk in bytes.chunks(OUTPUT_TURN_BYTES) {
             self.socket.output.push(chunk.to_vec());
@@ -143,7 +145,7 @@ impl Export<'_> {
         Ok(())
     }
 
-    /// Waits for work, unless the connection ends first.
+    /// Awaits `work`, unless the connection ends first.
     async fn attend<T>(&mut self, work: impl Future<Output = T>) -> io::Result<T> {
         let mut work = pin!(work);
         poll_fn(|cx| {
@@ -153,7 +155,7 @@ impl Export<'_> {
         .await
     }
 
-    /// Reads acknowledgements and drops all other requests. Ready only with an error.
+    /// Reads acknowledgements and discards all other requests. Returns `Ready` only with an error.
     fn poll_replica(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.client.mailbox.poll_poked(cx).is_ready() {}
         if self.client.is_killed() || !self.server.admits(self.client) {

@@ -1,6 +1,6 @@
-//! Clients: who is let in, what each has chosen, and how bytes come and go.
+//! Client connections: accepting them, their session state, and socket I/O.
 //!
-//! A request comes in through [`serve`], which parses it, lets [`dispatch`](super::dispatch) execute it, and writes its reply.
+//! [`serve`] parses each request, passes it to [`dispatch`](super::dispatch), and writes its reply.
 
 pub mod accept;
 mod administrators;
@@ -25,6 +25,6 @@ pub(in crate::server) mod tracking;
 pub mod waiter;
 mod waiting;
 
-/// Only the path was public. `runtime` keeps connections in their order of arrival.
+/// Empty, and kept only because its path was public. `runtime` keeps connections in their order of arrival.
 #[doc(hidden)]
 pub mod arrival {}

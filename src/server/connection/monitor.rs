@@ -1,7 +1,7 @@
-//! `MONITOR`: clients that are shown the commands of all clients.
+//! `MONITOR`: streams the commands of all clients to the clients that ask for them.
 //!
-//! While there is none, a command costs one relaxed load. Each has a feed of lines that its connection takes
-//! when it is poked; a client that does not read its feed is closed when the feed has grown too large.
+//! While there is no monitor, a command costs one relaxed load. Each monitor has a feed of lines, which its connection
+//! takes when it is woken. A monitor that does not read is closed when its feed grows too large.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -17,30 +17,29 @@ use crate::script::{Invocation, Source};
 use crate::server::access::redact::redacted;
 use crate::types::{Db, NodeId};
 
-/// Most bytes of lines that wait for a monitor's connection.
+/// Size limit of a monitor's feed.
 const FEED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes of arguments that a line shows, so that a monitor that reads its feed can follow whatever clients send.
+/// Limit on the argument bytes in one line, so that a monitor that reads its feed can keep up with any request.
 const SHOWN_BYTES_MAX: usize = 1024 * 1024;
 
-/// The clients that asked to be shown commands.
+/// The clients that have run MONITOR.
 #[derive(Default)]
 pub struct Monitors {
     count: AtomicUsize,
     clients: Mutex<Vec<Arc<Client>>>,
-    /// Those of them that stand for the monitors of another node.
+    /// The entries of `clients` that are proxies for the monitors of another node.
     pub(in crate::server) of_nodes: Mutex<VecMap<NodeId, Arc<Client>>>,
     /// A task is fetching the lines of the other nodes.
     pub(in crate::server) is_following: AtomicBool,
 }
 
 impl Monitors {
-    /// Whether there is any.
     #[inline]
     pub fn any(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Adds a client, unless it is one already.
+    /// Adds a client, unless it is already a monitor.
     pub fn add(&self, client: &Arc<Client>) {
         let mut clients = self.clients.lock();
         if !client.monitor.swap(true, Ordering::Relaxed) {
@@ -49,7 +48,7 @@ impl Monitors {
         }
     }
 
-    /// Removes a client, if it is one.
+    /// Removes a client, if it is a monitor.
     pub fn remove(&self, client: &Client) {
         let mut clients = self.clients.lock();
         if client.monitor.swap(false, Ordering::Relaxed) {
@@ -58,12 +57,12 @@ impl Monitors {
         }
     }
 
-    /// Shows a command, unless it is one of administration.
+    /// Sends a command to the monitors, unless it is administrative.
     #[cold]
     pub fn show(&self, from: &Client, db: Db, spec: &CommandSpec, args: &[&[u8]]) {
         let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));
         let flags = subcommand.map_or(spec.flags, |subcommand| subcommand.flags);
-        // Redis flags scripts so because it shows them by other means.
+        // Redis flags scripts as SKIP_MONITOR only because it reports them by other means.
         if flags.has(Flags::ADMIN) || (flags.has(Flags::SKIP_MONITOR) && !flags.has(Flags::SCRIPT)) {
             return;
         }
@@ -85,18 +84,18 @@ impl Monitors {
         self.feed(line.as_bytes(), Some(from), |_| true);
     }
 
-    /// Shows a command of a script.
+    /// Sends a command that a script has called to the monitors.
     #[cold]
     pub fn show_of_script(&self, db: Db, args: &[&[u8]]) {
         self.feed(line("lua", db, args).as_bytes(), None, |_| true);
     }
 
-    /// Whether any is shown the commands of other nodes too.
+    /// Returns whether any monitor also gets the commands of other nodes.
     pub fn any_of_all_nodes(&self) -> bool {
         self.clients.lock().iter().any(|client| hears_all_nodes(client))
     }
 
-    /// Shows the lines of another node.
+    /// Sends another node's lines to the monitors that follow all nodes.
     pub fn show_of_node(&self, lines: &[u8]) {
         self.feed(lines, None, hears_all_nodes);
     }
@@ -124,12 +123,11 @@ fn hears_all_nodes(client: &Client) -> bool {
     !client.inbox.is_local.load(Ordering::Relaxed)
 }
 
-/// The line of one command, as Redis writes it.
+/// Formats one command as Redis does.
 fn line(peer: &str, db: Db, args: &[&[u8]]) -> String {
     const MICROS_PER_SECOND: i64 = 1_000_000;
     let now = clock::now_micros();
     let mut line = String::new();
-    // Writing to a string cannot fail.
     let _ = write!(line, "+{}.{:06} [{} {peer}]", now / MICROS_PER_SECOND, now % MICROS_PER_SECOND, db.0);
     let mut room = SHOWN_BYTES_MAX;
     for (index, arg) in args.iter().enumerate() {
@@ -140,7 +138,7 @@ fn line(peer: &str, db: Db, args: &[&[u8]]) -> String {
             let _ = write!(line, "... ({} more bytes)", arg.len() - shown.len());
         }
         line.push('"');
-        // What an argument costs besides its bytes.
+        // The 3 bytes are the space and the quotes.
         room = room.saturating_sub(shown.len() + 3);
         let left = args.len() - index - 1;
         if room == 0 && left > 0 {
@@ -152,7 +150,7 @@ fn line(peer: &str, db: Db, args: &[&[u8]]) -> String {
     line
 }
 
-/// Appends bytes with escapes for what is not printable.
+/// Appends bytes, escaping those that are not printable.
 fn escape(line: &mut String, arg: &[u8]) {
     for &byte in arg {
         match byte {

@@ -1,4 +1,4 @@
-//! Where a client connects from.
+//! The address from which a client connects.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -6,17 +6,16 @@ use std::sync::Arc;
 
 use crate::types::text::one_line;
 
-/// The client's end of a connection. It is displayed as in CLIENT LIST.
+/// The client's end of a connection. Displayed as in CLIENT LIST.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Peer {
-    /// An address and a port.
     Tcp(SocketAddr),
-    /// The path of the server's Unix socket: the client's end has no name.
+    /// The path of the server's Unix socket, because the client's end has no name.
     Unix(Arc<str>),
 }
 
 impl Peer {
-    /// Its IP address. A client of the Unix socket is on this machine, so it counts as loopback.
+    /// Returns the IP address. A client of the Unix socket counts as loopback.
     pub fn ip(&self) -> IpAddr {
         match self {
             Self::Tcp(address) => address.ip(),
@@ -24,12 +23,11 @@ impl Peer {
         }
     }
 
-    /// Whether it came through the Unix socket.
     pub fn is_unix(&self) -> bool {
         matches!(self, Self::Unix(_))
     }
 
-    /// Its name in the output of MONITOR.
+    /// Formats the address for MONITOR.
     pub(super) fn in_monitor(&self) -> String {
         match self {
             Self::Tcp(address) => address.to_string(),

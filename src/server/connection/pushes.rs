@@ -1,4 +1,4 @@
-//! A session's side of pushes: they go from the client's inbox to its output between two replies.
+//! Moves pushes from a client's inbox to its output, between two replies.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -9,7 +9,7 @@ use crate::resp::{Protocol, ReplyBuffer};
 use crate::server::Server;
 
 impl Session {
-    /// Moves the pushes that have arrived behind the replies. The caller sees to it that no read waits for its reply.
+    /// Appends the received pushes to the replies. The caller must ensure that no read is still waiting for its reply.
     #[inline]
     pub(in crate::server) fn take_pushes(&self, server: &Server, out: &mut ReplyBuffer) {
         if self.client.inbox.has_pushes() && !self.is_in_exec && !self.closing {
@@ -21,11 +21,11 @@ impl Session {
         match self.client.inbox.take() {
             Ok(mut pushes) => {
                 if !out.is_empty() {
-                    // Spare room counts against the output limit.
+                    // Spare capacity counts against the output limit.
                     pushes.shrink_to_fit();
                 }
                 if self.is_subscribed {
-                    // The socket enforces the limit of subscribers.
+                    // For subscribers, the socket enforces the output limit.
                     out.limit(0);
                 }
                 out.push(pushes);
@@ -40,7 +40,7 @@ impl Session {
         }
     }
 
-    /// Ends all pushes, and drops those that wait.
+    /// Ends tracking and all subscriptions, and discards undelivered pushes.
     pub(in crate::server) fn end_pushes(&mut self, server: &Server) {
         self.stop_tracking(server);
         server.pubsub.unsubscribe_all(&self.client.inbox);
@@ -52,14 +52,15 @@ impl Session {
         }
     }
 
-    /// Is true if the client could not tell a reply from a message: RESP2 has no type for pushes.
+    /// Returns whether the client is a RESP2 subscriber. It cannot tell a reply from a message, because RESP2 has no
+    /// push type.
     #[inline]
     pub(in crate::server) fn only_listens(&self) -> bool {
         self.is_subscribed && self.protocol == Protocol::Resp2
     }
 }
 
-/// Refuses the commands that a subscriber may not send in RESP2.
+/// Rejects the commands that a subscriber may not send in RESP2.
 #[cold]
 pub(in crate::server) fn check_listener(spec: &CommandSpec, args: &[&[u8]]) -> Result<(), CommandError> {
     use ServerCommand::{

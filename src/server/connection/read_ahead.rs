@@ -1,7 +1,6 @@
-//! Requests that are parsed and wait to be dispatched.
+//! Parsed requests that wait to be dispatched.
 //!
-//! A connection parses a few requests before it dispatches the first, so that the memory their keys
-//! are in can be read for all of them at once.
+//! A connection parses a few requests before it dispatches the first, so that their keys can be prefetched together.
 
 use std::ops::Range;
 
@@ -17,29 +16,29 @@ pub(super) type Arguments<'a> = SmallVec<[&'a [u8]; 24]>;
 #[derive(Default)]
 pub(super) struct ReadAhead {
     ranges: Vec<Range<usize>>,
-    /// Where in `ranges` each request ends.
+    /// The end of each request in `ranges`.
     ends: Vec<usize>,
-    /// Requests that were dispatched.
+    /// Number of requests already dispatched.
     taken: usize,
 }
 
 impl ReadAhead {
-    /// Whether all were dispatched.
+    /// Returns whether all requests have been dispatched.
     pub(super) fn is_empty(&self) -> bool {
         self.taken == self.ends.len()
     }
 
-    /// Whether there are none, not even dispatched ones.
+    /// Returns whether there are no requests, not even dispatched ones.
     pub(super) fn is_cleared(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// Number of requests, dispatched ones included.
+    /// Returns the number of requests, including dispatched ones.
     pub(super) fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Forgets all. Memory that only a giant needed is given back.
+    /// Removes all requests, and frees the memory left by an unusually large one.
     pub(super) fn clear(&mut self) {
         if self.ranges.capacity() > ARGUMENTS_KEPT_MAX {
             self.ranges = Vec::new();
@@ -56,7 +55,7 @@ impl ReadAhead {
         self.ends.push(self.ranges.len());
     }
 
-    /// The same if `fill` returns true; otherwise it has appended nothing.
+    /// Like `push`, but only if `fill` returns true. Otherwise `fill` must append nothing.
     #[inline(always)]
     pub(super) fn try_push(&mut self, fill: impl FnOnce(&mut Vec<Range<usize>>) -> bool) -> bool {
         let is_filled = fill(&mut self.ranges);
@@ -66,7 +65,7 @@ impl ReadAhead {
         is_filled
     }
 
-    /// Puts the next request's arguments into `args`, which is empty.
+    /// Puts the next request's arguments into `args`, which must be empty.
     #[inline(always)]
     pub(super) fn take<'a>(&mut self, input: &'a [u8], args: &mut Arguments<'a>) {
         let request = self.taken;
@@ -81,12 +80,12 @@ impl ReadAhead {
         }
     }
 
-    /// The name of the first request.
     pub(super) fn first_name<'a>(&self, input: &'a [u8]) -> Option<&'a [u8]> {
         self.ranges.first().map(|range| &input[range.clone()])
     }
 
-    /// The first key of every request that may have one, and the field or member that it names, if it does.
+    /// Returns the first key of every request that may have one, with the field or member that the request names, if
+    /// any.
     pub(super) fn look_ups<'a>(&'a self, input: &'a [u8]) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
         (0..self.ends.len()).filter_map(move |request| {
             let start = if request == 0 { 0 } else { self.ends[request - 1] };

@@ -9,12 +9,12 @@ use crate::shard::Feed;
 #[doc(hidden)]
 pub use ReplicaOptions as Wishes;
 
-/// The choices of REPLCONF, SYNC and PSYNC.
+/// The options set by REPLCONF, SYNC and PSYNC.
 #[derive(Clone, Copy, Default)]
 pub struct ReplicaOptions {
     /// The port on which the replica serves its own clients.
     pub port: u16,
-    /// No stream follows the copy.
+    /// No replication stream follows the copy.
     pub only_copy: bool,
     /// The copy has no keys.
     pub only_functions: bool,
@@ -22,7 +22,7 @@ pub struct ReplicaOptions {
     pub is_valkey: bool,
     /// The client has sent SYNC or PSYNC, its last request.
     pub has_asked: bool,
-    /// It expects `+FULLRESYNC` before the copy.
+    /// The client expects `+FULLRESYNC` before the copy.
     pub is_psync: bool,
 }
 
@@ -30,7 +30,7 @@ pub struct ReplicaOptions {
 pub struct RedisReplica {
     port: u16,
     feed: Weak<Feed>,
-    /// The copy is sent.
+    /// The copy has been sent.
     pub(super) is_online: AtomicBool,
     acknowledged_bytes: AtomicU64,
     acknowledged_at_ms: AtomicI64,
@@ -47,7 +47,7 @@ impl RedisReplica {
         self.acknowledged_at_ms.store(now_ms, Relaxed);
     }
 
-    /// Its line of `INFO replication` behind the address; `None` when the export has ended.
+    /// Returns the replica's line of `INFO replication`, without the address. `None` once the export has ended.
     pub fn describe(&self, now_ms: i64) -> Option<String> {
         let state = if self.is_online.load(Relaxed) { "online" } else { "send_bulk" };
         let offset = self.acknowledged_bytes.load(Relaxed);

@@ -1,4 +1,4 @@
-//! What the kernel still has to deliver of a TCP connection.
+//! Inspects the kernel's send queue of a TCP connection.
 
 #![expect(unsafe_code, reason = "neither rustix nor socket2 has SIOCOUTQ")]
 
@@ -6,7 +6,8 @@ use std::os::fd::AsRawFd;
 
 use tokio::net::TcpStream;
 
-/// Whether the peer is still there, and has not acknowledged all data of a socket whose sending side is shut down.
+/// Returns whether the peer is still connected and has not acknowledged all data. The socket's write side must be shut
+/// down.
 pub(super) fn is_delivering(socket: &TcpStream) -> bool {
     /// The FIN counts as a byte.
     const FIN_BYTES: libc::c_int = 1;

@@ -1,4 +1,4 @@
-//! One connection: bytes in, commands, bytes out.
+//! The main loop of a connection: reads requests, dispatches them, and sends the replies.
 
 use std::os::fd::AsRawFd;
 use std::pin::pin;
@@ -27,48 +27,48 @@ use crate::server::dispatch::pending::{How, PendingBatches};
 use crate::server::dispatch::transaction::Exec;
 use crate::server::replies::Pending;
 
-/// What the connection goes on with.
+/// The connection's next action.
 enum Step {
-    /// All complete requests are taken care of.
+    /// All complete requests have been processed.
     Drained,
-    /// The batches are to be submitted and waited for.
+    /// Submit the pending batches and wait for them.
     Submit,
-    /// A command is in progress.
+    /// Wait for a command that is in progress.
     Wait(Pending),
-    /// A transaction is to be executed.
+    /// Execute a transaction.
     Exec(Box<Exec>),
-    /// Clients are paused.
+    /// Wait for the end of a client pause, or for a backup mark.
     Paused,
     /// Wait for the prerequisite of the next command.
     Await(Prerequisite),
-    /// Other tasks should have a turn.
+    /// Let other tasks run.
     Yield,
-    /// The session is over once the replies are sent.
+    /// Send the remaining replies and close.
     Close,
 }
 
-/// A request that is kept while others are executed.
+/// An owned copy of a request that is dispatched later.
 type Kept = Vec<Vec<u8>>;
 
-/// A client's connection.
 pub(super) struct Connection {
     pub(super) server: Arc<Server>,
     pub(super) socket: Socket,
     pub(super) session: Session,
     pub(super) parser: RequestParser,
     pub(super) input: Vec<u8>,
-    /// The shards, as they were when the commands in `batches` were dispatched.
+    /// The routing table with which the commands in `batches` were dispatched.
     pub(super) router: Arc<Router>,
     pub(super) batches: PendingBatches,
-    /// Requests that are parsed and not dispatched.
+    /// Parsed requests that have not been dispatched.
     read_ahead: ReadAhead,
-    /// An inline request that comes after those.
+    /// An inline request that follows those in `read_ahead`.
     inline: Option<Kept>,
-    /// A command that has to wait for the batches, or for the end of a pause. It comes before all others.
+    /// A command that has to wait for the batches, a prerequisite or the end of a pause. It is dispatched before all
+    /// others.
     aside: Option<Kept>,
 }
 
-/// Serves a connection until it ends. `input` has been read from it already.
+/// Serves a connection until it ends. `input` has already been read from it.
 pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>, input: Vec<u8>) {
     let authenticated = client.authenticated.load(Ordering::Relaxed);
     let mut session = Session::new(Arc::clone(&client), authenticated);
@@ -102,7 +102,7 @@ pub async fn serve(server: Arc<Server>, stream: Stream, client: Arc<Client>, inp
 }
 
 impl Drop for Connection {
-    /// Also after a panic, so that no client is listed that is not there.
+    /// Also runs after a panic, so that a closed connection never stays listed.
     fn drop(&mut self) {
         self.session.client.mailbox.requester().inspect(|requester| requester.disconnect());
         self.session.client.inbox.close();
@@ -129,9 +129,9 @@ const PANICKED: &str = "ERR internal error: closing this connection; see the ser
 
 impl Connection {
     async fn serve(&mut self) -> End {
-        // Since when no step is sure to have let others have a turn.
+        // The start of the current run of steps that may have completed without yielding.
         let mut turn_began = None;
-        // All threads would contend for their counts if each turn had clones.
+        // Cloned once here: clones in every turn would make all threads contend for the reference counts.
         let (server, mut router) = (Arc::clone(&self.server), Arc::clone(&self.router));
         let requester = self.session.client.mailbox.connect(self.socket.stream.tcp().as_raw_fd());
         let mut delays = DelayWatch::new(&server, requester);
@@ -189,7 +189,8 @@ impl Connection {
         }
     }
 
-    /// Is true if a step may be over without having waited, and more requests follow it. A write always waits for the log.
+    /// Returns whether a step may complete without yielding while more requests follow it. A write always waits for the
+    /// log.
     fn may_keep_turn(&self, step: &Step) -> bool {
         !self.input.is_empty()
             && match step {
@@ -199,12 +200,12 @@ impl Connection {
             }
     }
 
-    /// Is true if others should have a turn, or the client its replies.
+    /// Returns whether the turn has used up its budget of output or time.
     pub(super) fn is_turn_over(&self, began: Instant) -> bool {
         self.socket.output.unsent() >= OUTPUT_TURN_BYTES || began.elapsed().as_nanos() >= TURN_MAX_NS.into()
     }
 
-    /// Takes care of complete requests in the input, as far as that goes without waiting. `router` is the same as the connection's.
+    /// Processes the complete requests in the input, as far as possible without waiting. `router` equals `self.router`.
     fn process(&mut self, server: &Arc<Server>, router: &mut Arc<Router>) -> Step {
         if self.server.client_memory.is_limited() {
             self.note_buffers();
@@ -245,10 +246,10 @@ impl Connection {
         if matches!(step, Step::Drained | Step::Yield) && self.batches.is_empty() {
             self.session.take_pushes(server, &mut self.socket.output);
         }
-        // What a monitor does not take stays in its feed, which has a bound of its own.
+        // Lines that a slow monitor does not read stay in its feed, which has its own limit.
         if self.session.client.monitor.load(Ordering::Relaxed) && self.socket.output.unsent() < OUTPUT_TURN_BYTES {
             let feed = std::mem::take(&mut *self.session.client.feed.lock());
-            // A password may have been set since it began.
+            // A password may have been set since MONITOR began.
             if self.server.admits(&self.session.client) {
                 self.socket.output.push(feed);
             }
@@ -256,8 +257,8 @@ impl Connection {
         step
     }
 
-    /// Is true if at most replies are left to send, as after most writes. Looking ahead frees the memory of the last requests, so
-    /// that must have happened since.
+    /// Returns whether nothing is left to do except sending replies, as after most writes. False until `look_ahead` has
+    /// run again, because that frees the memory of the last requests.
     #[inline]
     fn has_nothing_to_do(&self) -> bool {
         let client = &self.session.client;
@@ -318,11 +319,11 @@ impl Connection {
         }
     }
 
-    /// What follows from the outcome of a request, if not the next request.
+    /// Maps the outcome of a request to the next step. `None` means to continue with the next request.
     fn after(&mut self, outcome: Outcome, request: impl FnOnce() -> Kept) -> Option<Step> {
         Some(match outcome {
             Outcome::Done if self.session.closing => Step::Close,
-            // Its reply, and no other, is to be dropped.
+            // Submit now, so that only this command's reply is skipped.
             Outcome::Done if self.session.skips_next() && !self.batches.is_empty() => Step::Submit,
             Outcome::Done => return None,
             Outcome::Submit => Step::Submit,
@@ -345,7 +346,7 @@ impl Connection {
         })
     }
 
-    /// Parses the next few requests. Returns what to do instead if there is none.
+    /// Parses the next few requests. Returns the next step if there is no complete request.
     fn look_ahead(&mut self, dispatcher: &mut Dispatcher<'_>) -> Option<Step> {
         let limits = ParseLimits {
             max_args: crate::limits::MULTIBULK_MAX_ARGS,
@@ -353,11 +354,11 @@ impl Connection {
             authenticated: self.server.admits(&self.session.client),
         };
         self.read_ahead.clear();
-        // A client that goes on sending while it is blocked may never have an empty input.
+        // A client that keeps sending while it is blocked may never have an empty input buffer.
         if self.parser.consumed() > READ_CHUNK_BYTES.max(self.input.len() / 2) {
             self.drop_consumed();
         }
-        // Authentication changes what the parser lets through, so until then requests come one by one.
+        // Authentication changes the parser's limits, so until then requests are parsed one at a time.
         let most = if limits.authenticated { LOOK_AHEAD_COMMANDS_MAX } else { 1 };
         while self.read_ahead.len() < most {
             if self.read_ahead.try_push(|ranges| self.parser.parse_usual(&self.input, &limits, ranges)) {
@@ -365,7 +366,7 @@ impl Connection {
             }
             match self.parser.parse(&self.input, &limits) {
                 Ok(Parsed::Request) if self.parser.is_inline() => {
-                    // Its words are in the parser. Nothing is parsed before it is dispatched.
+                    // Its arguments are stored in the parser, so nothing more is parsed until it has been dispatched.
                     self.inline = Some(self.parser.args(&self.input).map(<[u8]>::to_vec).collect());
                     break;
                 }
@@ -386,7 +387,7 @@ impl Connection {
         None
     }
 
-    /// Answers bytes that are no request.
+    /// Replies to a protocol error, and closes the connection.
     #[cold]
     fn refuse_input(&mut self, error: ProtocolError) -> Step {
         let text = format!("ERR Protocol error: {error}");
@@ -400,7 +401,8 @@ impl Connection {
 
     /// Submits the batches and waits for their replies.
     async fn finish_batches(&mut self) -> Result<(), End> {
-        // What is ready can go out while the batches are in flight. OK and QUEUED are not worth a system call.
+        // Finished replies can be sent while the batches are in flight, but a transaction's OK and QUEUED are not worth
+        // a system call.
         let sends_early =
             !self.batches.begin_with_transaction() || self.socket.output.unsent() > HELD_REPLIES_MAX_BYTES;
         if sends_early && self.socket.output.unsent() > 0 {
@@ -438,27 +440,27 @@ impl Connection {
         sent
     }
 
-    /// Sends what can be sent without waiting.
+    /// Sends as much output as possible without waiting.
     pub(super) fn flush(&mut self) -> Result<(), End> {
         self.socket.flush()?;
         if self.socket.output.unsent() >= OUTPUT_TURN_BYTES {
-            // Whatever reads are in the next batch, their replies come on top.
+            // The output is backed up, so allow only one heavy command in the next batch.
             self.session.batch_heavy_max = 1;
         }
         Ok(())
     }
 
-    /// Drops the requests that were dispatched from the input.
+    /// Removes the dispatched requests from the input buffer.
     pub(super) fn drop_consumed(&mut self) {
         let consumed = self.parser.consumed();
-        // Requests that wait to be dispatched are ranges of the input.
+        // Requests in `read_ahead` are ranges of the input, so it must not shift while there are any.
         if consumed > 0 && self.read_ahead.is_empty() {
             self.input.drain(..consumed);
             self.parser.discard(consumed);
         }
     }
 
-    /// Gives the input buffer back when nothing is left in it.
+    /// Returns the input buffer to the pool if it is fully consumed.
     pub(super) fn release_input(&mut self) {
         if self.read_ahead.is_empty() && self.parser.consumed() == self.input.len() {
             self.parser.discard(self.input.len());
@@ -478,7 +480,7 @@ impl Connection {
     }
 }
 
-/// Refuses a connection with an error, as far as the socket takes it at once.
+/// Sends an error to a rejected connection. Best effort: does not wait for the socket.
 pub fn refuse(stream: &mut Stream, text: &str) {
     let mut reply = Vec::new();
     Reply::new(&mut reply, Protocol::Resp2).error(text);

@@ -1,4 +1,4 @@
-//! What a client has chosen on its connection.
+//! The per-connection state that commands can change.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
@@ -15,85 +15,74 @@ use crate::server::dispatch::transaction::{Transaction, Watches};
 use crate::shard::{ExecuteOptions, Requester};
 use crate::types::{Db, ReadPolicy};
 
-/// Stands for the default user until the dispatcher has looked that up. It may do nothing.
+/// A placeholder for the default user until the dispatcher has looked it up. It has no permissions.
 static UNRESOLVED: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::new(DEFAULT_USER, Channels::None)));
-/// No list of users has this generation.
+/// A generation that no user list ever has, which forces a user lookup.
 const NO_GENERATION: u64 = u64::MAX;
 
-/// What happens to replies (`CLIENT REPLY`).
+/// `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyMode {
-    /// They are sent.
     On,
-    /// None is sent.
     Off,
-    /// The next command's is not sent.
     SkipNext,
 }
 
-/// How far the backup mark before a flush is.
+/// The state of the backup mark that precedes a flush.
 #[derive(Clone, Copy)]
 pub enum FlushMark {
-    /// No request waits for one.
     None,
-    /// The request that is set aside does, because of this command.
+    /// The suspended request waits for a mark because of this command.
     Wanted(&'static CommandSpec),
-    /// That request may go on now.
+    /// The mark has been attempted, so the request may proceed.
     Tried,
 }
 
-/// The state of one connection that commands can change.
 pub struct Session {
-    /// The selected database.
     pub db: Db,
-    /// RESP version of replies.
     pub protocol: Protocol,
-    /// What happens to replies.
     pub reply_mode: ReplyMode,
-    /// Whether the client may run commands.
+    /// The client has authenticated, or does not need to.
     pub authenticated: bool,
-    /// Its user. The dispatcher brings it up to date before each command.
+    /// The dispatcher refreshes this before each command.
     pub user: Arc<User>,
-    /// The generation of the list of users that `user` is from.
+    /// The generation of the user list from which `user` was taken.
     pub(in crate::server) user_generation: u64,
-    /// Where in the connection's replies that of the command being dispatched begins.
+    /// The offset in the output at which the current command's reply begins.
     pub reply_start: usize,
-    /// Most commands of one batch that may be heavy: whose replies may be long, which are all made before any is sent, or
-    /// whose work may be, during which the shard does nothing else. Follows what the batches before came to.
+    /// Maximum number of heavy commands in one batch, adapted to the cost of earlier batches. A heavy command may have
+    /// a long reply, and all replies of a batch are built before any is sent. Or it may run long, which blocks the
+    /// shard.
     pub batch_heavy_max: usize,
-    /// How reads make sure that they miss nothing, if the client has chosen.
+    /// The read policy, if the client has chosen one.
     pub read_policy: Option<ReadPolicy>,
-    /// `CLIENT ORDERED`, if the client has chosen.
+    /// `CLIENT ORDERED`, if the client has set it.
     pub is_ordered: Option<bool>,
-    /// Close after the replies so far were sent.
+    /// Close the connection after sending the replies so far.
     pub closing: bool,
-    /// The client has a subscription.
     pub is_subscribed: bool,
-    /// The connection announces this before it sends or submits anything.
+    /// A subscription change that the connection must announce to other nodes before it sends or submits anything.
     pub unannounced: Option<Unannounced>,
-    /// The reply to EXEC is being made. No push may come between its elements.
+    /// The reply to EXEC is being built. No push may be inserted between its elements.
     pub is_in_exec: bool,
-    /// The backup mark before a flush.
     pub flush_mark: FlushMark,
     /// The current command has waited for its prerequisite.
     pub has_prerequisite: bool,
     /// `CLIENT TRACKING`, if it is on.
     pub tracker: Option<Arc<Tracker>>,
-    /// `CLIENT CACHING` makes an exception of the next command.
+    /// `CLIENT CACHING` has opted the next command in or out.
     pub has_opted: bool,
-    /// What was queued since MULTI, if a transaction is open.
+    /// The open transaction, after MULTI.
     pub transaction: Option<Box<Transaction>>,
     pub(in crate::server) watches: Watches,
-    /// Whether it is a cluster client.
+    /// Whether the client is cluster-aware.
     pub(in crate::server) kind: ClientKind,
-    /// Its choices as a Redis replica.
+    /// The client's options as a Redis replica.
     pub wishes: ReplicaOptions,
-    /// What others see of it.
     pub client: Arc<Client>,
 }
 
 impl Session {
-    /// A fresh session.
     pub fn new(client: Arc<Client>, authenticated: bool) -> Self {
         Self {
             db: Db(0),
@@ -122,9 +111,9 @@ impl Session {
         }
     }
 
-    /// Learns from a batch how many heavy commands the next one may have.
+    /// Adapts `batch_heavy_max` to the cost of a finished batch.
     pub fn note_batch(&mut self, heavy: usize, reply_bytes: usize, work_ns: u64) {
-        // By how many times the batch was more than it should be.
+        // The factor by which the batch exceeded its target size or time.
         let excess = (reply_bytes as u64 / OUTPUT_TURN_BYTES as u64).max(work_ns / BATCH_WORK_MAX_NS);
         if excess > 0 && heavy > 0 {
             self.batch_heavy_max = (heavy / (usize::try_from(excess).unwrap_or(usize::MAX))).max(1);
@@ -133,19 +122,17 @@ impl Session {
         }
     }
 
-    /// Whether the reply to the next command, and no other, is dropped.
+    /// Returns whether the reply to the next command, and only that one, is discarded.
     #[inline]
     pub fn skips_next(&self) -> bool {
         self.reply_mode == ReplyMode::SkipNext
     }
 
-    /// Selects a database.
     pub fn select(&mut self, db: Db) {
         self.db = db;
         self.client.db.store(db.0, Ordering::Relaxed);
     }
 
-    /// Chooses the RESP version.
     pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.client.inbox.set_protocol(protocol);
@@ -153,35 +140,34 @@ impl Session {
         self.client.protocol.store(version, Ordering::Relaxed);
     }
 
-    /// Notes whether the client may run commands.
     pub fn set_authenticated(&mut self, authenticated: bool) {
         self.authenticated = authenticated;
         self.client.authenticated.store(authenticated, Ordering::Relaxed);
     }
 
-    /// Changes the user.
     pub(in crate::server) fn set_user(&mut self, user: Arc<User>) {
         self.client.login.lock().user = user.name().to_vec();
         self.user = user;
         self.user_generation = NO_GENERATION;
     }
 
-    /// Whether look-ups leave a trace (`CLIENT NO-TOUCH`).
+    /// Returns whether lookups update the keys' access statistics (`CLIENT NO-TOUCH` is off).
     pub fn touch(&self) -> bool {
         !self.client.no_touch.load(Ordering::Relaxed)
     }
 
-    /// Runs a command whose changes of the metadata are not retried once the client has given up. EXEC runs all commands or none.
+    /// Runs a command so that its metadata changes are not retried after the client has disconnected. Does not apply
+    /// inside EXEC, which runs all commands or none.
     pub(in crate::server) fn on_behalf<F: Future>(&self, command: F) -> impl Future<Output = F::Output> + use<F> {
         Requester::scope(self.client.mailbox.requester().filter(|_| !self.is_in_exec).cloned(), command)
     }
 
-    /// How replies to this client are made. What reads need depends on the command.
+    /// Returns the client's default execution options. The caller adjusts the read policy to the command.
     pub fn options(&self) -> ExecuteOptions {
         ExecuteOptions { protocol: self.protocol, touch: self.touch(), policy: ReadPolicy::Lease, count: true }
     }
 
-    /// Back to the state of a new connection (`RESET`).
+    /// Restores the state of a new connection (`RESET`).
     pub fn reset(&mut self, authenticated: bool) {
         self.select(Db(0));
         self.set_protocol(Protocol::Resp2);

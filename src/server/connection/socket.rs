@@ -1,4 +1,4 @@
-//! A client's socket: unsent replies, how many of them may wait, and how a connection ends.
+//! A client's socket: unsent replies, output buffer limits, and closing the connection.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -19,29 +19,28 @@ use crate::limits::{FAREWELL_TIMEOUT, LINGER_MAX, OUTPUT_CHUNKS_PER_WRITE, UNAUT
 use crate::resp::ReplyBuffer;
 use crate::server::Server;
 
-/// Least and most room that is made for the replies of a turn.
+/// The minimum and maximum capacity that is reserved for the replies of a turn.
 const REPLIES_ROOM_BYTES: (usize, usize) = (256, 8 * 1024);
 
 /// Why a connection ends.
 pub(super) enum End {
-    /// The client closed it, the socket failed, or the client is over a limit.
+    /// The client closed the connection, the socket failed, or the client exceeded a limit.
     Gone,
-    /// We close it, when the client has its last replies.
+    /// The server closes the connection after sending the last replies.
     Closed,
 }
 
-/// A socket with the replies that it has not taken yet.
+/// A socket with its unsent replies.
 pub(super) struct Socket {
     pub(super) stream: Stream,
-    /// Replies that are not sent.
     pub(super) output: ReplyBuffer,
     server: Arc<Server>,
     client: Arc<Client>,
-    /// When the output first went over the soft limit, in ms.
+    /// When the output first exceeded the soft limit, in ms since the Unix epoch.
     soft_limit_since: Option<i64>,
-    /// How long the last replies were. The next are likely to be as long.
+    /// The size of the last replies, as an estimate for the next.
     last_replies_bytes: usize,
-    /// Writing has failed: nobody reads replies any more.
+    /// A write has failed, so replies can no longer be delivered.
     pub(super) is_dead: bool,
 }
 
@@ -58,7 +57,7 @@ impl Socket {
         }
     }
 
-    /// Makes room for the replies of a turn, so that they do not move their buffer several times.
+    /// Reserves capacity for the replies of a turn, to avoid repeated reallocation.
     #[inline]
     pub(super) fn make_room(&mut self) {
         if self.output.is_empty() {
@@ -67,8 +66,8 @@ impl Socket {
         }
     }
 
-    /// Sends what can be sent without waiting, and enforces the limits of what may wait. If the client has gone away, its
-    /// replies are dropped: what it sent before is executed all the same.
+    /// Sends as much as possible without waiting, and enforces the output buffer limits. If the client has
+    /// disconnected, its replies are discarded, but the requests that it has already sent are still executed.
     pub(super) fn flush(&mut self) -> Result<(), End> {
         if self.server.drain.is_over() && self.client.replica.get().is_none() {
             return Err(End::Gone);
@@ -99,7 +98,7 @@ impl Socket {
                     tracing::debug!(client = %self.client.peer, %error, "writing to a client failed");
                     self.is_dead = true;
                     self.output = ReplyBuffer::default();
-                    // Nothing is to come any more that nobody gets a reply to.
+                    // Stop receiving too, because further requests could get no reply.
                     self.stream.close(Shutdown::Both);
                 }
             }
@@ -145,8 +144,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Looks whether the client has been idle, or has left its replies unread, for too long. Nothing else may happen on
-    /// its connection, so the housekeeper wakes it for this.
+    /// Enforces the idle timeout and the output buffer limits. An idle connection has no events of its own, so the
+    /// housekeeping task wakes it for this check.
     pub(super) fn look_after(&mut self) -> Result<(), End> {
         let idle_ms = self.server.limits.idle_ms.load(Ordering::Relaxed);
         let silent_ms = clock::now().0 - self.client.active_ms.load(Ordering::Relaxed);
@@ -157,7 +156,7 @@ impl Socket {
         if self.output.unsent() > 0 { self.enforce_limits() } else { Ok(()) }
     }
 
-    /// Sends what the client takes. Ready only when the connection ends.
+    /// Sends output as the client reads it. Returns `Ready` only when the connection ends.
     pub(super) fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<End> {
         while self.output.unsent() > 0 {
             let _ = std::task::ready!(self.stream.poll_write_ready(cx));
@@ -169,7 +168,7 @@ impl Socket {
         Poll::Pending
     }
 
-    /// Waits for work, and sends meanwhile what the client takes. Should the connection end, the work is still done.
+    /// Awaits `work` while sending output. The work completes even if the connection ends.
     pub(super) async fn send_during<T>(&mut self, work: impl Future<Output = T>) -> (T, Result<(), End>) {
         let mut work = std::pin::pin!(work);
         let mut sent = Ok(());
@@ -188,13 +187,13 @@ impl Socket {
         (done, sent)
     }
 
-    /// Notes that the client does something: it is not idle.
+    /// Resets the client's idle time.
     pub(super) fn note_activity(&self) {
         self.client.active_ms.store(clock::now().0, Ordering::Relaxed);
     }
 
-    /// Sends the last replies, as long as the client takes some. `expects_input` says that the client has sent more than
-    /// what was answered.
+    /// Sends the last replies, for as long as the client keeps reading. `expects_input` means that the client has sent
+    /// requests that got no reply.
     pub(super) async fn finish(&mut self, mut expects_input: bool) {
         let mut unsent = usize::MAX;
         let mut deadline = Instant::now();
@@ -223,7 +222,7 @@ impl Socket {
         if self.output.unsent() == 0 && !self.client.is_killed() && (expects_input || self.has_input()) {
             self.stream.close(Shutdown::Write);
             let lingering = std::future::poll_fn(|cx| {
-                // Somebody else may have its place already.
+                // The client may have been killed, for example to make room for another.
                 let is_over = self.client.mailbox.poll_poked(cx).is_ready() && self.client.is_killed();
                 if is_over { Poll::Ready(()) } else { self.poll_drop_input(cx) }
             });
@@ -231,8 +230,9 @@ impl Socket {
         }
     }
 
-    /// Waits until the replies have left the kernel. A client that does not expect the end may send more, and a closed socket
-    /// answers that with a reset, which drops them. Returns whether the client did send more.
+    /// Waits until the kernel has delivered the replies. A client that does not expect the close may send more data. A
+    /// closed socket would respond with a reset, which discards undelivered replies. Returns whether the client did
+    /// send more.
     async fn outwait_delivery(&mut self) -> bool {
         const POLL: Duration = Duration::from_millis(20);
         self.stream.close(Shutdown::Write);
@@ -249,12 +249,12 @@ impl Socket {
         }
     }
 
-    /// Whether the client has sent something that was not read; some of it is dropped.
+    /// Returns whether there is unread input, and discards some of it.
     fn has_input(&self) -> bool {
         matches!(self.stream.tcp().try_read(&mut [0; 64]), Ok(1..))
     }
 
-    /// Drops what the client sends. Ready when it sends no more.
+    /// Discards input. Returns `Ready` at the end of the input.
     fn poll_drop_input(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut scratch = [0; 4096];
         loop {

@@ -1,12 +1,13 @@
-//! A client's socket, with or without TLS, behind the interface of a plain one.
+//! A client's socket, with or without TLS, behind the interface of a plain socket.
 //!
-//! A plain connection pays one branch for each system call. A connection to the Unix socket is held as a `TcpStream` too,
-//! because reads, writes and shutdowns are the same system calls for both: so TCP clients pay nothing for the other kind.
+//! A plain connection pays one branch for each system call. A Unix socket connection is stored as a `TcpStream` too,
+//! because reads, writes and shutdowns are the same system calls for both. So Unix socket support costs TCP clients
+//! nothing.
 //!
 //! # Invariants
-//! - Bytes count as written only when the kernel has their records. So no reply waits here unknown to the connection, and
-//!   the limits of output hold as they do without TLS.
-//! - After `WouldBlock` the caller offers the same bytes again, because they are encrypted already.
+//! - Bytes count as written only once their TLS records have reached the kernel. So no reply is buffered here without
+//!   the connection knowing, and the output limits apply as they do without TLS.
+//! - After `WouldBlock` the caller must pass the same bytes again, because they are already encrypted.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
@@ -22,7 +23,6 @@ use tokio_rustls::server::TlsStream;
 
 use crate::limits::TLS_OUTPUT_MAX_BYTES;
 
-/// A connection to a client.
 pub struct Stream {
     tcp: TcpStream,
     tls: Option<Box<Tls>>,
@@ -31,9 +31,9 @@ pub struct Stream {
 
 struct Tls {
     session: ServerConnection,
-    /// Bytes that are encrypted and were not yet reported as written.
+    /// Number of bytes that are encrypted but not yet reported as written.
     encrypted: usize,
-    /// Decrypted bytes that [`Stream::peek`] has looked at.
+    /// Decrypted bytes that [`Stream::peek`] has returned but not consumed.
     peeked: Vec<u8>,
 }
 
@@ -61,22 +61,22 @@ impl From<TlsStream<TcpStream>> for Stream {
 }
 
 impl Stream {
-    /// The socket, for its options and to drop input unread.
+    /// Returns the underlying socket, for setting options and for discarding input.
     pub fn tcp(&self) -> &TcpStream {
         &self.tcp
     }
 
-    /// Whether it came through the Unix socket. Then it has no IP addresses and no TCP options.
+    /// Returns whether this is a Unix socket connection, which has no IP addresses and no TCP options.
     pub fn is_unix(&self) -> bool {
         self.is_unix
     }
 
-    /// The client's certificate, which the handshake has verified.
+    /// Returns the client's certificate, which the handshake has verified.
     pub fn certificate(&self) -> Option<&CertificateDer<'static>> {
         self.tls.as_ref()?.session.peer_certificates()?.first()
     }
 
-    /// Is ready when a read may find something.
+    /// Returns `Ready` when a read may return data.
     #[inline]
     pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &self.tls {
@@ -85,7 +85,6 @@ impl Stream {
         }
     }
 
-    /// Is ready when the socket has room.
     #[inline]
     pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.tcp.poll_write_ready(cx)
@@ -108,7 +107,7 @@ impl Stream {
         }
     }
 
-    /// Waits for input, and copies its beginning without taking it. Answers 0 at the end of the input.
+    /// Waits for input, and copies its beginning without consuming it. Returns 0 at the end of the input.
     pub async fn peek(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return self.tcp.peek(bytes).await };
         let mut buffer = ReadBuf::new(bytes);
@@ -117,13 +116,13 @@ impl Stream {
         Ok(buffer.filled().len())
     }
 
-    /// Tells the client that nothing more comes.
+    /// Sends the TLS `close_notify` alert, if needed, and shuts the socket down.
     pub fn close(&mut self, how: Shutdown) {
         self.notify_close();
         let _ = socket2::SockRef::from(&self.tcp).shutdown(how);
     }
 
-    /// Without this alert, a client's library reports the end of the connection as an attack.
+    /// Without this alert, a client's TLS library reports the end of the connection as a truncation attack.
     fn notify_close(&mut self) {
         if let Some(tls) = &mut self.tls {
             tls.session.send_close_notify();
@@ -173,7 +172,7 @@ impl Tls {
                     continue;
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // An end without an alert does no harm: a request that is cut short is never executed.
+                // EOF without `close_notify` is harmless, because a truncated request is never executed.
                 Ok([]) | Err(_) => break,
             }
             match self.session.read_tls(&mut Receiving(tcp, cx)) {
@@ -220,7 +219,7 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// The socket as rustls writes to it.
+/// Adapts the socket to the `Write` interface that rustls uses.
 struct Sending<'a>(&'a TcpStream);
 
 impl Write for Sending<'_> {
@@ -237,7 +236,7 @@ impl Write for Sending<'_> {
     }
 }
 
-/// The socket as rustls reads from it. After `WouldBlock` the task is woken by the next input.
+/// Adapts the socket to the `Read` interface that rustls uses. After `WouldBlock`, the next input wakes the task.
 struct Receiving<'a, 'c>(&'a mut TcpStream, &'a mut Context<'c>);
 
 impl Read for Receiving<'_, '_> {

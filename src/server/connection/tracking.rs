@@ -1,4 +1,4 @@
-//! A session's side of client-side caching: it notes the keys that its client reads.
+//! The session's side of client-side caching: records the keys that its client reads.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,26 +11,26 @@ use crate::script::Invocation;
 use crate::server::Server;
 use crate::server::dispatch::transaction::Queued;
 
-/// The keys on which the reply to a command depends, if a client may cache that reply.
+/// Returns the keys on which a command's reply depends, if a client may cache that reply.
 fn cached_keys<'a>(spec: &CommandSpec, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let is_cached = matches!(spec.handler, Handler::Read(_)) || spec.flags.has(Flags::SCRIPT);
     let keys = if is_cached { keys_of(spec, args).unwrap_or_default() } else { Default::default() };
     keys.into_iter().map(|(index, _)| args[index])
 }
 
-/// Whether a request is a prepared script that reports the keys it reads.
+/// Returns whether a request is a prepared script that reports the keys it reads.
 pub(in crate::server) fn is_tracked_script(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     spec.flags.has(Flags::SCRIPT) && Invocation::split(args).is_some_and(|(it, _)| it.tracker.is_some())
 }
 
 impl Session {
-    /// Notes a command that begins, if the client tracks.
+    /// Records the start of a command, if tracking is on.
     pub(in crate::server) fn track(&self, server: &Server, spec: &'static CommandSpec, args: &[&[u8]]) {
         let Some(tracker) = &self.tracker else { return };
         tracker.holds_pushes.store(false, Relaxed);
         if self.tracks_reads(tracker) {
             if Waiting::of(spec, args).is_some() {
-                // A client that waits gets pushes, so an invalidation could overtake the reply.
+                // A blocked client still receives pushes, so an invalidation could overtake the reply.
                 tracker.note_untracked(cached_keys(spec, args));
             } else {
                 server.pubsub.tracking.note_read(tracker, cached_keys(spec, args));
@@ -41,7 +41,7 @@ impl Session {
         }
     }
 
-    /// The tracker for the keys that the next script reads.
+    /// Returns the ID of the tracker for the keys that the next script reads, if they are tracked.
     pub(in crate::server) fn script_tracker(&self) -> Option<u64> {
         let tracker = self.tracker.as_ref()?;
         (self.tracks_reads(tracker) && Level::SCRIPT_TRACKING.is_in_force()).then_some(tracker.id.0)
@@ -56,13 +56,14 @@ impl Session {
         }
     }
 
-    /// Ends the effect of `CLIENT CACHING` after a command. It outlasts other CLIENT commands, and covers a whole transaction.
+    /// Ends the effect of `CLIENT CACHING` after a command. The effect survives other CLIENT commands, and covers a
+    /// whole transaction.
     pub(in crate::server) fn spend_caching(&mut self, name: &[u8]) {
         self.has_opted &= self.transaction.is_some() || name.eq_ignore_ascii_case(b"client");
     }
 
-    /// Invalidates the reads of a transaction that has itself turned tracking on. They began before that, so the table
-    /// lacks their keys.
+    /// Invalidates the keys read by a transaction that has itself turned tracking on. Its reads began before tracking
+    /// did, so their keys are not in the tracking table.
     pub(super) fn track_late(&mut self, commands: &[Queued]) {
         let Some(tracker) = &self.tracker else { return };
         let turns_on = |queued: &Queued| {
@@ -80,20 +81,18 @@ impl Session {
         self.has_opted = false;
     }
 
-    /// Is true if the pushes that have arrived belong behind the reply for which the client waits.
+    /// Returns whether received pushes must be held until the blocked client has its reply.
     pub(super) fn holds_pushes(&self) -> bool {
         self.client.waits.load(Relaxed)
             && self.tracker.as_ref().is_some_and(|tracker| tracker.holds_pushes.load(Relaxed))
     }
 
-    /// Gives the session a tracker, or none.
     pub(in crate::server) fn set_tracker(&mut self, tracker: Option<Arc<Tracker>>) {
         self.client.mailbox.set_tracker(tracker.as_ref().map_or(TrackerId::NONE, |tracker| tracker.id));
         self.client.tracker.lock().clone_from(&tracker);
         self.tracker = tracker;
     }
 
-    /// Turns tracking off.
     pub(in crate::server) fn stop_tracking(&mut self, server: &Server) {
         if let Some(tracker) = &self.tracker {
             server.pubsub.tracking.stop(tracker);

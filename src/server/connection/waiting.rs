@@ -1,4 +1,5 @@
-//! A connection between two turns: it waits for its socket, for a command or for the end of a pause, and reads what arrives.
+//! A connection between two turns: it waits for its socket, for a command or for the end of a pause, and reads new
+//! input.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,7 +18,7 @@ use crate::server::dispatch::dispatcher::drops_replies;
 use crate::server::replies::Pending;
 
 impl Connection {
-    /// Waits for something and looks after the client meanwhile. `Err` when the connection ends first.
+    /// Awaits `work` while servicing the client's socket. Returns `Err` if the connection ends first.
     pub(super) async fn attend<T>(
         &mut self,
         work: &mut Pin<Box<dyn Future<Output = T> + Send + '_>>,
@@ -33,8 +34,8 @@ impl Connection {
         .await
     }
 
-    /// Waits for a command and appends its reply. If the client is killed or goes away meanwhile, the command goes on
-    /// without it, unless it is one that waits for a key to have something.
+    /// Waits for a command and appends its reply. If the client is killed or disconnects meanwhile, the command
+    /// continues in the background, except that a blocking command is cancelled.
     pub(super) async fn finish_command(&mut self, mut pending: Pending) -> Result<(), End> {
         let reply = match self.attend(&mut pending).await {
             Ok(reply) => reply,
@@ -44,7 +45,8 @@ impl Connection {
                     runtime::spawn(pending);
                     return Err(end);
                 };
-                // Who sends nothing more may still read. What there was for the client already is its own.
+                // A client that has only closed its sending side can still read, so deliver an element that was already
+                // popped for it.
                 waiter.end(false);
                 let reply = pending.await;
                 if !waiter.is_served() {
@@ -59,7 +61,7 @@ impl Connection {
         if self.session.closing { Err(End::Closed) } else { Ok(()) }
     }
 
-    /// Waits until a pause of clients may be over.
+    /// Waits until a client pause may be over.
     pub(super) async fn wait_unpaused(&mut self) -> Result<(), End> {
         self.note_buffers();
         let server = Arc::clone(&self.server);
@@ -71,8 +73,8 @@ impl Connection {
         .await
     }
 
-    /// Looks after a client that waits for something: sends what it takes. Ready when the connection ends; that the client
-    /// goes away shows only if its socket is read, and what it sends is kept then.
+    /// Services a waiting client: sends its output and enforces its limits. Returns `Ready` when the connection ends. A
+    /// disconnect can be detected only by reading, so with `reads` the input is read and buffered.
     fn poll_client(&mut self, cx: &mut Context<'_>, reads: bool) -> Poll<End> {
         if reads && self.socket.is_dead {
             return Poll::Ready(End::Gone);
@@ -110,7 +112,7 @@ impl Connection {
         Poll::Pending
     }
 
-    /// Waits until there is something to read or to show, and sends meanwhile what the client takes.
+    /// Waits until there is input or MONITOR output to process, and sends pending output meanwhile.
     pub(super) async fn wait(&mut self) -> Result<(), End> {
         loop {
             if self.server.drain.has_begun() {
@@ -122,7 +124,7 @@ impl Connection {
             std::future::poll_fn(|cx| {
                 poked = self.session.client.mailbox.poll_poked(cx).is_ready();
                 writable = wants_write && self.socket.stream.poll_write_ready(cx).is_ready();
-                // A buffer is taken only when there is something to read into it.
+                // Take a buffer from the pool only when there is something to read.
                 if self.socket.stream.poll_read_ready(cx).is_ready() {
                     match self.poll_fill(cx) {
                         Poll::Ready(Err(end)) => return Poll::Ready(Err(end)),
@@ -144,7 +146,7 @@ impl Connection {
                 return Ok(());
             }
             if client.inbox.has_pushes() {
-                // Publishers that are ready go first, so that one write has all their messages.
+                // Let runnable publishers go first, so that one write carries all their messages.
                 tokio::task::yield_now().await;
                 self.session.take_pushes(&self.server, &mut self.socket.output);
                 self.flush()?;
@@ -154,19 +156,19 @@ impl Connection {
         }
     }
 
-    /// Reads what has come. A short read tells the runtime that the socket is empty, so that the
-    /// next wait needs no system call to find that out.
+    /// Reads the available input. A short read tells the runtime that the socket is empty, which saves the next wait a
+    /// system call.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
         if self.input.capacity() == 0 {
             self.input = fresh_buffer();
         }
         self.drop_consumed();
-        // A transaction costs several round trips, so a long pipeline should fill it.
+        // A transaction costs several round trips, so read enough of a long pipeline to fill one.
         if self.batches.take_were_many_driven() {
             self.input.reserve(BATCH_TARGET_BYTES);
         }
-        // A large argument is given room as it arrives, not for what was announced. Room that is not
-        // filled costs no memory, every move to a larger place leaves the smaller one to be reclaimed.
+        // Grow the buffer as a large argument arrives, not by its announced length. The steps are large, because
+        // unfilled capacity costs no memory, while each reallocation leaves the old buffer to be reclaimed.
         if self.input.capacity() - self.input.len() < READ_CHUNK_BYTES {
             let wanted = self.parser.wanted().unwrap_or(0).min(self.input.len() * (INPUT_ROOM_FACTOR - 1));
             self.input.reserve(wanted.max(READ_CHUNK_BYTES));

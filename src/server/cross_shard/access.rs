@@ -1,4 +1,4 @@
-//! How a run reaches the keys of all shards: by a trial under locks, or by reads that are validated afterwards.
+//! Gives a run access to the keys of all shards: in a trial under locks, or by reads that are validated afterwards.
 
 mod deferring;
 
@@ -20,19 +20,19 @@ use crate::shard::WatchId;
 use crate::shard::locks::{Action, Call, Client, Outcome, Response, TransactionId, Try};
 use crate::types::{LogIndex, SLOT_COUNT, ShardId, Slot, SlotSet, UnixMs};
 
-/// How long a run with many calls waits for this node's replica to apply the locks, before it goes to the leader.
+/// How long a run with many calls waits for this node's replica to apply the locks, before it falls back to the leader.
 const LOCAL_WAIT_MS: u64 = 3;
-/// How long a new leader gets to apply them.
+/// How long a new leader gets to apply the locks.
 const LEADER_WAIT_MS: u64 = 500;
-/// A read that takes longer has waited for a lock, which does not count towards the run's time.
+/// A read that takes longer is assumed to have waited for a lock, which does not count towards the run's time limit.
 const READ_WAIT_MIN: Duration = Duration::from_millis(20);
 
-/// After so many calls, a script that only reads takes locks: under them its calls need not wait for the leaders.
+/// A read-only script takes locks after this many calls, because under locks its calls need not wait for the leaders.
 const UNLOCKED_CALLS_MAX: usize = 64;
-/// A run that has used so many slots without their locks ends at once, and takes all.
+/// A run that has used more than this many unlocked slots ends at once, and the next one locks all slots.
 const STRAYED_SLOTS_MAX: usize = 2048;
 
-/// Why a run does not go on.
+/// Why a run stops.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Stop {
     /// The run needs locks that it does not have.
@@ -41,7 +41,7 @@ pub(super) enum Stop {
     Retry,
     /// The run would copy a large key to rename it.
     Apart(Apart),
-    /// This request gets this error, and nothing of it is written.
+    /// The current request fails with this error, and nothing of it is written.
     Failed(String),
 }
 
@@ -57,11 +57,11 @@ pub(super) struct Usage {
 #[derive(Default)]
 pub(super) struct RetryHints {
     pub(super) predictions: Predictions,
-    /// A command about all keys follows a write.
+    /// A command on all keys follows a write.
     pub(super) needs_overlay: bool,
-    /// A part of a JSON.MSET has failed, so the other parts must not count.
+    /// A part of a JSON.MSET has failed, so its other parts must not take effect.
     pub(super) copies_documents: bool,
-    /// The members for which a run has had time.
+    /// The number of members that an earlier run had time for.
     pub(super) members_max: Option<usize>,
 }
 
@@ -74,11 +74,11 @@ struct Trial {
     has_all_slots: bool,
     /// Whether it is worth waiting for this node's replicas, and predicting the replies of others.
     has_many_calls: bool,
-    /// The replica that has each shard's part, and the number of calls that it has answered.
+    /// The replica that runs each shard's part of the trial, and the number of calls that it has served.
     replicas: VecMap<ShardId, (Replica, u32)>,
 }
 
-/// The keys of all shards, for one run.
+/// Access to the keys of all shards, for one run.
 pub(super) struct Access {
     routes: Routes,
     /// `None` for reads without locks.
@@ -90,9 +90,9 @@ pub(super) struct Access {
     usage: Usage,
     pub(super) hints: RetryHints,
     mirrors: Mirrors,
-    /// The client of the calls that are not sent yet.
+    /// The client of the deferred calls, which are not sent yet.
     deferring_client: Client,
-    /// The calls of the current request.
+    /// Number of calls made by the current request.
     calls: usize,
     /// Why the run is void.
     failure: Option<Failure>,
@@ -104,7 +104,7 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// For reads that count only once they are [validated](Self::validate).
+    /// Creates access for reads whose results are valid only after `validate`.
     pub(super) fn unlocked(routes: Routes, request_deadline: Instant) -> Self {
         let limits = routes.limits();
         Self {
@@ -126,7 +126,7 @@ impl Access {
         }
     }
 
-    /// For a trial, which counts only if it stays within the attempt's locks.
+    /// Creates access for a trial, whose results are valid only if it stays within the attempt's locks.
     pub(super) fn locked(attempt: &Attempt, run: u32, has_many_calls: bool, mut hints: RetryHints) -> Self {
         let (lock_entries, locked, replicas) = (attempt.lock_entries(), attempt.locked_slots(), VecMap::new());
         let trial = Trial {
@@ -147,8 +147,8 @@ impl Access {
         self.calls = 0;
     }
 
-    /// Runs actions: in order on each shard, and on all shards at once. Answers their outcomes in the order of the actions. With
-    /// `may_predict` these count only after [`check_predictions`](Self::check_predictions).
+    /// Runs actions, in order on each shard and concurrently across shards. Returns their outcomes in the order of the
+    /// actions. With `may_predict`, the outcomes are valid only after [`check_predictions`](Self::check_predictions).
     pub(super) async fn act(&mut self, actions: Vec<(Slot, Action)>, may_predict: bool) -> Result<Vec<Outcome>, Stop> {
         if self.failure.is_some() || self.hints.predictions.is_futile() {
             return Err(Stop::Retry);
@@ -180,7 +180,7 @@ impl Access {
         in_order.ok_or(Stop::Retry)
     }
 
-    /// The same for actions that are divided already, and whose slots are not noted.
+    /// Runs actions that are already grouped by shard. Does not predict outcomes or record slots.
     pub(super) async fn act_on_shards(
         &mut self,
         shares: VecMap<ShardId, Vec<Action>>,
@@ -204,7 +204,7 @@ impl Access {
         failure.map_or(Ok(all), |failure| Err(self.stop_for(failure)))
     }
 
-    /// Takes a shard's response. Its first one in a trial comes with the replica.
+    /// Processes a shard's response. `replica` must be given with the shard's first response in a trial.
     fn accept(
         &mut self,
         shard: ShardId,
@@ -224,7 +224,7 @@ impl Access {
                 self.watches.insert(shard, watch);
                 Ok(outcomes)
             }
-            // It may be the watch that is too large or cannot cover the keys, and a trial needs none.
+            // The watch itself may be too large or unable to cover the keys. Retry as a trial, which needs no watch.
             (Response::TooLarge, None) => Err(Failure::Strayed(None)),
             (response, _) => Err(Failure::of(shard, response, self.limits.1)),
         }
@@ -244,7 +244,7 @@ impl Access {
             run: trial.run,
             calls_before: trial.replicas.get(&shard).map_or(0, |(_, calls)| *calls),
             after: trial.lock_entries.get(&shard).copied().unwrap_or_default(),
-            // Each further run suggests a longer script.
+            // Each rerun suggests a longer script, for which a longer wait pays off.
             wait_ms: LOCAL_WAIT_MS << (2 * trial.run.min(2)),
             time: self.time,
             client: self.client,
@@ -283,7 +283,7 @@ impl Access {
         (shard, response, replica)
     }
 
-    /// Checks that nothing which was read without locks has changed or is locked.
+    /// Checks that no key that was read without locks has changed or is locked.
     pub(super) async fn validate(self) -> Result<(), Failure> {
         let mut calls = Vec::with_capacity(self.watches.len());
         for (&shard, &watch) in &self.watches {
@@ -300,22 +300,22 @@ impl Access {
         Ok(())
     }
 
-    /// Why the run is void, if it is.
+    /// Takes the reason why the run is void, if it is.
     pub(super) fn take_failure(&mut self) -> Option<Failure> {
         self.failure.take()
     }
 
-    /// The slots that were noted.
     pub(super) fn take_usage(&mut self) -> Usage {
         std::mem::take(&mut self.usage)
     }
 
-    /// The shard of a slot. It does not change during a run.
+    /// Returns the shard of a slot, which does not change during a run.
     pub(super) fn shard_of(&self, slot: Slot) -> ShardId {
         self.routes.shard_of(slot)
     }
 
-    /// Notes the slot of a write that is not tried yet, or of a further key of an action.
+    /// Records the use of a slot. `act` does so for each action's own slot, but not for further keys or for writes that
+    /// have not been tried.
     pub(super) fn note_slot(&mut self, slot: Slot) {
         if self.trial.as_ref().is_some_and(|trial| !trial.locked.contains(slot)) {
             self.usage.unlocked.insert(slot);
@@ -328,29 +328,28 @@ impl Access {
         if self.has_all_slots() { Ok(()) } else { Err(Stop::NeedsLocks) }
     }
 
-    /// Whether all slots are locked. That does not change during a run.
+    /// Returns whether all slots are locked, which does not change during a run.
     fn has_all_slots(&self) -> bool {
         self.trial.as_ref().is_some_and(|trial| trial.has_all_slots)
     }
 
-    /// Each shard with its first slot, in the order of those slots.
+    /// Returns each shard with its first slot, in slot order.
     pub(super) fn shards(&self) -> Vec<(ShardId, Slot)> {
         let mut seen = BTreeSet::new();
         let owners = (0..SLOT_COUNT).map(|slot| (self.shard_of(Slot(slot)), Slot(slot)));
         owners.filter(|&(shard, _)| seen.insert(shard)).collect()
     }
 
-    /// The shards that a redirected client sees in commands on all keys.
+    /// Returns the shards that a redirected client sees in commands on all keys.
     pub(super) fn own_shards(&self) -> Vec<ShardId> {
         self.routes.server.own_shards()
     }
 
-    /// Whether this node leads a shard.
     pub(super) fn is_led_here(&self, shard: ShardId) -> bool {
         self.routes.participants().local(shard).is_some_and(|replica| replica.is_leader())
     }
 
-    /// Takes a wait out of the run's time.
+    /// Extends the run's deadline, so that a wait does not count towards its time limit.
     pub(super) fn excuse(&mut self, waited: Duration) {
         self.deadline += waited;
     }
@@ -359,17 +358,16 @@ impl Access {
         self.trial.is_some()
     }
 
-    /// The transaction's time.
     pub(super) fn time(&self) -> UnixMs {
         self.time
     }
 
-    /// When the run exceeds `cross-shard-max-ms`.
+    /// Returns the time at which the run exceeds `cross-shard-max-ms`.
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
     }
 
-    /// Ends a request that has passed the [deadline](Self::deadline).
+    /// Returns the error for a request that has passed the [deadline](Self::deadline).
     pub(super) fn overdue(&self) -> Stop {
         Stop::Failed(too_slow(self.limits.0))
     }
@@ -379,7 +377,7 @@ impl Access {
         self.limits.1
     }
 
-    /// Says who gets the replies of the next actions.
+    /// Sets the client for which the replies of the next actions are built.
     pub(super) fn set_client(&mut self, client: Client) {
         self.client = client;
     }

@@ -1,4 +1,4 @@
-//! One attempt of a transaction: an id, the locks that it holds, and its end.
+//! One attempt of a transaction: its ID, the locks that it holds, and its commit or abort.
 
 mod committing;
 mod holding;
@@ -22,7 +22,7 @@ use crate::runtime;
 use crate::shard::locks::{Answer, Basis, Call, Response, Step, Steps, TransactionId};
 use crate::types::{LogIndex, NodeId, ShardId, Slot, SlotSet, UnixMs};
 
-/// How long the next attempt waits for the locks of this one to be dropped.
+/// How long the next attempt waits for this one's locks to be released.
 const ABORT_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The locks on one shard.
@@ -31,26 +31,27 @@ struct Held {
     slots: Vec<Slot>,
     time: UnixMs,
     epoch: u64,
-    /// The entry of the last `Lock`.
+    /// The log index of the last `Lock`.
     index: LogIndex,
 }
 
-/// It ends with a commit, a release or [`abort`](Self::abort). If it is dropped instead, the shards' leaders settle it.
+/// An attempt ends with a commit, a release or [`abort`](Self::abort). If it is dropped instead, the shards' leaders
+/// settle it.
 pub(super) struct Attempt {
     pub(super) routes: Routes,
     pub(super) id: TransactionId,
     pub(super) deadline: Instant,
-    /// Bounds each wait in a shard's line.
+    /// Limit on each wait in a shard's lock queue.
     pub(super) wait_max: Duration,
-    /// Only for plain pipelines: how long it keeps its locks for a shard that does not answer.
+    /// Only for plain pipelines: how long the attempt keeps its locks while a shard does not respond.
     pub(super) lag_max: Option<Duration>,
     renewing: Renewing,
     is_in_trial: bool,
     begun: Instant,
-    /// The shards that may have prepared it as a pipeline.
+    /// The shards that may have prepared the attempt as a plain pipeline.
     marked: Vec<(ShardId, Basis)>,
     held: VecMap<ShardId, Held>,
-    /// The shards that may have a record which the driver may still abort.
+    /// The shards that may have a record that the driver can still abort.
     abortable: BTreeSet<ShardId>,
     /// The `Commit` calls that follow an early reply.
     deferred: Option<(Vec<(ShardId, Steps)>, Permit)>,
@@ -76,7 +77,7 @@ impl Attempt {
         }
     }
 
-    /// The latest time at which one of its locks was taken.
+    /// Returns the latest time at which one of the attempt's locks was taken.
     pub(super) fn time(&self) -> Option<UnixMs> {
         self.held.values().map(|held| held.time).max()
     }
@@ -85,30 +86,31 @@ impl Attempt {
         self.held.values().flat_map(|held| held.slots.iter().copied()).collect()
     }
 
-    /// For each shard with locks, the entry that a replica must have applied to have them.
+    /// Returns, for each locked shard, the log index that a replica must have applied to see the locks.
     pub(super) fn lock_entries(&self) -> VecMap<ShardId, LogIndex> {
         self.held.iter().map(|(&shard, held)| (shard, held.index)).collect()
     }
 
-    /// Renews it on all shards, because a trial also reaches those on which it has no locks yet.
+    /// Starts renewing the attempt on all shards, because a trial also uses shards on which it has no locks yet.
     pub(super) fn begin_trial(&mut self) {
         self.is_in_trial = true;
         self.renewing.set_scope(None);
     }
 
-    /// Extends the deadline by the time that answered calls have spent on links and in logs. It limits only the wait in line.
+    /// Extends the deadline by the time that completed calls have spent on the network and in logs. The deadline is
+    /// meant to limit only the wait for locks.
     fn excuse(&mut self, begun: Instant, wait_ms: u64, responses: &[(ShardId, Response)]) {
         if !responses.iter().any(|(_, it)| matches!(it, Response::Unknown | Response::NotLeader(_))) {
             self.deadline += begun.elapsed().saturating_sub(Duration::from_millis(wait_ms));
         }
     }
 
-    /// Extends the deadline: the wait for a transaction that is making progress has no limit.
+    /// Extends the deadline, because there is no limit on waiting for a transaction that is making progress.
     fn outwait(&mut self) {
         self.deadline = self.deadline.max(clock::instant() + LOCK_WAIT_MAX);
     }
 
-    /// Gives the id up. A shard without a leader gets its `Abort` later, and holds up nobody.
+    /// Aborts the attempt. A shard without a leader gets its `Abort` in the background, so it delays no request.
     pub(super) async fn abort(self) {
         let Self { routes, id, abortable, .. } = self;
         if abortable.is_empty() {
@@ -121,14 +123,15 @@ impl Attempt {
         let _ = tokio::time::timeout(ABORT_WAIT_MAX, aborting).await;
     }
 
-    /// How long a step may wait in a shard's line. The wait is short if it keeps other requests from slots that are locked already.
+    /// Returns how long a step may wait in a shard's lock queue. While the attempt holds locks, which block other
+    /// requests, the wait is at most `holding_max`.
     fn wait_ms(&self, holding_max: Duration) -> u64 {
         let left = self.deadline.saturating_duration_since(clock::instant()).min(self.wait_max);
         let wait = if self.held.is_empty() { left } else { left.min(holding_max) };
         u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Notes the epoch of a shard that has refused its slots, and returns the failure.
+    /// Records the epoch of a shard that has refused the locks, and returns the failure.
     fn refusal(&self, shard: ShardId, answer: Answer) -> Failure {
         let server = &self.routes.server;
         if let Answer::Busy { epoch } | Answer::Refused { epoch } = answer {

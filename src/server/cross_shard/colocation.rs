@@ -1,6 +1,6 @@
-//! Renames a large key without copying it: the slot of one of its names first migrates to the shard of the other.
+//! Renames a large key without copying it, by first migrating the slot of one of its names to the shard of the other.
 //!
-//! A copy would be one log entry, which has a size limit and holds up both shards. A migration has neither drawback.
+//! A copy would be one log entry, which has a size limit and blocks both shards. A migration has neither drawback.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +11,13 @@ use crate::clock;
 use crate::server::Server;
 use crate::types::SlotSet;
 
-/// A migration gets this time, and more in case its slot holds the key or an earlier version.
+/// The base timeout of the migration. It grows with the key's size, in case the slot holds the key or an earlier
+/// version.
 const WAIT_MIN: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 const POLL: Duration = Duration::from_millis(10);
 
-/// Returns whether the slots have come to share a shard.
+/// Migrates the slot, and returns whether both slots are now on one shard.
 pub(super) async fn colocate(server: &Arc<Server>, Apart { staying, moving, bytes }: Apart) -> bool {
     let Some(node) = server.cluster.as_deref() else { return false };
     let wanted_at = |slot| node.state().filter(|state| !state.is_paused && state.import.is_none())?.ring.owner(slot);
@@ -35,7 +36,8 @@ pub(super) async fn colocate(server: &Arc<Server>, Apart { staying, moving, byte
             return true;
         }
     }
-    // The slot may hold far more than the key. If the wish cannot be withdrawn, it only costs a needless migration.
+    // Cancel the migration, because the slot may hold far more than the key. If that fails, it only costs a needless
+    // migration.
     drop(node.want_slots(&slots, former).await);
     false
 }

@@ -1,4 +1,4 @@
-//! Divides requests that need no trial among their shards, and puts the replies together.
+//! Splits requests that need no trial among their shards, and merges the replies.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::types::{ShardId, Slot, SlotSet};
 /// The replies of each shard, one for each of its operations. A shard is missing if its replies were lost.
 pub(super) type ShardReplies = VecMap<ShardId, Vec<Vec<u8>>>;
 
-/// Whether each shard can execute its part of a command without the others.
+/// Returns whether each shard can execute its part of a command independently.
 pub(super) fn is_divisible(spec: &CommandSpec, arg_count: usize, key_count: usize) -> bool {
     match spec.shards {
         _ if spec.is_message() => true,
@@ -27,19 +27,19 @@ pub(super) fn is_divisible(spec: &CommandSpec, arg_count: usize, key_count: usiz
     }
 }
 
-/// Where the parts of one command are.
+/// The locations of one command's parts.
 struct Divided {
     /// The shard of each part, and its position among that shard's operations.
     parts: Vec<(ShardId, usize)>,
-    /// By key, the position of its part.
+    /// For each key, the index of its part.
     routes: Vec<u16>,
-    /// `None` if it has one part.
+    /// `None` if the reply needs no merging.
     how: Option<Merge>,
-    /// Its reply is known without the shards'.
+    /// The reply is always OK, so it is known without the shards' replies.
     is_always_ok: bool,
 }
 
-/// One request, divided.
+/// The information needed to assemble one request's reply.
 pub(super) struct Assembly {
     commands: Vec<Divided>,
     is_transaction: bool,
@@ -103,12 +103,12 @@ impl Division {
 }
 
 impl Assembly {
-    /// Whether its reply depends on the shards'.
+    /// Returns whether the reply depends on the shards' replies.
     pub(super) fn needs_replies(&self) -> bool {
         !self.commands.iter().all(|command| command.is_always_ok || command.parts.is_empty())
     }
 
-    /// The request's reply; `None` if a reply that it needs was lost.
+    /// Returns the request's reply, or `None` if a shard's reply that it needs was lost.
     pub(super) fn reply(&self, replies: &ShardReplies, protocol: Protocol) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         if self.is_transaction {

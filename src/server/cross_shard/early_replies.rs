@@ -1,7 +1,8 @@
-//! A transaction whose replies are known is answered once all shards have prepared it, before they execute it.
+//! Early replies: if a transaction's replies are known, they are sent once all shards have prepared it, before they
+//! execute it.
 //!
-//! Its slots stay locked until then, so of the commands on its keys only a `stale` read can tell. This file deals with
-//! the server's own commands, which look past locks.
+//! The slots stay locked until the execution, so among commands on its keys only a `stale` read can see the gap. This
+//! file handles the server commands that ignore locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,24 +12,26 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use crate::command::ServerCommand;
 use crate::server::Server;
 
-/// A shard without a leader must not keep INFO from answering.
+/// Bounds the wait, so that a shard without a leader cannot block INFO.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Held from a transaction's early reply until its shards have executed it, or for [`WAIT_MAX`].
 pub(super) type Permit = OwnedRwLockReadGuard<()>;
 
-/// This node's transactions that are answered, but not executed yet.
+/// This node's transactions that have sent their replies but are not executed yet.
 #[derive(Default)]
 pub(in crate::server) struct EarlyReplies(Arc<RwLock<()>>);
 
 impl EarlyReplies {
-    /// `None` if the reply has to wait. Notifications and invalidations come from the execution, and must precede it.
+    /// Returns `None` if the reply must wait for the execution, which produces notifications and invalidations that
+    /// must precede it.
     pub(super) fn permit(&self, server: &Server) -> Option<Permit> {
         let is_observed = server.shared().events.is_on() || server.pubsub.tracking.is_wanted();
         if is_observed || server.cluster.is_none() { None } else { Arc::clone(&self.0).try_read_owned().ok() }
     }
 
-    /// Whether a command has to [wait](Self::outwait): it reads the stores past their locks, or changes who hears of writes.
+    /// Returns whether a command has to [wait](Self::outwait) for the execution: it reads the stores regardless of
+    /// locks, or changes who is notified of writes.
     pub(in crate::server) fn precede(&self, command: ServerCommand, args: &[&[u8]]) -> bool {
         use ServerCommand::{Client, Cluster, Config, Debug, Info, Keyspace, Memory, Migrate, Wait, Waitaof};
         let is = |name: &str| args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()));
@@ -41,7 +44,7 @@ impl EarlyReplies {
         could_tell && self.0.try_write().is_err()
     }
 
-    /// Waits until all are executed. No others are answered early meanwhile.
+    /// Waits until all these transactions are executed. No further reply is sent early meanwhile.
     pub(in crate::server) async fn outwait(&self) {
         drop(self.0.write().await);
     }

@@ -1,4 +1,4 @@
-//! Why an attempt ends without a commit, and what its clients are told.
+//! The reasons why an attempt ends without a commit, and their errors for clients.
 
 use std::time::Duration;
 
@@ -22,22 +22,22 @@ const UNSTEADY: &str = "TRYAGAIN the transaction kept losing its locks, to chang
 
 const ADVICE: &str = "nothing was written. Give the keys a common hash tag, or raise the limit";
 
-/// The error of a request that copies or writes too much.
+/// Returns the error for a request that copies or writes too much.
 pub(super) fn too_large(max_bytes: u64) -> String {
     format!("ERR the transaction across shards exceeds cross-shard-max-bytes ({max_bytes}); {ADVICE}")
 }
 
-/// The error of a request whose trial takes too long.
+/// Returns the error for a request whose trial takes too long.
 pub(super) fn too_slow(time_max: Duration) -> String {
     format!("ERR the transaction across shards exceeds cross-shard-max-ms ({}); {ADVICE}", time_max.as_millis())
 }
 
-/// Whether an error names one of the two limits of transactions.
+/// Returns whether an error is about `cross-shard-max-ms` or `cross-shard-max-bytes`.
 pub(super) fn names_limit(text: &str) -> bool {
     text.contains("cross-shard-max-")
 }
 
-/// Whether an error is about a limit that all members of a group use up together.
+/// Returns whether an error is about a limit that all members of a group share.
 pub(super) fn is_shared_limit(text: &str) -> bool {
     names_limit(text) || text.contains("client-output-buffer-limit")
 }
@@ -45,24 +45,24 @@ pub(super) fn is_shared_limit(text: &str) -> bool {
 /// A large key and its new name are on different shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Apart {
-    /// The slot of one of them, which is to migrate to the shard of the other.
+    /// The slot of one of the two names, which is to migrate to the shard of the other.
     pub(super) moving: Slot,
     pub(super) staying: Slot,
     pub(super) bytes: u64,
 }
 
-/// The end of an attempt. After all but the last two, nothing is or will be written.
+/// Why an attempt failed. Except after `Stalled` and `Unknown`, nothing is or will be written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Another transaction was in the way.
+    /// Another transaction holds a lock.
     Conflict,
-    /// A lock, a trial or an epoch is gone.
+    /// A lock or a trial was lost, or the epoch is stale.
     Void,
-    /// A shard lacks slots, or is deleted.
+    /// A shard does not own some of the slots, or has been deleted.
     Moved(Moved),
-    /// A shard's leader was not found, or has not answered.
+    /// A shard's leader was not found, or did not respond.
     NoLeader(ShardId),
-    /// A run has to be repeated, with these slots locked too; with `None` it needs all.
+    /// The run must be repeated with these slots locked too, or with all slots if `None`.
     Strayed(Option<Vec<Slot>>),
     /// The transaction as a whole gets this error.
     Refused(String),
@@ -70,18 +70,19 @@ pub(super) enum Failure {
     Stopped(usize, String),
     /// The member at this position has to wait for a [migration](super::colocation).
     Apart(usize, Apart),
-    /// Blocked clients come first. The probes wait for them.
+    /// Blocked clients must be served first. The probes wait for them.
     Claimed(Vec<Probe>),
-    /// The client of some member has given up.
+    /// The client of a member has disconnected while its request was delayed.
     ClientLeft,
-    /// Plain pipelines have to wait for a shard. A member may have been executed unless its [stall](super::stalls) ends well.
+    /// Plain pipelines have to wait for a shard. A member may have been executed, unless its [stall](super::stalls)
+    /// ends with `Ok`.
     Stalled,
-    /// It may be committed, now or later.
+    /// The transaction may be committed, now or later.
     Unknown,
 }
 
 impl Failure {
-    /// What an unwanted response means, provided that the call cannot have led to a commit.
+    /// Converts an unexpected response into a failure. Only for calls that cannot have led to a commit.
     pub(super) fn of(shard: ShardId, response: Response, max_bytes: u64) -> Self {
         match response {
             Response::NotLeader(_) | Response::Unknown => Self::NoLeader(shard),
@@ -94,7 +95,7 @@ impl Failure {
         }
     }
 
-    /// Whether another attempt may succeed.
+    /// Returns whether another attempt may succeed.
     pub(super) fn is_transient(&self) -> bool {
         !matches!(
             self,
@@ -108,7 +109,7 @@ impl Failure {
         )
     }
 
-    /// Of the failures of two shards, the one that tells more about the next attempt.
+    /// Returns the more serious of two shards' failures, which determines how to retry.
     pub(super) fn or_worse(self, other: Option<Self>) -> Self {
         let rank = |failure: &Self| match failure {
             Self::Void => 0,
@@ -121,7 +122,7 @@ impl Failure {
         other.filter(|other| rank(other) >= rank(&self)).unwrap_or(self)
     }
 
-    /// The error for a client, if no attempt follows.
+    /// Returns the error for the client if there is no further attempt.
     pub(super) fn text(&self) -> &str {
         match self {
             Self::Conflict | Self::Strayed(_) | Self::Claimed(_) => SLOTS_LOCKED,

@@ -1,7 +1,7 @@
 //! Lets the pipelines of several clients share a transaction.
 //!
-//! A pipeline has few keys on each of many shards, so most of its cost would be log entries. Those that arrive while one
-//! transaction is in flight therefore form the next, whatever their slots.
+//! A pipeline has few keys on each of many shards, so most of its cost would be log entries. The pipelines that arrive
+//! while one such transaction is in flight therefore form the next one, a *gathering*, whatever their slots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::member::Member;
 
-/// The next gathering does not wait for a transaction that takes longer.
+/// The next gathering waits at most this long for the transaction in flight.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// The pipelines that wait for the transaction in flight.
@@ -21,7 +21,7 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
-    /// Returns true for the first pipeline. Its caller must then [`collect`](Self::collect) them all.
+    /// Adds a pipeline. Returns true for the first one, whose caller must then [`collect`](Self::collect) them all.
     pub(super) fn join(&self, members: Vec<Member>) -> bool {
         let mut waiting = self.waiting.lock();
         let is_first = waiting.is_empty();

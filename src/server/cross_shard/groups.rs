@@ -1,6 +1,7 @@
-//! Lets a node have one transaction in flight for each slot. What waits behind it forms the next one.
+//! Limits a node to one transaction in flight for each slot. The requests that wait behind it form the next one.
 //!
-//! Nothing overtakes an earlier waiter with which it has a slot in common. Requests also wait while no [place](super::places) is free.
+//! No request overtakes an earlier waiter with which it shares a slot. Requests also wait while no
+//! [place](super::places) is free.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,11 +10,10 @@ use super::places::{Claim, Places, WIDTH_MAX};
 use crate::clock;
 use crate::types::{Slot, SlotSet};
 
-/// A group takes no further member beyond these.
+/// Size limits of a group.
 const REQUESTS_MAX: usize = 1024;
 const BYTES_MAX: usize = 1024 * 1024;
 
-/// How much some requests are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Size {
     pub(super) requests: usize,
@@ -25,17 +25,17 @@ impl Size {
         Self { requests: self.requests + other.requests, bytes: self.bytes + other.bytes }
     }
 
-    /// Whether a group of this size takes another member. An empty one takes any.
+    /// Returns whether a group of this size can take another member. An empty group takes any.
     pub(super) fn has_room_for(self, other: Self) -> bool {
         let both = self.plus(other);
         self.requests == 0 || (both.requests <= REQUESTS_MAX && both.bytes <= BYTES_MAX)
     }
 }
 
-/// What runs together. Its slots are busy until it is [finished](Groups::finish).
+/// Requests that run together. Their slots are busy until the group is [finished](Groups::finish).
 pub(super) struct Group<T> {
     pub(super) items: Vec<T>,
-    /// One may come again.
+    /// May contain duplicates.
     pub(super) slots: Vec<Slot>,
     pub(super) width: usize,
     pub(super) claim: Claim,
@@ -46,7 +46,7 @@ struct Forming<T> {
     items: Vec<T>,
     slots: Vec<Slot>,
     size: Size,
-    /// The number of items that have brought a new slot.
+    /// The number of items that have added a new slot.
     width: usize,
     seen: SlotSet,
 }
@@ -80,12 +80,12 @@ struct Waiter<T> {
     since: Instant,
 }
 
-/// The groups in flight, and who waits for them.
+/// The groups in flight, and the requests that wait for them.
 pub(super) struct Groups<T> {
     in_flight: usize,
     busy: SlotSet,
     places: Places,
-    /// Some waiters may need nothing but a place.
+    /// Some waiters may be blocked only by the lack of a place.
     lacks_places: bool,
     /// In order of arrival.
     waiters: Vec<Waiter<T>>,
@@ -103,7 +103,7 @@ impl<T> Groups<T> {
         self.in_flight == 0
     }
 
-    /// Answers a group of this item alone if it need not wait.
+    /// Returns a group of just this item if it can start now. Otherwise queues the item.
     pub(super) fn enter(&mut self, item: T, slots: Vec<Slot>, size: Size) -> Option<Group<T>> {
         let is_blocked = slots.iter().any(|slot| self.busy.contains(*slot) || self.wanted.contains_key(slot));
         self.lacks_places |= !is_blocked && self.places.are_all_taken();
@@ -114,7 +114,7 @@ impl<T> Groups<T> {
         Some(self.begin(vec![item], slots, 1))
     }
 
-    /// Ends a group, and answers those that can begin now.
+    /// Ends a group, and returns the groups that can start now.
     pub(super) fn finish(&mut self, claim: Claim, slots: &[Slot]) -> Vec<Group<T>> {
         self.in_flight -= 1;
         self.places.give_back(claim);
@@ -124,7 +124,7 @@ impl<T> Groups<T> {
         if self.is_awaited(slots) { self.begin_free() } else { Vec::new() }
     }
 
-    /// Notes that a part of a group in flight has become a group of its own, which will be finished too.
+    /// Records that part of a group in flight has become a separate group, which must be finished too.
     pub(super) fn note_split(&mut self) -> Claim {
         self.in_flight += 1;
         self.places.take(1, clock::instant())
@@ -134,22 +134,22 @@ impl<T> Groups<T> {
         self.places.are_all_taken()
     }
 
-    /// See [`Places::reclaim`]. Call [`split_waiters`](Self::split_waiters) next, which hands the places out.
+    /// See [`Places::reclaim`]. Call [`split_waiters`](Self::split_waiters) next, which assigns the freed places.
     pub(super) fn reclaim_places(&mut self, is_overloaded: bool) {
         self.places.reclaim(clock::instant(), is_overloaded);
     }
 
-    /// For how long the oldest request has waited, if places are short.
+    /// Returns how long the oldest request has waited, if there are too few places.
     pub(super) fn admission_wait(&self) -> Option<Duration> {
         self.waiters.first().filter(|_| self.lacks_places).map(|waiter| waiter.since.elapsed())
     }
 
-    /// Whether requests wait for the end of a group with these slots.
+    /// Returns whether any request waits for the end of a group with these slots.
     pub(super) fn is_awaited(&self, slots: &[Slot]) -> bool {
         self.lacks_places || self.is_any_wanted(slots)
     }
 
-    /// Replaces each waiter with its parts, and answers the groups that can begin now.
+    /// Replaces each waiter with its parts, and returns the groups that can start now.
     pub(super) fn split_waiters(&mut self, split: impl Fn(T) -> Vec<(Vec<Slot>, Size, T)>) -> Vec<Group<T>> {
         for waiter in std::mem::take(&mut self.waiters) {
             if waiter.size.requests == 1 {
@@ -204,7 +204,7 @@ impl<T> Groups<T> {
         begun
     }
 
-    /// Takes the waiters that a group in flight has room for, and that need none but these of its slots, which are sorted.
+    /// Removes and returns the waiters that fit into a group in flight and need only its `slots`, which must be sorted.
     pub(super) fn take_within(&mut self, slots: &[Slot], mut size: Size) -> Vec<T> {
         if !self.is_any_wanted(slots) {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! Takes a job of a client, and collects its replies.
+//! The driver's entry point: runs a client's job and collects its replies.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,7 +10,8 @@ use crate::server::Server;
 use crate::shard::{ExecuteOptions, Replies};
 
 impl Server {
-    /// Executes requests whose keys are on any shards, and answers one reply for each. Writes go on if the future is dropped.
+    /// Executes requests with keys on any shards, and returns one reply for each. Writes continue if the future is
+    /// dropped.
     pub(in crate::server) async fn transact(self: &Arc<Self>, job: Job) -> Replies {
         let (mailbox, ExecuteOptions { protocol, policy, .. }) = (Arc::clone(&job.mailbox), job.options);
         let (mut members, answers) = Member::all_of(self, job);

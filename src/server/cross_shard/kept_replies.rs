@@ -1,4 +1,4 @@
-//! Recovers the replies to a commit, if its answer was lost or a leader has settled the transaction first.
+//! Recovers the replies to a commit if the response was lost, or a leader has settled the transaction first.
 
 use std::time::Instant;
 
@@ -18,12 +18,12 @@ use crate::types::ShardId;
 pub(super) struct KeptReplies(Vec<(Target, Attempt, Lane)>);
 
 impl KeptReplies {
-    /// Adds to the work of each shard that its replies are to be kept.
+    /// Adds an operation to each shard's work that makes the shard keep its replies.
     pub(super) fn request(routes: &Routes, work: &mut VecMap<ShardId, Vec<Operation>>, protocol: Protocol) -> Self {
         let kept = work.iter_mut().filter_map(|(&shard, operations)| {
             let target = routes.participants().target(shard)?;
             let mut lane = target.lane()?;
-            // The votes decide whether it is executed, so no term has to fence it.
+            // The votes decide whether the transaction is executed, so it needs no fence.
             let attempt = lane.attempt(Position::default(), true);
             operations.insert(0, Operation::KeepReplies { id: attempt.id, is_resp3: protocol == Protocol::Resp3 });
             Some((target.into_owned(), attempt, lane))
@@ -31,7 +31,7 @@ impl KeptReplies {
         Self(kept.collect())
     }
 
-    /// Asks the shards that have committed without sending their replies.
+    /// Fetches the replies from the shards that have committed without returning them.
     pub(super) async fn recover(self, routes: &Routes, all: &mut ShardReplies, until: Instant) {
         for (target, attempt, _lane) in self.0 {
             if let Some(node) = routes.participants().node

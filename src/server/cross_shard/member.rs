@@ -1,4 +1,4 @@
-//! One request of a client in the driver: what it needs, and how it is answered and counted.
+//! A client's request inside the driver: its requirements, its reply and its statistics.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,12 +28,12 @@ use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 use crate::types::{Slot, SlotSet};
 
-/// The replies of several clients together may have so many bytes, or as many as those of one.
+/// Limit on the combined replies of several clients, unless the limit for one client is higher.
 const GROUP_REPLIES_MAX_BYTES: usize = 1024 * 1024 * 1024;
-/// The share of requests from which `hash-tag-prefixes` are suggested.
+/// One in this many requests is sampled to suggest `hash-tag-prefixes`.
 const SAMPLED_ONE_IN: u64 = 8;
 
-/// An error as a reply.
+/// Encodes an error reply.
 pub(super) fn error_reply(text: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     Reply::new(&mut bytes, Protocol::Resp2).error(text);
@@ -52,46 +52,46 @@ impl From<Vec<u8>> for Answered {
     }
 }
 
-/// A command or a MULTI block. Dropped without an answer, it tells its client that the outcome is unknown.
+/// A command or a MULTI block. If it is dropped without a reply, its client gets an "outcome unknown" error.
 pub(super) struct Member {
     pub(super) request: Request,
     pub(super) watches: Vec<Watched>,
-    /// Those of its declared and watched keys, in ascending order.
+    /// The slots of the declared and watched keys, in ascending order.
     pub(super) slots: Vec<Slot>,
     pub(super) bytes: usize,
-    /// Whether it needs no trial.
+    /// The request needs no trial.
     pub(super) is_divisible: bool,
-    /// Whether its job is a plain pipeline: each request keeps to one slot, so together they need order but no atomicity.
+    /// The job is a plain pipeline: each request uses a single slot, so together they need order but no atomicity.
     pub(super) is_plain: bool,
-    /// What it must await before its next attempt.
+    /// Must be awaited before the next attempt.
     pub(super) stall: Option<Stall>,
-    /// How often its pipeline has stalled.
+    /// How often the member's pipeline has stalled.
     pub(super) stalls: u8,
     pub(super) client: Client,
     /// See [`Job::is_redirected`].
     pub(super) is_redirected: bool,
     pub(super) caller: Option<Arc<Caller>>,
-    /// No attempt but the first begins later.
+    /// No retry starts after this time.
     pub(super) deadline: Instant,
-    /// For `math.random`: a script draws the same numbers in each run, and so finds the same keys.
+    /// The seed for `math.random`, so that a script draws the same numbers, and thus finds the same keys, in each run.
     pub(super) seed: u64,
-    /// The slots that have [migrated](super::colocation) for it; `None` if no more may.
+    /// The slots that have [migrated](super::colocation) for this request; `None` if no further migration is allowed.
     pub(super) migrated: Option<Vec<Slot>>,
-    /// Whether it has yet to let blocked clients go first. It is the same for all members of a job.
+    /// The request has yet to let blocked clients go first. The same for all members of a job.
     pub(super) yields: bool,
-    /// How often it may still be [put off](super::overtaking) to a later transaction.
+    /// How often the request may still be [deferred](super::overtaking) to a later transaction.
     pub(super) deferrals_left: u8,
-    /// Holds back the next [gathering](super::gathering) of pipelines.
+    /// While held, delays the next [gathering](super::gathering) of pipelines.
     pub(super) gathering: Option<OwnedMutexGuard<()>>,
     mailbox: Arc<Mailbox>,
     is_counted: bool,
-    /// Keeps the texts of its scripts known after its client has left.
+    /// Keeps the sources of the request's scripts available after its client has disconnected.
     _sources: Vec<Arc<Source>>,
     answer: oneshot::Sender<Vec<u8>>,
 }
 
 impl Member {
-    /// The members of a job, and where their replies arrive.
+    /// Returns the members of a job, and the receivers for their replies.
     pub(super) fn all_of(server: &Server, job: Job) -> (Vec<Self>, Vec<oneshot::Receiver<Vec<u8>>>) {
         let Job { requests, mut watches, mailbox, options, is_redirected, caller } = job;
         let replies_max_bytes = server.limits.replies_max_bytes.load(Relaxed);
@@ -168,7 +168,7 @@ impl Member {
             && !self.request.steps.iter().any(|step| step.spec.is_message())
     }
 
-    /// Whether it can do without locks.
+    /// Returns whether the request can run without locks.
     pub(super) fn only_reads(&self) -> bool {
         self.watches.is_empty()
             && !self.request.steps.iter().any(|step| step.spec.is_write() || step.spec.is_about_all_keys())
@@ -186,7 +186,7 @@ impl Member {
         Size { requests: 1, bytes: self.bytes }
     }
 
-    /// The reply of a MULTI block whose watch has failed.
+    /// Returns the reply to a MULTI block whose watch has failed.
     pub(super) fn nil(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         Reply::new(&mut bytes, self.client.protocol()).null_array();
@@ -212,11 +212,11 @@ impl Member {
         if self.is_counted {
             self.count(server, &reply, took);
         }
-        // The client may have left.
+        // The client may have disconnected.
         let _ = self.answer.send(reply);
     }
 
-    /// Counts the commands and their errors, and keeps the logs of slow and large commands.
+    /// Counts the commands and their errors, and records slow and large commands.
     fn count(&self, server: &Server, reply: &[u8], took: Duration) {
         let (counters, steps, mut reader) = (&*server.counters, &self.request.steps, ReplyReader::new(reply));
         if self.request.is_transaction {
@@ -244,7 +244,7 @@ impl Member {
     }
 }
 
-/// The slots of some members, in ascending order.
+/// Returns the members' slots, in ascending order.
 pub(super) fn slots_of(members: &[Member]) -> Vec<Slot> {
     let mut slots: Vec<Slot> = members.iter().flat_map(|member| member.slots.iter().copied()).collect();
     slots.sort_unstable();
@@ -256,17 +256,18 @@ pub(super) fn size_of_all(members: &[Member]) -> Size {
     members.iter().fold(Size::default(), |size, member| size.plus(member.size()))
 }
 
-/// How often some members have stalled; `None` unless all are of plain pipelines.
+/// Returns the members' highest stall count, or `None` unless all belong to plain pipelines.
 pub(super) fn stalls_of(members: &[Member]) -> Option<u8> {
     members.iter().try_fold(0, |most, member| member.is_plain.then_some(member.stalls.max(most)))
 }
 
-/// The earliest deadline of some members.
+/// Returns the members' earliest deadline.
 pub(super) fn deadline_of(members: &[Member]) -> Instant {
     members.iter().map(|member| member.deadline).min().unwrap_or_else(clock::instant)
 }
 
-/// Whether a client of some members has given up, given the last failure of one of their shards.
+/// Returns whether any member's client has abandoned its request. `failed_us` is the time of the last failure of their
+/// shards.
 pub(super) fn has_client_left(members: &[Member], failed_us: i64) -> bool {
     let clients = members.chunk_by(|one, next| Arc::ptr_eq(&one.mailbox, &next.mailbox));
     let mut requesters = clients.filter_map(|own| own[0].mailbox.requester());
@@ -274,18 +275,18 @@ pub(super) fn has_client_left(members: &[Member], failed_us: i64) -> bool {
     requesters.any(|requester| requester.drops_write())
 }
 
-/// The length of each run of members that are of one client.
+/// Returns the length of each sequence of consecutive members from the same client.
 pub(super) fn counts_by_client(members: &[Member]) -> Vec<usize> {
     members.chunk_by(|one, next| Arc::ptr_eq(&one.mailbox, &next.mailbox)).map(<[Member]>::len).collect()
 }
 
-/// Each run of members that are of one client.
+/// Splits members into sequences of consecutive members from the same client.
 pub(super) fn by_client(members: Vec<Member>) -> Vec<Vec<Member>> {
     let (counts, mut members) = (counts_by_client(&members), members.into_iter());
     counts.into_iter().map(|count| members.by_ref().take(count).collect()).collect()
 }
 
-/// Divides members into sets that share neither a client nor a slot.
+/// Partitions members into sets that share neither a client nor a slot.
 pub(super) fn unrelated(members: Vec<Member>) -> Vec<Vec<Member>> {
     let mut sets: Vec<(SlotSet, Vec<Member>)> = Vec::new();
     for own in by_client(members) {
@@ -304,8 +305,8 @@ pub(super) fn unrelated(members: Vec<Member>) -> Vec<Vec<Member>> {
     sets.into_iter().map(|set| set.1).collect()
 }
 
-/// The client for whom shards commit the work of some members. It has a tracker only if that is the tracker of all: with NOLOOP,
-/// one member would not hear of another's writes.
+/// Returns the client on whose behalf the shards commit the members' work. It has a tracker only if all members have
+/// the same one. Otherwise NOLOOP would hide one member's writes from another.
 pub(super) fn client_of(server: &Server, members: &[Member]) -> Client {
     let Some(first) = members.first().map(|member| member.client) else { return Client::default() };
     let has_one_tracker = members.iter().all(|member| member.client.tracker() == first.tracker());

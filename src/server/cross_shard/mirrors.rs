@@ -1,7 +1,7 @@
-//! Predicts the replies for a key of another node by running its commands on a copy.
+//! Predicts the replies for a key on another node by running its commands on a local copy, a *mirror*.
 //!
-//! That serves calls which depend on each other, such as "read the highest score, add the next". A copy only
-//! [predicts](super::predictions), so one that differs from the key costs a run, never a wrong result.
+//! This helps calls that depend on each other, such as "read the highest score, add the next". A mirror only
+//! [predicts](super::predictions), so a stale one costs another run, never a wrong result.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -15,23 +15,23 @@ use crate::shard::locks::{Action, Command, Event, Outcome, Value};
 use crate::storage::{Address, Object};
 use crate::types::{Db, UnixMs};
 
-/// Limits of one run.
+/// Limits for one run.
 const KEYS_MAX: usize = 32;
 const BYTES_MAX: u64 = 64 << 20;
-/// Copying so much takes about as long as a round trip.
+/// Copying this much takes about as long as a round trip.
 const BYTES_PER_WRONG_CALL: u64 = 64 << 10;
 const REPLY_MAX_BYTES: usize = 1 << 20;
 
-/// The copies of one run.
+/// The mirrors of one run.
 #[derive(Default)]
 pub(super) struct Mirrors {
-    /// Without a store if the key is too large, or its copy is outdated.
+    /// The store is `None` if the key is too large or its copy is stale.
     keys: Vec<(Db, Vec<u8>, Option<Scratch>)>,
     bytes: u64,
     events: EventFilter,
 }
 
-/// A command whose first argument is its only key, and whose arguments bound what it adds.
+/// Returns the action's command if its first argument is its only key, and its arguments bound how much data it adds.
 pub(super) fn simple_command(action: &Action) -> Option<Command<'_>> {
     let Action::Command { db, args } = action else { return None };
     let command = Command::parse(*db, args).filter(|it| matches!(it.spec.growth, Growth::Arguments))?;
@@ -39,7 +39,7 @@ pub(super) fn simple_command(action: &Action) -> Option<Command<'_>> {
 }
 
 impl Mirrors {
-    /// Whether a key may still be [added](Self::add).
+    /// Returns whether a key may still be [added](Self::add).
     pub(super) fn lack(&self, db: Db, key: &[u8]) -> bool {
         self.keys.len() < KEYS_MAX && !self.keys.iter().any(|it| it.0 == db && it.1 == key)
     }
@@ -52,7 +52,7 @@ impl Mirrors {
         is_worthwhile
     }
 
-    /// Gives the key that was added last its value.
+    /// Stores the value of the key that was added last.
     pub(super) fn load(&mut self, server: &Server, now: UnixMs, value: Option<Value>) {
         let (Some((db, key, copy)), shared) = (self.keys.last_mut(), server.shared()) else { return };
         let mut scratch = Scratch::new(&server.settings.encoding(), now, shared);
@@ -73,7 +73,7 @@ impl Mirrors {
         buffer.limit(REPLY_MAX_BYTES);
         let run = || scratch.run((command.spec, *db, &command.args), &mut buffer.reply(protocol));
         let Ok(ran) = catch_unwind(AssertUnwindSafe(run)) else {
-            // Dropping it may panic again. The shard reports the panic.
+            // Dropping the copy could panic again. The shard reports the panic.
             std::mem::forget(copy.take());
             return None;
         };

@@ -1,33 +1,30 @@
-//! The driver of transactions across shards. It runs on the client's node and stores nothing durable.
+//! The driver of cross-shard transactions. It runs on the client's node and stores nothing durable. The protocol is
+//! described in `docs/internals/cross-shard.md`.
 //!
-//! | way | for | steps |
+//! A request is executed in one of three *ways* (`validated.rs`, `ways.rs`):
+//!
+//! | way | used for | steps |
 //! |---|---|---|
 //! | validated | reads | read and watch at the leaders, then check that nothing has changed |
-//! | direct | commands that have one key or divide by key | `Prepare` takes the locks; `Commit` yields the replies |
-//! | locked | all else, and the others after a conflict | `Lock`, a trial if one is needed, `Prepare`, `Commit` |
+//! | direct | commands that have one key or split by key | `Prepare` takes the locks; `Commit` yields the replies |
+//! | locked | everything else, and the above after a conflict | `Lock`, a trial if one is needed, `Prepare`, `Commit` |
 //!
-//! | file | purpose |
-//! |---|---|
-//! | `job.rs` | takes a job and collects its replies |
-//! | `member.rs`, `division.rs` | a request, what it needs, and its parts on each shard |
-//! | `groups.rs`, `running.rs` | one transaction in flight for each slot, and the task that runs a group |
-//! | `places.rs` | how many groups may be in flight |
-//! | `gathering.rs` | pipelines share a transaction |
-//! | `stalls.rs` | plain pipelines wait for a silent shard without locks |
-//! | `validated.rs`, `ways.rs` | the ways, and their retries |
-//! | `attempt.rs`, `attempt/` | the steps of one transaction id |
-//! | `trial.rs`, `access.rs`, `execute/` | commands and scripts that run before anything is written |
-//! | `predictions.rs`, `mirrors.rs` | scripts go on without waiting for other nodes |
-//! | `early_replies.rs` | replies that do not wait for `Commit` |
-//! | `kept_replies.rs` | replies that outlive the answer to `Commit` |
-//! | `routes.rs`, `failure.rs` | where calls go, and why an attempt ends |
-//! | `colocation.rs` | a large key is renamed within one shard |
-//! | `renewing.rs`, `settling.rs` | drivers keep their locks alive; leaders finish what drivers have left |
+//! A client submits a *job*, and each of its requests becomes a *member*. A node has at most one transaction in flight
+//! for each slot, so members that wait for the same slots form a *group* and share the next transaction (`groups.rs`).
+//! `places.rs` bounds the number of groups in flight, and `gathering.rs` merges the pipelines of several clients. One
+//! task runs each group (`running.rs`), in *attempts* that each have their own transaction ID.
+//!
+//! Commands whose writes depend on other shards, and scripts, first run in a trial that writes nothing (`trial.rs`,
+//! `execute/`). A trial may take several *runs*: a run is *void*, and is repeated, if it used an unlocked slot or
+//! relied on a wrong prediction (`predictions.rs`).
+//!
+//! The driver renews its slow transactions (`renewing.rs`), and the shards' leaders finish those that a driver has
+//! abandoned (`settling.rs`).
 //!
 //! # Invariants
 //! - A request is retried only if it is certain that nothing of it was written.
-//! - `Abort` is sent only before any `Prepare`, or after the votes have ruled the commit out.
-//! - A transaction waits at a shard only while all its locks are on shards with lower numbers.
+//! - `Abort` is sent only before any `Prepare`, or after the votes have ruled out a commit.
+//! - A transaction waits at a shard only while all its locks are on shards with lower numbers, so there is no deadlock.
 
 mod access;
 mod attempt;
@@ -73,11 +70,11 @@ use groups::Groups;
 use member::Member;
 use renewing::Renewals;
 
-/// How long a shutdown waits for the transactions in flight, and how often it looks.
+/// How long a shutdown waits for the transactions in flight.
 const FINISH_MAX: Duration = Duration::from_secs(1);
 const FINISH_POLL: Duration = Duration::from_millis(5);
 
-/// The refusal of a request that searches an index before it is built.
+/// The error for a request that searches an index that is still being built.
 pub(in crate::server) const UNBUILT: &str = "LOADING the index is still being built; nothing was written";
 
 /// A client's watch at one shard.
@@ -85,29 +82,29 @@ pub(in crate::server) const UNBUILT: &str = "LOADING the index is still being bu
 pub(in crate::server) struct Watched {
     pub(in crate::server) shard: ShardId,
     pub(in crate::server) watch: WatchId,
-    /// The slots of its keys.
+    /// The slots of the watched keys.
     pub(in crate::server) slots: Vec<Slot>,
 }
 
 /// Requests of one client. They are executed in order, each atomically.
 pub(in crate::server) struct Job {
     pub(in crate::server) requests: Vec<Request>,
-    /// With watches there is exactly one request, a MULTI block.
+    /// If there are watches, `requests` is exactly one MULTI block.
     pub(in crate::server) watches: Vec<Watched>,
     pub(in crate::server) mailbox: Arc<Mailbox>,
     pub(in crate::server) options: ExecuteOptions,
-    /// The client sees a member of a Redis Cluster, which has only the slots that this node leads.
+    /// The client treats this node as a member of a Redis Cluster, which has only the slots that it leads.
     pub(in crate::server) is_redirected: bool,
-    /// For the searches of a block.
+    /// Set if the requests may run searches.
     pub caller: Option<Arc<super::search::Caller>>,
 }
 
-/// What a process keeps for the transactions that it drives.
+/// A process's state for the transactions that it drives.
 pub(in crate::server) struct Driver {
     random: u64,
     attempts: AtomicU64,
     groups: Mutex<Groups<Vec<Member>>>,
-    /// The lock epoch that each shard has told last.
+    /// The last lock epoch that each shard has reported.
     epochs: Mutex<VecMap<ShardId, u64>>,
     gathering: gathering::Gathering,
     renewals: Renewals,
@@ -135,12 +132,12 @@ impl Driver {
         TransactionId::new(node, self.random, self.attempts.fetch_add(1, Relaxed))
     }
 
-    /// For how long the oldest request has waited, if more have come than may be in flight.
+    /// Returns how long the oldest request has waited, if requests are queued because too many groups are in flight.
     pub(in crate::server) fn admission_wait(&self) -> Option<Duration> {
         self.groups.lock().admission_wait()
     }
 
-    /// Begins no more transactions, and waits briefly for those in flight.
+    /// Stops starting transactions, and waits briefly for those in flight.
     pub(in crate::server) async fn finish(&self) {
         self.is_ending.store(true, Relaxed);
         let until = clock::instant() + FINISH_MAX;

@@ -1,7 +1,7 @@
-//! Finds the request of a trial that would see an element before the client that is blocked on it.
+//! Finds the first request of a trial that would see a pushed element before the client that is blocked on it.
 //!
-//! A trial fixes all replies, so blocked clients cannot pop between its requests. The transaction ends before such a request
-//! instead. One that pushes to the key too does not count: producers would otherwise go at the pace of their idle workers.
+//! A trial fixes all replies, so blocked clients cannot pop between its requests. The transaction ends before such a
+//! request instead. A request that also pushes to the key is exempt, or idle workers would throttle their producers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use crate::shard::locks::{Call, Command, Operation, Response};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ShardId, Slot};
 
-/// A request is put off for blocked clients so many times at most, since each time its trial is repeated.
+/// Limit on how often a request is deferred for blocked clients, because each deferral repeats its trial.
 pub(super) const DEFERRALS_MAX: u8 = 8;
 
 type Key = (Db, Vec<u8>);
 
-/// Whether a write leaves the elements that its destination has.
+/// Returns whether a write keeps the existing elements of its destination.
 fn appends(write: &Operation) -> bool {
     let Operation::Command { db, args } = write else { return false };
     let keys = Command::parse(*db, args).and_then(|it| keys_of(it.spec, &it.args).ok()).unwrap_or_default();
@@ -28,9 +28,9 @@ fn appends(write: &Operation) -> bool {
 /// The pushes of one run, and the requests that follow them.
 #[derive(Default)]
 pub(super) struct Overtaking {
-    /// By earlier requests.
+    /// The keys that earlier requests have pushed to.
     pushed: BTreeSet<Key>,
-    /// Those of them that the current request has used.
+    /// The pushed keys that the current request has used.
     used: Vec<Key>,
     /// The position of the first request that has used each key after a push.
     first_users: BTreeMap<Key, usize>,
@@ -62,7 +62,8 @@ impl Overtaking {
         self.pushed.extend(replaced);
     }
 
-    /// The position of the first request that overtakes somebody; never 0. A leader that cannot answer has no blocked clients.
+    /// Returns the position of the first request that overtakes a blocked client; never 0. A leader that does not
+    /// respond is assumed to have no blocked clients.
     pub(super) async fn first(&self, attempt: &Attempt) -> Option<usize> {
         let mut keys = VecMap::<ShardId, Vec<Key>>::new();
         for key in self.first_users.keys() {

@@ -1,35 +1,37 @@
-//! Bounds the groups that a node has in flight.
+//! Admission control: bounds the groups that a node has in flight.
 //!
-//! Without a bound, a burst takes thousands of locks at once. Their holders then wait for the CPU until the leaders take them for
-//! abandoned, and all start over. Requests beyond the bound wait without locks, and form large groups, which cost far less.
+//! Without a bound, a burst takes thousands of locks at once. Their holders then wait for the CPU until the leaders
+//! consider them abandoned, and all are retried. Requests beyond the bound wait without locks, and form large groups,
+//! which are far cheaper.
 //!
-//! The *width* of a group is the number of transactions into which it could fall apart.
+//! The *width* of a group is the number of independent transactions into which it could split. A group occupies that
+//! many *places*.
 
 use std::time::{Duration, Instant};
 
 use crate::ordered::VecMap;
 
 const PLACES: usize = 64;
-/// A group takes no unrelated request beyond this width.
+/// A group of this width takes no further unrelated request.
 pub(super) const WIDTH_MAX: usize = 256;
 const PATIENCE_MIN: Duration = Duration::from_millis(250);
 const PATIENCE_PER_WIDTH: Duration = Duration::from_millis(10);
-/// The patience of all groups while the node is overloaded. It has a limit, because they may be waiting for a long script.
+/// Replaces `patience` while the node is overloaded. It is finite, because the groups may be waiting for a long script.
 pub(super) const OVERLOAD_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long a group may wait for a lock or a leader before others go on without it. A wide group mostly waits for other wide
-/// groups, which take longer, and costs more to dissolve.
+/// Returns how long a group may wait for a lock or a leader before other requests proceed without it. A wide group gets
+/// longer: it mostly waits for other wide groups, which are slow, and it is more expensive to split.
 pub(super) fn patience(width: usize) -> Duration {
     PATIENCE_MIN.max(PATIENCE_PER_WIDTH * width.min(WIDTH_MAX) as u32)
 }
 
-/// Names the places of one group.
+/// Identifies the places of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim(u64);
 
 #[derive(Default)]
 pub(super) struct Places {
-    /// The width of each group, and the time of its start.
+    /// The width and start time of each group.
     held: VecMap<Claim, (usize, Instant)>,
     taken: usize,
     claims: u64,
@@ -42,7 +44,7 @@ impl Places {
         self.taken >= PLACES
     }
 
-    /// Takes a place for each transaction into which a group could fall apart, even if fewer are free.
+    /// Takes `width` places, even if fewer are free.
     pub(super) fn take(&mut self, width: usize, now: Instant) -> Claim {
         (self.taken, self.claims) = (self.taken + width, self.claims + 1);
         self.held.insert(Claim(self.claims), (width, now));
@@ -55,8 +57,8 @@ impl Places {
         }
     }
 
-    /// If no group has ended since the last call, frees the places of those whose patience is over. They may be waiting for a lost
-    /// shard or a long script, which must not hold up other requests.
+    /// If no group has ended since the last call, frees the places of groups that have exceeded their `patience`. These
+    /// may be waiting for a lost shard or a long script, which must not block other requests.
     pub(super) fn reclaim(&mut self, now: Instant, is_overloaded: bool) {
         if !std::mem::take(&mut self.has_progress) {
             self.held.retain(|_, &mut (width, begun)| {

@@ -1,11 +1,13 @@
-//! Lets a script go on without waiting for the replies of other nodes.
+//! Lets a script continue without waiting for the replies of other nodes.
 //!
-//! A call gets a predicted reply: the one that it had in the last run, or else that of a similar call. The calls are sent later,
-//! in one batch for each shard. **A run counts only if every prediction equals the true outcome.** Otherwise it is repeated with
-//! what it has learned. A loop over many keys thus needs a few runs, and a few round trips in each.
+//! A call gets a predicted reply: its own reply from the last run, or else a *guess*, which is the reply of a similar
+//! call. The calls are sent later, in one batch for each shard. **A run counts only if every prediction equals the true
+//! outcome.** Otherwise it is void, and is repeated with the outcomes that are now known. A loop over many keys thus
+//! needs a few runs, with a few round trips in each.
 //!
-//! If each call depends on the reply before it, a run gains only one call. A key with many wrong predictions therefore gets a
-//! [mirror](super::mirrors). Where that does not help, as in a chain of keys, the script goes back to waiting for each reply.
+//! If each call depends on the previous reply, a run gains only one call. A key with many wrong predictions therefore
+//! gets a [mirror](super::mirrors). Where that does not help, as in a chain of keys, the script falls back to waiting
+//! for each reply.
 
 use std::hash::{Hash, Hasher};
 
@@ -15,37 +17,39 @@ use crate::ordered::VecMap;
 use crate::shard::locks::{Action, Outcome};
 use crate::types::ShardId;
 
-/// So many calls wait for their replies before any is guessed: a short script costs less than its reruns would.
+/// This many calls wait for their replies before any is guessed, because a short script costs less than its reruns
+/// would.
 const AWAITED_MIN: usize = 16;
-/// The calls in a run's first batch of guesses. Each batch is [`GROWTH`] times as large as the last.
+/// The number of guesses in a run's first batch. Each batch is [`GROWTH`] times as large as the last.
 const FIRST_BATCH: usize = 64;
 const GROWTH: usize = 8;
 const BATCH_MAX_CALLS: usize = 1 << 16;
 const BATCH_MAX_BYTES: usize = 8 << 20;
-/// A wrong guess can make a loop endless. So a void run may make only so many calls for each that has ever been right.
+/// A wrong guess can make a loop endless. So a void run may make only this many calls for each call that has been
+/// predicted correctly.
 const VOID_CALLS_PER_RIGHT_CALL: usize = 32;
-/// A run may be going in a circle after so many calls in a row that it has made before.
+/// A run is suspected of looping after this many consecutive calls that it has made before.
 const CIRCLING_CALLS: usize = 32;
-/// Predicting ends after so many void runs that have not doubled the number of right calls.
+/// Prediction stops after this many void runs that have not doubled the number of correct calls.
 const STALLED_RUNS_MAX: u32 = 8;
-/// A key is mirrored after so many wrong predictions.
+/// A key is mirrored after this many wrong predictions.
 const MIRRORED_WRONG_CALLS_MIN: u64 = 8;
 const SIMILAR_MAX_CALLS: usize = 256;
-/// A larger reply is worth a round trip.
+/// A larger reply is not kept for predictions, because it is worth a round trip.
 const REPLY_MAX_BYTES: usize = 32 << 10;
 const KNOWN_MAX_BYTES: usize = 256 << 20;
 
-/// Names a call across runs. A collision only makes a prediction wrong.
+/// Identifies a call across runs. A hash collision only causes a wrong prediction.
 #[derive(Clone, Copy)]
 pub(super) struct Tag {
-    /// The hash of its arguments, and the number of equal calls before it.
+    /// The hash of the arguments, and the number of equal calls earlier in the run.
     exact: (u64, u32),
-    /// The hashes of its command with and without the argument behind the key.
+    /// The hashes of the command name with and without the argument after the key.
     similar: [u64; 2],
-    /// The hash of its key.
+    /// The hash of the key.
     key: u64,
     is_mirrored: bool,
-    /// Its position in the run.
+    /// The call's position in the run.
     number: usize,
 }
 
@@ -54,12 +58,12 @@ pub(super) struct Tag {
 struct Run {
     counts: HashMap<u64, u32>,
     calls: usize,
-    /// The calls that are not sent yet, and the outcomes that the script was given for them.
+    /// The calls that are not sent yet. `unchecked` has the predicted outcomes that the script was given for them.
     unsent: VecMap<ShardId, Vec<Action>>,
     unchecked: VecMap<ShardId, Vec<(Tag, Option<Outcome>)>>,
     batch: Batch,
     guesses_max: usize,
-    /// The calls since the last one with new arguments.
+    /// Number of calls since the last one with new arguments.
     repeated_calls: usize,
     first_wrong: Option<usize>,
 }
@@ -71,26 +75,27 @@ struct Batch {
     guesses: usize,
 }
 
-/// A pause in guessing a call for new keys. The chain may have ended by then; if not, the next pause is [`GROWTH`] times as long.
+/// A pause in guessing one kind of call for new keys. The chain of keys may have ended after it; if not, the next pause
+/// is [`GROWTH`] times as long.
 #[derive(Default)]
 struct Link {
     calls: usize,
     calls_left: usize,
 }
 
-/// What the runs of a transaction have learned about the replies of other nodes.
+/// The replies of other nodes that earlier runs of a transaction have observed.
 #[derive(Default)]
 pub(super) struct Predictions {
     run: Run,
-    /// `None` for an outcome that is not kept.
+    /// `None` for an outcome that is too large to keep.
     known: HashMap<(u64, u32), Option<Outcome>>,
     known_bytes: usize,
     similar: HashMap<u64, Outcome>,
-    /// The similar calls whose wrong guesses have led in a circle, as the links of a chain do.
+    /// The kinds of call whose wrong guesses have led to a loop, as happens when following a chain of keys.
     links: HashMap<u64, Link>,
-    /// By the hash of the key. `None` once its mirror has been wrong, as with random members.
+    /// Wrong predictions by key hash. `None` once the key's mirror has been wrong, as with random members.
     wrong_calls: HashMap<u64, Option<u64>>,
-    /// The number of right calls at the beginning of a run, when it last doubled.
+    /// The number of correct calls before a run's first wrong one, as of the last time that it doubled.
     right_calls: usize,
     stalled_runs: u32,
 }
@@ -128,28 +133,28 @@ impl Predictions {
         }
     }
 
-    /// It does not change during a run that may still count.
+    /// Returns whether prediction is enabled. This does not change during a run that is still valid.
     pub(super) fn is_on(&self) -> bool {
         self.stalled_runs < STALLED_RUNS_MAX
     }
 
-    /// Makes the run void, and ends predicting.
+    /// Voids the run, and disables prediction.
     pub(super) fn give_up(&mut self) {
         (self.run, self.stalled_runs) = (Run { first_wrong: Some(0), ..Run::default() }, STALLED_RUNS_MAX);
     }
 
-    /// Whether the run is void. It may go on, to learn more.
+    /// Returns whether the run is void. It may still continue, to collect more outcomes.
     pub(super) fn is_wrong(&self) -> bool {
         self.run.first_wrong.is_some()
     }
 
-    /// Whether the run is void and should end.
+    /// Returns whether the run is void and should stop.
     pub(super) fn is_futile(&self) -> bool {
         let calls_max = |right: usize| VOID_CALLS_PER_RIGHT_CALL * (right.max(self.right_calls) + AWAITED_MIN);
         self.run.first_wrong.is_some_and(|right| self.run.calls > calls_max(right))
     }
 
-    /// The calls for other nodes in this run.
+    /// Returns the number of calls to other nodes in this run.
     pub(super) fn calls(&self) -> usize {
         self.run.calls
     }
@@ -162,12 +167,12 @@ impl Predictions {
         self.run.unsent.contains_key(&shard)
     }
 
-    /// The number of wrong predictions for an action's key, if they call for a mirror.
+    /// Returns the number of wrong predictions for an action's key, if they justify a mirror.
     pub(super) fn wants_mirror(&self, action: &Action) -> Option<u64> {
         self.wrong_calls.get(&key_of(action))?.filter(|&calls| calls >= MIRRORED_WRONG_CALLS_MIN)
     }
 
-    /// Names the next call of the run.
+    /// Returns the tag for the run's next call.
     pub(super) fn tag(&mut self, action: &Action) -> Tag {
         let (hash, similar) = match action {
             Action::Command { db, args } => {
@@ -185,7 +190,7 @@ impl Predictions {
         tag
     }
 
-    /// `None` if the call has to wait for its outcome.
+    /// Returns a predicted outcome, or `None` if the call has to wait for the real one.
     pub(super) fn predict(&mut self, tag: &mut Tag, mirrored: Option<Outcome>) -> Option<Outcome> {
         let Run { batch, guesses_max, .. } = &mut self.run;
         if batch.calls >= BATCH_MAX_CALLS || batch.bytes >= BATCH_MAX_BYTES {
@@ -194,7 +199,8 @@ impl Predictions {
         let known = self.known.get(&tag.exact);
         if let Some(mirrored) = mirrored {
             tag.is_mirrored = true;
-            // Only the shard can tell whether a write without an event has to be prepared.
+            // Prefer the shard's earlier outcome: only the shard can tell whether a write without an event has to be
+            // prepared.
             let confirmed = known.and_then(Option::as_ref).filter(|known| reply_of(known) == reply_of(&mirrored));
             return Some(confirmed.cloned().unwrap_or(mirrored));
         }
@@ -235,7 +241,8 @@ impl Predictions {
         std::mem::take(&mut self.run.unsent)
     }
 
-    /// Compares the outcomes of a batch with the predictions, and leaves those that were not predicted.
+    /// Compares the outcomes of a batch with the predictions. Only the outcomes that were not predicted remain in
+    /// `outcomes`.
     pub(super) fn check(&mut self, outcomes: &mut VecMap<ShardId, Vec<Outcome>>) {
         let mut wrong = Vec::new();
         for (shard, calls) in std::mem::take(&mut self.run.unchecked) {
@@ -261,7 +268,8 @@ impl Predictions {
         }
     }
 
-    /// Blames the first wrong call of a batch. A circle through an older call, such as a queue's pop, is left to the mirrors.
+    /// Pauses guessing for the kind of the batch's first wrong call. A loop through an older call, such as a queue's
+    /// pop, is left to the mirrors.
     fn note_circle(&mut self, wrong: &[Tag]) {
         let new: HashSet<u64> = wrong.iter().filter(|tag| tag.exact.1 == 0).map(|tag| tag.exact.0).collect();
         if wrong.iter().all(|tag| new.contains(&tag.exact.0))

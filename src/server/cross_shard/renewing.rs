@@ -1,4 +1,4 @@
-//! A driver renews its slow transactions, so that only those of a silent driver become overdue.
+//! A driver renews its slow transactions, so that they become overdue only if the driver stops responding.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +17,11 @@ pub(super) type Scope = Option<BTreeSet<ShardId>>;
 /// The scope of each transaction, and the time of its start or last renewal.
 type Running = Arc<Mutex<BTreeMap<TransactionId, (Scope, Instant)>>>;
 
-/// The transactions that this process is working on.
+/// The transactions that this process is driving.
 #[derive(Default)]
 pub(super) struct Renewals(Running);
 
-/// While it lives, a transaction's locks and trials are renewed.
+/// A transaction's locks and trials are renewed until this guard is dropped.
 pub(super) struct Renewing(Running, TransactionId);
 
 impl Renewing {
@@ -47,12 +47,12 @@ impl Renewals {
         Renewing(Arc::clone(&self.0), id)
     }
 
-    /// Stops renewing the transactions that need a blocked shard, so that their other shards can drop their locks.
+    /// Stops renewing the transactions that need a blocked shard, so that their other shards can release their locks.
     pub(super) fn stop_on(&self, shard: ShardId) {
         self.0.lock().retain(|_, (scope, _)| !scope.as_ref().is_some_and(|it| it.contains(&shard)));
     }
 
-    /// The transactions that have gone without a renewal for `period`. The caller must renew them.
+    /// Returns the transactions that have not been renewed for `period`. The caller must renew them.
     pub(super) fn take_due(&self, period: Duration) -> Vec<(TransactionId, Scope)> {
         let (now, mut due) = (clock::instant(), Vec::new());
         for (&id, (scope, since)) in self.0.lock().iter_mut() {

@@ -1,4 +1,4 @@
-//! Which shard an attempt asks for each slot, and its calls to several shards at once.
+//! Routes an attempt's slots to shards, and calls several shards concurrently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,47 +21,50 @@ use crate::server::Server;
 use crate::shard::locks::{Call, Response, TransactionId};
 use crate::types::{ReadPolicy, ShardId, Slot, UnixMs};
 
-/// How long an attempt that may hold locks searches for a leader. That is enough for a hand-over, but not for an election.
+/// How long an attempt that may hold locks searches for a leader. Enough for a leadership transfer, but not for an
+/// election.
 const SHORT_SEARCH: Duration = Duration::from_millis(50);
-/// How long a leader is searched for with one table of routes.
+/// How long to search for a leader with one routing table.
 const LONG_SEARCH: Duration = Duration::from_millis(500);
-/// How much later than a request's deadline an answer may come.
+/// How long after a request's deadline a response is still accepted.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
-/// How long a leader that has its majority may take to answer. It covers a full link, and the default time limit of a script.
+/// How long a leader that still has its quorum may take to respond. Covers a saturated link, and a script's default
+/// time limit.
 const BUSY_MAX: Duration = Duration::from_secs(70);
 /// The highest values of `cross-shard-max-ms` and `cross-shard-max-bytes`.
 const ONLY_SHARD_LIMITS: (Duration, u64) =
     (Duration::from_millis(CROSS_SHARD_MAX_MS_DEFAULT), TRANSACTION_MAX_BYTES as u64);
 
-/// For reads without locks, and for probes. The request can go on in another way if they fail.
+/// Returns the timeouts for reads without locks and for probes. They are short, because the request has a fallback.
 pub(super) fn brief(deadline: Instant) -> Patience {
     let now = clock::instant();
     Patience { search_until: now + SHORT_SEARCH, answer_by: deadline.max(now) + ANSWER_GRACE }
 }
 
-/// For calls that wait for an election, but whose answer does not matter.
+/// Returns the timeouts for calls that wait for an election, but whose response does not matter.
 pub(super) fn until(deadline: Instant) -> Patience {
     Patience { search_until: deadline, answer_by: deadline }
 }
 
-/// Waits for a leader that is slow or busy. The call still ends when that leader is replaced or its connection is lost.
+/// Returns timeouts that tolerate a slow or busy leader. The call still ends if that leader is replaced or its
+/// connection is lost.
 pub(super) fn patient(search_until: Instant) -> Patience {
     Patience { search_until, answer_by: search_until.max(clock::instant()) + BUSY_MAX }
 }
 
-/// The same for the steps of an attempt, which may hold locks and so does not wait for an election.
+/// Like `patient`, for the steps of an attempt, which may hold locks and so does not wait for an election.
 pub(super) fn step_patience() -> Patience {
     patient(clock::instant() + SHORT_SEARCH)
 }
 
-/// The owners of all slots, as one attempt assumes them.
+/// The owner of each slot, as one attempt assumes it.
 #[derive(Clone)]
 pub(super) struct Routes {
     pub(super) server: Arc<Server>,
     router: Arc<Router>,
-    /// The slots for which the table has turned out wrong.
+    /// Overrides for the slots for which the routing table has proved wrong.
     moved: BTreeMap<Slot, ShardId>,
-    /// For [`Self::call_all`].
+    /// The read policy of [`Self::call_all`].
     policy: ReadPolicy,
 }
 
@@ -70,7 +73,7 @@ impl Routes {
         Self { server: Arc::clone(server), router: server.router(), moved: BTreeMap::new(), policy: ReadPolicy::Lease }
     }
 
-    /// For the validation of reads, which takes no log entry.
+    /// Sets the read policy for validating reads, which takes no log entry.
     pub(super) fn with_policy(self, policy: ReadPolicy) -> Self {
         Self { policy, ..self }
     }
@@ -79,7 +82,7 @@ impl Routes {
         Participants { node: self.server.cluster.as_deref(), router: &self.router }
     }
 
-    /// Without a table, a shard that does not exist and so has no leader.
+    /// Returns the shard of a slot. With an empty routing table, returns a nonexistent shard, which has no leader.
     pub(super) fn shard_of(&self, slot: Slot) -> ShardId {
         match self.moved.get(&slot) {
             Some(shard) => *shard,
@@ -88,18 +91,19 @@ impl Routes {
         }
     }
 
-    /// The shard that has all slots, if the driver only serves to cross its engines.
+    /// Returns the only shard, if there is just one and the driver serves only to cross its engines.
     fn only_shard(&self) -> Option<ShardId> {
         let is_undivided = self.router.is_undivided() && self.moved.is_empty();
         (is_undivided && Level::ENGINE_TRANSACTIONS.is_in_force()).then(|| self.shard_of(Slot(0)))
     }
 
-    /// The limits on a run's time and bytes. The settings do not bind an only shard, whose log has no such limits.
+    /// Returns the limits on a run's time and bytes. The settings do not apply to a single shard, whose log has no such
+    /// limits.
     pub(super) fn limits(&self) -> (Duration, u64) {
         self.only_shard().map_or_else(|| self.server.cross_shard_limits(), |_| ONLY_SHARD_LIMITS)
     }
 
-    /// Some slots by their shards.
+    /// Groups slots by shard.
     pub(super) fn divide(&self, slots: impl IntoIterator<Item = Slot>) -> VecMap<ShardId, Vec<Slot>> {
         let mut shards = VecMap::<ShardId, Vec<Slot>>::new();
         for slot in slots {
@@ -108,12 +112,13 @@ impl Routes {
         shards
     }
 
-    /// What an unwanted response means.
+    /// Converts an unexpected response into a failure.
     pub(super) fn failure(&self, shard: ShardId, response: Response) -> Failure {
         Failure::of(shard, response, self.limits().1)
     }
 
-    /// Calls several leaders at once, and answers in the order of the calls. The fail point is reached at the first response.
+    /// Calls several leaders concurrently, and returns the responses in the order of the calls. The fail point is
+    /// reached at the first response.
     pub(super) async fn call_all(
         &self,
         calls: Vec<(ShardId, Call)>,
@@ -133,7 +138,7 @@ impl Routes {
         join_all(calling).await
     }
 
-    /// The same, but a response counts as lost once it has taken `lag_max` more than twice as long as the first.
+    /// Like `call_all`, but a response counts as lost once it has taken twice as long as the first, plus `lag_max`.
     pub(super) async fn call_all_within(
         &self,
         lag_max: Duration,
@@ -176,16 +181,16 @@ impl Routes {
         }
     }
 
-    /// The shards of some slots of which no leader is known.
+    /// Returns the shards of these slots that have no known leader.
     pub(super) fn doubtful(&self, slots: &[Slot]) -> BTreeSet<ShardId> {
         let mut shards: BTreeSet<ShardId> = slots.iter().map(|&slot| self.shard_of(slot)).into_set();
         shards.retain(|&shard| !self.participants().has_leader(shard));
         shards
     }
 
-    /// Searches for the leaders of some shards for a while, and returns the shards that still have none.
+    /// Searches briefly for the leaders of some shards, and returns the shards that still have none.
     pub(super) async fn leaderless(&self, shards: BTreeSet<ShardId>, deadline: Instant) -> BTreeSet<ShardId> {
-        // Only a leader that a majority follows answers this, and it changes nothing.
+        // This call changes nothing, and only a leader with a quorum responds to it.
         let probe = |shard| (shard, Call::Holds { watches: Vec::new(), time: UnixMs::default() });
         let probes: Vec<(ShardId, Call)> = shards.into_iter().map(probe).collect();
         let patience = Patience { search_until: deadline.min(clock::instant() + LONG_SEARCH), ..brief(deadline) };
@@ -195,7 +200,7 @@ impl Routes {
     }
 }
 
-/// What the attempts of a request have learnt about slots and leaders.
+/// The routing hints that a request's earlier attempts have collected.
 #[derive(Default)]
 pub(super) struct Rounds {
     hints: Hints,
@@ -215,7 +220,7 @@ impl Rounds {
         }
     }
 
-    /// The routes of the next attempt, once the shards of these slots have leaders. Only repeated attempts pause.
+    /// Returns the routes for the next attempt, once the shards of `slots` have leaders. Backs off only for retries.
     pub(super) async fn next(
         &mut self,
         server: &Arc<Server>,

@@ -1,4 +1,4 @@
-//! The task that runs a group, and what becomes of its members when their transaction fails.
+//! The task that runs a group, and retries, splits or fails its members when their transaction fails.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,11 +26,11 @@ use crate::server::dispatch::blocking::polling::probe_owner;
 use crate::shard::{self, CLIENT_LEFT, Probe};
 use crate::types::{Slot, SlotSet};
 
-/// A member with less time left fails together with the one whose time is up.
+/// A member with less time left than this fails together with the one that has timed out.
 const TIME_LEFT_MIN: Duration = Duration::from_millis(100);
 const PAUSE_RETRY: Duration = Duration::from_millis(100);
 
-/// Has the members of one job executed, in order.
+/// Submits the members of one job, to be executed in order.
 pub(super) fn submit(server: &Arc<Server>, members: Vec<Member>) {
     let slots = slots_of(&members);
     if !Routes::new(server).doubtful(&slots).is_empty() {
@@ -55,12 +55,12 @@ fn enter(server: &Arc<Server>, members: Vec<Member>, slots: Vec<Slot>) {
     let group = server.driver.groups.lock().enter(members, slots, size);
     match group {
         Some(group) => start(server, group, &[]),
-        // The group that it waits for may have any shards.
+        // The members have to wait for a group that may be on any shard, so hasten the commits on all.
         None => server.router().shards().for_each(|shard| shard.locks.hasten_commits()),
     }
 }
 
-/// Waits for an election outside of the groups, so that requests for the same slots of healthy shards go on.
+/// Waits for an election outside the groups, so that other requests for the same slots on healthy shards can proceed.
 async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
     let (slots, deadline) = (slots_of(&members), deadline_of(&members));
     let (routes, leaderless) = loop {
@@ -85,7 +85,8 @@ async fn enter_with_leaders(server: Arc<Server>, members: Vec<Member>) {
     enter(&server, able, slots);
 }
 
-/// Likewise waits for the shards at which one client's pipeline has stalled. Only the commands of a lost shard fail.
+/// Waits outside the groups for the shards at which one client's pipeline has stalled. Only the commands for a lost
+/// shard fail.
 async fn enter_after_stall(server: Arc<Server>, mut members: Vec<Member>) {
     members.iter_mut().for_each(|member| member.gathering = None);
     let mut able = VecDeque::new();
@@ -100,9 +101,9 @@ async fn enter_after_stall(server: Arc<Server>, mut members: Vec<Member>) {
     submit(&server, able.into());
 }
 
-/// Likewise waits for a migration that the first of one client's members needs.
+/// Waits outside the groups for a migration that the first of one client's members needs.
 async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member>, apart: Apart) {
-    // Its renames can contradict each other about where a slot should be.
+    // Migrate each slot only once, because a request's renames can disagree about where the slot should be.
     if let Some(mut migrated) = members[0].migrated.take().filter(|it| !it.contains(&apart.moving))
         && colocate(&server, apart).await
     {
@@ -113,29 +114,29 @@ async fn enter_after_migration(server: Arc<Server>, mut members: VecDeque<Member
     submit(&server, members.into());
 }
 
-/// Likewise waits for blocked clients, whose pops may need the same slots. Members do so only once.
+/// Waits outside the groups for blocked clients, whose pops may need the same slots. Each member does so only once.
 async fn enter_after_pops(server: Arc<Server>, mut members: VecDeque<Member>, probes: Vec<Probe>) {
     let turn = Some(shard::QueuePosition::behind_all());
     members.iter_mut().for_each(|member| (member.yields, member.gathering) = (false, None));
     let waits =
         Vec::from_iter(probes.iter().filter_map(|probe| Some(probe_owner(&server, probe.slot()?, probe, turn))));
-    // A shard that cannot answer will fail the transaction too.
+    // Ignore errors: a shard that does not respond will fail the transaction too.
     drop(join_all(waits).await);
     renew_deadlines(&mut members);
     by_client(members.into()).into_iter().for_each(|own| submit(&server, own));
 }
 
-/// The slots of a group in flight. However its task ends, they pass to the next groups.
+/// Holds the slots of a group in flight. However the group's task ends, the slots pass to the next groups.
 struct GroupGuard {
     server: Arc<Server>,
     slots: Vec<Slot>,
     claim: Claim,
-    /// Its last transaction has waited for a lock or a leader in vain.
+    /// The group's last transaction timed out waiting for a lock or a leader.
     is_stuck: bool,
 }
 
 impl GroupGuard {
-    /// Passes some of its slots, which are sorted, to a group of their own.
+    /// Moves some of the slots, which must be sorted, to a separate group.
     fn split_off(&mut self, slots: Vec<Slot>) -> Self {
         self.slots.retain(|slot| slots.binary_search(slot).is_err());
         let claim = self.server.driver.groups.lock().note_split();
@@ -152,13 +153,14 @@ impl Drop for GroupGuard {
     }
 }
 
-/// The time in the queue counts only for members that have waited for `stuck` slots. The others have waited for progress.
+/// Starts a group's task. Members get a new deadline unless they have waited for `stuck` slots, because waiting behind
+/// a group that makes progress does not count.
 fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[Slot]) {
     // The runtime is gone only when the process ends.
     let Ok(runtime) = Handle::try_current() else { return };
     let (server, Group { items, slots, width, claim }) = (Arc::clone(server), group);
     let mut members: VecDeque<Member> = items.into_iter().flatten().collect();
-    // Plain pipelines get a transaction of their own, whose locks cannot get stuck.
+    // Plain pipelines get their own transaction, whose locks cannot get stuck.
     members.make_contiguous().sort_by_key(|member| !member.is_plain);
     let (deadline, stuck) =
         (clock::instant() + LOCK_WAIT_MAX, (!stuck.is_empty()).then(|| SlotSet::from_iter(stuck.iter().copied())));
@@ -178,8 +180,8 @@ fn start(server: &Arc<Server>, group: Group<Vec<Member>>, stuck: &[Slot]) {
     });
 }
 
-/// Whether all places are taken although transactions commit and none is stuck. The groups in flight are then only slow, and more
-/// of them would slow them further.
+/// Returns whether all places are taken although transactions commit and none is stuck. The groups in flight are then
+/// merely slow, and admitting more would slow them further.
 pub(super) fn is_overloaded(server: &Server) -> bool {
     if !server.driver.groups.lock().are_all_places_taken() {
         return false;
@@ -188,7 +190,8 @@ pub(super) fn is_overloaded(server: &Server) -> bool {
     replicas.iter().any(|it| it.locks.has_recent_commit()) && !replicas.iter().any(|it| it.locks.has_stuck_lock())
 }
 
-/// Lets waiters go on that are held up by the places of stuck groups, or by the slots of other clients in their gathering.
+/// Unblocks waiters that are held up only by the places of stuck groups, or by the slots of other clients in their
+/// gathering.
 pub(super) fn relieve_waiters(server: &Arc<Server>) {
     let is_overloaded = is_overloaded(server);
     server.driver.groups.lock().reclaim_places(is_overloaded);
@@ -198,7 +201,7 @@ pub(super) fn relieve_waiters(server: &Arc<Server>) {
     groups.into_iter().for_each(|group| start(server, group, &[]));
 }
 
-/// The first members that make one transaction, `count_max` at most.
+/// Takes the leading members that form one transaction, at most `count_max`.
 pub(super) fn take_batch(pending: &mut VecDeque<Member>, count_max: usize) -> Vec<Member> {
     let mut size = Size::default();
     for member in pending.iter().take(count_max) {
@@ -210,14 +213,14 @@ pub(super) fn take_batch(pending: &mut VecDeque<Member>, count_max: usize) -> Ve
     pending.drain(..size.requests).collect()
 }
 
-/// Returns members that were not executed to their places.
+/// Puts members that were not executed back at the front of the queue.
 pub(super) fn put_back(pending: &mut VecDeque<Member>, batch: Vec<Member>) {
     for member in batch.into_iter().rev() {
         pending.push_front(member);
     }
 }
 
-/// Gives members their full time again: the time in which those before them were executed was no wait for a lock.
+/// Resets the members' deadlines, because executing earlier members does not count as waiting for a lock.
 pub(super) fn renew_deadlines(pending: &mut VecDeque<Member>) {
     let deadline = clock::instant() + LOCK_WAIT_MAX;
     for member in pending {
@@ -225,7 +228,8 @@ pub(super) fn renew_deadlines(pending: &mut VecDeque<Member>) {
     }
 }
 
-/// A pause and its end reach the nodes at different times, so a leader can be paused while this node is not.
+/// Waits out a cluster-wide pause. A pause and its end reach the nodes at different times, so a leader can be paused
+/// while this node is not.
 async fn outwait_pause(server: &Server) {
     tokio::time::sleep(PAUSE_RETRY).await;
     while server.cluster.as_deref().is_some_and(is_cluster_paused) && !server.driver.is_ending.load(Relaxed) {
@@ -233,13 +237,15 @@ async fn outwait_pause(server: &Server) {
     }
 }
 
-/// A group of several clients has a `width`. If it falls apart, the members that are left are returned.
+/// Runs a group's members. `width` is set if they are from several clients. Such a group stops if it times out on a
+/// lock or a leader, and returns the remaining members for the caller to split.
 async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Option<usize>) -> VecDeque<Member> {
     let (GroupGuard { server, slots, is_stuck, .. }, is_shared) = (guard, width.is_some());
-    // Bounds on the next batches, the last one first, after a failure that may be due to their company.
+    // A stack of size limits for the next batches, after a failure that batching may have caused.
     let mut counts_max: Vec<usize> = Vec::new();
     let mut is_first = true;
-    // Once the time of several clients is up, none gets more: each that needs a stuck lock would hold up the rest again.
+    // Once several clients have timed out, deadlines are no longer renewed. Otherwise each client that needs a stuck
+    // lock would delay the rest again.
     let mut is_late = false;
     while !pending.is_empty() {
         if server.driver.is_ending.load(Relaxed) {
@@ -253,7 +259,8 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
         *is_stuck = !has_advanced;
         match driven {
             Ok((answers, attempt)) => {
-                // The next gathering would mostly wait for these slots anyway. Meanwhile these clients can join it.
+                // Delay the next gathering until the attempt has finished. It would mostly wait for these slots anyway,
+                // and meanwhile these clients can join it.
                 let answered = &mut batch[..if is_shared { answers.len() } else { 0 }];
                 let gatherings = Vec::from_iter(answered.iter_mut().filter_map(|member| member.gathering.take()));
                 for (member, answered) in batch.drain(..answers.len()).zip(answers) {
@@ -265,7 +272,7 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
             Err(Failure::Stopped(position, text)) if position > 0 && is_shared_limit(&text) => {
                 counts_max.push(position)
             }
-            // On its own it needs no trial, and so is not bound by a trial's limits.
+            // On its own the member needs no trial, so a trial's limits do not apply to it.
             Err(Failure::Stopped(0, text)) if batch.len() > 1 && batch[0].is_divisible && is_shared_limit(&text) => {
                 counts_max.push(1)
             }
@@ -300,13 +307,13 @@ async fn run(guard: &mut GroupGuard, mut pending: VecDeque<Member>, width: Optio
                 put_back(&mut pending, batch);
                 break;
             }
-            // The lock may concern only some of the clients, so each gets an attempt of its own.
+            // The lock may affect only some of the clients, so each gets its own attempt.
             Err(Failure::Conflict) if counts_by_client(&batch).len() > 1 => {
                 counts_max = counts_by_client(&batch);
                 counts_max.reverse();
                 is_late = true;
             }
-            // A pipeline is halved, in order, until only the commands on stuck slots fail.
+            // A pipeline is halved repeatedly, keeping its order, until only the commands on stuck slots fail.
             Err(Failure::Conflict | Failure::Void) if batch.len() > 1 && stalls_of(&batch).is_some() => {
                 counts_max.extend([batch.len().div_ceil(2), batch.len() / 2]);
                 is_late = true;

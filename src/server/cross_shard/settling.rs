@@ -1,7 +1,7 @@
-//! Finishes the transactions that have stopped advancing on the shards that this process leads.
+//! Finishes the transactions that have stopped making progress on the shards that this process leads.
 //!
-//! Timers only choose when to ask. What happens follows from the votes of the transaction's shards. The exception is a
-//! plain pipeline, whose part a shard executes alone if those votes stay out of reach.
+//! Timers only choose when to ask; the votes of the transaction's shards decide the outcome. The exception is a plain
+//! pipeline: a shard executes its part alone if the other votes stay unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,18 +23,19 @@ use crate::shard::Shard;
 use crate::shard::locks::{Answer, Basis, Call, OpenTransaction, Phase, Response, Step, TransactionId, settle};
 use crate::types::ShardId;
 
-/// How often the leaders look for overdue transactions.
+/// How often the leaders check for overdue transactions.
 const LOOK: Duration = Duration::from_millis(200);
-/// A driver gets this long for a step, however small `cross-shard-max-ms` is.
+/// A driver gets at least this long for a step, however small `cross-shard-max-ms` is.
 const OVERDUE_MIN: Duration = Duration::from_millis(500);
-/// So many renewals must be lost or late before a running transaction is overdue.
+/// This many renewals must be lost or late before a running transaction is overdue.
 const RENEWALS_UNTIL_OVERDUE: u32 = 4;
-/// How long a leader asks for a pipeline's votes before it gives up their order. No failover or short stall takes so long.
+/// How long a leader tries to get a plain pipeline's votes before it commits alone, at the cost of the pipeline's
+/// order. Longer than a failover or a short stall.
 const ALONE_AFTER: Duration = Duration::from_secs(8);
-/// How long another shard's leader is searched for before the votes of the rest are looked at.
+/// How long to search for another shard's leader before evaluating the other votes.
 const SEARCH: Duration = Duration::from_millis(500);
 
-/// The answer to the first step of a call.
+/// Returns the answer to the first step of a call.
 pub(super) fn first_answer(response: &Response) -> Option<Answer> {
     if let Response::Stepped { answers, .. } = response { answers.first().copied() } else { None }
 }
@@ -59,10 +60,11 @@ pub(super) async fn ask_votes(
         .collect()
 }
 
-/// Runs until the process ends. Each transaction has a task of its own, so that a dead shard holds up only its own.
+/// Runs until the process ends. Each transaction is settled in its own task, so an unavailable shard delays only the
+/// transactions that involve it.
 pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
     let mut running = BTreeMap::<(ShardId, TransactionId), JoinHandle<()>>::new();
-    // A driver counts as gone at the second look in a row, so that it has time to connect again.
+    // A driver counts as lost only at the second consecutive check, so that it has time to reconnect.
     let mut lost = BTreeSet::new();
     while !server.driver.is_ending.load(Relaxed) {
         super::running::relieve_waiters(&server);
@@ -75,7 +77,8 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
         for shard in server.replicas() {
             let mut overdue = shard.locks.open_transactions(OVERDUE_MIN);
             overdue.retain(|it| match it.phase {
-                // The leader cannot tell that this node has restarted. `Settle` is safe however far this replica lags.
+                // The leader cannot tell that this node has restarted, so a follower acts too. `Settle` is safe however
+                // far this replica lags.
                 Phase::Locked => shard.is_leader() || is_of_earlier_process(&server, it.id),
                 Phase::Prepared | Phase::Revocable | Phase::Promised => shard.is_leader(),
                 Phase::Committed | Phase::CommittedAlone => shard.is_leader() && it.age >= FORGET_COMMIT_AFTER,
@@ -93,7 +96,7 @@ pub(in crate::server) async fn settle_forever(server: Arc<Server>) {
     running.values().for_each(JoinHandle::abort);
 }
 
-/// Whether a transaction was begun on this node before its last restart.
+/// Returns whether a transaction was started on this node before its last restart.
 fn is_of_earlier_process(server: &Server, id: TransactionId) -> bool {
     let is_only_candidate = |node: &ClusterNode| {
         node.state().is_some_and(|state| state.nodes.keys().filter(|&&it| id.may_come_from(it)).eq([&node.number]))
@@ -101,13 +104,14 @@ fn is_of_earlier_process(server: &Server, id: TransactionId) -> bool {
     !id.is_of_process(server.driver.random) && server.cluster.as_deref().is_none_or(is_only_candidate)
 }
 
-/// Whether a transaction's driver has ended, or this node has no connection to any node that may be it.
+/// Returns whether a transaction's driver has exited, or this node has no connection to any node that could be its
+/// driver.
 fn has_lost_driver(server: &Server, id: TransactionId) -> bool {
     if is_of_earlier_process(server, id) {
         return true;
     }
     let Some(node) = server.cluster.as_deref() else { return false };
-    // A node that is newer than the metadata here is not listed.
+    // A node that joined after this copy of the metadata is not listed, and must not count as lost.
     node.state().is_some_and(|state| {
         let mut drivers = state.nodes.keys().filter(|&&number| id.may_come_from(number)).peekable();
         drivers.peek().is_some() && drivers.all(|&number| !node.is_connected(number))
@@ -137,7 +141,8 @@ async fn settle_one(routes: Routes, shard: Arc<Shard>, transaction: OpenTransact
     if !phase.is_committed() && matches!(first_answer(&response), Some(Answer::Done | Answer::No | Answer::Forgotten)) {
         routes.server.counters.cross_shard.settled.fetch_add(1, Relaxed);
         tracing::info!(shard = shard.id().0, committed = is_commit, "settled an overdue transaction across shards");
-        // Only the driver has the keyspace notifications of a trial. A plain pipeline has no trial.
+        // Only the driver has the keyspace notifications of a trial, so report them as lost. A plain pipeline has no
+        // trial.
         if let Some(node) = routes.server.cluster.as_ref().filter(|_| is_commit && phase == Phase::Prepared) {
             node.report_unsent(&Channels::default());
         }

@@ -1,4 +1,4 @@
-//! What a plain pipeline waits for, without locks, after one of its shards has not answered.
+//! A *stall* is a plain pipeline's wait, without locks, for a shard that has not responded.
 
 use std::time::{Duration, Instant};
 
@@ -15,22 +15,23 @@ use crate::{clock, runtime};
 
 /// How long a pipeline's first attempt keeps its locks for a shard that lags behind the others.
 const LAG_MAX: Duration = Duration::from_millis(250);
-/// A pipeline that has stalled so often gets no more time.
+/// After this many stalls, a pipeline gets no more extra time.
 pub(super) const STALLS_MAX: u8 = 8;
-/// How long a leader is searched for, however late the pipeline is. It may only have been slow.
+/// The minimum time to search for a leader, even past the pipeline's deadline. The leader may only have been slow.
 const SEARCH_MIN: Duration = Duration::from_secs(2);
-/// How long a leader that can confirm an abort is searched for. It covers a stall of four seconds and an election.
+/// How long to search for a leader that can confirm an abort. Covers a stall of four seconds plus an election.
 const SEARCH_MAX: Duration = Duration::from_secs(6);
 
-/// Ends when a shard's commands may be retried, or with their error.
+/// Resolves to `Ok` when a shard's commands may be retried, or else to their error.
 pub(super) type Stall = Shared<BoxFuture<'static, Result<(), &'static str>>>;
 
-/// The lag that an attempt accepts. It doubles with each stall, so a shard that is always slow still gets its commands.
+/// Returns the lag that an attempt tolerates. It doubles with each stall, so a shard that is always slow still gets its
+/// commands.
 pub(super) fn lag_max(stalls: u8) -> Duration {
     LAG_MAX * (1 << stalls.min(STALLS_MAX))
 }
 
-/// Waits until a shard has a leader that is free to work.
+/// Waits until a shard has a responsive leader.
 pub(super) fn probe(routes: Routes, shard: ShardId, deadline: Instant) -> Stall {
     let call = Call::Holds { watches: Vec::new(), time: UnixMs::default() };
     ask(routes, (shard, call), deadline.max(clock::instant() + SEARCH_MIN), |response| match response {
@@ -47,13 +48,14 @@ pub(super) fn abort(routes: Routes, id: TransactionId, (shard, basis): (ShardId,
     })
 }
 
-/// The vote in a response to `Settle` or `Withdraw`. No shard can have forgotten an attempt that has `begun` only recently.
+/// Returns the vote in a response to `Settle` or `Withdraw`. `Forgotten` counts as `No` if the attempt is recent,
+/// because no shard can have forgotten its commit yet.
 pub(super) fn vote_of(response: &Response, begun: Instant) -> Option<Answer> {
     let is_recent = begun.elapsed() < FORGET_COMMIT_AFTER;
     response.vote().map(|vote| if vote == Answer::Forgotten && is_recent { Answer::No } else { vote })
 }
 
-/// The call goes on whether or not anybody awaits it.
+/// Starts the call in a task, so it continues even if the stall is not awaited.
 fn ask(
     routes: Routes,
     call: (ShardId, Call),

@@ -12,18 +12,18 @@ use crate::server::Server;
 use crate::shard::locks::WatchedKeys;
 use crate::types::Slot;
 
-/// No further member begins after this part of the time in which a transaction becomes overdue.
+/// No further member starts after 1/`TIME_SHARE` of the time in which a transaction becomes overdue.
 const TIME_SHARE: u32 = 8;
 
-/// A run that has come to its end.
+/// The result of a completed run.
 pub(super) struct Ran {
-    /// For the first members, one at least. The others have not run.
+    /// The replies of the leading members, at least one. The remaining members have not run.
     pub(super) answers: Vec<Answered>,
     pub(super) results: Results,
 }
 
-/// `watched` has the keys that each member watches, or `None` if one has changed. If a trial `is_checked`, it fails when it uses
-/// slots that are not locked.
+/// Runs the members once. `watched` has the keys that each member watches, or `None` if one of them has changed. If
+/// `is_checked`, the run fails when it uses slots that are not locked.
 pub(super) async fn run(
     server: &Arc<Server>,
     access: Access,
@@ -39,7 +39,7 @@ pub(super) async fn run(
     let (mut answers, mut stop) = (Vec::new(), None);
     for (member, keys) in members.iter().zip(watched).take(members_max.unwrap_or(usize::MAX)) {
         let begun = clock::instant();
-        // Only the commit shows which watched keys a flush or a swap changes.
+        // Only the commit shows which watched keys a flush or a swap changes, so no member runs after one.
         if !answers.is_empty() && (begun >= last_begin || executor.has_replaced_databases) {
             members_max = Some(answers.len());
             break;
@@ -69,7 +69,7 @@ pub(super) async fn run(
     let unlocked: Vec<Slot> = used.unlocked.into_iter().filter(|_| is_checked).collect();
     let is_void = access.hints.predictions.is_wrong() || methods(&access) != methods_before;
     let ran = match stop {
-        // Other errors may come from keys that have changed during the run, because their slots are not locked.
+        // Other errors are not final: they may come from unlocked keys that changed during the run.
         Some(Stop::Failed(text)) if text == KILLED || (!is_void && (unlocked.is_empty() || is_shared_limit(&text))) => {
             Err(Failure::Stopped(answers.len(), text))
         }

@@ -1,4 +1,4 @@
-//! Reads without locks, and checks afterwards that all values were there at one moment.
+//! The validated way: reads without locks, then checks that all the values read coexisted at one moment.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::server::Server;
 use crate::shard::locks::{Action, Call, Client, Event, Operation, Outcome, REPLIES_TOO_LONG, Response, WatchedKeys};
 use crate::types::{ReadPolicy, ShardId};
 
-/// After so many failed validations the reads take locks.
+/// The reads fall back to locks after this many failed validations.
 const CONFLICTS_MAX: u32 = 2;
 
 impl Server {
-    /// A value that changes whenever one of some shards prepares a transaction. `None` if one has no leader.
+    /// Returns a value that changes whenever one of the shards prepares a transaction, or `None` if one has no leader.
     pub(in crate::server) async fn count_votes(
         self: &Arc<Self>,
         shards: &[ShardId],
@@ -37,7 +37,7 @@ impl Server {
     }
 }
 
-/// Answers members that only read. Returns those that need locks after all, and all behind them.
+/// Executes read-only members without locks. Returns the members that need locks after all, and all that follow them.
 pub(super) async fn read(server: &Arc<Server>, members: Vec<Member>, policy: ReadPolicy) -> Vec<Member> {
     let mut pending = VecDeque::from(members);
     while !pending.is_empty() {
@@ -99,12 +99,13 @@ async fn read_by_trial(server: &Arc<Server>, routes: Routes, batch: &[Member]) -
     Ok(ran.answers)
 }
 
-/// Reads all members with one call to each shard. They are of one client.
+/// Reads all members with one call to each shard. The members must be from one client.
 async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>, Failure> {
     let (division, assemblies) = divide(&routes, batch);
     let (client, deadline) = (batch[0].client, deadline_of(batch));
     let mut access = Access::unlocked(routes.clone(), deadline);
-    // Each shard has its share of the client's limit. If one needs more, they are read in turn, each with what is left.
+    // Each shard gets an equal share of the client's reply limit. If one needs more, the shards are read one at a time,
+    // each with the remaining budget.
     access.set_client(client.with_share(division.len()));
     let mut events = Vec::new();
     let mut read = access.act_on_shards(division).await.map(|outcomes| replies_of(outcomes, &mut events));
@@ -127,7 +128,7 @@ async fn read_divided(routes: Routes, batch: &[Member]) -> Result<Vec<Answered>,
     answers.collect::<Option<Vec<Answered>>>().ok_or(Failure::Void)
 }
 
-/// The reads of each shard, and how each member's reply is made of theirs.
+/// Returns the reads for each shard, and how to assemble each member's reply.
 fn divide(routes: &Routes, batch: &[Member]) -> (VecMap<ShardId, Vec<Action>>, Vec<Assembly>) {
     let mut division = Division::default();
     let assemblies = batch.iter().map(|member| division.add(&member.request, &|slot| routes.shard_of(slot))).collect();

@@ -1,4 +1,4 @@
-//! Takes a batch of members the direct or the locked way, and tries again while nothing is written.
+//! Runs a batch of members the direct or the locked way, and retries as long as nothing has been written.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,16 +24,16 @@ use crate::shard::locks::Client;
 use crate::stats::planted::Bug;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// After so many runs that have left their locks, all slots are locked.
+/// All slots are locked after this many runs have used unlocked slots.
 const RUNS_MAX: u32 = 4;
-/// After so many failed attempts no `Prepare` takes locks by itself.
+/// After this many failed attempts, locks are always taken before `Prepare`.
 const OPTIMISTIC_ATTEMPTS_MAX: u32 = 2;
-/// After so many failed attempts the time of runs counts towards the deadline.
+/// After this many failed attempts, the duration of runs counts towards the deadline.
 const EXCUSED_ATTEMPTS_MAX: u32 = 16;
-/// The least time that is left after the first lost answer. It covers a new connection and an election.
+/// The minimum time left after the first lost response. Covers a reconnect and an election.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(3);
 
-/// The least that a batch needs.
+/// What a batch needs before `Prepare`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     Nothing,
@@ -42,11 +42,12 @@ enum Need {
 }
 
 impl Need {
-    /// From whether each member is divisible, whether it has watches, and its client.
+    /// Takes, for each member, whether it is divisible, whether it has watches, and its client.
     fn of(members: impl Iterator<Item = (bool, bool, Client)>) -> Self {
         let (mut need, mut first) = (Self::Nothing, None);
         for (position, (is_divisible, has_watches, client)) in members.enumerate() {
-            // A commit answers one kind of client, and cannot tell whether an earlier member has changed a watched key.
+            // A commit builds replies for only one kind of client, and cannot tell whether an earlier member has
+            // changed a watched key.
             let kind = (client.protocol(), client.touch());
             if !is_divisible || *first.get_or_insert(kind) != kind || (has_watches && position > 0) {
                 return Self::Trial;
@@ -62,31 +63,34 @@ impl Need {
         Self::of(batch.iter().map(|member| (member.is_divisible, !member.watches.is_empty(), member.client)))
     }
 
-    /// Whether an attempt locks its slots before `Prepare`. On a single shard, `Prepare` itself can wait in line.
+    /// Returns whether an attempt locks its slots before `Prepare`. On a single shard, `Prepare` itself can wait for
+    /// locks.
     fn locks_first(self, shards: usize, has_conflicted: bool, failed_attempts: u32) -> bool {
         self != Self::Nothing || failed_attempts >= OPTIMISTIC_ATTEMPTS_MAX || (has_conflicted && shards > 1)
     }
 }
 
-/// The state that lasts from one attempt of a batch to the next.
+/// The state that persists across the attempts of a batch.
 struct Transaction<'a> {
     server: &'a Arc<Server>,
     batch: &'a mut Vec<Member>,
     /// Whether waiters for the same slots may still join.
     may_grow: bool,
-    /// The declared slots, and those that runs have found; in ascending order.
+    /// The declared slots and those that runs have discovered, in ascending order.
     slots: Vec<Slot>,
     has_conflicted: bool,
     failed_attempts: u32,
     runs: u32,
-    /// The runs that have left their locks, although their predictions were right.
+    /// Number of runs that have used unlocked slots although their predictions were correct.
     strayed_runs: u32,
     hints: RetryHints,
 }
 
-/// Executes a batch as one transaction. Answers for its first members, one at least; the others are not executed. A transient
-/// failure is returned only after the earliest deadline, or if a group of several clients with this `width` should fall apart.
-/// With `may_grow`, members may be appended. The caller [finishes](Attempt::finish) the attempt.
+/// Executes a batch as one transaction. Returns the replies of its leading members, at least one; the others are not
+/// executed.
+///
+/// A transient failure is returned only after the earliest deadline, or if a group of several clients with this `width`
+/// should be split. With `may_grow`, members may be appended. The caller must [finish](Attempt::finish) the attempt.
 pub(super) async fn drive(
     server: &Arc<Server>,
     batch: &mut Vec<Member>,
@@ -109,7 +113,7 @@ pub(super) async fn drive(
     let wait_max = width.map_or(Duration::MAX, patience);
     loop {
         let routes = rounds.next(server, &transaction.slots, deadline).await;
-        // A single lost answer is no reason to fall apart: the next round looks for that leader.
+        // A single lost response is no reason to split the group: the next round searches for that leader.
         let mut is_held_up = routes.is_err();
         let failure = match routes {
             Ok(routes) => {
@@ -121,10 +125,11 @@ pub(super) async fn drive(
                 };
                 counters.aborts.fetch_add(u64::from(failure != Failure::Unknown), Relaxed);
                 deadline = attempt.deadline;
-                // Under overload, the parts of a group would cost far more than the group, and slow down all others in turn.
+                // Under overload, the parts of a split group would cost far more than the group, and slow down all
+                // others.
                 let stays_whole = || begun.elapsed() < OVERLOAD_PATIENCE && is_overloaded(server);
                 is_held_up = failure == Failure::Conflict && !stays_whole();
-                // A stall can take most of the time, and its end must leave enough for another attempt.
+                // Waiting for the lost response may have used up most of the time, so leave enough for another attempt.
                 if matches!(failure, Failure::NoLeader(_) | Failure::Void) && !std::mem::replace(&mut was_lost, true) {
                     deadline = deadline.max(clock::instant() + RETRY_TIME_MIN);
                 }
@@ -141,7 +146,7 @@ pub(super) async fn drive(
             transaction.has_conflicted = true;
         }
         if !failure.is_transient() || clock::instant() >= deadline || (is_held_up && begun.elapsed() >= wait_max) {
-            // The parts of a group keep the time that it was granted.
+            // The parts of a split group keep its extended deadline.
             transaction.batch.iter_mut().for_each(|member| member.deadline = member.deadline.max(deadline));
             return Err(failure);
         }
@@ -169,7 +174,7 @@ impl Transaction<'_> {
             need = Need::of_batch(self.batch);
             attempt.lock(&wanted).await?;
             FailPoint::DriverLocked.reach();
-            // A client that leaves after this finds its later writes waiting for the locks.
+            // This is the last check. If a client disconnects after it, the client's later writes wait for these locks.
             self.check_clients(&attempt.routes, &wanted)?;
         }
         let answers = match need {
@@ -188,7 +193,7 @@ impl Transaction<'_> {
         if has_client_left(self.batch, failed_us) { Err(Failure::ClientLeft) } else { Ok(()) }
     }
 
-    /// Makes the members of plain pipelines wait for the shards that have not answered, if there are any.
+    /// Makes the members of plain pipelines wait for the shards that have not responded, if there are any.
     fn stall(
         &mut self,
         routes: &Routes,
@@ -211,7 +216,7 @@ impl Transaction<'_> {
         Failure::Stalled
     }
 
-    /// Takes in the requests that have come for the same slots while the batch has waited for its locks.
+    /// Adds the requests that arrived for the same slots while the batch was waiting for its locks.
     fn grow(&mut self) {
         let size = size_of_all(self.batch);
         if std::mem::take(&mut self.may_grow) {
@@ -220,8 +225,8 @@ impl Transaction<'_> {
         }
     }
 
-    /// The shards execute the commands as they are, and yield the replies. Nothing is copied between shards, so
-    /// `cross-shard-max-bytes` does not apply.
+    /// Commits without a trial: the shards execute the commands unchanged, and return the replies. Nothing is copied
+    /// between shards, so `cross-shard-max-bytes` does not apply.
     async fn commit_untried(
         &self,
         attempt: &mut Attempt,
@@ -255,7 +260,7 @@ impl Transaction<'_> {
         Ok(answers.map(Answered::from).collect())
     }
 
-    /// A trial yields the replies, and the shards execute its writes.
+    /// Runs a trial, which yields the replies, and commits its writes.
     async fn commit_tried(&mut self, attempt: &mut Attempt) -> Result<Vec<Answered>, Failure> {
         let Ran { mut answers, results } = loop {
             let ran = self.run_within_locks(attempt).await?;
@@ -291,7 +296,7 @@ impl Transaction<'_> {
         Ok(answers)
     }
 
-    /// Runs the batch, with more locks each time, until a run stays within them.
+    /// Runs the batch, with more locks each time, until a run uses only locked slots.
     async fn run_within_locks(&mut self, attempt: &mut Attempt) -> Result<Ran, Failure> {
         let (server, batch) = (self.server, self.batch.as_slice());
         let has_script = batch.iter().any(Member::has_script);
@@ -305,7 +310,7 @@ impl Transaction<'_> {
             let (access, ran) = trial::run(server, access, batch, &watched, is_checked).await;
             self.hints = access.hints;
             self.runs += 1;
-            // The deadline limits waiting, not work. It still ends a transaction that fails again and again.
+            // The deadline limits waiting, not work. It must still end a transaction that keeps failing.
             if self.failed_attempts < EXCUSED_ATTEMPTS_MAX {
                 attempt.deadline += begun.elapsed();
             }
@@ -333,7 +338,8 @@ impl Transaction<'_> {
     }
 }
 
-/// The planted defect: locks what a run has written, and keeps its results.
+/// Implements the planted bug `FirstRunCounts`: locks the slots that a run has written only afterwards, and keeps its
+/// results.
 async fn lock_late(attempt: &mut Attempt, ran: Ran) -> Result<Ran, Failure> {
     let written: SlotSet = ran.results.writes.iter().map(|&(slot, _)| slot).collect();
     let unlocked = written.difference(&attempt.locked_slots()).iter().collect();

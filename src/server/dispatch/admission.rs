@@ -6,12 +6,12 @@ use super::request::{Command, Request};
 use crate::command::{CommandError, Handler};
 use crate::types::ReadPolicy;
 
-/// Most reads in one batch while its shard prefetches. All their replies are built before any is sent, and without the prefetch
-/// each would have waited for room in the connection's output.
+/// Maximum number of reads in a batch while its shard prefetches. All replies of a batch are built before any is sent,
+/// so these reads escape the backpressure of the connection's output buffer.
 const PREFETCHED_READS_MAX: usize = 32;
 
 impl Dispatcher<'_> {
-    /// `None` if the plan may be executed. Inlining reduces the checks to those of the caller's plan.
+    /// Returns `None` if the plan may be executed now. Inlined, so that only the checks for the caller's plan remain.
     #[inline(always)]
     pub(super) fn admit(&self, request: &mut Request<'_>, plan: &Plan<'_>, policy: ReadPolicy) -> Option<Outcome> {
         let Request { spec, args, .. } = *request;
@@ -19,7 +19,7 @@ impl Dispatcher<'_> {
             return Some(Outcome::FlushFirst);
         }
         if self.server.redirects(request.session) {
-            // This node forwards a batch to its leader, but drives transactions only on the slots that it leads.
+            // This node can forward a batch to its leader, but drives transactions only on the slots that it leads.
             let is_driven = matches!(plan, Plan::Transaction | Plan::Alone(Place::Driver));
             let policy = if is_driven { policy } else { self.chosen_policy(request.session, request.command()) };
             if let Some(error) = self.redirection(request.session, policy, spec, args) {
@@ -58,7 +58,7 @@ impl Dispatcher<'_> {
         plan::may_join(&*request.batches, plan, (spec, args.len(), policy), heavy_max, keeps_order)
     }
 
-    /// The error for a write that does not fit into memory or onto a disk, or that meets an import.
+    /// Returns the error for a write that does not fit in memory or on disk, or that arrives during an import.
     #[inline(always)]
     pub(super) fn write_refusal(&self, write: Command<'_>, place: Place) -> Option<CommandError> {
         match place {
@@ -72,7 +72,7 @@ impl Dispatcher<'_> {
         positions.iter().find_map(|&at| self.server.write_refusal(write, Some(self.router.target(at))))
     }
 
-    /// Replies with an error, after the replies to the earlier commands.
+    /// Replies with an error, or returns `FlushFirst` if earlier commands have no replies yet.
     #[cold]
     pub(super) fn refuse_in_turn(&self, request: &mut Request<'_>, error: &CommandError) -> Outcome {
         if !request.batches.is_empty() {

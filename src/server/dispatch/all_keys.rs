@@ -1,8 +1,8 @@
-//! Commands about all keys.
+//! Commands on all keys, such as KEYS and DBSIZE. See `docs/internals/all-keys.md`.
 //!
-//! Each part names its slots, its *scope*. A shard executes a part only if it owns the whole scope, and then only for the
-//! scope. The slots of a part that was not executed are divided again. So every slot counts exactly once, each at a moment of
-//! its own.
+//! A command is split into one part per shard. The slots of a part are its *scope*. A shard executes a part only if it
+//! owns the whole scope, and then only on the scope. The slots of a rejected part are regrouped and retried. So every
+//! slot is processed exactly once, though not all at the same moment.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,23 +27,24 @@ use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Moved};
 use crate::types::rng::Rng;
 use crate::types::{Db, ReadPolicy, SlotSet};
 
-/// The answer to SWAPDB. A slot that migrates between its parts would be swapped twice, or not at all.
+/// SWAPDB cannot be split: a slot that migrates between two parts would be swapped twice, or not at all.
 const NO_SWAPDB: &str = "ERR SWAPDB is not allowed in a cluster with multiple shards";
-/// After so many reads that transactions or migrations have interfered with, KEYS locks all slots.
+/// KEYS locks all slots after transactions or migrations have invalidated this many reads without locks.
 const UNLOCKED_READS_MAX: usize = 3;
 
 impl Server {
-    /// Whether slots may change their shard.
+    /// Returns whether slots may migrate between shards.
     pub(in crate::server) fn may_migrate_slots(&self) -> bool {
-        // A replica can learn of the level from its log before the node does from the metadata.
+        // A replica can get the feature level from its log before the node gets it from the metadata.
         self.cluster.is_some()
             && (Level::SLOTS.is_in_force() || self.router().shards().any(|shard| shard.knows_migrations()))
     }
 
-    /// Runs `part` for the owners of some slots concurrently, and returns each scope with its result.
+    /// Runs `part` concurrently for each shard that owns some of the slots in `left`, and returns each scope with its
+    /// result.
     ///
-    /// `part` gets a shard and its scope. It answers `Moved` if the shard has done nothing. In the answer `None` stands for the
-    /// slots that have found no owner in time.
+    /// `part` gets a shard and its scope, and returns `Moved` if the shard did nothing. The result is `None` for slots
+    /// whose owner was not found in time.
     pub(in crate::server) async fn each_slot_once<T: Send, F: Future<Output = Result<T, Moved>> + Send>(
         &self,
         mut left: SlotSet,
@@ -66,7 +67,7 @@ impl Server {
             if left.is_empty() {
                 return done;
             }
-            // The parts that were executed may have taken any time.
+            // The timeout starts after the first round, because the executed parts may have taken arbitrarily long.
             if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + FORWARD_TIMEOUT) {
                 done.push((left, None));
                 return done;
@@ -75,7 +76,7 @@ impl Server {
         }
     }
 
-    /// Divides slots by the shards that are to be asked for them next. Those without a known shard are left out.
+    /// Groups slots by the shard to try next. Slots without a known shard are omitted.
     fn divide(&self, slots: &SlotSet, hints: Option<&Hints>) -> Vec<(Target, SlotSet)> {
         let Some((node, hints)) = self.cluster.as_ref().zip(hints) else {
             let router = self.router();
@@ -92,32 +93,31 @@ impl Server {
     }
 }
 
-/// A command about all keys that is in progress.
+/// A running command on all keys.
 pub(in crate::server) struct AllKeys {
     pub(super) server: Arc<Server>,
     mailbox: Arc<Mailbox>,
     db: Db,
     pub(super) options: ExecuteOptions,
-    /// The bytes that the replies of further parts may have.
+    /// Remaining budget for the replies of all parts.
     bytes_left: AtomicUsize,
-    /// Held by a part that needs more than its share of them.
+    /// Held by a part whose reply exceeds its share of `bytes_left`.
     large_part: tokio::sync::Mutex<()>,
 }
 
 impl AllKeys {
-    /// A command of the client that has this mailbox.
     pub(in crate::server) fn new(server: &Arc<Server>, mailbox: Arc<Mailbox>, db: Db, options: ExecuteOptions) -> Self {
         let bytes_left = match server.limits.replies_max_bytes.load(Ordering::Relaxed) {
             0 => usize::MAX,
             bytes => bytes,
         };
-        // Parts of a read are not counted: the whole is.
+        // A read is counted once as a whole, not once per part.
         let options = ExecuteOptions { count: false, ..options };
         let (server, large_part) = (Arc::clone(server), tokio::sync::Mutex::default());
         Self { server, mailbox, db, options, bytes_left: bytes_left.into(), large_part }
     }
 
-    /// Executes a command for some slots, and puts the replies together.
+    /// Executes a command on `slots`, and merges the replies of its parts.
     pub(in crate::server) async fn combined(
         &self,
         (spec, combine): (&'static CommandSpec, Combine),
@@ -134,10 +134,11 @@ impl AllKeys {
         LateReply { bytes, is_error }
     }
 
-    /// Reads all slots, and sees each transaction across shards whole or not at all.
+    /// Reads all slots without locks, but never sees only part of a cross-shard transaction.
     ///
-    /// Each part waits for the transactions that its shard has prepared. So only one that some shard prepares after the first count
-    /// can be seen in part, and that changes the second count.
+    /// The shards' votes are counted before and after the read. Each part waits for the transactions that its shard has
+    /// already prepared. So a transaction can be seen in part only if a shard prepares it after the first count, which
+    /// changes the second count and causes a retry.
     async fn validated(&self, (spec, combine): (&'static CommandSpec, Combine), args: &[&[u8]]) -> LateReply {
         let options = ExecuteOptions { policy: self.options.policy.stricter(ReadPolicy::Lease), ..self.options };
         for _ in 0..UNLOCKED_READS_MAX {
@@ -170,7 +171,7 @@ impl AllKeys {
         single.at_driver(&self.server).await.into()
     }
 
-    /// Executes a command for all slots at one moment. A single shard needs no transaction, unless it has split meanwhile.
+    /// Executes a command atomically on all slots. A single shard needs no transaction, unless it has split meanwhile.
     pub(super) async fn atomic(&self, (spec, combine): (&'static CommandSpec, Combine), args: &[&[u8]]) -> LateReply {
         if let [target] = self.server.router().targets()
             && let Ok(bytes) = self.part(target.clone(), SlotSet::all(), spec, Args::from_slice(args)).await
@@ -183,13 +184,13 @@ impl AllKeys {
         self.locked(spec, args, ExecuteOptions { count: spec.is_write(), ..self.options }).await
     }
 
-    /// Drops the search indexes if the reply to a flush is no error.
+    /// Drops the search indexes after a successful flush.
     pub(super) async fn drop_indexes(&self, reply: LateReply) -> LateReply {
         let dropped = if reply.is_error { Ok(()) } else { self.server.drop_all_indexes().await };
         dropped.map_or_else(|error| LateReply::error(&error.to_string(), self.options.protocol), |()| reply)
     }
 
-    /// `RANDOMKEY`: a part is chosen by its share of the keys, then one of its keys.
+    /// Executes `RANDOMKEY`: picks a part with a probability proportional to its key count, then one of its keys.
     pub(super) async fn random_key(&self, spec: &'static CommandSpec, args: &[&[u8]], slots: SlotSet) -> LateReply {
         let dbsize = find(b"DBSIZE").expect("it is in the table");
         let (mut counted, mut failure) = (Vec::new(), None);
@@ -227,7 +228,7 @@ impl AllKeys {
         LateReply { bytes, is_error }
     }
 
-    /// The scopes and replies of the parts of a command. The scopes have each of the slots once.
+    /// Executes a command in parts, and returns the scope and reply of each. Every slot is in exactly one scope.
     pub(super) async fn parts(
         &self,
         spec: &'static CommandSpec,
@@ -239,7 +240,7 @@ impl AllKeys {
         parts.map(|(scope, reply)| (scope, reply.unwrap_or_else(|| self.error(STILL_MIGRATING)))).collect()
     }
 
-    /// The reply of one shard, unless it lacks a slot of the scope.
+    /// Returns the reply of one shard, or `Moved` if the shard does not own the whole scope.
     async fn part(
         &self,
         target: Target,
@@ -256,7 +257,8 @@ impl AllKeys {
         if self.names_scopes(spec) {
             batch.limit_to(scope);
         }
-        // All parts at once have a share each. Those that need more are read again, one after the other.
+        // Concurrent parts get equal shares of the reply budget. Parts that exceed their share are retried one at a
+        // time.
         let mut turn = None;
         let replies = loop {
             let share = self.bytes_left.load(Ordering::Relaxed) / if turn.is_some() { 1 } else { shards.max(1) };
@@ -273,13 +275,14 @@ impl AllKeys {
             }
             turn = Some(self.large_part.lock().await);
         };
-        // Other nodes answer what they may send to a client, whatever the part may have here.
+        // Other nodes apply their own reply limit, not this part's share, so the size is checked again here.
         let take = |left: usize| left.checked_sub(replies.len());
         let fits = spec.is_write() || self.bytes_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         Ok(if fits { replies } else { self.error(REPLIES_OVER_LIMIT) })
     }
 
-    /// Whether shards are told their scopes. Without migrations only SCAN has a use for them, and older nodes know none.
+    /// Returns whether parts carry their scopes. Without migrations only SCAN needs them, and older nodes do not
+    /// support them.
     pub(super) fn names_scopes(&self, spec: &CommandSpec) -> bool {
         self.server.may_migrate_slots() || (self.server.cluster.is_none() && matches!(spec.shards, Shards::InTurn))
     }

@@ -1,4 +1,4 @@
-//! What concerns all shards of the process at once.
+//! Operations on all shards of the process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,32 +18,30 @@ use crate::shard::{Moved, SentTo, Shard};
 use crate::storage::EngineKind;
 use crate::types::{Db, NodeId, ReadPolicy, SlotSet};
 
-/// How often a running snapshot is polled by a caller that waits to take the next.
+/// Poll interval while a snapshot waits for a running snapshot or for startup.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(5);
-/// For so long a snapshot waits for the replicas of a node that starts.
+/// How long a snapshot waits for the replicas of a starting node.
 const SNAPSHOT_WAITS_FOR_START: Duration = Duration::from_secs(60);
 
-/// Keys, and those among them that expire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCount {
-    /// All keys.
     pub keys: u64,
-    /// Those with an expiry.
+    /// Keys with a TTL.
     pub expires: u64,
 }
 
-/// A shard cannot be read now.
 #[derive(Debug, thiserror::Error)]
 #[error("a shard is currently unavailable for reads")]
 pub struct CannotRead;
 
 impl Server {
-    /// The shards as they are now.
+    /// Returns the current routing table.
     pub fn router(&self) -> Arc<Router> {
         self.routing.current()
     }
 
-    /// The open replicas of this process. The table of routes lacks those of shards without slots.
+    /// Returns the open replicas of this process, including those of shards without slots, which the routing table
+    /// omits.
     pub fn replicas(&self) -> Vec<Arc<Shard>> {
         match self.cluster.as_ref() {
             Some(node) => node.shards.all(),
@@ -51,7 +49,7 @@ impl Server {
         }
     }
 
-    /// Waits until it is known who leads each shard.
+    /// Waits until every shard has a known leader.
     pub async fn knows_leaders(&self) {
         let is_known = |router: &Router| {
             !router.is_empty() && router.targets().iter().all(|target| target.known_leader().is_some())
@@ -61,20 +59,20 @@ impl Server {
         }
     }
 
-    /// The settings that command handlers use.
+    /// Returns the settings that command handlers use.
     pub fn shared(&self) -> Shared {
         crate::cluster::node::shard_factory::shared(&self.settings)
     }
 
-    /// Numbers of all databases.
     pub fn databases(&self) -> impl Iterator<Item = Db> {
         (0..self.shared().databases).map(Db)
     }
 
-    /// Asks the leader of a shard, whoever that is. For a shard that is deleted the reply is `Moved`.
+    /// Sends a request to a shard's leader, on whichever node it is. The reply is `Moved` if the shard has been
+    /// deleted.
     ///
     /// # Errors
-    /// When there is none for too long, or the leader fails.
+    /// If no leader is found in time, or the leader fails.
     pub(in crate::server) async fn ask_leader(
         &self,
         target: &Target,
@@ -110,10 +108,10 @@ impl Server {
         }
     }
 
-    /// Number of keys of a database, in the replicas of this process.
+    /// Counts the keys of a database in this process's replicas.
     ///
     /// # Errors
-    /// When a standalone server's shard cannot be read.
+    /// If a standalone server's shard cannot be read.
     pub fn count_keys(&self, db: Db) -> Result<KeyCount, CannotRead> {
         let mut count = KeyCount::default();
         for shard in self.router().shards() {
@@ -125,12 +123,11 @@ impl Server {
         Ok(count)
     }
 
-    /// Number of keys in all databases.
     pub fn key_count(&self) -> u64 {
         self.databases().map(|db| self.count_keys(db).unwrap_or_default().keys).sum()
     }
 
-    /// By engine that is in use: keys of all databases, bytes of memory and of disk.
+    /// Returns the key count of all databases and the memory and disk usage, for each engine in use.
     pub fn engine_usage(&self) -> Vec<(EngineKind, KeyCount, crate::storage::value::EngineUsage)> {
         let mut all: Vec<(EngineKind, KeyCount, crate::storage::value::EngineUsage)> = Vec::new();
         for engine in self.router().shards().flat_map(|shard| shard.engines_about(self.shared().databases)) {
@@ -147,30 +144,30 @@ impl Server {
         all
     }
 
-    /// Adds up something over all shards.
     pub fn sum(&self, of: impl Fn(&Shard) -> u64) -> u64 {
         self.replicas().iter().map(|shard| of(shard)).sum()
     }
 
-    /// Log entries that all shards have applied together; grows with every write.
+    /// Returns the sum of all replicas' applied indexes, which grows with every write.
     pub fn applied_total(&self) -> u64 {
         self.sum(|shard| shard.applied_index().0)
     }
 
-    /// Bytes of commands that wait for the next log entries.
+    /// Returns the size of the commands that are queued for the next log entries.
     pub fn waiting_bytes(&self) -> u64 {
         self.sum(|shard| shard.waiting_bytes() as u64)
     }
 
-    /// Whether a snapshot of any shard is being taken.
+    /// Returns whether a snapshot or an RDB file is being written.
     pub fn snapshot_running(&self) -> bool {
         self.is_saving() || self.is_rewriting() || self.replicas().iter().any(|shard| shard.snapshots.is_running())
     }
 
-    /// Takes a snapshot of every shard, one after the other. After a start it waits until the replicas have replayed their logs.
+    /// Takes a snapshot of every shard, one after the other. On a starting node, first waits for the replicas to replay
+    /// their logs.
     ///
     /// # Errors
-    /// When one is being taken already, or a file cannot be written.
+    /// If such a snapshot is already in progress, or a file cannot be written.
     pub async fn snapshot(&self) -> Result<(), SnapshotError> {
         let _rewriting = self.snapshot_flags.begin_rewriting()?;
         let deadline = clock::instant() + SNAPSHOT_WAITS_FOR_START;
@@ -187,27 +184,27 @@ impl Server {
         self.snapshot_shards().await
     }
 
-    /// Whether somebody has asked for an RDB file that is still being written.
+    /// Returns whether a requested RDB file is being written.
     pub fn is_saving(&self) -> bool {
         self.snapshot_flags.is_saving()
     }
 
-    /// Whether somebody has asked for a snapshot of all shards that is still being taken.
+    /// Returns whether a requested snapshot of all shards is in progress.
     pub fn is_rewriting(&self) -> bool {
         self.snapshot_flags.is_rewriting()
     }
 
-    /// Notes that a file is being written, until what is answered is dropped. Snapshots are not in the way.
+    /// Marks an RDB save as in progress until the returned guard is dropped. Snapshots may run concurrently.
     ///
     /// # Errors
-    /// When a file is being written already.
+    /// If a save is already in progress.
     pub(in crate::server) fn begin_saving(&self) -> Result<Saving<'_>, SnapshotError> {
         self.snapshot_flags.begin_saving()
     }
 
     pub(in crate::server) async fn snapshot_shards(&self) -> Result<(), SnapshotError> {
         for shard in self.replicas() {
-            // The shard may have begun one by itself, which need not hold what was written since.
+            // A snapshot that the shard started by itself may lack later writes, so wait for it and take another.
             loop {
                 match shard.snapshot().await {
                     Ok(_) => break,
@@ -219,10 +216,10 @@ impl Server {
         Ok(())
     }
 
-    /// The digest of all data; it does not depend on how the keys are divided over shards.
+    /// Returns a digest of all data. It does not depend on how the keys are distributed over shards.
     ///
     /// # Errors
-    /// When an engine or a shard cannot be read.
+    /// If an engine or a shard cannot be read.
     pub async fn digest(&self) -> Result<[u8; 20], CannotRead> {
         let mut answers = Vec::new();
         if self.may_migrate_slots() && !self.router().is_empty() {
@@ -250,7 +247,7 @@ impl Server {
         Ok(all)
     }
 
-    /// Ends all shards at the same time.
+    /// Shuts down all shards concurrently.
     pub async fn shut_down_shards(&self) {
         let ends: Vec<_> =
             self.replicas().into_iter().map(|shard| runtime::spawn(async move { shard.shutdown().await })).collect();

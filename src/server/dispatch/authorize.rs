@@ -1,6 +1,6 @@
-//! The one place where a request is checked against the permissions of its user.
+//! The one place where a request is checked against its user's permissions.
 //!
-//! The node that the client is connected to checks. Nodes trust the commands that they forward to each other.
+//! The check runs on the client's node. Nodes trust the commands that they forward to each other.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,7 +14,7 @@ use crate::server::Server;
 use crate::server::connection::session::Session;
 use crate::server::replies::{CANNOT_SERVE_TEXT, LOADING};
 
-/// Is true for a request that reads or changes keys, messages or functions.
+/// Returns whether a request reads or changes keys, messages or functions.
 fn reaches_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     use ServerCommand::{Cluster, Exec, Psync, Replicaof, Sync};
     match spec.handler {
@@ -28,14 +28,14 @@ fn reaches_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     }
 }
 
-/// Is true for a request that has to wait for the end of a restore.
+/// Returns whether a request is rejected until a restore has finished.
 fn needs_whole_data(spec: &CommandSpec, args: &[&[u8]]) -> bool {
     matches!(spec.handler, Handler::Server(ServerCommand::Save | ServerCommand::Bgsave))
         || (reaches_data(spec, args) && !spec.flags.has(Flags::PUBSUB))
 }
 
 impl Dispatcher<'_> {
-    /// Answers `None` if the request may be executed or queued. For a user without restrictions that is one relaxed load.
+    /// Returns `None` if the request may be executed or queued. For an unrestricted user this costs one relaxed load.
     #[inline]
     pub(super) fn authorize(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
         let is_current = request.session.user_generation == self.server.acl.generation.load(Relaxed);
@@ -49,7 +49,7 @@ impl Dispatcher<'_> {
     fn authorize_by_rules(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
         let Request { spec, args, .. } = *request;
         let is_unknown = |server: &Server| server.acl.shared.get().is_some_and(|shared| shared.is_unknown());
-        // Before the user is looked up, because the list may arrive at any moment.
+        // Checked before the user lookup, because the cluster's user list may arrive at any moment.
         let lacks_users = is_unknown(self.server) && !self.router.is_empty() && reaches_data(spec, args);
         let mut closed = None;
         if request.session.user_generation != self.server.acl.generation.load(Relaxed) {
@@ -82,7 +82,7 @@ impl Dispatcher<'_> {
         Some(Outcome::Done)
     }
 
-    /// Gives the session its user as it is now. Answers an outcome if the request cannot go on.
+    /// Reloads the session's user. Returns an outcome if the request cannot proceed.
     fn refresh_user(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
         self.release();
         let acl = &self.server.acl;
@@ -108,7 +108,7 @@ impl Dispatcher<'_> {
         None
     }
 
-    /// EXEC is allowed only if all its commands still are.
+    /// Checks the user's permissions. For EXEC, checks all queued commands again.
     fn check(&self, session: &Session, spec: &CommandSpec, args: &[&[u8]]) -> Result<(), Denial> {
         let permissions = session.user.permissions();
         let Some(transaction) = &session.transaction else { return permissions.check(spec, session.db, args) };

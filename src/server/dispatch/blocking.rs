@@ -1,16 +1,18 @@
-//! Requests that wait for a key to have something: BLPOP and its like.
+//! Blocking commands, such as BLPOP. See `docs/internals/blocking.md`.
 //!
-//! The client waits at the leader of the key's shard (`shard::blocked_clients`). Where another node leads, this node calls it over the
-//! bus (`cluster::remote_wait`). The leader answers when the client is served, when its time is over, or after
-//! [`REMOTE_WAIT_MAX`](crate::cluster::forwarding::remote_wait::REMOTE_WAIT_MAX). In the last case it names the client's place in the order. This
-//! node then asks again with it, and the client is back in its place.
+//! The client waits at the leader of the key's shard (`BlockedClients`). If that is another node, this node calls it
+//! over the bus (`cluster::forwarding::remote_wait`). The leader responds when the client is served or times out, or
+//! after `REMOTE_WAIT_MAX`. In the last case the response has the client's queue position. This node repeats the
+//! request with that position, so the client keeps its turn.
 //!
-//! A client that goes away is called off at once, and so are all clients of a node that falls silent.
+//! The wait is cancelled at once if the client disconnects, and likewise for all clients of a node that stops
+//! responding.
 //!
-//! When the slot migrates, the client waits on at the target, with its place and the time that it has left.
+//! If the slot migrates, the client keeps waiting at the target shard, with its position and remaining timeout.
 //!
-//! A leader that steps down says so, and its clients wait on at the next one. If the connection to it is lost instead, this node
-//! first asks whether the client was served. If nobody can tell, the client is disconnected.
+//! A leader that steps down reports that, and its clients keep waiting at the next leader. If the connection to the
+//! leader is lost instead, this node first asks whether the client was served. If the outcome remains unknown, the
+//! client is disconnected.
 //!
 //! A client with keys in several slots waits on its own node instead: see `across_slots`.
 
@@ -44,7 +46,7 @@ use command::BlockingCommand;
 
 pub(in crate::server) const CALLED_OFF: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
-/// Lets CLIENT UNBLOCK and CLIENT KILL end a client's wait.
+/// Registers a client's wait until dropped, so that CLIENT UNBLOCK and CLIENT KILL can end it.
 pub(in crate::server) struct Shown(Arc<Client>);
 
 impl Shown {
@@ -54,7 +56,8 @@ impl Shown {
         Self(Arc::clone(client))
     }
 
-    /// Shows the client as blocked once the wait has begun, so that a command sent on seeing that comes after it.
+    /// Runs `wait`. The client is reported as blocked only after the wait has begun, so a command that is sent in
+    /// response to that report runs after it.
     pub(in crate::server) async fn during<T>(self, mut wait: Pin<&mut impl Future<Output = T>>) -> T {
         std::future::poll_fn(|cx| {
             let polled = wait.as_mut().poll(cx);
@@ -74,7 +77,7 @@ impl Drop for Shown {
 }
 
 impl Dispatcher<'_> {
-    /// Executes a command that blocks its client while there is no element.
+    /// Executes a command that blocks its client until an element is available.
     pub(super) fn wait(
         &mut self,
         request: &Request<'_>,
@@ -106,7 +109,7 @@ impl Dispatcher<'_> {
         Outcome::Wait(Box::pin(async move {
             let wait = async {
                 match blocking.run_at_leader(slot, &mut batch).await {
-                    // A split has separated the keys.
+                    // A shard split has separated the keys.
                     End::Failed(text) if text == CROSS_SLOT && !is_redirected && blocking.server.has_transactions() => {
                         let step = batch.single().expect("the batch has one command");
                         Box::pin(blocking.run_across_slots(BlockingCommand::new(step, waiting))).await
@@ -119,7 +122,7 @@ impl Dispatcher<'_> {
     }
 }
 
-/// A request that may wait, and its client.
+/// A blocking request and its client.
 struct Blocking {
     server: Arc<Server>,
     client: Arc<Client>,
@@ -131,14 +134,14 @@ struct Blocking {
 }
 
 impl Blocking {
-    /// Shows the client as blocked during a wait, and makes the reply.
+    /// Runs `wait` with the client reported as blocked, and builds the reply.
     async fn reply(&self, wait: impl Future<Output = End>) -> LateReply {
         let Self { server, client, waiter, options, .. } = self;
         let shown = Shown::new(client, waiter);
         server.check_again(client, self.user_generation);
         let end = shown.during(pin!(wait)).await;
         if server.cluster.is_some() && end.is_unknown() {
-            // Workers reconnect when their connection breaks, but exit on an error.
+            // Disconnect instead of replying: workers reconnect when their connection breaks, but exit on an error.
             client.kill();
             return Vec::new().into();
         }
@@ -164,7 +167,6 @@ impl Blocking {
     }
 }
 
-/// How a wait ends.
 enum End {
     Served(Vec<u8>),
     TimedOut,

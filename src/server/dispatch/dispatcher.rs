@@ -1,4 +1,4 @@
-//! Finds the command of each request, checks the client, and starts the request on [its way](super).
+//! Looks up the command of each request, checks the client, and passes the request on for planning and execution.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -41,53 +41,54 @@ use crate::types::{Db, UnixMs};
 /// Work that must finish before a command runs.
 pub type Prerequisite = futures_util::future::BoxFuture<'static, ()>;
 
-/// What became of a command.
+/// The result of dispatching a command, which tells the connection what to do next.
 pub enum Outcome {
-    /// The command is executed, or is in a batch.
+    /// The command was executed or added to a batch.
     Done,
-    /// The command is in a batch. Submit the batches now.
+    /// The command was added to a batch. Submit the batches now.
     Submit,
     /// Execute the pending batches, then dispatch the command again.
     FlushFirst,
     /// Dispatch the command again after the prerequisite.
     After(Prerequisite),
-    /// Dispatch the command again when the pause of clients ends.
+    /// Dispatch the command again when the client pause ends.
     Paused,
     /// Send the replies so far, and let other connections run.
     Yield,
-    /// The command is in progress.
+    /// The command is in progress. Await its reply.
     Wait(Pending),
-    /// The connection executes this transaction.
+    /// Execute this transaction on the connection's task.
     Exec(Box<Exec>),
 }
 
-/// Decides where the commands of one connection are executed. Lives between two awaits.
+/// Decides where the commands of one connection are executed. Lives for one turn, never across an await.
 pub struct Dispatcher<'s> {
     pub(super) server: &'s Arc<Server>,
     pub(super) router: &'s Arc<Router>,
     pub(super) shared: Option<Shared>,
-    /// The store that is locked, with the position of its shard.
+    /// The currently locked store, with its shard's position in the routing table.
     pub(super) store: Option<(usize, RwLockReadGuard<'s, Store>)>,
     pub(super) now: UnixMs,
     pub(super) rng: Rng,
     pub(super) tally: Tally,
-    /// Requests that the server has not counted yet.
+    /// Requests not yet added to the server's statistics.
     pub requests: u64,
-    /// How long its commands took, in nanoseconds.
+    /// Execution time of this turn's commands.
     pub(super) busy_ns: u64,
-    /// When the last read ended, if the next command follows it at once: reading the clock costs some percent of a GET.
+    /// End time of the last read. Reused as the start time of a read that follows immediately, to save a clock read.
     last_read_ended: Option<Tick>,
     sample: Option<Box<Sample>>,
 }
 
-/// Whether a request that is no command is a line of HTTP. A web page can make a browser send such lines to a port of
-/// its machine, with commands in the body; as in Redis, the connection ends before they are read.
+/// Returns whether an unknown command is the start of an HTTP line. A web page can make a browser send HTTP to a local
+/// port, with commands in the body. As in Redis, the connection is closed before the body is executed.
 #[cold]
 fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }
 
-/// Whether a request passes [`Dispatcher::checked`] at a glance, has its declared name, and is answered as usual.
+/// Returns whether a request can take the fast path: it certainly passes [`Dispatcher::checked`], no command is
+/// renamed, and replies are on.
 #[inline(always)]
 fn is_ordinary(session: &Session, spec: &CommandSpec, args: &[&[u8]]) -> bool {
     spec.level.is_in_force()
@@ -100,7 +101,6 @@ fn is_ordinary(session: &Session, spec: &CommandSpec, args: &[&[u8]]) -> bool {
 }
 
 impl<'s> Dispatcher<'s> {
-    /// A dispatcher for one turn of a connection.
     pub fn new(server: &'s Arc<Server>, router: &'s Arc<Router>, now: UnixMs) -> Self {
         let rng = Rng::new(server.counters.next_read_seed());
         let tally = Tally::default();
@@ -119,8 +119,8 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// If the requests begin with a read, reads the memory of their keys, and of the fields or members they name, into
-    /// the caches.
+    /// If the first request is a read or a script, prefetches the requests' keys, and the fields or members that they
+    /// name, into the CPU caches.
     pub fn prefetch<'k>(
         &mut self,
         db: Db,
@@ -134,7 +134,7 @@ impl<'s> Dispatcher<'s> {
         }
         let mut look_ups: SmallVec<[LookUp<'_>; LOOK_AHEAD_COMMANDS_MAX]> =
             look_ups.map(|(key, member)| LookUp { at: Address::new(db, key), member }).collect();
-        // Shard by shard: its keys go to the front, and out.
+        // Handle one shard at a time: move its keys to the front, prefetch them, and remove them from the list.
         while let Some(first) = look_ups.first() {
             let position = self.router.position_of(first.at.slot);
             let count = if self.router.len() == 1 {
@@ -157,7 +157,8 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Takes the lock of a shard's store, if this node may serve its reads. One lock is held at a time.
+    /// Takes the read lock of a shard's store, if this node may serve the shard's reads. At most one lock is held at a
+    /// time.
     #[inline(always)]
     pub(super) fn lock(&mut self, position: usize) {
         if self.store.as_ref().is_none_or(|&(locked, _)| locked != position) {
@@ -175,7 +176,7 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Dispatches one request; replies, if there are any yet, go to `out`.
+    /// Dispatches one request. A reply that is available immediately is appended to `out`.
     pub fn dispatch(
         &mut self,
         session: &mut Session,
@@ -200,7 +201,7 @@ impl<'s> Dispatcher<'s> {
         outcome
     }
 
-    /// Dispatches a request that may not be [ordinary](is_ordinary).
+    /// The slow path, for requests that fail `is_ordinary`.
     #[inline(never)]
     fn dispatch_any(
         &mut self,
@@ -243,7 +244,7 @@ impl<'s> Dispatcher<'s> {
                 Outcome::Done
             }
             Err(error) => {
-                // The old name of a renamed command is as unknown as any other.
+                // The old name of a renamed command is treated like any other unknown command.
                 let error = self.spoil_transaction(session, spec.map_or(&[], |_| args[0]), error);
                 if spec.is_some() {
                     self.note_rejection(args);
@@ -254,7 +255,6 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Dispatches a request for a known command.
     #[inline(always)]
     fn dispatch_checked(&mut self, request: &mut Request<'_>) -> Outcome {
         let spec = request.spec;
@@ -285,7 +285,7 @@ impl<'s> Dispatcher<'s> {
         match command {
             Multi | Exec | Discard | Watch | Unwatch => self.transact(request, command),
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
-            // An extra flush would use up CLIENT REPLY SKIP.
+            // Do not flush under CLIENT REPLY SKIP: the extra flush would consume the skip.
             Publish | Spublish
                 if (request.batches.last_publisher == LastPublisher::Script
                     || request.session.unannounced.is_some())
@@ -301,7 +301,7 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Dispatches a request under CLIENT REPLY OFF or SKIP, and drops its reply if it is there already.
+    /// Dispatches a request under CLIENT REPLY OFF or SKIP, and discards an immediate reply.
     #[cold]
     fn dispatch_silently(
         &mut self,
@@ -314,19 +314,20 @@ impl<'s> Dispatcher<'s> {
         let outcome = self.dispatch_loudly(session, batches, (spec, args), out);
         let is_client = args[0].eq_ignore_ascii_case(b"client");
         if session.reply_mode == ReplyMode::On && (is_client || before == ReplyMode::Off) {
-            // CLIENT REPLY ON, or RESET.
+            // The command was CLIENT REPLY ON or RESET.
             return outcome;
         }
         let skips_again = is_client && out.len() == start;
         out.take_back(start, was_cut);
-        // The reply of a command in a batch comes later, and goes the same way.
+        // The reply to a batched command arrives later, and `drops_replies` consumes the skip then.
         if session.skips_next() && !skips_again && matches!(outcome, Outcome::Done) && batches.is_empty() {
             session.reply_mode = ReplyMode::On;
         }
         outcome
     }
 
-    /// The command, if the client may run it with so many arguments. A new check also belongs in [`is_ordinary`].
+    /// Checks the feature level, arity, authentication and subscriber mode. A new check also belongs in
+    /// [`is_ordinary`].
     #[inline]
     fn checked(
         &self,
@@ -335,7 +336,7 @@ impl<'s> Dispatcher<'s> {
         args: &[&[u8]],
     ) -> Result<&'static CommandSpec, CommandError> {
         if !spec.level.is_in_force() {
-            // Until a node has its cluster's metadata, it does not know the level.
+            // A node does not know the feature level until it has its cluster's metadata.
             return Err(if self.router.is_empty() { NO_CLUSTER } else { unavailable_command(spec) });
         }
         if !spec.subcommands.is_empty() && args.len() > 1 {
@@ -358,7 +359,7 @@ impl<'s> Dispatcher<'s> {
         Ok(spec)
     }
 
-    /// Counts a command that was refused before it began, if there is such a command.
+    /// Counts a command that was rejected before execution. Unknown commands and subcommands are not counted.
     #[cold]
     pub(super) fn note_rejection(&self, args: &[&[u8]]) {
         let Some(spec) = find(args[0]) else { return };
@@ -379,7 +380,7 @@ impl<'s> Dispatcher<'s> {
         self.release();
     }
 
-    /// Starts to time a command that no shard counts.
+    /// Starts timing a command that no shard counts.
     pub(super) fn timed<'a>(&'a self, request: &'a Request<'_>) -> Timed<'a> {
         Timed { spec: request.spec, started: clock::instant(), server: self.server, client: &request.session.client }
     }
@@ -389,7 +390,7 @@ impl<'s> Dispatcher<'s> {
         self.server.mode(self.router, session)
     }
 
-    /// Shows a command to CLIENT LIST, the audit trail, client-side caching and MONITOR.
+    /// Reports a command to CLIENT LIST, the audit trail, client-side caching and MONITOR.
     #[inline]
     pub(super) fn begin_command(&self, session: &Session, spec: &'static CommandSpec, args: &[&[u8]]) {
         session.client.note_command(spec);
@@ -404,11 +405,11 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Executes a command that concerns the session or the process.
+    /// Executes a command about the session or the process.
     pub(in crate::server) fn serve(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         let Request { spec, args, .. } = *request;
         self.begin_unlocked(request);
-        // The command may show the counters, or reset them.
+        // Flush the counters first, because the command may report or reset them.
         self.count();
         let started = clock::instant();
         let length = request.out.len();
@@ -436,8 +437,8 @@ impl<'s> Dispatcher<'s> {
         }
     }
 
-    /// Executes a read on this node's replica. The reply goes to `out`, which may be a buffer of held replies. `None` without a
-    /// reply if the read needs the disk.
+    /// Executes a read on this node's replica and appends the reply to `out`, which may be the buffer of held replies.
+    /// Returns `None`, without a reply, if the read needs the disk.
     #[inline]
     pub(super) fn read(
         &mut self,
@@ -476,7 +477,7 @@ impl<'s> Dispatcher<'s> {
         self.busy_ns += nanos;
         self.tally.lease_reads += 1;
         if may_have_met_expired(spec, args, &context) && shard.has_due_keys(store, self.now) {
-            // The read met an expired key, which is removed before the next command.
+            // The read may have found an expired key. Remove due keys before the next command.
             self.release();
             let shard = Arc::clone(shard);
             return Some(Outcome::Wait(Box::pin(async move {
@@ -493,25 +494,25 @@ impl<'s> Dispatcher<'s> {
         out.reply(session.protocol).error(&text);
     }
 
-    /// Whether others should have a turn, or the client its replies, although there is more to do.
+    /// Returns whether this turn has used up its budget of output or time, and should end even if requests remain.
     #[inline]
     pub fn has_done_much(&self, out: &ReplyBuffer) -> bool {
         out.unsent() >= OUTPUT_TURN_BYTES || self.busy_ns >= TURN_MAX_NS
     }
 
-    /// Lets go of the store's lock.
+    /// Releases the store's lock.
     pub(super) fn release(&mut self) {
         self.store = None;
         self.last_read_ended = None;
     }
 
-    /// Samples this turn, if its number is drawn.
+    /// Decides at random whether this turn is sampled.
     #[inline]
     pub(in crate::server) fn draw_sample(&mut self) {
         self.sample = Sample::draw(&self.server.counters.crossing, self.rng.next_u64() as u32);
     }
 
-    /// Releases the locks and adds up the counters.
+    /// Ends the turn: releases the lock and flushes the counters.
     pub fn finish(mut self) {
         self.release();
         if let Some(sample) = self.sample.take() {
@@ -528,7 +529,7 @@ impl<'s> Dispatcher<'s> {
     }
 }
 
-/// A command of the server's own that is being timed.
+/// Times a command that the server, not a shard, counts.
 pub(super) struct Timed<'a> {
     pub(super) spec: &'static CommandSpec,
     pub(super) started: Instant,
@@ -537,7 +538,7 @@ pub(super) struct Timed<'a> {
 }
 
 impl Timed<'_> {
-    /// The command is over; returns how many nanoseconds it took.
+    /// Records the finished command in the statistics and the slow log. Returns its duration in nanoseconds.
     pub(super) fn over(&self, args: &[&[u8]], failed: bool) -> u64 {
         let nanos = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let counters = &self.server.counters;
@@ -546,7 +547,7 @@ impl Timed<'_> {
         nanos
     }
 
-    /// The same with a reply of so many bytes. The shards note the traffic of reads themselves.
+    /// Like `over`, but also records the command's traffic. Shards record the traffic of reads themselves.
     fn answered(&self, args: &[&[u8]], failed: bool, reply_bytes: usize) -> u64 {
         let (nanos, traffic) = (self.over(args, failed), &self.server.counters.traffic);
         if traffic.is_watched() && !matches!(self.spec.handler, Handler::Read(_)) {
@@ -555,7 +556,7 @@ impl Timed<'_> {
         nanos
     }
 
-    /// The command is over when the future is.
+    /// Records the command when `pending` completes.
     pub(super) fn until_the_end(self, args: &[&[u8]], pending: Pending) -> Outcome {
         let (spec, started) = (self.spec, self.started);
         let (server, client) = (Arc::clone(self.server), Arc::clone(self.client));
@@ -573,7 +574,7 @@ impl Timed<'_> {
     }
 }
 
-/// The answer to anything a client may not do before AUTH.
+/// The error for a command that requires authentication.
 pub const NO_AUTH: CommandError = CommandError::Static("NOAUTH Authentication required.");
 
 pub(super) fn full(batches: &PendingBatches) -> Outcome {
@@ -587,7 +588,7 @@ pub(super) fn full(batches: &PendingBatches) -> Outcome {
     }
 }
 
-/// Whether to drop the replies of a batch or a pending command. This uses up CLIENT REPLY SKIP.
+/// Returns whether to discard the replies of a batch or a pending command. Consumes a CLIENT REPLY SKIP.
 pub fn drops_replies(session: &mut Session) -> bool {
     match session.reply_mode {
         ReplyMode::On => false,

@@ -1,4 +1,4 @@
-//! Executes one request, a command or a MULTI block, at its shard or at the driver of transactions.
+//! Executes a single request, a command or a MULTI block, at its shard or at the transaction driver.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,27 +25,27 @@ impl From<Replies> for LateReply {
     }
 }
 
-/// Whether `ends` accounts for all replies. Only then does a missing end mean that a request was not executed.
+/// Returns whether `ends` accounts for all replies. Only then does a missing end mean that a request was not executed.
 #[inline]
 pub(in crate::server) fn is_whole(replies: &ReplyBuffer, ends: &[usize]) -> bool {
     !replies.is_cut() && replies.len() == ends.last().copied().unwrap_or(0)
 }
 
-/// A request that is executed by itself.
+/// A request that is executed outside the connection's pending batches.
 pub(in crate::server) struct Single {
     pub(in crate::server) batch: CommandBatch,
-    /// A block's watches, for the driver. A shard finds its watch in the batch.
+    /// A block's watches, for the driver. For a shard, the watch is part of the batch.
     pub(in crate::server) watches: Vec<Watched>,
     pub(in crate::server) mailbox: Arc<Mailbox>,
     pub(in crate::server) options: ExecuteOptions,
-    /// The client sees a member of a Redis Cluster.
+    /// The client treats this node as a member of a Redis Cluster.
     pub(in crate::server) is_redirected: bool,
-    /// For the searches of a block.
+    /// Set if the request may run searches.
     pub(in crate::server) caller: Option<Arc<Caller>>,
 }
 
 impl Single {
-    /// A client's request without watches.
+    /// Creates a request without watches.
     pub(in crate::server) fn of(server: &Server, session: &Session, batch: CommandBatch, may_search: bool) -> Self {
         let (mailbox, options) = (session.client.mailbox.sibling(), session.options());
         let caller = may_search.then(|| Caller::of(session));
@@ -70,7 +70,7 @@ impl Single {
         mailbox.limit_replies(server.limits.replies_max_bytes.load(Relaxed));
         let options = ExecuteOptions { policy: options.policy.stricter(ReadPolicy::Lease), ..options };
         let (deadline, mut pause) = (clock::instant() + server.search_timeout(), Duration::from_millis(2));
-        // A search waits for the build of its index here, without locks.
+        // If a search needs an index that is still being built, retry here, where no locks are held.
         let mut replies = loop {
             let (watches, mailbox, requests) = (watches.clone(), Arc::clone(&mailbox), batch.requests());
             let job = Job { requests, watches, mailbox, options, is_redirected, caller: caller.clone() };
@@ -93,9 +93,9 @@ impl Single {
     }
 }
 
-/// Executes a batch wherever its shard is. An error becomes its reply and is counted.
+/// Executes a batch at its shard, local or remote. An error is returned as the reply and counted.
 ///
-/// Rerouting hands nothing back here; only an undone script leaves the batch without a reply.
+/// Rerouting never hands a request back here. Only an undone script leaves the batch without a reply.
 pub(in crate::server) async fn execute_batch(
     server: &Server,
     target: &Target,
@@ -108,7 +108,7 @@ pub(in crate::server) async fn execute_batch(
     as_one_reply(server, replies, options)
 }
 
-/// Replaces replies that were cut with an error, and counts an error.
+/// Replaces truncated replies with an error, and counts any error reply.
 pub(in crate::server) fn as_one_reply(server: &Server, mut replies: Replies, options: ExecuteOptions) -> Replies {
     if replies.bytes.is_cut() {
         replies = Replies::error(errors::REPLIES_OVER_LIMIT, 1, options.protocol);
@@ -119,7 +119,7 @@ pub(in crate::server) fn as_one_reply(server: &Server, mut replies: Replies, opt
     replies
 }
 
-/// Executes a batch wherever its shard is. Replies beyond the mailbox's limit are cut.
+/// Executes a batch at its shard, local or remote. Replies are truncated at the mailbox's limit.
 pub(in crate::server) async fn execute_limited(
     server: &Server,
     target: &Target,

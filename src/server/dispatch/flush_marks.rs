@@ -1,7 +1,7 @@
-//! Holds FLUSHALL, FLUSHDB and SWAPDB back until the backup has a mark of the state before them.
+//! Delays FLUSHALL, FLUSHDB and SWAPDB until the backup has a mark of the state before them.
 //!
-//! The request is set aside as in a pause of clients, and dispatched again after the mark. Scripts get no such mark: what they
-//! call is known only when all replicas execute them.
+//! The request is suspended as in a client pause, and dispatched again after the mark. Scripts get no such mark,
+//! because their commands are not known until the replicas execute them.
 
 use super::dispatcher::{Dispatcher, Outcome};
 use super::request::Request;
@@ -11,20 +11,20 @@ use crate::server::Server;
 use crate::server::access::audit;
 use crate::server::connection::session::{FlushMark, Session};
 
-/// The longest user name in a label.
+/// Maximum length of the user name in a mark's label.
 const USER_MAX_CHARS: usize = 128;
 
 impl Dispatcher<'_> {
-    /// Answers `None` if a command, or the EXEC of the open transaction, may go on.
+    /// Returns `None` if the command, or the EXEC of the open transaction, may proceed.
     pub(super) fn await_flush_mark(&self, request: &mut Request<'_>) -> Option<Outcome> {
         let backups = self.server.backups.get()?;
-        // Without a transaction, a cluster with several shards refuses SWAPDB.
+        // Without a transaction, a cluster with several shards rejects SWAPDB.
         let is_atomic = self.mode(request.session).crosses_shards() && Level::LONG_TRANSACTIONS.is_in_force();
         let swaps = |spec: &CommandSpec| {
             spec.is_swap() && (is_atomic || self.server.cluster.is_none() || self.router.len() == 1)
         };
         let may_run = |spec: &'static CommandSpec| spec.is_flush() || swaps(spec);
-        // A label for a mistyped command would hide the last real flush from `restore --before-flush`.
+        // A mark for an invalid command would hide the last real flush from `restore --before-flush`.
         let (db, databases) = (request.session.db, self.server.shared().databases);
         let is_valid = |spec, args: &[&[u8]]| Replacement::of((spec, db, args), databases).is_some();
         let spec = match &request.session.transaction {
@@ -34,7 +34,7 @@ impl Dispatcher<'_> {
         if matches!(request.session.flush_mark, FlushMark::Tried) || !backups.marks_flushes() {
             return None;
         }
-        // The mark must have the earlier commands of the pipeline.
+        // The mark must include the earlier commands of the pipeline.
         if !request.batches.is_empty() {
             return Some(Outcome::FlushFirst);
         }

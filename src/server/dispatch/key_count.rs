@@ -14,7 +14,7 @@ use crate::types::{ReadPolicy, SlotSet};
 const OPTIONS: ExecuteOptions =
     ExecuteOptions { protocol: Protocol::Resp2, touch: false, policy: ReadPolicy::Lease, count: false };
 
-/// The sum of replies to DBSIZE, or the first error among them.
+/// Returns the sum of DBSIZE replies, or the first error among them.
 fn sum(replies: &[u8]) -> Result<u64, CommandError> {
     let count = |reply: &[u8]| match ReplyReader::new(reply).error() {
         Some(error) => Err(lossy(error).into_owned()),
@@ -24,7 +24,7 @@ fn sum(replies: &[u8]) -> Result<u64, CommandError> {
 }
 
 impl Server {
-    /// The number of keys. The error is a shard's error reply.
+    /// Returns the total number of keys, or a shard's error reply.
     pub(in crate::server) async fn count_all_keys(self: &Arc<Self>) -> Result<u64, CommandError> {
         let (router, dbsize) = (self.router(), find(b"DBSIZE").expect("it is in the table"));
         if router.is_empty() {

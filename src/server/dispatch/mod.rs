@@ -1,9 +1,9 @@
-//! From a parsed request to its reply.
+//! Takes a parsed request to its reply.
 //!
-//! 1. The [`dispatcher`] finds the command and checks the client. It queues the command after MULTI ([`transact`]), and gives a
-//!    command about the session or the process to [`commands`](super::commands).
-//! 2. Pure functions [`plan`] all other commands, scripts and blocks.
-//! 3. `admission` delays or refuses the request if its plan cannot run now.
+//! 1. The [`dispatcher`] looks up the command and checks the client. It queues commands after MULTI ([`transact`]), and
+//!    passes commands about the session or the process to [`commands`](super::commands).
+//! 2. The pure functions in [`plan`] choose a plan for every other command, script and block.
+//! 3. `admission` delays or rejects the request if its plan cannot run now.
 //! 4. `execute` has one executor for each plan. Most add the request to the connection's [`pending`] batches.
 
 mod admission;
@@ -32,6 +32,6 @@ mod slot_scan;
 pub mod transact;
 pub mod transaction;
 
-// A path of 0.6.0.
+// Keeps a public path of version 0.6.0 working.
 #[doc(hidden)]
 pub use execute::scatter as gather;

@@ -1,4 +1,4 @@
-//! Questions about a key find the shard that owns its slot, although the table of routes may be behind.
+//! Finds the shard that owns a slot, even if the routing table is stale.
 
 use std::borrow::Cow;
 
@@ -13,19 +13,19 @@ use crate::shard::Moved;
 use crate::types::{ReadPolicy, ShardId, Slot};
 
 impl Server {
-    /// The shard with a number, also if it is not in the table. `None` if it is deleted.
+    /// Returns a shard by its ID, even if it is not in `router`. `None` if the shard has been deleted.
     pub(in crate::server) fn target_of<'r>(&self, router: &'r Router, shard: ShardId) -> Option<Cow<'r, Target>> {
         router.find(shard).map(Cow::Borrowed).or_else(|| self.cluster.as_ref()?.newest_target(shard).map(Cow::Owned))
     }
 
-    /// The shard to ask next for a slot: by the hints, else by the table, which must not be empty.
+    /// Returns the shard to try next for a slot: from the hints, or else from `router`, which must not be empty.
     pub(super) fn likely_owner<'r>(&self, router: &'r Router, hints: &Hints, slot: Slot) -> Cow<'r, Target> {
         let shard = self.cluster.as_ref().and_then(|node| hints.shard_of(&*node.state()?, slot));
         let by_table = || Cow::Borrowed(router.target(router.position_of(slot)));
         shard.and_then(|shard| self.target_of(router, shard)).unwrap_or_else(by_table)
     }
 
-    /// Asks the leader of the shard that owns a slot. Answers that shard, and its reply.
+    /// Sends a request to the leader of the shard that owns a slot. Returns that shard and its reply.
     pub(in crate::server) async fn ask_owner(
         &self,
         slot: Slot,

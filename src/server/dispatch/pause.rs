@@ -1,6 +1,7 @@
-//! Pauses of clients: `CLIENT PAUSE`, and the hold on writes while the last RDB file is written.
+//! Client pauses: `CLIENT PAUSE`, and the hold on writes while the final RDB file is written.
 //!
-//! Keys do not expire during a pause. So a method that may begin or end one takes a function that lists the open replicas.
+//! Keys do not expire during a pause. So every method that may begin or end one takes a function that lists the open
+//! replicas.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -14,28 +15,25 @@ use crate::command::{CommandSpec, Flags, Handler, ServerCommand};
 use crate::shard::Shard;
 use crate::types::UnixMs;
 
-/// Which commands a pause holds up (`CLIENT PAUSE`).
+/// The commands that `CLIENT PAUSE` blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseMode {
-    /// Writes.
     Write,
-    /// All.
     All,
 }
 
-/// How often a client looks for itself whether a pause is over: the clock by which it ends may be changed.
+/// How often a waiting client checks whether the pause is over. Polling is needed because the clock may be adjusted.
 const PAUSE_LOOK_MS: i64 = 1000;
 
-/// A pause of clients.
 #[derive(Default)]
 pub(in crate::server) struct Pause {
     /// In ms since the Unix epoch; 0 for no pause.
     until_ms: AtomicI64,
     all: AtomicBool,
-    /// Writes are held up for the last file of the process, whatever clients order.
+    /// Writes are blocked for the process's final RDB file, regardless of CLIENT PAUSE and CLIENT UNPAUSE.
     for_last_file: AtomicBool,
     over: Notify,
-    /// Held while the shards are told, so that whoever does so last has seen all changes.
+    /// Held while the shards are updated, so that the last update reflects all changes.
     telling: Mutex<()>,
 }
 
@@ -50,7 +48,6 @@ impl Pause {
         self.pause_expiry(replicas);
     }
 
-    /// Ends a pause.
     pub(in crate::server) fn end(&self, replicas: impl Fn() -> Vec<Arc<Shard>>) {
         self.until_ms.store(0, Ordering::Relaxed);
         self.all.store(false, Ordering::Relaxed);
@@ -58,7 +55,7 @@ impl Pause {
         self.over.notify_waiters();
     }
 
-    /// Holds clients' writes up for the last file of the process, or lets them go on.
+    /// Blocks or unblocks writes for the process's final RDB file.
     pub(in crate::server) fn hold_writes(&self, held: bool, replicas: impl Fn() -> Vec<Arc<Shard>>) {
         if self.for_last_file.swap(held, Ordering::Relaxed) != held {
             self.pause_expiry(replicas);
@@ -66,7 +63,7 @@ impl Pause {
         }
     }
 
-    /// During a pause nothing is to change, so that a copy can catch up.
+    /// Suspends expiry until the pause ends. The data must not change during a pause, so that a replica can catch up.
     fn pause_expiry(&self, replicas: impl Fn() -> Vec<Arc<Shard>>) {
         let _last = self.telling.lock();
         let for_last_file = self.for_last_file.load(Ordering::Relaxed);
@@ -74,7 +71,7 @@ impl Pause {
         replicas().iter().for_each(|shard| shard.expiry.pause_until(UnixMs(until_ms)));
     }
 
-    /// The pause that a client has ordered, if it is in force: its mode and its end in ms since the Unix epoch.
+    /// Returns the mode and end (ms since the Unix epoch) of the active CLIENT PAUSE, if any.
     #[inline(never)]
     pub(in crate::server) fn current(&self, replicas: impl Fn() -> Vec<Arc<Shard>>) -> Option<(PauseMode, i64)> {
         let until = self.until_ms.load(Ordering::Relaxed);
@@ -82,7 +79,7 @@ impl Pause {
             return None;
         }
         if until <= clock::now().0 {
-            // Another client may have ordered one just now.
+            // Another client may just have started a new pause.
             if self.until_ms.compare_exchange(until, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
                 self.pause_expiry(replicas);
                 self.over.notify_waiters();
@@ -93,7 +90,7 @@ impl Pause {
         Some((mode, until))
     }
 
-    /// Whether a pause holds this command up.
+    /// Returns whether a pause blocks this command.
     #[inline]
     pub(in crate::server) fn concerns(&self, spec: &CommandSpec, replicas: impl Fn() -> Vec<Arc<Shard>>) -> bool {
         if self.for_last_file.load(Ordering::Relaxed) && spec.is_write() {
@@ -104,7 +101,7 @@ impl Pause {
         }
         match self.current(replicas) {
             None => false,
-            // CLIENT UNPAUSE and CLUSTER STATUS must get through, also where there is a password.
+            // CLIENT UNPAUSE and CLUSTER STATUS must get through, even if the client has to authenticate first.
             Some(_)
                 if matches!(
                     spec.handler,
@@ -120,10 +117,10 @@ impl Pause {
         }
     }
 
-    /// Waits until a pause is over, or may be.
+    /// Waits for the end of a pause. May return early, so the caller must check again.
     pub(in crate::server) async fn wait(&self, replicas: impl Fn() -> Vec<Arc<Shard>>) {
         let mut over = std::pin::pin!(self.over.notified());
-        // From here on no end of the pause is missed.
+        // Register before checking, so that no notification is missed.
         over.as_mut().enable();
         let for_last_file = self.for_last_file.load(Ordering::Relaxed);
         let until_ms = self.current(replicas).map(|(_, until_ms)| until_ms).or(for_last_file.then_some(i64::MAX));

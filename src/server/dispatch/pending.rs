@@ -1,14 +1,14 @@
-//! The commands of a connection that are pending at shards, and the order of their replies.
+//! A connection's pending command batches, and the order of their replies.
 //!
-//! Each shard that the requests of one turn write to gets one `CommandBatch`. When all have
-//! answered, the replies are put in the order of the requests. As long as there is one batch only, which with one
-//! shard is always so, nothing of this is noted and the shard's replies are the connection's.
+//! Each shard that a turn's requests write to gets one `CommandBatch`. When all batches have completed, their replies
+//! are put into request order. With a single batch, as is always the case with one shard, no order is recorded and the
+//! shard's replies are sent as they are.
 //!
-//! The [`Schedule`] keeps the connection's order.
-//! Without that order, a read of a shard that has no batch is executed at once, and its reply is held.
+//! The [`Schedule`] makes the commands take effect in the order sent. If the client has waived that order, a read on a
+//! shard without a batch is executed at once, and its reply is held until its turn.
 //!
-//! Consecutive requests for the driver of transactions form a batch too, which is never pending beside one for a shard. The
-//! driver also gets what shards hand back, once all have answered.
+//! Consecutive requests for the transaction driver form a batch too, which is never pending together with a shard's
+//! batch. The driver also gets the requests that shards hand back, once all shards have replied.
 
 mod handed_back;
 mod part;
@@ -35,138 +35,128 @@ use crate::types::{Db, ReadPolicy};
 use part::{ShardBatch, State, submit};
 pub use publisher::LastPublisher;
 
-/// What the execution of batches needs.
+/// The context in which batches are executed.
 pub struct How<'a> {
-    /// Whose driver gets the requests that no shard executes.
     pub server: &'a Arc<Server>,
-    /// Requests with several slots go to the driver if their slots have migrated.
+    /// Requests with several slots may go to the driver if their slots have migrated.
     pub may_transact: bool,
-    /// Commands for different shards take effect in their order.
+    /// Commands for different shards take effect in the order sent.
     pub keeps_order: bool,
-    /// The client sees a member of a Redis Cluster.
+    /// The client treats this node as a member of a Redis Cluster.
     pub is_redirected: bool,
-    /// Where the shards are.
     pub router: &'a Router,
-    /// This node's part in a cluster, if it has one.
+    /// `None` on a standalone server.
     pub cluster: Option<&'a ClusterNode>,
-    /// The client's.
     pub mailbox: &'a Arc<Mailbox>,
-    /// How replies are made.
     pub options: ExecuteOptions,
-    /// Where errors are counted.
     pub counters: &'a Counters,
 }
 
-/// Where the next reply comes from.
+/// The source of a reply.
 enum Item {
-    /// From a part.
+    /// The part with this index.
     ShardBatch(usize),
-    /// It is held, and so many bytes long.
+    /// The next so many bytes of `held`.
     Held(usize),
-    /// From several parts.
+    /// Several parts, whose replies are merged.
     Merged { how: crate::cluster::node::merge::Merge, keys: usize },
 }
 
-/// The batches of one connection.
 #[derive(Default)]
 pub struct PendingBatches {
     parts: SmallVec<[ShardBatch; 1]>,
-    /// Parts that are in use; the others are kept for their buffers.
+    /// Number of parts in use. The others are kept to reuse their buffers.
     active: usize,
-    /// Where the replies come from, in order; empty as long as all come from one part.
+    /// The source of each reply, in request order. Empty as long as all replies come from one part.
     order: Vec<Item>,
-    /// The parts of the keys of merged replies, one command behind the other.
+    /// The part index for each key of the split commands, concatenated in request order.
     routes: Vec<u16>,
     held: ReplyBuffer,
-    /// Most bytes of the replies of one batch; 0 for no limit.
+    /// Size limit for the replies of one batch; 0 for no limit.
     replies_max_bytes: usize,
     heavy: usize,
     bytes: usize,
     commands: usize,
-    /// Bytes that the commands may add to the data beyond their own.
+    /// Bytes by which the commands may grow the data, beyond their own size.
     growth_bytes: u64,
-    /// Limits the requests that may be added.
+    /// Restricts which further requests may be added.
     pub barrier: Barrier,
     were_many_driven: bool,
     pub(super) pushes: Option<Box<Pushes>>,
-    /// Who has sent the connection's last messages.
+    /// The source of the connection's most recently published messages.
     pub last_publisher: LastPublisher,
 }
 
 impl PendingBatches {
-    /// Sets how many bytes the replies of one batch may have; 0 for no limit.
+    /// Sets the size limit for the replies of one batch; 0 for no limit.
     #[inline]
     pub fn limit_replies(&mut self, bytes: usize) {
         self.replies_max_bytes = bytes;
     }
 
-    /// Notes that all requests so far have been executed.
+    /// Marks the end of a pipeline: all requests received so far have been executed.
     #[inline]
     pub fn end_pipeline(&mut self) {
         self.pushes.take_if(|pushes| pushes.end_pipeline());
     }
 
-    /// Whether there is nothing to submit.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.active == 0
     }
 
-    /// Is true if no command is a write.
     #[inline]
     pub fn are_read_only(&self) -> bool {
         self.parts[..self.active].iter().all(|part| part.batch.is_read_only())
     }
 
-    /// Is true if the first reply is that to an EXEC.
+    /// Returns whether the first reply is the reply to an EXEC.
     #[inline]
     pub fn begin_with_transaction(&self) -> bool {
         self.parts.first().is_some_and(|part| part.batch.begins_with_transaction())
     }
 
-    /// Whether the driver has executed a long pipeline since the last call.
+    /// Returns whether the driver has executed a long pipeline since the last call.
     #[inline]
     pub fn take_were_many_driven(&mut self) -> bool {
         std::mem::take(&mut self.were_many_driven)
     }
 
-    /// Number of pending commands.
     #[inline]
     pub fn len(&self) -> usize {
         self.commands
     }
 
-    /// Number of heavy commands among them; see [`is_heavy`](crate::shard::is_heavy).
+    /// Returns the number of pending heavy commands; see [`is_heavy`](crate::shard::is_heavy).
     #[inline]
     pub fn heavy(&self) -> usize {
         self.heavy
     }
 
-    /// Notes that a command may add so many bytes beyond its own, and returns the sum of all.
+    /// Records that a command may grow the data by `bytes` beyond its own size. Returns the total for all pending
+    /// commands.
     pub fn add_growth(&mut self, bytes: u64) -> u64 {
         self.growth_bytes = self.growth_bytes.saturating_add(bytes);
         self.growth_bytes
     }
 
-    /// Bytes of the commands.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Bytes of replies that are held.
     #[inline]
     pub fn held_bytes(&self) -> usize {
         self.held.len()
     }
 
-    /// Whether commands are pending for the shard at a position.
+    /// Returns whether commands are pending for the shard at `position`.
     #[inline(always)]
     pub fn concern(&self, position: usize) -> bool {
         self.find(Place::Shard(position)).is_some()
     }
 
-    /// The place of the last request, if the request is in one batch.
+    /// Returns the destination of the last request, if that request is in exactly one batch.
     pub(super) fn last_place(&self) -> Option<Place> {
         match self.order.last() {
             Some(&Item::ShardBatch(index)) => Some(self.parts[index].place),
@@ -175,7 +165,6 @@ impl PendingBatches {
         }
     }
 
-    /// Adds a command for a shard.
     #[inline]
     pub fn push(&mut self, Routed { position, slot }: Routed, spec: &'static CommandSpec, db: Db, args: &[&[u8]]) {
         let part = self.push_for(Place::Shard(position), spec, db, args);
@@ -197,13 +186,11 @@ impl PendingBatches {
         &mut self.parts[index]
     }
 
-    /// Adds a block for the shard at a position.
     #[doc(hidden)]
     pub fn push_transaction(&mut self, position: usize, commands: &[(&'static CommandSpec, Db, Args<'_>)]) {
         self.push_block(Place::Shard(position), commands);
     }
 
-    /// Adds a block.
     pub(super) fn push_block(
         &mut self,
         place: Place,
@@ -215,7 +202,7 @@ impl PendingBatches {
         &mut self.parts[index]
     }
 
-    /// Returns the part for a place, from which the next reply will come.
+    /// Returns the index of the part for `place`, and records it as the source of the next reply.
     #[inline(always)]
     fn begin_request(&mut self, place: Place) -> usize {
         let index = self.find(place).unwrap_or_else(|| {
@@ -236,7 +223,7 @@ impl PendingBatches {
         }
     }
 
-    /// Adds a command to several batches; its reply is merged.
+    /// Adds a split command to several batches. Its partial replies are merged later.
     pub fn push_split(&mut self, split: &Split<'_>, spec: &'static CommandSpec, db: Db) {
         self.begin_order();
         let mut parts: SmallVec<[(usize, u16); 8]> = SmallVec::new();
@@ -250,7 +237,7 @@ impl PendingBatches {
         self.order.push(Item::Merged { how: split.how, keys: split.routes.len() });
     }
 
-    /// Executes a read whose reply has to wait for those before it. `read` appends the reply.
+    /// Executes a read now, and holds its reply until the earlier replies are ready. `read` appends the reply.
     pub fn hold<T>(&mut self, read: impl FnOnce(&mut ReplyBuffer) -> T) -> T {
         self.begin_order();
         self.held.limit(self.replies_max_bytes);
@@ -300,9 +287,11 @@ impl PendingBatches {
         self.active - 1
     }
 
-    /// Submits all batches and appends their replies, in the order of the requests, to `out`. The client's mailbox then
-    /// has the work of the batch that took longest. Without any batch, it waits for the messages of earlier scripts,
-    /// and for the pops behind earlier pushes.
+    /// Submits all batches and appends their replies to `out`, in request order. Afterwards the client's mailbox has
+    /// the execution time of the slowest batch.
+    ///
+    /// If there is no batch, waits for the messages of earlier scripts, and for blocked clients to pop after earlier
+    /// pushes.
     pub async fn execute(&mut self, how: &How<'_>, out: &mut ReplyBuffer) {
         if self.is_empty() {
             if let Some(node) = how.cluster {
@@ -364,7 +353,7 @@ impl PendingBatches {
         let others = self.parts[..self.active].iter().filter_map(|part| part.mailbox.as_deref());
         let work_ns = others.map(Mailbox::take_work_ns).fold(how.mailbox.take_work_ns(), u64::max);
         how.mailbox.note_work(Duration::from_nanos(work_ns));
-        // Truncated replies cannot be interleaved. The connection ends.
+        // Truncated replies cannot be interleaved. The connection will be closed.
         if self.held.is_cut() {
             out.append(&mut self.held);
         } else if let Some(part) = self.parts[..self.active].iter_mut().find(|part| part.replies.is_cut()) {
@@ -374,7 +363,7 @@ impl PendingBatches {
         }
     }
 
-    /// Executes some parts concurrently.
+    /// Executes a range of parts concurrently.
     async fn execute_parts(&mut self, how: &How<'_>, range: std::ops::Range<usize>) {
         let parts = &mut self.parts[range.clone()];
         for (part, index) in parts.iter_mut().zip(range.clone()) {
@@ -394,7 +383,8 @@ impl PendingBatches {
                 return;
             }
             if how.cluster.is_some() && part.reads_here(how) {
-                // Another part may have woken a bus connection, which the runtime then runs next, and only on this thread.
+                // Another part may have woken a bus connection. The runtime runs that task next, and only on this
+                // thread, so yield before reading.
                 tokio::task::yield_now().await;
             }
             part.finish(how, &mailbox).await;
@@ -481,14 +471,14 @@ impl Pipeline for PendingBatches {
     }
 
     fn visible_order(&self) -> Option<Vec<usize>> {
-        // In an ordered pipeline, a split command is alone. Stale reads promise no order.
+        // In an ordered pipeline, a split command is submitted alone. Stale reads guarantee no order.
         let is_stale = |part: &ShardBatch| part.policy == ReadPolicy::Stale && part.batch.is_read_only();
         let is_visible = self.active > 1 && self.routes.is_empty() && !self.parts[..self.active].iter().all(is_stale);
         is_visible.then(|| self.parts_in_order())
     }
 }
 
-/// Appends a reply; a long one as a chunk of its own.
+/// Appends a reply. A long one gets its own chunk.
 fn push(out: &mut ReplyBuffer, reply: &[u8]) {
     if reply.len() >= OUTPUT_CHUNK_BYTES {
         out.push(reply.to_vec());

@@ -1,4 +1,4 @@
-//! What some commands wait for before they run.
+//! Asynchronous work that some commands need before they run in a cluster, such as fetching a script from another node.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::script::Kind;
 use crate::server::commands::remote_redirect::{locate_target, named_target};
 
 impl Dispatcher<'_> {
-    /// `None` if a request may run, or be queued, now.
+    /// Returns `None` if the request may run, or be queued, now.
     pub(super) fn await_prerequisite(&self, request: &Request<'_>) -> Option<Outcome> {
         if request.session.has_prerequisite || self.server.cluster.is_none() {
             return None;
@@ -18,7 +18,7 @@ impl Dispatcher<'_> {
         Some(if request.batches.is_empty() { Outcome::After(prerequisite) } else { Outcome::FlushFirst })
     }
 
-    /// Fetches what these sections of INFO need from other nodes.
+    /// Returns a prerequisite that fetches the key counts for these INFO sections from other nodes, if any are needed.
     pub(super) fn key_counts(&self, request: &Request<'_>, sections: &[&[u8]]) -> Option<Prerequisite> {
         let (fetching, server) =
             (self.server.fetch_counts_for_info(request.session, sections)?, Arc::clone(self.server));

@@ -11,19 +11,20 @@ use crate::server::connection::tracking::is_tracked_script;
 use crate::types::{Db, ReadPolicy};
 
 impl Dispatcher<'_> {
-    /// The policy under which a command is executed.
+    /// Returns the policy under which a command is executed.
     #[inline(always)]
     pub(super) fn policy(&self, session: &Session, command @ (spec, _, args): Command<'_>) -> ReadPolicy {
         if self.server.cluster.is_none() {
             return ReadPolicy::Lease;
         }
         let policy = self.chosen_policy(session, command);
-        // Only the leader can report a script's reads in order with the changes.
+        // Only the leader can report the keys that a script reads in order with their invalidations.
         let needs_leader = session.tracker.is_some() && is_tracked_script(spec, args);
         if needs_leader { policy.stricter(ReadPolicy::Lease) } else { policy }
     }
 
-    /// The policy by which a client chooses a node: the connection's, else the strictest of the keyspaces', else the node's.
+    /// Returns the policy that decides which node serves the client: the connection's, else the strictest of the keys'
+    /// keyspaces, else the node's.
     #[inline(always)]
     pub(super) fn chosen_policy(&self, session: &Session, command @ (spec, ..): Command<'_>) -> ReadPolicy {
         let policy = match session.read_policy {
@@ -31,11 +32,12 @@ impl Dispatcher<'_> {
             None if self.server.rules.has_read_policies() => self.policy_of_keys(session, command),
             None => self.server.read_policy(),
         };
-        // A write that finds nothing to do may be answered without a log entry, but only by the leader.
+        // A write that changes nothing may skip the log, but only on the leader.
         if spec.is_write() {
             return policy.stricter(ReadPolicy::Lease);
         }
-        // EXEC relies on the reads after WATCH. A stale value in a client's cache would never be invalidated.
+        // No stale reads here: EXEC relies on the reads after WATCH, and a stale value in a client's cache would never
+        // be invalidated.
         let is_watching = session.client.watched_keys.load(Relaxed) > 0;
         if is_watching || session.tracker.is_some() { policy.stricter(ReadPolicy::Follower) } else { policy }
     }
@@ -47,7 +49,7 @@ impl Dispatcher<'_> {
 }
 
 impl Server {
-    /// The policy of a client's request for some keys.
+    /// Returns the read policy for a client's request on `keys`.
     pub(in crate::server) fn policy_for<'k>(
         &self,
         session: &Session,

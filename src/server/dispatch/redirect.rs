@@ -1,8 +1,8 @@
-//! On a member port, and with `cluster-routing redirect`, clients are told where to go, as by Redis Cluster.
+//! Redirects clients with MOVED, as Redis Cluster does. Used on member ports and with `cluster-routing redirect`.
 //!
-//! A slot is never half migrated, so there is no ASK. Nodes hear of a hand-over at different times. So a node keeps a command
-//! if either its table or its own holdings say that it leads the slot, and forwards it if need be. Otherwise the source's
-//! node and the target's could send a client to and fro.
+//! A slot is never partly migrated, so there is no ASK. Nodes learn of a hand-over at different times. So a node
+//! accepts a command if either its routing table or its own holdings say that it leads the slot, and forwards the
+//! command if necessary. Otherwise the source's and the target's nodes could redirect a client back and forth.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,7 +15,7 @@ use crate::types::ReadPolicy;
 use crate::types::slot::{client_slot_of, slot_of};
 
 impl Dispatcher<'_> {
-    /// Where a client that is redirected has to go instead, as Redis Cluster puts it.
+    /// Returns the Redis Cluster error, such as MOVED or CROSSSLOT, for a command that this node does not accept.
     #[inline(never)]
     pub(super) fn redirection(
         &self,
@@ -24,12 +24,13 @@ impl Dispatcher<'_> {
         spec: &'static CommandSpec,
         args: &[&[u8]],
     ) -> Option<CommandError> {
-        // What is wrong with the arguments any shard can say.
+        // Any shard can report invalid arguments.
         let keys = keys_of(spec, args).ok()?;
         let &(first, _) = keys.first()?;
         let slot = slot_of(args[first]);
         if keys.iter().any(|&(index, _)| slot_of(args[index]) != slot) {
-            // Clients group the keys of MGET and DEL by the slots that they compute. Such a command is split.
+            // Clients group the keys of MGET and DEL by the slots that they compute themselves, which may differ from
+            // the server's. Such a command is accepted and split.
             let is_grouped = matches!(spec.shards, Shards::ByKey { .. })
                 && keys.iter().all(|&(index, _)| client_slot_of(args[index]) == client_slot_of(args[first]));
             return (!is_grouped).then_some(CommandError::Static(CROSS_SLOT));
@@ -42,14 +43,14 @@ impl Dispatcher<'_> {
             None => false,
             Some(shard) => shard.is_leader() || (target.may_read_here(policy) && !spec.is_write()),
         };
-        // A client cannot follow a redirection to a slot that it does not compute.
+        // A client cannot follow a redirect to a slot other than the one it computes for the key.
         if here || client_slot_of(args[first]) != slot {
             return None;
         }
         let node = self.server.cluster.as_ref().filter(|node| node.leads_owner_of(slot).is_none())?;
         let leader = target.leader(node.number, None);
         if !self.server.limits.redirects.load(Relaxed) && leader.is_none_or(|leader| node.is_down(leader)) {
-            // Clients give up after a few errors. On a member port the command waits for the election instead.
+            // Clients stop retrying after a few errors, so on a member port the command waits for the election instead.
             return None;
         }
         let moved = leader.and_then(|leader| {

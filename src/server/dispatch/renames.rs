@@ -1,4 +1,4 @@
-//! The `rename-command` lines of this node.
+//! This node's `rename-command` settings.
 
 use std::sync::OnceLock;
 
@@ -7,17 +7,17 @@ use crate::command::renames::{RenameError, Renames};
 
 static RENAMES: OnceLock<Renames> = OnceLock::new();
 
-/// Puts the renames in force, before the process serves clients.
+/// Installs the renames. Must be called before the process serves clients.
 pub fn enforce(renames: Renames) {
     if !renames.is_empty() {
         RENAMES.get_or_init(|| renames);
     }
 }
 
-/// The same for pairs of a command and its new name.
+/// Installs renames that are given as pairs of a command and its new name.
 ///
 /// # Errors
-/// With the command that cannot be renamed, and the reason.
+/// The command that cannot be renamed, and the reason.
 pub fn enforce_pairs(pairs: &[(String, String)]) -> Result<(), (&str, RenameError)> {
     let mut renames = Renames::default();
     for (from, to) in pairs {
@@ -27,13 +27,12 @@ pub fn enforce_pairs(pairs: &[(String, String)]) -> Result<(), (&str, RenameErro
     Ok(())
 }
 
-/// The renames, if there are any.
 #[inline]
 pub fn of_node() -> Option<&'static Renames> {
     RENAMES.get()
 }
 
-/// The command that a client of this node means by a name.
+/// Looks up a command by the name that this node's clients use for it.
 #[inline]
 pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     match of_node() {

@@ -1,4 +1,4 @@
-//! Finds out which requests of a turn would [cross shards](crate::stats::crossing) if there were many.
+//! Counts the requests of a sampled turn that would [cross shards](crate::stats::crossing) if there were many shards.
 
 use super::plan::Mode;
 use crate::command::{CommandSpec, Flags, Handler, ServerCommand, keys_of};
@@ -8,7 +8,7 @@ use crate::stats::crossing::{CrossingStats, Requests};
 use crate::types::Slot;
 use crate::types::slot::slot_of;
 
-/// The slots of some keys.
+/// The slots that a set of keys covers.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Span {
     #[default]
@@ -21,7 +21,7 @@ impl Span {
     fn of(spec: &CommandSpec, args: &[&[u8]]) -> Self {
         let keys = keys_of(spec, args).unwrap_or_default();
         if keys.is_empty() && spec.flags.has(Flags::SCRIPT) {
-            // Its keys could be anywhere.
+            // A script without declared keys may use any key.
             return Self::Several;
         }
         keys.iter().map(|&(at, _)| Self::One(slot_of(args[at]))).fold(Self::Nothing, Self::and)
@@ -36,17 +36,17 @@ impl Span {
     }
 }
 
-/// The requests of a turn so far.
+/// The counts for one sampled turn.
 #[derive(Default)]
 pub(super) struct Sample {
     weight: u64,
     requests: Requests,
-    /// Of the requests that have to take effect in order.
+    /// The combined span of the requests that must take effect in order.
     ordered: Span,
 }
 
 impl Sample {
-    /// The sample of a turn, if its random number is drawn.
+    /// Returns a new sample if `random` selects this turn.
     #[inline]
     pub(super) fn draw(stats: &CrossingStats, random: u32) -> Option<Box<Self>> {
         stats.draw(random).map(|weight| Box::new(Self { weight, ..Self::default() }))

@@ -1,4 +1,4 @@
-//! Turns a request for a script into one that any replica can execute, and holds up clients while a script runs long.
+//! Turns a script call into a request that any replica can execute, and delays or rejects clients during a long script.
 
 mod observed;
 mod staged;
@@ -30,9 +30,9 @@ use staged::Staged;
 const NO_FUNCTION: CommandError = CommandError::Static("ERR Function not found");
 const NO_SCRIPT: CommandError = CommandError::Static("NOSCRIPT No matching script. Please use EVAL.");
 
-/// A call that is ready for its shard.
+/// A script call that is ready to be sent to its shard.
 pub(super) struct Prepared {
-    /// A script that only reads goes as the command with `_RO`.
+    /// The `_RO` variant of the command if the script only reads.
     spec: &'static CommandSpec,
     program: Arc<Program>,
     invocation: Vec<u8>,
@@ -40,7 +40,7 @@ pub(super) struct Prepared {
 }
 
 impl Prepared {
-    /// The request for the shard.
+    /// Returns the arguments to send to the shard.
     fn request<'a>(&'a self, sent: &[&'a [u8]]) -> SmallVec<[&'a [u8]; 16]> {
         let mut request = SmallVec::from_slice(sent);
         if sent[0].len() != self.spec.name.len() {
@@ -52,19 +52,16 @@ impl Prepared {
     }
 }
 
-/// What a script that runs long means for a command.
+/// The effect of a long-running script on another command.
 enum Busy {
-    /// The command waits.
     Waits,
-    /// It is refused.
     Refused(CommandError),
 }
 
 impl Dispatcher<'_> {
-    /// Dispatches a request that runs a script.
     pub(super) fn script(&mut self, request: &mut Request<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
-        // Compiling may take long.
+        // Release the lock, because compiling may be slow.
         self.release();
         let program = self.server.program(Kind::of(spec), args[1]);
         if program.is_err()
@@ -75,7 +72,7 @@ impl Dispatcher<'_> {
         let sections = program.as_ref().map(|it| it.source.usage().info_sections(&args[3..])).unwrap_or_default();
         if !sections.is_empty() {
             if !request.batches.is_empty() {
-                // INFO shows the connection's earlier writes.
+                // INFO must reflect the connection's earlier writes.
                 return Outcome::FlushFirst;
             }
             if let Some(counts) = self.key_counts(request, &sections).filter(|_| !request.session.has_prerequisite) {
@@ -94,16 +91,16 @@ impl Dispatcher<'_> {
         outcome
     }
 
-    /// Executes a prepared script, and limits the requests that may follow it in the pending batches.
+    /// Executes a prepared script, and restricts the requests that may follow it in the pending batches.
     fn execute_script(&mut self, call: &mut Request<'_>, reach: Reach) -> Outcome {
         let (earlier_commands, is_undoable) = (call.batches.len(), matches!(reach, Reach::Undoable(_)));
         if is_undoable {
-            // The count may be that of an earlier batch.
+            // Clear a count that an earlier batch may have left.
             call.session.client.mailbox.take_handed_back();
         }
         let outcome = self.plan_and_execute(call, reach);
         if is_undoable && call.session.client.mailbox.take_handed_back() > 0 {
-            // A read-only script was run at once, and has left its slots.
+            // A read-only script ran immediately and used a slot outside its declared keys. Plan it again.
             return self.plan_and_execute(call, Reach::Undoable(Habit::Leaves));
         }
         if let Some(place) = call.batches.last_place().filter(|_| call.batches.len() > earlier_commands) {
@@ -118,7 +115,7 @@ impl Dispatcher<'_> {
         outcome
     }
 
-    /// Answers `None` unless a script that runs long is in the way of a request.
+    /// Returns `None` unless a long-running script blocks the request.
     #[inline]
     pub(super) fn hold_if_busy(&mut self, request: &mut Request<'_>) -> Option<Outcome> {
         let Request { spec, args, .. } = *request;
@@ -127,7 +124,8 @@ impl Dispatcher<'_> {
         }
         Some(match self.server.busy(self.router, spec, args)? {
             _ if !request.batches.is_empty() => Outcome::FlushFirst,
-            // Were SELECT refused, the commands behind it would use another database.
+            // Stateful commands run anyway: if SELECT were rejected, the commands after it would use the wrong
+            // database.
             Busy::Refused(error) if request.session.transaction.is_some() || !spec.flags.has(Flags::STATEFUL) => {
                 self.release();
                 let error = self.spoil_transaction(request.session, args[0], error);
@@ -150,13 +148,13 @@ impl Server {
         }
     }
 
-    /// Whether a command is a script that may search.
+    /// Returns whether a command is a script that may run a search.
     pub(super) fn may_search(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         spec.flags.has(Flags::SCRIPT)
             && self.program(Kind::of(spec), args[1]).is_ok_and(|it| it.source.usage().may_search(&args[3..]))
     }
 
-    /// Whether a pause holds a request up. A script that is declared `no-writes` counts as a read.
+    /// Returns whether a pause blocks a request. A script that declares `no-writes` counts as a read.
     #[inline(always)]
     pub(super) fn pause_concerns_request(&self, spec: &CommandSpec, args: &[impl AsRef<[u8]>]) -> bool {
         let is_exempt = |kind: Kind| {
@@ -166,7 +164,7 @@ impl Server {
         self.pause_concerns(spec) && !(spec.flags.has(Flags::SCRIPT) && is_exempt(Kind::of(spec)))
     }
 
-    /// Decides what the script of a request may do.
+    /// Validates a script call, and builds the invocation that defines what the script may do.
     fn prepare_script(
         self: &Arc<Self>,
         router: &Router,
@@ -220,7 +218,7 @@ impl Server {
             is_read_only,
             is_over_memory,
             may_debug: self.scripts.may_debug.load(Relaxed),
-            // Clients that are redirected expect the rules of Redis Cluster.
+            // Redirected clients expect the rules of Redis Cluster.
             may_cross_slots: router.is_undivided() && !(self.cluster.is_some() && self.limits.redirects.load(Relaxed)),
             is_undoable,
             obeys_keyspace_limits: !has(ScriptFlags::ALLOW_OOM) && Level::INTEGRITY.is_in_force(),
@@ -243,7 +241,8 @@ impl Server {
         Ok(Prepared { spec, invocation: invocation.encode(), program, reach })
     }
 
-    /// Whether a script that declares writes, or a FUNCTION that adds libraries, is refused in a transaction for lack of memory.
+    /// Returns whether a command must be rejected inside MULTI for lack of memory: a script that declares writes, or a
+    /// FUNCTION subcommand that adds libraries.
     pub(super) fn lacks_memory_in_transaction(&self, spec: &CommandSpec, args: &[&[u8]]) -> bool {
         let is_full = || self.counters.budget.is_full();
         if spec.flags.has(Flags::SCRIPT) && spec.is_write() && is_full() {
@@ -257,7 +256,7 @@ impl Server {
             && find_subcommand(spec, args[1]).is_some_and(|subcommand| subcommand.flags.has(Flags::DENYOOM))
     }
 
-    /// Whether a SET of one of the keys would be refused for lack of memory.
+    /// Returns whether a SET of one of the keys would be rejected for lack of memory.
     fn lacks_memory_for(&self, router: &Router, session: &Session, keys: &[&[u8]]) -> bool {
         let set = find(b"SET").expect("it is in the table");
         let target = match router.route(set, &[b"SET", keys.first().copied().unwrap_or_default()]) {
@@ -269,7 +268,7 @@ impl Server {
         refusals.any(|refusal| matches!(refusal, Some(CommandError::Static(OUT_OF_MEMORY))))
     }
 
-    /// Prepares the scripts of a transaction. Their texts are known while the result is kept.
+    /// Prepares the scripts of a transaction. The caller must hold the result to keep their sources available.
     pub(super) fn prepare_scripts(
         self: &Arc<Self>,
         router: &Router,
@@ -298,7 +297,7 @@ impl Server {
                 .and_then(|program| self.prepare_script(router, session, program, (spec, &sent), Some(queued)))
             {
                 Ok(prepared) => {
-                    // The transaction is planned already.
+                    // Keep the queued command, with which the transaction has already been planned.
                     let prepared = Prepared { spec: queued.spec, ..prepared };
                     let invoked = Queued::new(queued.spec, queued.db, &prepared.request(&sent));
                     all.push(prepared);
@@ -318,8 +317,8 @@ impl Server {
         all
     }
 
-    /// What the scripts that run long mean for a command. A standalone server is blocked as a whole, as Redis is. In a cluster, the
-    /// other shards go on, and so does a node that only follows the script's shard.
+    /// Returns the effect of long-running scripts on a command. A standalone server is blocked as a whole, as Redis is.
+    /// In a cluster, other shards are unaffected, and so is a node that only follows the script's shard.
     #[cold]
     fn busy(&self, router: &Router, spec: &'static CommandSpec, args: &[&[u8]]) -> Option<Busy> {
         let flags = args.get(1).and_then(|name| find_subcommand(spec, name)).map_or(spec.flags, |it| it.flags);
@@ -328,7 +327,8 @@ impl Server {
         }
         let script = self.counters.scripts.long().into_iter().find(|script| match spec.handler {
             _ if self.cluster.is_none() => true,
-            // One across shards holds up only its slots, and may just wait for another node.
+            // A cross-shard script does not count: it blocks only its slots, and may merely be waiting for another
+            // node.
             Handler::Server(command) => script.shard.is_some() && !script.is_logged && command == ServerCommand::Ping,
             _ => {
                 let is_there = |at: usize| {
@@ -351,7 +351,7 @@ impl Server {
         !threshold.is_zero() && script.begun.elapsed() >= threshold
     }
 
-    /// Whether [`busy`](Self::busy) refuses any request now.
+    /// Returns whether [`busy`](Self::busy) currently rejects any request.
     pub(in crate::server) fn answers_busy(&self) -> bool {
         let leads = |id| self.replicas().iter().any(|shard| shard.id() == id && shard.is_leader());
         self.counters.scripts.long().iter().any(|script| {

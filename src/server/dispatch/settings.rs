@@ -1,4 +1,4 @@
-//! Reads the settings that concern requests across shards.
+//! The settings for cross-shard requests.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::server::connection::session::Session;
 use crate::settings::Setting;
 
 impl Server {
-    /// Copies the settings of transactions across shards to where requests read them without a lock.
+    /// Copies the cross-shard settings into atomics, which requests read without a lock.
     pub(in crate::server) fn apply_cross_shard_settings(&self) {
         let (routing, settings) = (&self.routing, &self.settings);
         routing.has_transactions.store(settings.bool(Setting::CrossShardTransactions), Relaxed);
@@ -20,13 +20,13 @@ impl Server {
         self.counters.cross_shard.max_ms.store(settings.unsigned(Setting::CrossShardMaxMs), Relaxed);
     }
 
-    /// Whether transactions across shards are enabled, and their level is in force.
+    /// Returns whether cross-shard transactions are enabled and the feature level supports them.
     #[inline]
     pub(in crate::server) fn has_transactions(&self) -> bool {
         self.routing.has_transactions.load(Relaxed) && Level::TRANSACTIONS.is_in_force()
     }
 
-    /// The circumstances of a client's requests, for the planner.
+    /// Returns the planner's inputs for a client's requests.
     #[inline]
     pub(in crate::server) fn mode<'r>(&self, router: &'r Router, session: &Session) -> Mode<'r> {
         Mode {
@@ -41,12 +41,12 @@ impl Server {
         }
     }
 
-    /// Whether commands that divide by key are executed shard by shard.
+    /// Returns whether commands such as MSET are split by shard (`multi-key-commands split`).
     pub(in crate::server) fn splits_commands(&self) -> bool {
         self.routing.splits.load(Relaxed)
     }
 
-    /// `cross-shard-max-ms` and `cross-shard-max-bytes`.
+    /// Returns `cross-shard-max-ms` and `cross-shard-max-bytes`.
     pub(in crate::server) fn cross_shard_limits(&self) -> (Duration, u64) {
         (self.counters.cross_shard.time_max(), self.settings.unsigned(Setting::CrossShardMaxBytes))
     }

@@ -1,8 +1,8 @@
-//! SCAN in the order of slots.
+//! SCAN in slot order.
 //!
-//! A step asks in rounds. Each round concerns a *window* of slots behind the cursor, and asks all their owners at once. The
-//! windows grow until the step has its keys, so a few rounds cross any number of ranges. A step in
-//! [key order](crate::command::prefix_walk) has one window of all slots.
+//! One SCAN call, a *step*, works in rounds. Each round covers a *window* of slots after the cursor, and queries all
+//! their owners concurrently. The windows grow until the step has enough keys, so a few rounds can cross any number of
+//! slot ranges. A step in [key order](crate::command::prefix_walk) has a single window of all slots.
 
 use super::all_keys::AllKeys;
 use crate::cluster::node::router::{Args, Router};
@@ -16,13 +16,13 @@ use crate::types::number::parse_u64;
 use crate::types::slot::slot_of;
 use crate::types::{SLOT_COUNT, Slot, SlotSet};
 
-/// A window has at most so many times the slots of those before it.
+/// A window is at most this many times as large as all earlier windows together.
 const GROWTH_MAX: usize = 8;
-/// A window takes up to so many slots more, if no other shard has to be asked for them.
+/// A window is extended by up to this many slots if that involves no further shard.
 const FREE_SLOTS_MAX: usize = 512;
-/// A step in key order asks each shard for at least so many keys, unless the client wants fewer.
+/// A step in key order requests at least this many keys from each shard, unless COUNT is lower.
 const SHARE_MIN: usize = 16;
-/// A shard takes this for the cursor 0, but continues in the order of slots unless the step is the whole walk.
+/// A cursor that starts a scan like `0`, but in slot order, unless a single step completes the scan.
 const RESTART: &[u8] = b"1";
 
 /// The start of the next step.
@@ -31,7 +31,7 @@ enum Stop {
     Key(Vec<u8>),
 }
 
-/// The keys that a step has found, as elements of a reply.
+/// The keys that a step has found, encoded as RESP array elements.
 #[derive(Default)]
 struct Found {
     bytes: Vec<u8>,
@@ -39,7 +39,7 @@ struct Found {
 }
 
 impl AllKeys {
-    /// One step of a walk through some slots.
+    /// Executes one SCAN call on `slots`.
     pub(super) async fn scan(&self, spec: &'static CommandSpec, args: &[&[u8]], mut slots: SlotSet) -> LateReply {
         let (router, protocol) = (self.server.router(), self.options.protocol);
         let Step { from, count, may_use_prefix } = match Step::parse(args) {
@@ -51,10 +51,11 @@ impl AllKeys {
         let key_slot = parse_u64(args[1]).and_then(slot_of_cursor).filter(|_| !prefix.is_empty() && has_windows);
         let resumed = key_slot.or(from.filter(|&from| from != Place::before(Slot(0))).map(Place::slot));
         if let Some(slot) = resumed.filter(|&slot| !slots.contains(slot)) {
-            // A client that asks every node has come to a shard here, and another node leads it now.
+            // A client that scans node by node began this shard here, but another node leads it now. Finish the shard
+            // anyway.
             slots.insert_all(&router.slots_at(router.position_of(slot)));
         }
-        // A step by prefix asks all shards with one cursor.
+        // A step by prefix sends the same cursor to all shards.
         let common = match key_slot {
             Some(slot) => match Found::default().add(&self.parts(spec, args, SlotSet::range(slot, slot)).await) {
                 Ok(Some(Stop::Key(key))) => Some([BOUND, &key].concat()),
@@ -62,7 +63,8 @@ impl AllKeys {
                 Err(bytes) => return LateReply { bytes, is_error: true },
             },
             None if !(may_use_prefix && has_windows) => None,
-            // In key order, a client that asks every node would lose the rest of each shard whose leader changes meanwhile.
+            // Use key order only for all slots or for a single shard. Otherwise a client that scans node by node would
+            // miss the rest of any shard whose leader changes during the scan.
             None if slots.is_all() || is_one_shard(&router, &slots) => Some(b"0".to_vec()),
             None => Some(RESTART.to_vec()),
         };
@@ -78,14 +80,14 @@ impl AllKeys {
             let (cursor, left) = (from.cursor().to_string(), (count - found.count).to_string());
             let mut args = Args::from_slice(args);
             args[1] = common.as_deref().unwrap_or(cursor.as_bytes());
-            // The last COUNT holds.
+            // The last COUNT wins.
             args.extend([b"COUNT".as_slice(), left.as_bytes()]);
             stop = match found.add(&self.parts(spec, &args, window).await) {
                 Ok(stop) => stop,
                 Err(bytes) => return LateReply { bytes, is_error: true },
             };
             if stop.is_some() {
-                // A shard has visited as many keys as were asked for, whether they match or not.
+                // A shard has visited COUNT keys, whether or not they match.
                 break;
             }
             next = behind.map(Place::before);
@@ -107,7 +109,8 @@ impl AllKeys {
 }
 
 impl Found {
-    /// Adds the keys of a window up to the first place at which a part has stopped. Answers that place, or a part's error.
+    /// Adds the keys of a window, up to the earliest point at which a part stopped. Returns that point, or a part's
+    /// error reply.
     fn add(&mut self, parts: &[(SlotSet, Vec<u8>)]) -> Result<Option<Stop>, Vec<u8>> {
         let (mut places, mut bounds, mut readers) = (Vec::new(), Vec::new(), Vec::new());
         for (_, reply) in parts {
@@ -121,17 +124,17 @@ impl Found {
             bounds.extend(cursor.strip_prefix(BOUND));
             readers.push(reader);
         }
-        // Each part stops in a slot of its own.
+        // The scopes are disjoint, so the slot alone identifies the earliest stop.
         let (place, bound) = (places.into_iter().min_by_key(|place| place.slot()), bounds.into_iter().max());
         if place.is_some() && bound.is_some() {
-            // Keys are moving between engines, so only some shards can walk in key order.
+            // Keys are moving between engines, so only some shards can scan in key order. Restart in slot order.
             return Ok(Some(Stop::Place(Place::before(Slot(0)))));
         }
         for mut reader in readers {
             for _ in 0..reader.array() {
                 let raw = reader.raw();
                 let key = ReplyReader::new(raw).bulk();
-                // The others come with the next step.
+                // Keys beyond the stop are returned by the next step.
                 if place.is_none_or(|place| slot_of(key) <= place.slot()) && bound.is_none_or(|bound| key > bound) {
                     self.bytes.extend_from_slice(raw);
                     self.count += 1;
@@ -146,7 +149,8 @@ fn is_one_shard(router: &Router, slots: &SlotSet) -> bool {
     slots.iter().next().is_some_and(|slot| slots.is_subset(&router.slots_at(router.position_of(slot))))
 }
 
-/// The next `width` of some slots, with those behind them that the last one's shard has too; and the slot that follows.
+/// Returns the next `width` of `slots` from `first`, extended by following slots on the same shard as the last one.
+/// Also returns the first slot after the window.
 fn window(router: &Router, slots: &SlotSet, first: Slot, width: usize) -> (SlotSet, Option<Slot>) {
     let mut rest = (first.0..SLOT_COUNT).map(Slot).filter(|&slot| slots.contains(slot)).peekable();
     let mut owner = 0;

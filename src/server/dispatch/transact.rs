@@ -1,16 +1,20 @@
-//! MULTI, EXEC, DISCARD, WATCH, UNWATCH, and what happens to commands between MULTI and EXEC.
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH, and the queueing of commands between MULTI and EXEC.
 //!
-//! The reads and writes of a transaction are one *block*: one batch, one log entry, executed under one hold of the
-//! shard's lock. A block of reads alone runs under one hold of the read lock and is not in the log. If there is nothing
-//! else in the transaction and nothing is watched, the block joins the connection's batch, so that transactions
+//! The reads and writes of a transaction form one *block*. On one shard, a block is one batch in one log entry,
+//! executed without releasing the shard's lock. A read-only block takes the read lock once and is not logged. If the
+//! transaction has no other commands and nothing is watched, the block joins the connection's batch, so transactions
 //! are pipelined like any write.
 //!
-//! Commands about the session or the process (PING, SELECT, CONFIG, INFO …) are executed here, one after the other, those
-//! before the first read or write of the transaction before the block, all others after it. When keys are watched the
-//! block is first, for it decides whether anything is executed. It is also first if only SELECT, PING and ECHO are before it.
-//! PUBLISH and SPUBLISH travel with a block that writes, and are sent where it commits. Otherwise they follow the block.
-//! MEMORY USAGE and searches are among the reads. Scripts and functions are looked up as if SCRIPT and FUNCTION had run in their turn.
-//! SELECT decides the database of what follows it, as if all were executed in order.
+//! The connection itself executes commands about the session or the process (PING, SELECT, CONFIG, INFO …), in order.
+//! Those that precede the first read or write run before the block, all others after it. If keys are watched, the block
+//! runs first, because it decides whether anything is executed. It also runs first if only SELECT, PING and ECHO
+//! precede it.
+//!
+//! - PUBLISH and SPUBLISH are included in a block that writes, and are sent where it commits. Otherwise they follow the
+//!   block.
+//! - MEMORY USAGE and searches count as reads.
+//! - Scripts and functions are looked up as if the transaction's SCRIPT and FUNCTION commands had run in order.
+//! - SELECT sets the database of the commands after it, as if all had run in order.
 
 mod exec;
 mod watch;
@@ -38,15 +42,15 @@ const LATE_SCRIPT: CommandError =
     CommandError::Static("ERR inside a transaction, a script cannot search after a flush or a late change of indexes");
 const TOO_LARGE: CommandError = CommandError::Static("ERR the transaction is too large");
 
-/// Whether a command is executed although a transaction is open.
+/// Returns whether a command is executed immediately, instead of being queued, after MULTI.
 pub(super) fn is_executed_at_once(spec: &CommandSpec) -> bool {
     use ServerCommand::{Discard, Exec, Multi, Quit, Reset, Watch};
     matches!(spec.handler, Handler::Server(Exec | Discard | Multi | Watch | Quit | Reset))
 }
 
 impl Dispatcher<'_> {
-    /// Notes that a request is malformed or not allowed, and returns the error for its client. As in Redis, such an EXEC ends
-    /// the transaction at once.
+    /// Marks an open transaction as failed because a request is malformed or not allowed, and returns the error for the
+    /// client. As in Redis, if that request is EXEC, the transaction is discarded at once.
     #[cold]
     pub(super) fn spoil_transaction(&self, session: &mut Session, name: &[u8], error: CommandError) -> CommandError {
         if !name.eq_ignore_ascii_case(b"exec") {
@@ -58,7 +62,7 @@ impl Dispatcher<'_> {
         abort_because(&error)
     }
 
-    /// Answers in the turn of the command, without waiting for those before it.
+    /// Writes a reply without waiting for the pending batches. If there are any, the reply is held to keep the order.
     fn answer(request: &mut Request<'_>, write: impl FnOnce(&mut Reply<'_>)) -> Outcome {
         if request.batches.is_empty() {
             write(&mut request.out.reply(request.session.protocol));
@@ -68,7 +72,7 @@ impl Dispatcher<'_> {
         full(request.batches)
     }
 
-    /// A command between MULTI and EXEC.
+    /// Queues a command between MULTI and EXEC.
     pub(super) fn queue(&mut self, request: &mut Request<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
         if let Some(outcome) = self.await_prerequisite(request) {
@@ -102,7 +106,7 @@ impl Dispatcher<'_> {
         Self::answer(request, |reply| reply.simple("QUEUED"))
     }
 
-    /// Why a command cannot be in a transaction, if it cannot.
+    /// Returns the error for a command that cannot be queued in the transaction.
     fn refusal_in_transaction(&self, request: &Request<'_>) -> Option<CommandError> {
         let Request { spec, args, .. } = *request;
         let subcommand = args.get(1).and_then(|name| find_subcommand(spec, name));
@@ -137,7 +141,7 @@ impl Dispatcher<'_> {
         refusal_in_block(&self.mode(request.session), spec, args)
     }
 
-    /// MULTI, EXEC, DISCARD, WATCH and UNWATCH.
+    /// Executes MULTI, EXEC, DISCARD, WATCH or UNWATCH.
     pub(super) fn transact(&mut self, request: &mut Request<'_>, command: ServerCommand) -> Outcome {
         let Request { spec, args, .. } = *request;
         let is_open = request.session.transaction.is_some();

@@ -1,4 +1,4 @@
-//! What a session keeps of a transaction: the commands it queued and the keys it watches.
+//! A session's transaction state: its queued commands and watched keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,17 +22,17 @@ use crate::shard::{CommandBatch, WatchId};
 use crate::types::slot::slot_of;
 use crate::types::{Db, ReadPolicy, ShardId, Slot};
 
-/// A command that waits for EXEC.
+/// A command queued for EXEC.
 pub(in crate::server) struct Queued {
     pub(in crate::server) spec: &'static CommandSpec,
-    /// The database that is selected when its turn comes.
+    /// The selected database, taking earlier queued SELECTs into account.
     pub(super) db: Db,
-    /// Its arguments, one after the other.
+    /// The concatenated arguments.
     bytes: Vec<u8>,
     lengths: SmallVec<[usize; 4]>,
-    /// The text of an EVAL, if it is to enter the cache only in its turn.
+    /// The source of an EVAL that must not enter the script cache before the command is executed.
     pub(in crate::server) script: Option<Arc<Source>>,
-    /// The command with `_RO` that the client has sent, if `spec` stands for it in the log.
+    /// The `_RO` command that the client sent, if `spec` replaces it so that it is logged.
     pub(super) sent_as: Option<&'static CommandSpec>,
 }
 
@@ -42,12 +42,12 @@ impl Queued {
         Self { spec, db, bytes: args.concat(), lengths, script: None, sent_as: None }
     }
 
-    /// Bytes that it takes to keep a command and to borrow its arguments.
+    /// Returns the memory needed to store a command and to borrow its arguments.
     pub(super) fn cost(args: &[&[u8]]) -> usize {
         size_of::<Self>() + args.iter().map(|arg| arg.len() + size_of::<(usize, &[u8])>()).sum::<usize>()
     }
 
-    /// Whether a shard executes it, as part of the block.
+    /// Returns whether a shard executes the command, as part of the block.
     pub(in crate::server) fn is_in_block(&self) -> bool {
         !matches!(self.spec.handler, Handler::Server(_))
     }
@@ -63,13 +63,13 @@ impl Queued {
 pub struct Transaction {
     pub(super) commands: Vec<Queued>,
     pub(super) bytes: usize,
-    /// A command was refused, so EXEC will fail.
+    /// A command was rejected, so EXEC will fail.
     pub(super) aborted: bool,
     /// The database of the next command, if a SELECT is queued.
     pub(super) selected: Option<Db>,
-    /// Indexes change behind the block, so later searches have to follow it too.
+    /// A queued command changes indexes after the block has run, so later searches must run after the block too.
     pub(super) changes_indexes: bool,
-    /// A command reads an index outside of the block, so it could see later writes.
+    /// A queued command reads an index outside the block, so it would see writes that are queued after it.
     pub(super) has_searched: bool,
 }
 
@@ -78,7 +78,8 @@ impl Transaction {
         self.commands.iter().filter(|queued| queued.spec.flags.has(Flags::SCRIPT))
     }
 
-    /// The variant to queue for an `FT.*` command or one about all keys.
+    /// Returns the variant to queue for an `FT.*` command or a command on all keys, and records its effect on later
+    /// commands.
     #[cold]
     pub(super) fn place_search(
         &mut self,
@@ -107,7 +108,7 @@ impl Transaction {
         spec
     }
 
-    /// A search by itself needs no locks.
+    /// Takes a search out of the block if it is the only command, because it then needs no locks.
     pub(super) fn exclude_lone_search(&mut self) {
         if let [only] = &mut self.commands[..]
             && only.spec.is_driven_search()
@@ -116,7 +117,8 @@ impl Transaction {
         }
     }
 
-    /// Has read-only scripts logged with the block's writes. Otherwise followers could not make the block's reply.
+    /// Makes read-only scripts part of the log entry if the block writes. Otherwise followers could not compute the
+    /// block's reply.
     pub(super) fn log_read_only_scripts(&mut self) {
         let is_unlogged = |queued: &Queued| queued.spec.flags.has(Flags::SCRIPT) && !queued.spec.is_write();
         if self.commands.iter().any(is_unlogged)
@@ -128,7 +130,8 @@ impl Transaction {
         }
     }
 
-    /// Makes MEMORY USAGE one of the reads, where the block can have its key. Otherwise the block cannot change that key either.
+    /// Makes MEMORY USAGE one of the block's reads if the block may access its key. If not, the block cannot change
+    /// that key either, so the order does not matter.
     pub(super) fn include_memory_usage(&mut self, may_have_any_key: bool) {
         let is_memory = |queued: &Queued| matches!(queued.spec.handler, Handler::Server(ServerCommand::Memory));
         if !self.commands.iter().any(is_memory) || !Level::REDIS_8.is_in_force() {
@@ -149,9 +152,10 @@ impl Transaction {
     }
 }
 
-/// The reads and writes of a transaction, which are executed at one moment.
+/// The reads and writes of a transaction, which are executed atomically.
 pub(in crate::server) struct Block {
-    /// The shard that has its watch, or else its slot by the table. `None` for the driver of transactions.
+    /// The shard that holds the block's watch, or else owns its slot according to the routing table. `None` for the
+    /// transaction driver.
     pub(in crate::server) shard: Option<ShardId>,
     pub(in crate::server) batch: CommandBatch,
     /// The watches, for the driver.
@@ -160,19 +164,19 @@ pub(in crate::server) struct Block {
     pub(in crate::server) policy: ReadPolicy,
 }
 
-/// A transaction that is to be executed.
+/// A transaction that is ready to be executed.
 pub struct Exec {
     /// All commands, in order.
     pub(in crate::server) commands: Vec<Queued>,
     /// The reads and writes among the commands.
     pub(in crate::server) block: Option<Block>,
-    /// Keys are watched: the block decides whether any command is executed.
+    /// Keys are watched, so the block decides whether any command is executed.
     pub(in crate::server) decides: bool,
     /// The block includes PUBLISH and SPUBLISH.
     pub(in crate::server) has_messages: bool,
 }
 
-/// Keys of one shard that a session watches.
+/// A session's watch at one shard.
 pub(super) struct OfShard {
     pub(super) shard: ShardId,
     /// The slot of the first key.
@@ -181,12 +185,11 @@ pub(super) struct OfShard {
     pub(super) watch: WatchId,
 }
 
-/// What a session watches.
 #[derive(Default)]
 pub(in crate::server) struct WatchList {
     pub(super) shards: Vec<OfShard>,
     pub(super) keys: usize,
-    /// A watch is lost or could not be set, so EXEC replies nil.
+    /// A watch was lost or could not be set, so EXEC returns nil.
     pub(in crate::server) lost: bool,
 }
 
@@ -194,12 +197,11 @@ pub(in crate::server) struct WatchList {
 pub(in crate::server) type Watches = Arc<Mutex<WatchList>>;
 
 impl WatchList {
-    /// The watch at a shard.
     pub(super) fn at(&self, shard: ShardId) -> Option<WatchId> {
         self.shards.iter().find(|of| of.shard == shard).map(|of| of.watch)
     }
 
-    /// Records a shard's answer to a WATCH of one or more keys.
+    /// Records a shard's response to a WATCH of one or more keys.
     pub(super) fn note(&mut self, shard: ShardId, watch: Option<WatchId>, keys: &[impl AsRef<[u8]>]) {
         self.keys += keys.len();
         let slots = keys.iter().map(|key| slot_of(key.as_ref()));
@@ -208,31 +210,29 @@ impl WatchList {
             (Some(watch), None) => {
                 self.shards.push(OfShard { shard, slot: slot_of(keys[0].as_ref()), slots: slots.into_set(), watch });
             }
-            // After a migration, two parts of one WATCH may have begun a watch each at the same shard.
+            // After a migration, two parts of one WATCH may each have created a watch at the same shard.
             _ => self.lost = true,
         }
     }
 
-    /// The watches, for the driver of transactions.
+    /// Returns the watches in the form that the transaction driver takes.
     pub(in crate::server) fn for_driver(&self) -> Vec<Watched> {
         let watched =
             |of: &OfShard| Watched { shard: of.shard, watch: of.watch, slots: of.slots.iter().copied().collect() };
         self.shards.iter().map(watched).collect()
     }
 
-    /// Whether EXEC must reply nil. A block for one shard has watches at two only after a migration.
+    /// Returns whether EXEC must return nil. A single-shard block has watches at several shards only after a migration.
     pub(super) fn is_lost_for(&self, place: Place) -> bool {
         self.lost || (place != Place::Driver && self.shards.len() > 1)
     }
 
-    /// Whether nothing is watched.
     pub(super) fn is_empty(&self) -> bool {
         self.shards.is_empty() && !self.lost
     }
 }
 
 impl Session {
-    /// Begins a transaction.
     pub(super) fn begin_transaction(&mut self) {
         const TYPICAL_COMMANDS: usize = 8;
         let commands = Vec::with_capacity(TYPICAL_COMMANDS);
@@ -240,28 +240,28 @@ impl Session {
         self.note_transaction();
     }
 
-    /// Ends a transaction; returns what was queued.
+    /// Ends the transaction, and returns its queued commands.
     pub(in crate::server) fn take_transaction(&mut self) -> Option<Box<Transaction>> {
         let transaction = self.transaction.take();
         self.note_transaction();
         transaction
     }
 
-    /// A command of a transaction was refused.
+    /// Makes EXEC fail, because a command was rejected.
     pub(super) fn abort_transaction(&mut self) {
         if let Some(transaction) = &mut self.transaction {
             transaction.aborted = true;
         }
     }
 
-    /// Shows others how many commands are queued.
+    /// Publishes the number and size of the queued commands, for CLIENT LIST.
     pub(super) fn note_transaction(&self) {
         let queued = self.transaction.as_ref().map_or(-1, |transaction| transaction.commands.len() as i64);
         self.client.queued.store(queued, Relaxed);
         self.client.queued_bytes.store(self.transaction.as_ref().map_or(0, |transaction| transaction.bytes), Relaxed);
     }
 
-    /// Forgets all that is watched, here and at the leaders of the shards.
+    /// Removes all watches, from the session and at the shards' leaders.
     pub(in crate::server) fn unwatch(&self, server: &Arc<Server>) {
         let list = std::mem::take(&mut *self.watches.lock());
         self.client.watched_keys.store(0, Relaxed);
@@ -270,7 +270,7 @@ impl Session {
 }
 
 impl WatchList {
-    /// Ends the watches at the leaders of their shards.
+    /// Removes the watches at the leaders of their shards.
     pub(in crate::server) fn end(self, server: &Arc<Server>) {
         let shards = self.shards;
         if shards.is_empty() {
@@ -285,7 +285,7 @@ impl WatchList {
             if target.serving().is_none() {
                 let (server, target) = (Arc::clone(server), target.into_owned());
                 let question = ask::Question::Unwatch { shard: shard.0, watch: (watch.origin, watch.number) };
-                // If the message is lost, or the runtime is stopping, the leader's watch expires.
+                // If the message is lost or the runtime is stopping, the leader's watch eventually expires.
                 if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                     spawn_on(&runtime, async move {
                         let _ = server.ask_leader(&target, &question).await;
@@ -296,7 +296,7 @@ impl WatchList {
     }
 }
 
-/// The database that a SELECT among the commands leads to.
+/// Returns the database that a SELECT chooses, or `None` if its argument is invalid.
 pub(super) fn selected(args: &[impl AsRef<[u8]>], databases: u16) -> Option<Db> {
     let number = args.get(1).and_then(|arg| crate::types::number::parse_i64(arg.as_ref()))?;
     database(number, databases).ok()

@@ -1,4 +1,4 @@
-//! Where clients connect: the TCP port, the TLS port and the Unix socket.
+//! The listeners for clients: the TCP port, the TLS port and the Unix socket.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,13 +14,14 @@ use crate::runtime;
 use crate::server::connection::accept::{accept_forever, accept_unix_forever};
 use crate::settings::{Setting, Settings};
 
-/// The TCP sockets for clients; those for TLS are the last.
+/// The TCP listeners for clients. The TLS listeners come last.
 pub(in crate::server) struct Listeners(Vec<TcpListener>);
 
-/// The settings of the ports that are to be opened.
+/// Returns the settings of the ports to open.
 fn ports(settings: &Settings) -> Vec<Setting> {
     let has_tls = settings.port(Setting::TlsPort).is_some();
-    // For Redis, `bind ""` is no address and `port 0` no port. Elsewhere they are all addresses and a free port.
+    // In Redis's format, `bind ""` means no address and `port 0` no port. Otherwise they mean all addresses and any
+    // free port.
     if settings.is_redis_format() && settings.bind_addresses().is_empty() {
         return Vec::new();
     }
@@ -29,12 +30,12 @@ fn ports(settings: &Settings) -> Vec<Setting> {
     has_plain.then_some(Setting::Port).into_iter().chain(has_tls.then_some(Setting::TlsPort)).collect()
 }
 
-/// Whether clients can connect by TCP without TLS.
+/// Returns whether clients can connect by TCP without TLS.
 pub(in crate::server) fn has_plain_port(settings: &Settings) -> bool {
     ports(settings).contains(&Setting::Port)
 }
 
-/// Refuses settings with which nobody could connect.
+/// Rejects settings with which no client could connect.
 pub(in crate::server) fn check(settings: &Settings) -> anyhow::Result<()> {
     if let Some(path) = unix_socket::path(settings) {
         unix_socket::check(settings)
@@ -65,7 +66,7 @@ impl Listeners {
         self.0.iter().map(TcpListener::local_addr).collect()
     }
 
-    /// Opens the Unix socket, which may be in the data directory, and accepts clients everywhere from now on.
+    /// Opens the Unix socket, which may be in the data directory, and starts accepting clients on all listeners.
     pub(in crate::server) fn accept(
         self,
         settings: &Settings,
@@ -98,14 +99,15 @@ pub(in crate::server) fn listen_at(settings: &Settings, port: u16, name: &str) -
     }
     let mut listeners: Vec<TcpListener> = Vec::new();
     for (host, optional) in hosts {
-        // With port 0 the first address chooses for all.
+        // With port 0, the port that the first address gets is used for all.
         let port = match listeners.first() {
             Some(first) => first.local_addr()?.port(),
             None => port,
         };
         match listen_on(&host, port, backlog(settings)) {
             Ok(listener) => listeners.push(listener),
-            // One that another process listens on is not left out: clients would reach that process instead.
+            // Even an optional address is not skipped if it is in use, because clients would reach the other process
+            // instead.
             Err(error) if optional && error.kind() != std::io::ErrorKind::AddrInUse => {
                 tracing::debug!(host, %error, "not listening on an optional address")
             }

@@ -1,7 +1,8 @@
-//! While the data are loaded: clients are accepted and told so, and served as soon as everything is there.
+//! Handles clients that connect while the data is loading, and hands them to the server once it is ready.
 //!
-//! Clients and health checks know Redis's LOADING error and try again. A connection in the backlog that nobody accepts tells
-//! them nothing. They do not retry AUTH, SELECT and their like, so those wait for the server.
+//! Clients and health checks recognize Redis's LOADING error and retry, whereas a connection that waits in the listen
+//! backlog gives them no information. They do not retry AUTH, SELECT and similar commands, so these wait for the
+//! server.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,12 +23,12 @@ use crate::server::connection::stream::Stream;
 use crate::server::dispatch::renames;
 use crate::server::replies::LOADING;
 
-/// What INFO answers meanwhile.
+/// The reply to INFO while loading.
 const INFO: &str = "# Persistence\r\nloading:1\r\n";
-/// How long a client may take to take an answer.
+/// Timeout for sending a reply.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where connections wait for the server.
+/// Holds connections until the server is ready.
 #[derive(Clone)]
 pub(in crate::server) struct Entrance {
     server: watch::Receiver<Option<Arc<Server>>>,
@@ -36,18 +37,19 @@ pub(in crate::server) struct Entrance {
 }
 
 impl Entrance {
-    /// An entrance for so many clients; it is open when the sender has sent the server.
+    /// Creates an entrance for up to `clients_max` clients. It opens when the server is sent through the returned
+    /// sender.
     pub(in crate::server) fn new(clients_max: usize) -> (watch::Sender<Option<Arc<Server>>>, Self) {
         let (sender, server) = watch::channel(None);
         (sender, Self { server, waiting: Arc::default(), clients_max })
     }
 
-    /// The server, if it has loaded its data.
+    /// Returns the server, if it has loaded its data.
     pub(in crate::server) fn server(&self) -> Option<Arc<Server>> {
         self.server.borrow().clone()
     }
 
-    /// Answers a client until the server can.
+    /// Serves a client with LOADING errors until the server is ready.
     pub(in crate::server) fn wait_with(self, mut stream: Stream, peer: SocketAddr) {
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= self.clients_max {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
@@ -63,7 +65,7 @@ impl Entrance {
         });
     }
 
-    /// Answers requests until the server is there. Returns it with the input that has no answer yet.
+    /// Replies to requests until the server is ready. Returns the server and the input that has no reply yet.
     async fn answer(mut self, stream: &mut Stream) -> Option<(Arc<Server>, Vec<u8>)> {
         let (mut input, mut next) = (Vec::new(), Next::Answer);
         loop {
@@ -88,7 +90,7 @@ impl Entrance {
     }
 }
 
-/// What becomes of a connection's further requests.
+/// How a connection's further requests are handled.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     Answer,
@@ -96,7 +98,7 @@ enum Next {
     Close,
 }
 
-/// Takes complete requests from the input and answers them, up to the first one that later requests build on.
+/// Consumes complete requests from the input and replies to them, up to the first one that sets up connection state.
 fn reply(input: &mut Vec<u8>, out: &mut Vec<u8>) -> Next {
     let limits = ParseLimits { max_args: i64::from(i32::MAX), max_bulk_bytes: i64::MAX, authenticated: true };
     let (mut parser, mut reply, mut answered_bytes) = (RequestParser::new(), Reply::new(out, Protocol::Resp2), 0);
@@ -135,7 +137,7 @@ fn sets_up_connection(spec: &CommandSpec) -> bool {
 mod tests {
     use super::*;
 
-    /// The replies, the input that is left, and what follows.
+    /// Returns the replies, the remaining input, and the next action.
     fn answer(input: &str) -> (String, String, Next) {
         let (mut input, mut out) = (input.as_bytes().to_vec(), Vec::new());
         let next = reply(&mut input, &mut out);

@@ -1,7 +1,8 @@
 //! The member ports, to which CLUSTER SLOTS sends cluster clients.
 //!
-//! A plain client takes its node for the whole server, and a cluster client adds up what all nodes answer. Their requests are
-//! the same, so only the port can tell them apart. The ports are open only while the cluster uses them: an upgrade opens none.
+//! A plain client treats its node as the whole server, while a cluster client adds up the replies of all nodes. Their
+//! requests are the same, so only the port can tell them apart. The ports are open only while the cluster uses them, so
+//! an upgrade alone opens none.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +20,14 @@ use crate::server::Server;
 use crate::server::connection::accept::accept_forever;
 use crate::settings::{Setting, Settings};
 
-/// How far a member port is from its client port, unless a setting says otherwise.
+/// The default distance of a member port from its client port.
 const OFFSET: u16 = 20_000;
-/// How often the settings and the metadata are looked at.
+/// How often the settings and the metadata are polled.
 const ROUND: Duration = Duration::from_millis(200);
 
 const COUNTS_ARE_WRONG: &str = "cluster clients use the main ports, and so count and scan each key once per node";
 
-/// Refuses a configured member port that is taken.
+/// Fails if a configured member port is in use.
 pub(in crate::server) fn check(settings: &Settings) -> anyhow::Result<()> {
     let mut held = Vec::new();
     for setting in [Setting::ClusterMemberPort, Setting::ClusterMemberTlsPort] {
@@ -37,7 +38,7 @@ pub(in crate::server) fn check(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the member port that goes with a client port.
+/// Opens the member port that corresponds to a client port.
 fn listen(settings: &Settings, setting: Setting, client_port: u16) -> anyhow::Result<(u16, Vec<TcpListener>)> {
     let name = setting.spec().name;
     let usual = client_port.checked_add(OFFSET).unwrap_or_else(|| client_port - OFFSET);
@@ -51,7 +52,7 @@ fn listen(settings: &Settings, setting: Setting, client_port: u16) -> anyhow::Re
     Ok((listeners[0].local_addr()?.port(), listeners))
 }
 
-/// The ports while they are open.
+/// The open member ports. Dropping this closes them.
 struct Open {
     ports: MemberPorts,
     accepting: Vec<JoinHandle<()>>,
@@ -81,7 +82,7 @@ impl Drop for Open {
     }
 }
 
-/// Opens and closes the member ports as the cluster wants them, and keeps this node's listing current.
+/// Opens and closes the member ports according to the cluster's settings, and keeps this node's listing up to date.
 pub(in crate::server) async fn serve(server: Arc<Server>, entrance: Entrance) {
     let (mut open, mut last_problem) = (None::<Open>, None);
     loop {

@@ -1,4 +1,4 @@
-//! The ports of the process, TLS, the addresses that clients are sent to, and connections to other servers.
+//! The process's listening ports, TLS, the addresses that are advertised to clients, and connections to other servers.
 
 pub(super) mod listeners;
 pub(super) mod loading;

@@ -8,10 +8,10 @@ use tokio::net::{TcpListener, TcpSocket};
 use crate::cluster::node::access::bus_host;
 use crate::settings::{Setting, Settings};
 
-/// How far the port of the bus is above that for clients, unless a setting says otherwise (as in Redis Cluster).
+/// The default offset of the bus port from the client port, as in Redis Cluster.
 const BUS_PORT_OFFSET: i64 = 10_000;
 
-/// The port of the bus of a node whose clients connect to `port`.
+/// Returns the bus port of a node whose client port is `port`.
 pub(in crate::server) fn bus_port(settings: &Settings, port: u16) -> anyhow::Result<u16> {
     anyhow::ensure!(port != 0, "a cluster node needs a TCP port: set port or tls-port");
     let bus_port = match settings.int(Setting::ClusterPort) {
@@ -23,7 +23,7 @@ pub(in crate::server) fn bus_port(settings: &Settings, port: u16) -> anyhow::Res
     })
 }
 
-/// Listens for the other nodes of the cluster, on the first address for clients.
+/// Listens for the other nodes of the cluster, on the first `bind` address.
 pub(in crate::server) fn listen_to_peers(settings: &Settings, port: u16) -> anyhow::Result<TcpListener> {
     let bus_port = bus_port(settings, port)?;
     let host = bus_host(settings);

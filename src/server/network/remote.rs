@@ -1,6 +1,6 @@
-//! A connection to another server that speaks Redis's protocol, for MIGRATE and REPLICAOF.
+//! A connection to another server that speaks the Redis protocol, for MIGRATE and REPLICAOF.
 //!
-//! The other server is not trusted: every wait and every reply has a bound.
+//! The other server is not trusted: every wait has a timeout, and every reply a size limit.
 
 use std::io;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::server::replies::lossy;
 const MAX_BYTES: u64 = REMOTE_REPLY_MAX_BYTES as u64;
 const LIMITS: ReplyLimits = ReplyLimits { line_max_bytes: MAX_BYTES, bulk_max_bytes: MAX_BYTES, depth_max: 0 };
 
-/// An error reply of the other server.
+/// An error reply from the other server.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(in crate::server) struct ErrorReply(pub(in crate::server) String);
@@ -30,14 +30,13 @@ pub(in crate::server) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + S
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Transport for T {}
 
-/// The connection.
 pub(in crate::server) struct Remote {
     pub(in crate::server) stream: BufReader<Box<dyn Transport>>,
-    /// The longest silence.
+    /// The timeout of each I/O operation.
     pub(in crate::server) timeout: Duration,
 }
 
-/// Fails when the work takes too long.
+/// Runs `work` with a timeout, which is reported as an I/O error.
 pub(in crate::server) async fn within<T>(
     timeout: Duration,
     work: impl Future<Output = io::Result<T>>,
@@ -52,7 +51,7 @@ impl Remote {
         Ok(Self { stream: BufReader::new(Box::new(stream)), timeout })
     }
 
-    /// Puts TLS on a new connection.
+    /// Performs a TLS handshake on a new connection.
     pub(in crate::server) async fn secure(self, host: &str, connector: &TlsConnector) -> io::Result<Self> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = within(self.timeout, connector.connect(name, self.stream.into_inner())).await;
@@ -66,7 +65,7 @@ impl Remote {
         within(self.timeout, self.stream.flush()).await
     }
 
-    /// Waits for as long as a master sends newlines, as it does while it prepares a copy.
+    /// Skips the newlines that a master sends as keepalives while it prepares a full sync.
     pub(in crate::server) async fn skip_keepalives(&mut self) -> io::Result<()> {
         while within(self.timeout, self.stream.fill_buf()).await?.starts_with(b"\n") {
             self.stream.consume(1);
@@ -94,7 +93,7 @@ impl Remote {
         }
     }
 
-    /// Reads a reply with so many levels of arrays at most.
+    /// Reads a reply with at most `depth_max` levels of nested arrays.
     pub(in crate::server) async fn value(&mut self, depth_max: usize) -> io::Result<Value> {
         let mut decoder = ReplyDecoder::new(ReplyLimits { depth_max, ..LIMITS });
         loop {

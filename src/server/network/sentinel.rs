@@ -1,7 +1,8 @@
-//! The node that Sentinel clients are sent to, and the events that tell them of another.
+//! Chooses the node that Sentinel clients are sent to, and publishes Sentinel's events when it changes.
 //!
-//! Any node serves all keys, but all nodes must name the same one, and it must be alive. So the *master* is a Raft leader: that
-//! of the only shard, or else that of the metadata. A node in a minority names nobody, and its clients ask the next.
+//! Any node serves all keys, but all nodes must name the same one, and it must be alive. So the *master* is a Raft
+//! leader: that of the only shard, or else that of the metadata group. A node in a minority partition names no master,
+//! and its clients ask the next node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,13 +16,13 @@ use crate::server::Server;
 use crate::settings::Setting;
 use crate::types::NodeId;
 
-/// How often the master is looked at.
+/// How often the master is polled.
 const ROUND: Duration = Duration::from_millis(100);
 
-/// The master; `None` if this node is cut off from the majority of its group.
+/// Returns the master, or `None` if this node is cut off from the majority of its group.
 ///
-/// During an election it is the last one, even if that is down, as with Sentinel. ioredis gives up permanently if `+switch-master`
-/// arrives while it is still looking for a sentinel that names a master.
+/// During an election this returns the previous master even if it is down, as Sentinel does. ioredis fails permanently
+/// if `+switch-master` arrives while it is still looking for a sentinel that names a master.
 pub(in crate::server) fn master(server: &Server, node: &ClusterNode) -> Option<NodeId> {
     let state = node.state()?;
     let (leader, members) = match server.router().targets() {
@@ -29,13 +30,14 @@ pub(in crate::server) fn master(server: &Server, node: &ClusterNode) -> Option<N
         [only] => (only.known_leader(), state.shards.get(&only.id())?.replicas.clone()),
         _ => (node.metadata()?.group().leadership().borrow().leader, state.nodes.keys().copied().collect()),
     };
-    // A leader keeps its role when it loses its majority.
+    // A leader keeps its role when it loses its majority, so the majority is checked separately.
     let has_majority = 2 * members.iter().filter(|member| !node.is_down(**member)).count() > members.len();
     let last = NodeId(server.last_master.load(Relaxed));
     has_majority.then(|| leader.unwrap_or(last)).filter(|master| state.nodes.contains_key(master))
 }
 
-/// A master, with `host port` for clients without and with TLS. The addresses outlive its record.
+/// A master, with its `host port` for clients without and with TLS. The addresses are copied because they are still
+/// needed after the node's record is removed.
 #[derive(PartialEq)]
 struct Master(NodeId, [String; 2]);
 
@@ -51,7 +53,7 @@ impl Master {
     }
 }
 
-/// Tells this node's subscribers of each new master, until the process ends.
+/// Notifies this node's subscribers of each new master, until the process ends.
 pub(in crate::server) async fn watch(server: Arc<Server>) {
     let mut last: Option<Master> = None;
     loop {
@@ -68,7 +70,7 @@ pub(in crate::server) async fn watch(server: Arc<Server>) {
 fn announce(server: &Server, old: &Master, new: &Master) {
     let clients = server.clients.all();
     let with_tls: BTreeSet<u64> = clients.iter().filter(|it| server.is_tls_client(it)).map(|it| it.id).into_set();
-    // A program that subscribes to `*` and knows nothing of Sentinel does not expect these messages.
+    // A program that subscribes to `*` without using Sentinel does not expect these messages.
     let to_patterns = server.has_sentinel_clients.load(Relaxed);
     let has_failed = server.cluster.as_ref().is_some_and(|node| node.is_down(old.0));
     for name in server.settings.string(Setting::SentinelMasterName).split_whitespace() {

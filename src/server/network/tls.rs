@@ -1,6 +1,6 @@
-//! The certificates of the process, their reload, and the handshakes of `tls-port`.
+//! Loads and reloads the process's certificates, and performs the handshakes of `tls-port`.
 //!
-//! A reload changes all or nothing, for clients and for the bus. It concerns new connections only.
+//! A reload is all or nothing, for clients and for the bus together. It affects only new connections.
 
 use std::collections::HashMap;
 use std::io;
@@ -38,17 +38,17 @@ use crate::stats::problems::{Code, Problem};
 use crate::stats::process::Seldom;
 use crate::types::human;
 
-/// A certificate is reported so long before it expires.
+/// A certificate is reported this long before it expires.
 const EXPIRY_NOTICE_SECONDS: i64 = 7 * 24 * 3600;
-/// The pause between two looks at the files and at `tls-auto-reload-interval`.
+/// How often the files and `tls-auto-reload-interval` are checked.
 const RELOAD_LOOK: Duration = Duration::from_secs(1);
 
-/// The certificate of a file that expires first.
+/// The certificate in a file that expires first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry {
-    /// The end of its validity.
+    /// The end of the validity period.
     pub unix_seconds: i64,
-    /// Its serial number in hexadecimal digits.
+    /// The serial number in hexadecimal.
     pub serial: String,
 }
 
@@ -60,26 +60,26 @@ struct Loaded {
     acceptor: Option<TlsAcceptor>,
     server: Option<Expiry>,
     authority: Option<Expiry>,
-    /// That of the own certificate, without its chain.
+    /// The expiry of the server's own certificate, without its chain.
     own: Option<Expiry>,
-    /// Why peers would refuse the certificate.
+    /// Why peers would reject the certificate.
     flaw: Option<String>,
 }
 
-/// The TLS of the process. Without `tls-port` and `tls-cluster` it reads no file.
+/// The process's TLS state. Without `tls-port` and `tls-cluster`, no file is read.
 pub struct Tls {
     settings: Arc<Settings>,
     loaded: RwLock<Loaded>,
-    /// Why the files, as they are now, would not do for a restart.
+    /// Why the files currently on disk would not work after a restart.
     files_flaw: Mutex<Option<String>>,
-    /// Held during a reload, so that the last one has seen the newest settings.
+    /// Serializes reloads, so that the last one uses the newest settings.
     reloading: Mutex<()>,
     bus: Option<bus::Tls>,
     bus_has_secret: bool,
     lobby: Arc<Lobby>,
     /// Each cause has its own rate limit, so that a port scanner or a health check does not hide the others.
     logged_failures: Mutex<HashMap<Failure, Seldom>>,
-    /// Handshakes that failed, took too long or lost their place.
+    /// Handshakes that failed, timed out or were evicted by newer ones.
     pub failed_handshakes: AtomicU64,
     /// Reloads that left the old certificates in use.
     pub failed_reloads: AtomicU64,
@@ -105,28 +105,28 @@ impl Tls {
         Ok(Arc::new(tls))
     }
 
-    /// The certificates for other nodes, which a reload reaches too.
+    /// Returns the bus's TLS configuration, which reloads update too.
     pub(in crate::server) fn of_nodes(&self) -> Option<bus::Tls> {
         self.bus.clone()
     }
 
-    /// The port for clients with TLS.
+    /// Returns `tls-port`, if it is set.
     pub fn port(&self) -> Option<u16> {
         self.settings.port(Setting::TlsPort)
     }
 
-    /// Is true for the server's end of a connection with TLS.
+    /// Returns whether a connection's local address is on `tls-port`.
     pub fn serves(&self, local: SocketAddr) -> bool {
         self.port() == Some(local.port())
     }
 
-    /// The certificates that expire first, with the names that INFO and the metrics give their files.
+    /// Returns the certificates that expire first, with the names that INFO and the metrics use for their files.
     pub fn expiries(&self) -> [(&'static str, Option<Expiry>); 2] {
         let loaded = self.loaded.read();
         [("server", loaded.server.clone()), ("ca", loaded.authority.clone())]
     }
 
-    /// What is wrong with the certificate in use, or with the files from which a restart would take it.
+    /// Returns the problem, if any, with the certificate in use or with the files that a restart would load.
     pub(in crate::server) fn problem(&self) -> Option<Problem> {
         const RENEW: &str = "put a valid certificate in place, and send SIGHUP";
         let loaded = self.loaded.read();
@@ -144,7 +144,7 @@ impl Tls {
         Some(code.with(format_args!("{cause}; {RENEW}")))
     }
 
-    /// Checks the files if they have a flaw, or have changed since `seen`. Returns their versions. Blocking.
+    /// Validates the files if they were faulty or have changed since `seen`. Returns their versions. Blocks the thread.
     fn check_files(&self, seen: FileVersions) -> FileVersions {
         let versions = [Setting::TlsCertFile, Setting::TlsKeyFile, Setting::TlsCaCertFile].map(|setting| {
             self.settings.path(setting).metadata().ok().map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))
@@ -156,7 +156,7 @@ impl Tls {
         versions
     }
 
-    /// Reads the files again. A certificate that peers would refuse never replaces a good one. Blocking.
+    /// Reloads the files. A certificate that peers would reject never replaces a good one. Blocks the thread.
     pub(in crate::server) fn reload(&self) -> anyhow::Result<()> {
         let _one_at_a_time = self.reloading.lock();
         let both = self.load().and_then(|loaded| match &loaded.flaw {
@@ -176,7 +176,7 @@ impl Tls {
         Ok(())
     }
 
-    /// Reloads at SIGHUP, and every `tls-auto-reload-interval` seconds.
+    /// Reloads on SIGHUP, and every `tls-auto-reload-interval` seconds.
     pub(in crate::server) async fn reload_forever(self: Arc<Self>, mut hangup: Signal) {
         let (mut last, mut versions) = (clock::instant(), FileVersions::default());
         loop {
@@ -196,7 +196,7 @@ impl Tls {
         }
     }
 
-    /// Takes a place for a handshake at once; the future performs it.
+    /// Registers a handshake immediately, so that it counts towards the limit. The returned future performs it.
     pub(in crate::server) fn accept(
         self: Arc<Self>,
         tcp: TcpStream,
@@ -205,7 +205,7 @@ impl Tls {
         let place = self.lobby.enter(peer.ip());
         async move {
             let acceptor = self.loaded.read().acceptor.clone()?;
-            // Only the speed of the handshake depends on it.
+            // Ignore errors: this affects only the speed of the handshake.
             let _ = tcp.set_nodelay(true);
             let accepted = tokio::select! {
                 accepted = acceptor.accept(tcp) => accepted,
@@ -228,7 +228,7 @@ impl Tls {
         }
     }
 
-    /// The user that a client's certificate names, with `tls-auth-clients-user CN`.
+    /// Returns the user that a client's certificate names, with `tls-auth-clients-user CN`.
     pub fn user_of(&self, stream: &Stream) -> Option<String> {
         stream.certificate().filter(|_| self.settings.word(Setting::TlsAuthClientsUser) == "CN").and_then(common_name)
     }
@@ -281,7 +281,7 @@ fn acceptor(settings: &Settings, identity: Identity, authorities: Option<&Author
         None => WebPkiClientVerifier::no_client_auth(),
         Some(authorities) => authorities.of_clients(settings.word(Setting::TlsAuthClients) != "optional")?,
     };
-    // A resumed session would outlive the client's certificate.
+    // A resumed session could outlive the client's certificate.
     let resumes = settings.bool(Setting::TlsSessionCaching) && !verifier.offer_client_auth();
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&versions(&settings.string(Setting::TlsProtocols))?)?
@@ -318,7 +318,7 @@ fn first_expiry<'a>(certificates: impl Iterator<Item = &'a CertificateDer<'stati
     certificates.filter_map(expiry).min()
 }
 
-/// A subject with two common names has none: its authority may have checked only the other.
+/// Returns the subject's common name. Returns `None` if there are several, because the CA may have checked only one.
 fn common_name(der: &CertificateDer<'_>) -> Option<String> {
     const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
     let certificate = Certificate::from_der(der).ok()?;

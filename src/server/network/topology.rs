@@ -1,4 +1,4 @@
-//! Where a client is told to find the nodes.
+//! The node addresses that are advertised to clients.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,13 +14,13 @@ use crate::settings::Setting;
 use crate::types::{NodeId, ShardId};
 
 impl Server {
-    /// The kind of a client that has just connected.
+    /// Classifies a client that has just connected, by its port.
     pub(in crate::server) fn kind_of(&self, client: &Client) -> ClientKind {
         let (MemberPorts { plain, tls }, port) = (self.bound_member_ports(), Some(client.local.port()));
         ClientKind::new(plain == port || tls == port)
     }
 
-    /// Whether a client is connected to one of the ports for TLS.
+    /// Returns whether a client is connected to a TLS port.
     pub(in crate::server) fn is_tls_client(&self, client: &Client) -> bool {
         self.tls.serves(client.local) || self.bound_member_ports().tls == Some(client.local.port())
     }
@@ -29,14 +29,16 @@ impl Server {
         self.cluster.as_ref().map(|node| node.listings.bound()).unwrap_or_default()
     }
 
-    /// Whether a client is sent to the leaders of its keys, and asks every node about all keys.
+    /// Returns whether a client is redirected to the leaders of its keys, and queries every node for commands on all
+    /// keys.
     #[inline]
     pub(in crate::server) fn redirects(&self, session: &Session) -> bool {
         (session.kind.is_member() || self.limits.redirects.load(Relaxed)) && !session.client.restores.load(Relaxed)
     }
 
-    /// The shards for whose keys this node answers such a client: those of which it is the primary. A replica answers for its
-    /// primary's, because a client with an old slot map would take an empty reply for the truth. In ascending order.
+    /// Returns, in ascending order, the shards whose keys this node reports to a redirected client: those of which it
+    /// is the primary. A replica reports its primary's shards, because a client with a stale slot map would trust an
+    /// empty reply.
     pub(in crate::server) fn own_shards(&self) -> Vec<ShardId> {
         let Some((node, state)) = self.cluster.as_ref().and_then(|node| Some((node, node.state()?))) else {
             return Vec::new();
@@ -61,11 +63,11 @@ pub(in crate::server) enum EndpointType {
 pub(in crate::server) struct Address {
     /// The node's name in the cluster.
     pub(in crate::server) id: String,
-    /// The host of its record: an IP address, or the name by which it was added.
+    /// The host in the node's record: an IP address, or the name by which the node was added.
     pub(in crate::server) ip: String,
     /// The announced host name; may be empty.
     pub(in crate::server) hostname: String,
-    /// The port of the client's kind.
+    /// The plain or the TLS port, to match the client.
     pub(in crate::server) port: u16,
     pub(in crate::server) plain_port: Option<u16>,
     pub(in crate::server) tls_port: Option<u16>,
@@ -77,16 +79,16 @@ pub(in crate::server) struct Topology {
     pub(in crate::server) node: Arc<ClusterNode>,
     pub(in crate::server) state: Arc<ClusterState>,
     pub(in crate::server) endpoint_type: EndpointType,
-    /// Cluster clients are sent to member ports: all nodes that this one has heard from have one.
+    /// Cluster clients are sent to member ports, because every node whose listing is known has one.
     pub(in crate::server) uses_member_ports: bool,
-    /// The ports that cluster clients are sent to answer only for their own slots.
+    /// The ports that cluster clients are sent to serve only their node's own slots.
     pub(in crate::server) is_partitioned: bool,
     is_tls: bool,
     awaits_listings: bool,
 }
 
 impl Topology {
-    /// `None` outside a cluster.
+    /// Returns `None` outside a cluster.
     pub(in crate::server) fn of(server: &Server, is_tls: bool) -> Option<Self> {
         let node = Arc::clone(server.cluster.as_ref()?);
         let (state, redirects) = (node.state()?, server.limits.redirects.load(Relaxed));
@@ -105,13 +107,13 @@ impl Topology {
         Some(Self { node, state, endpoint_type, uses_member_ports, is_partitioned, is_tls, awaits_listings: is_wanted })
     }
 
-    /// Whether a running node's member port is about to be known, as just after a start.
+    /// Returns whether a running node's member port is not known yet but expected soon, as just after a start.
     pub(in crate::server) fn is_incomplete(&self) -> bool {
         let is_due = |node: &NodeId| !self.node.is_down(*node) && self.node.listings.is_awaited(*node);
         self.awaits_listings && self.state.nodes.keys().any(is_due)
     }
 
-    /// A node's address for plain and Sentinel clients.
+    /// Returns a node's address for plain and Sentinel clients.
     pub(in crate::server) fn main_address(&self, node: NodeId) -> Option<Address> {
         let record = self.state.record_for(node, self.is_tls)?;
         let tls_port = self.state.client_port(node, true);
@@ -126,7 +128,7 @@ impl Topology {
         })
     }
 
-    /// A node's address for cluster clients.
+    /// Returns a node's address for cluster clients.
     pub(in crate::server) fn address(&self, node: NodeId) -> Option<Address> {
         let main = self.main_address(node)?;
         let ports = self.node.listings.member_ports(node).filter(|_| self.uses_member_ports).unwrap_or_default();
@@ -136,19 +138,19 @@ impl Topology {
         })
     }
 
-    /// The host to connect to. A node without a host name has its address in that place.
+    /// Returns the host to connect to. Falls back to the IP address for a node without a host name.
     pub(in crate::server) fn host<'a>(&self, address: &'a Address) -> &'a str {
         let is_named = self.endpoint_type == EndpointType::Hostname && !address.hostname.is_empty();
         if is_named { &address.hostname } else { &address.ip }
     }
 
-    /// The same for a cluster client; `None` tells it to keep the host that it has used.
+    /// Like `host`, for a cluster client. `None` tells the client to keep using its current host.
     pub(in crate::server) fn endpoint<'a>(&self, address: &'a Address) -> Option<&'a str> {
         (self.endpoint_type != EndpointType::Unknown).then(|| self.host(address))
     }
 }
 
-/// A node that has only one kind of port is listed with that.
+/// Returns the plain or TLS member port. A node that has only one kind of port is listed with that one.
 fn member_port(state: &ClusterState, node: NodeId, ports: MemberPorts, is_tls: bool) -> Option<u16> {
     ports.get(is_tls).or_else(|| ports.get(!is_tls).filter(|_| state.client_port(node, is_tls).is_none()))
 }

@@ -15,7 +15,6 @@ use crate::settings::{Setting, Settings};
 /// The longest path that fits into a socket address.
 const PATH_MAX_BYTES: usize = 107;
 
-/// Why there is no socket.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::server) enum SocketError {
     #[error("the path is longer than {PATH_MAX_BYTES} bytes")]
@@ -32,13 +31,13 @@ pub(in crate::server) enum SocketError {
     Io(#[from] io::Error),
 }
 
-/// The path of the socket, if there is to be one.
+/// Returns the path of the socket, if one is configured.
 pub(in crate::server) fn path(settings: &Settings) -> Option<PathBuf> {
     let name = settings.string(Setting::Unixsocket);
     (!name.is_empty()).then(|| settings.dir().join(&*name))
 }
 
-/// Checks the socket's settings without creating anything. Returns the id of its group, if one is set.
+/// Checks the socket's settings without creating anything. Returns the ID of its group, if one is set.
 pub(in crate::server) fn check(settings: &Settings) -> Result<Option<u32>, SocketError> {
     if settings.string(Setting::Unixsocket).len() > PATH_MAX_BYTES {
         return Err(SocketError::TooLong);
@@ -48,7 +47,7 @@ pub(in crate::server) fn check(settings: &Settings) -> Result<Option<u32>, Socke
     (!name.is_empty()).then(id).transpose()
 }
 
-/// The socket's directory, if it does not exist and a start would not create it.
+/// Returns the socket's directory if it does not exist and would not be created at startup.
 pub(in crate::server) fn missing_directory(settings: &Settings) -> Option<PathBuf> {
     let path = path(settings)?;
     path.parent().filter(|parent| !parent.is_dir() && !settings.dir().starts_with(parent)).map(Path::to_owned)
@@ -70,8 +69,8 @@ pub(in crate::server) fn listen(settings: &Settings, path: &Path, backlog: u32) 
     Ok(socket.listen(backlog)?)
 }
 
-/// A path to the same file that fits into a socket address, with the directory that must stay open while it is used. A short
-/// relative path can become too long when it is joined to `dir`.
+/// Returns a path to the same file that fits into a socket address, and the directory that must stay open while the
+/// path is used. A short relative path can become too long when it is joined to `dir`.
 fn short_path(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
     match path.parent().zip(path.file_name()) {
         Some((parent, name)) if path.as_os_str().len() > PATH_MAX_BYTES => {
@@ -82,7 +81,7 @@ fn short_path(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
     }
 }
 
-/// Removes the socket of a process that was killed. Any other file stays.
+/// Removes a socket that a killed process has left behind. Never removes any other file.
 fn remove_stale(path: &Path) -> Result<(), SocketError> {
     match path.symlink_metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -94,7 +93,7 @@ fn remove_stale(path: &Path) -> Result<(), SocketError> {
     probe.set_nonblocking(true)?;
     match probe.connect(&SockAddr::unix(path)?) {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(fs::remove_file(path)?),
-        // `WouldBlock` is a listener whose backlog is full.
+        // `WouldBlock` means a live listener whose backlog is full.
         Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error.into()),
         _ => Err(SocketError::InUse),
     }
@@ -107,7 +106,7 @@ mod groups {
     use std::ffi::CString;
     use std::mem::MaybeUninit;
 
-    /// Room for a group's entry, which lists its members.
+    /// Buffer size for a group's entry, which lists its members.
     const ENTRY_MAX_BYTES: usize = 1 << 20;
 
     pub(in crate::server) fn id(name: &str) -> Option<u32> {

@@ -1,4 +1,4 @@
-//! Sends a trial's calls to other nodes in batches, while the run goes on with predicted outcomes.
+//! Sends a trial's calls to other nodes in batches, while the run continues with predicted outcomes.
 
 use super::{Access, Stop};
 use crate::cluster::participants::Replica;
@@ -9,7 +9,7 @@ use crate::shard::locks::{Action, Outcome};
 use crate::types::ShardId;
 
 impl Access {
-    /// Whether a shard's part of the trial runs on another node, and its calls are sent in batches.
+    /// Returns whether a shard's part of the trial runs on another node, and its calls are sent in batches.
     fn is_deferred(&self, shard: ShardId) -> bool {
         let trial = self.trial.as_ref().filter(|trial| trial.has_many_calls && self.hints.predictions.is_on());
         trial.is_some_and(|trial| match trial.replicas.get(&shard) {
@@ -41,7 +41,7 @@ impl Access {
             }
         }
         let predictions = &mut self.hints.predictions;
-        // A mirror must see every action, also those that wait for their outcomes.
+        // A mirror must see every action, including those that wait for their outcomes.
         let mirrored = Vec::from_iter(remote.iter().map(|it| self.mirrors.run(&it.2, self.client.protocol())));
         let predicted: Option<Vec<Outcome>> = (remote.iter_mut().zip(mirrored))
             .map(|(call, mirrored)| may_predict.then(|| predictions.predict(&mut call.1, mirrored))?)
@@ -59,7 +59,7 @@ impl Access {
         Ok(outcomes)
     }
 
-    /// Sends the calls whose outcomes were predicted. The predictions then know whether the run is void.
+    /// Sends the calls whose outcomes were predicted, and voids the run if a prediction was wrong.
     pub(in crate::server::cross_shard) async fn check_predictions(&mut self) -> Result<(), Stop> {
         if !self.hints.predictions.has_unsent() || self.failure.is_some() {
             return Ok(());
@@ -90,7 +90,7 @@ impl Access {
         }
     }
 
-    /// Copies the key of an action if its replies are hard to guess.
+    /// Mirrors the key of an action if its replies have often been mispredicted.
     async fn mirror(&mut self, shard: ShardId, action: &Action) -> Result<(), Stop> {
         let Some(wrong_calls) = self.hints.predictions.wants_mirror(action) else { return Ok(()) };
         let Some(command) = simple_command(action).filter(|it| self.mirrors.lack(it.db, it.args[1])) else {
@@ -110,7 +110,7 @@ impl Access {
         Ok(())
     }
 
-    /// Runs an action that only serves predictions, behind the calls that are not sent yet.
+    /// Runs an action that is needed only for predictions, after the calls that are not sent yet.
     async fn ask(&mut self, shard: ShardId, action: Action) -> Result<Outcome, Stop> {
         let tag = self.hints.predictions.tag(&action);
         self.hints.predictions.defer(shard, action, tag, None);

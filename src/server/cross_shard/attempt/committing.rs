@@ -22,34 +22,35 @@ use crate::shard::locks::{
 use crate::types::{ShardId, Slot, UnixMs};
 use crate::{runtime, shard};
 
-/// How long a leader is searched for to settle a lost vote, and then to commit, however late the request is. It covers an election.
+/// The minimum time to search for a leader to settle a lost vote, and again to commit, even past the deadline. Covers
+/// an election.
 const FINISH_MIN: Duration = Duration::from_secs(5);
-/// How long a `Prepare` waits in line for its slots.
+/// How long a `Prepare` waits for locked slots.
 const PREPARE_WAIT_MAX: Duration = Duration::from_millis(20);
-/// How long a `Commit` that nobody waits for may wait for another entry of its shard.
+/// How long a `Commit` that no request waits for may be delayed to share its shard's next entry.
 const COMMIT_DELAY_MS: u64 = 5;
 
-/// What a transaction is to do.
+/// The effects that a transaction is to commit.
 #[derive(Default)]
 pub(in crate::server::cross_shard) struct Proposal {
     pub(in crate::server::cross_shard) operations: VecMap<ShardId, Vec<Operation>>,
     pub(in crate::server::cross_shard) events: VecMap<ShardId, Vec<Event>>,
     /// PUBLISH and SPUBLISH commands.
     pub(in crate::server::cross_shard) messages: Vec<shard::Step>,
-    /// The slots that `Prepare` has to take on shards without locks.
+    /// The slots that `Prepare` has to lock on shards where the attempt holds no locks yet.
     pub(in crate::server::cross_shard) slots: VecMap<ShardId, Vec<Slot>>,
     pub(in crate::server::cross_shard) client: Client,
-    /// Whether there was no trial.
+    /// There was no trial, so the shards produce the replies.
     pub(in crate::server::cross_shard) answers: bool,
-    /// Whether the clients' replies depend on those of the shards.
+    /// The clients' replies depend on those of the shards.
     pub(in crate::server::cross_shard) needs_replies: bool,
     pub(in crate::server::cross_shard) is_admitted: bool,
-    /// Whether blocked clients that are about to pop from its keys come first.
+    /// Blocked clients that are about to pop from the transaction's keys go first.
     pub(in crate::server::cross_shard) yields: bool,
 }
 
 impl Proposal {
-    /// The time that large work gets in addition, to be sent, logged and executed.
+    /// Returns the additional time allowed for sending, logging and executing a large transaction.
     fn extra_time(&self) -> Duration {
         const BYTES_PER_SECOND: usize = 1 << 20;
         const OPERATION_BYTES: usize = 64;
@@ -58,19 +59,19 @@ impl Proposal {
     }
 }
 
-/// What the shards have said to `Prepare` and `Settle`.
+/// The shards' responses to `Prepare` and `Settle`.
 #[derive(Default)]
 struct Votes {
     answers: VecMap<ShardId, Option<Answer>>,
     /// Why a shard has refused.
     failure: Option<Failure>,
-    /// The replies of the only shard, if it has committed in the same entry.
+    /// The replies of the only shard, if it prepared and committed in one entry.
     committed: Option<Vec<Vec<u8>>>,
 }
 
 impl Attempt {
-    /// Makes a proposal take effect, and returns the replies that have arrived. Without operations it only confirms that the locks
-    /// were held. Call [`finish`](Self::finish) once the clients are answered.
+    /// Commits a proposal, and returns the replies received. Without operations, only confirms that the locks were
+    /// held. Call [`finish`](Self::finish) after replying to the clients.
     pub(in crate::server::cross_shard) async fn commit(
         &mut self,
         mut proposal: Proposal,
@@ -129,7 +130,8 @@ impl Attempt {
         Ok(replies)
     }
 
-    /// The keys to invalidate ahead of the messages; `None` for all. The shards do that only when they execute the writes.
+    /// Returns the keys to invalidate before the messages are published; `None` for all. The shards invalidate only
+    /// later, when they execute the writes.
     fn cached_keys(&self, proposal: &Proposal) -> Option<Vec<Vec<u8>>> {
         let (server, mut keys) = (&self.routes.server, Vec::new());
         if !proposal.messages.is_empty() && server.pubsub.tracking.is_wanted() {
@@ -140,11 +142,13 @@ impl Attempt {
         Some(keys)
     }
 
-    /// Has the shards execute a transaction that was answered early. Unless it `is_awaited`, that shares their next entries.
+    /// Sends the `Commit` calls of a transaction that has replied early. Unless it `is_awaited`, they may wait to share
+    /// the shards' next entries.
     pub(in crate::server::cross_shard) async fn finish(mut self, is_awaited: bool) {
         let Some((mut calls, permit)) = self.deferred.take() else { return };
         for (shard, call) in &mut calls {
-            // Only a leader in this process can be told that a request has begun to wait in the groups.
+            // Delay only at a leader in this process: no other can be notified when a request starts to wait in the
+            // groups.
             if !is_awaited && self.routes.participants().local(*shard).is_some_and(|replica| replica.is_leader()) {
                 call.wait_ms = COMMIT_DELAY_MS;
             }
@@ -156,7 +160,8 @@ impl Attempt {
         }
     }
 
-    /// Messages arrive before the slots are free, so those of the next transaction on them come later.
+    /// Publishes the messages before the slots are unlocked, so that they precede those of the next transaction on
+    /// these slots.
     async fn publish(&self, messages: &[shard::Step]) {
         let server = &self.routes.server;
         for shard::Step { spec, args, .. } in messages {
@@ -169,7 +174,8 @@ impl Attempt {
 
     async fn send_commits(&self, calls: Vec<(ShardId, Steps)>) -> ShardReplies {
         let calls = calls.into_iter().map(|(shard, call)| (shard, Call::Steps(call))).collect();
-        // A shard that does not answer keeps its slots locked until it has committed, so the client may hear of the commit.
+        // A shard that does not respond keeps its slots locked until it has committed, so it is safe to report the
+        // commit anyway.
         let patience = patient(self.finish_by());
         let responses = self.routes.call_all(calls, patience, Some(FailPoint::DriverFirstCommitted)).await;
         if may_forget(responses.iter().map(|(_, response)| first_answer(response))) {
@@ -274,7 +280,7 @@ impl Attempt {
         votes
     }
 
-    /// Asks the shards whose votes were lost until the transaction is decided. Answers its time if it commits.
+    /// Asks the shards whose votes were lost until the transaction is decided. Returns its time if it commits.
     async fn await_decision(&mut self, shards: &[(ShardId, Basis)], mut votes: Votes) -> Result<UnixMs, Failure> {
         let (deadline, mut has_asked) = (self.finish_by(), false);
         loop {
@@ -284,13 +290,15 @@ impl Attempt {
                 Decision::Retry => return Err(votes.failure.unwrap_or(Failure::Void)),
                 Decision::Unknown => return Err(Failure::Unknown),
                 Decision::AskAgain if clock::instant() >= deadline => {
-                    // All may have prepared. Only the leaders can finish it now.
+                    // All shards may have prepared, so the driver must not abort. Only the leaders can finish the
+                    // transaction now.
                     self.abortable.clear();
                     return Err(Failure::Unknown);
                 }
                 Decision::AskAgain => {}
             }
-            // A shard may be lost. Requests for these slots must not mistake the wait for progress.
+            // A shard may be lost. Stop renewing, so that requests for these slots do not mistake the wait for
+            // progress.
             self.renewing.stop();
             if std::mem::replace(&mut has_asked, true) {
                 tokio::time::sleep(FORWARD_RETRY).await;
@@ -314,7 +322,7 @@ impl Attempt {
         self.routes.server.counters.cross_shard.commits.fetch_add(1, Relaxed);
     }
 
-    /// Tells the shards that all have committed, without holding up the clients.
+    /// Sends `Forget` in the background, after all shards have committed.
     fn forget(&self, shards: impl IntoIterator<Item = ShardId>) {
         FailPoint::DriverAllCommitted.reach();
         let (id, mut calls) = (self.id, Vec::new());
@@ -331,7 +339,7 @@ impl Attempt {
         }
     }
 
-    /// Drops all locks, and fails unless each was held until now.
+    /// Releases all locks, and fails unless each was held until now.
     async fn release(&mut self, proposal: &mut Proposal) -> Result<(), Failure> {
         let (id, time, mut calls) = (self.id, self.time().unwrap_or_default(), Vec::new());
         for (shard, held) in std::mem::take(&mut self.held) {

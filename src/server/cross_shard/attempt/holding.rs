@@ -1,4 +1,4 @@
-//! Locks whole shards, so that images of them contain no part of a transaction without the rest.
+//! Locks whole shards, so that images of them never contain only part of a transaction.
 
 use std::sync::Arc;
 
@@ -11,11 +11,11 @@ use crate::server::cross_shard::routes::{Rounds, Routes};
 use crate::shard::Shard;
 use crate::types::{ShardId, Slot, SlotSet};
 
-/// The locks on all slots of some shards, or none if they need none.
+/// The locks on all slots of some shards, or `None` if no locks are needed.
 pub(in crate::server) struct Hold(Option<Attempt>);
 
 impl Hold {
-    /// Returns whether the locks were held until now.
+    /// Releases the locks, and returns whether they were held until now.
     pub(in crate::server) async fn release(self) -> bool {
         let Some(mut attempt) = self.0 else { return true };
         let was_held = attempt.commit(Proposal::default()).await.is_ok();
@@ -25,7 +25,7 @@ impl Hold {
 }
 
 impl Server {
-    /// Locks some shards, and waits until their replicas here have applied the locks. `None` if that fails.
+    /// Locks some shards, and waits until their local replicas have applied the locks. Returns `None` on failure.
     pub(in crate::server) async fn hold_shards(
         self: &Arc<Self>,
         ids: &[ShardId],
@@ -39,7 +39,7 @@ impl Server {
         self.hold_slots(slots, replicas).await
     }
 
-    /// The same for some slots.
+    /// Like `hold_shards`, for a set of slots.
     pub(in crate::server) async fn hold_slots(
         self: &Arc<Self>,
         slots: Vec<Slot>,

@@ -12,17 +12,17 @@ use crate::shard::WatchId;
 use crate::shard::locks::{Answer, Call, Response, Step, Steps, WatchedKeys};
 use crate::types::{ShardId, Slot, UnixMs};
 
-/// Calls that are made at once.
+/// Lock and release calls that are made concurrently.
 #[derive(Debug, PartialEq, Eq)]
 struct Round {
     lock: Vec<ShardId>,
     release: Vec<ShardId>,
-    /// Whether the `Lock`, of which there is one only, waits for its turn.
+    /// The round has a single `Lock`, which waits if its slots are busy.
     waits: bool,
 }
 
 impl Round {
-    /// `missing` and `held` are in ascending order. `busy` is the lowest shard that was busy in the round before.
+    /// `missing` and `held` are in ascending order. `busy` is the lowest shard that was busy in the previous round.
     fn next(missing: Vec<ShardId>, held: &[ShardId], busy: Option<ShardId>) -> Self {
         if let Some(busy) = busy {
             let release = held.iter().copied().filter(|&shard| shard > busy).collect();
@@ -34,7 +34,8 @@ impl Round {
 }
 
 impl Attempt {
-    /// Locks the slots of the shards on which it holds nothing yet. Nothing may have been read: locks are dropped and taken again.
+    /// Locks the wanted slots on the shards where the attempt holds no locks yet. Call this before any read, because it
+    /// may release locks and take them again.
     pub(in crate::server::cross_shard) async fn lock(
         &mut self,
         wanted: &VecMap<ShardId, Vec<Slot>>,
@@ -57,7 +58,7 @@ impl Attempt {
         }
     }
 
-    /// Adds slots that it does not hold. It cannot wait for them, because it keeps all its locks.
+    /// Locks additional slots. Does not wait for them, because the attempt keeps all its locks and could deadlock.
     pub(in crate::server::cross_shard) async fn extend(&mut self, slots: Vec<Slot>) -> Result<(), Failure> {
         let wanted = self.routes.divide(slots);
         let round = Round { lock: wanted.keys().copied().collect(), release: Vec::new(), waits: false };
@@ -73,7 +74,7 @@ impl Attempt {
         let (id, mut calls) = (self.id, Vec::new());
         for &shard in &round.release {
             self.held.remove(&shard);
-            // Not `Abort`: a late copy of it could remove this id after its `Prepare`.
+            // Not `Abort`: a delayed `Abort` could remove this transaction after its `Prepare`.
             calls.push((shard, Call::from(Step::Release { id, time: UnixMs::default(), slots: Vec::new() })));
         }
         let wait_ms =
@@ -132,7 +133,7 @@ impl Attempt {
         failure.map_or(Ok(busy), Err)
     }
 
-    /// For each member the keys that it watches, or `None` if one has changed. Their slots must be locked.
+    /// Returns each member's watched keys, or `None` if one of them has changed. Their slots must be locked.
     pub(in crate::server::cross_shard) async fn check_watches(
         &self,
         members: &[Member],

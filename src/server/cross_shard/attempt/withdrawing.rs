@@ -1,6 +1,6 @@
 //! Frees the slots of plain pipelines when one of their shards does not vote.
 //!
-//! One withdrawn vote rules the commit out. A shard that is cut off may still execute its part alone, so that part is repeated
+//! One withdrawn vote rules out a commit. A partitioned shard may still execute its part alone, so that part is retried
 //! only after the shard has confirmed its abort.
 
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use crate::server::cross_shard::stalls::{self, Stall};
 use crate::shard::locks::{Answer, Basis, Call, Step};
 use crate::types::ShardId;
 
-/// The first answer to `Withdraw` usually decides.
+/// Short, because the first response to `Withdraw` usually decides the transaction.
 const WITHDRAW_LAG_MAX: Duration = Duration::from_millis(20);
 
 impl Attempt {
-    /// Takes back the votes of some shards where that is possible, and answers their final votes.
+    /// Withdraws the votes of some shards where possible, and returns their final votes.
     pub(super) async fn withdraw(
         &mut self,
         shards: &[(ShardId, Basis)],
@@ -32,7 +32,7 @@ impl Attempt {
         votes
     }
 
-    /// Aborts the parts that shards could execute alone. Returns those that are not confirmed within `wait_max`.
+    /// Aborts the parts that shards could execute alone. Returns the aborts that are not confirmed within `wait_max`.
     pub(in crate::server::cross_shard) async fn abort_parts(&mut self, wait_max: Duration) -> VecMap<ShardId, Stall> {
         let mut aborts = VecMap::new();
         for (shard, basis) in std::mem::take(&mut self.marked) {

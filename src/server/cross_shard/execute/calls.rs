@@ -1,4 +1,4 @@
-//! The commands of scripts, kept until it is known that their run counts.
+//! Records the commands that scripts call, until their run is known to be valid.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -21,12 +21,13 @@ enum Call {
     Error(String),
 }
 
-/// What the scripts of a run have to tell the statistics and MONITOR.
+/// The calls of a run's scripts, for the statistics and MONITOR.
 #[derive(Default)]
 pub(in crate::server::cross_shard) struct Calls(Vec<Call>);
 
 impl Calls {
-    /// Keeps an event. `nanos` is the time of the last command. ACL LOG hears of a denial at once, whatever becomes of the run.
+    /// Records an event. `nanos` is the duration of the last command. A denial goes to ACL LOG at once, even if the run
+    /// turns out void.
     pub(super) fn note(&mut self, server: &Server, event: Event<'_>, nanos: u64) {
         match event {
             Event::Executed(spec, db, args, has_failed) => {
@@ -46,7 +47,7 @@ impl Calls {
         }
     }
 
-    /// Counts and shows the commands.
+    /// Reports the recorded commands to the statistics and MONITOR.
     pub(in crate::server::cross_shard) fn report(&self, server: &Server) {
         let counters = &server.counters;
         for call in &self.0 {

@@ -1,6 +1,7 @@
-//! Commands on whole databases, in a run that holds all slots. They see the run's uncommitted writes.
+//! Commands on whole databases, in a run that has locked all slots. They see the run's uncommitted writes.
 //!
-//! A cursor is a position, which depends only on a key's name. So every shard and the plain SCAN can resume from it.
+//! A cursor is a position, which depends only on a key's name. So every shard, and a SCAN outside a transaction, can
+//! resume from it.
 
 use super::parts::{Part, checked, kind_of};
 use super::read_ahead::{ReadAhead, Walked};
@@ -29,7 +30,7 @@ const RANDOM_STEP_KEYS: usize = 32;
 fn position_of(place: Place) -> Position {
     match place {
         Place::Position(position) => position,
-        // The order within a slot is the engine's own, so the slot starts over.
+        // The order within a slot is specific to the engine, so restart the slot.
         Place::Hash(_) => position_of(Place::before(place.slot())),
     }
 }
@@ -54,12 +55,12 @@ impl TrialExecutor {
             return Ok(encoded(protocol, |reply| reply.error("ERR SWAPDB is not allowed in cluster mode")));
         }
         let without_keys = self.reply_without_keys(command)?;
-        // An empty store has no ordered engine.
+        // Key range commands always fail on the empty store, which has no ordered engine.
         if is_error(&without_keys) && !spec.is_key_range() {
             return Ok(without_keys);
         }
         self.check_deadline()?;
-        // Few runs need the overlay, which doubles the cost of a write.
+        // The overlay doubles the cost of a write and few runs need it, so it is enabled on demand, by a rerun.
         let lacks_overlay =
             !self.results.writes.is_empty() && !std::mem::replace(&mut self.access.hints.needs_overlay, true);
         self.access.need_all_slots()?;
@@ -104,14 +105,14 @@ impl TrialExecutor {
         Ok(reply)
     }
 
-    /// Has every shard try a flush or a swap, and prepares it as it is.
+    /// Tries a flush or a swap on every shard, and prepares the command unchanged.
     async fn replace_databases(&mut self, (_, db, args): Command<'_>, what: &Replacement) -> Result<Vec<u8>, Stop> {
-        // Also a redirected client flushes all shards.
+        // Even a redirected client flushes all shards.
         let declared = self.declared.take();
         let mut replies = self.ask_all(db, args).await?;
         self.declared = declared;
         if !replies.iter().all(|reply| is_error(reply)) {
-            // While keyspaces change, only some shards may refuse a swap.
+            // While keyspaces are changing, a swap may be rejected by only some shards.
             replies.iter().try_for_each(|reply| checked(reply).map(drop))?;
             let operation = Operation::Command { db, args: args.iter().map(|arg| arg.to_vec()).collect() };
             self.results.writes.extend(self.access.shards().into_iter().map(|(_, slot)| (slot, operation.clone())));
@@ -132,7 +133,7 @@ impl TrialExecutor {
         Ok(())
     }
 
-    /// The replies of all shards to a command without keys, in the same order every time.
+    /// Returns the replies of all shards to a command without keys, always in the same order.
     async fn ask_all(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Stop> {
         let mut shards = self.access.shards();
         if self.declared.is_some() {
@@ -162,7 +163,7 @@ impl TrialExecutor {
 
     async fn scan(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
         let Step { from, count, .. } = Step::parse(args).map_err(|error| Stop::Failed(error.to_string()))?;
-        // On a single shard, the plain SCAN also has the hash engine's cursors.
+        // On a single shard, a SCAN outside a transaction may also have returned a hash engine cursor.
         let cursor = parse_u64(args[1]).filter(|&it| Place::of(it).is_none() && slot_of_cursor(it).is_none());
         let cursor = cursor.filter(|_| !self.server.may_migrate_slots());
         let from = from.map(|from| cursor.map_or(from, |it| Place::Hash(ScanCursor(it))));
@@ -177,7 +178,7 @@ impl TrialExecutor {
         }))
     }
 
-    /// One step through the stored keys, with the options of SCAN.
+    /// Runs one SCAN step over the stored keys, without the overlay.
     async fn walk_stored(&mut self, db: Db, from: Position, wanted: usize, options: &[&[u8]]) -> Result<Walked, Stop> {
         let ScanOptions { pattern_text, kind, .. } = ScanOptions::after_cursor(options).map_err(failed)?;
         let filter = (db, [pattern_text, kind].map(|text| text.map(<[u8]>::to_vec)));
@@ -202,7 +203,8 @@ impl TrialExecutor {
         Ok(self.read_ahead.insert(ahead).step(from, wanted))
     }
 
-    /// One step that includes the run's writes. The stores and the overlay yield about `count` keys each, up to the earliest cursor.
+    /// Runs one SCAN step that includes the run's writes. The stores and the overlay yield about `count` keys each, up
+    /// to the earliest cursor.
     async fn walk(&mut self, db: Db, from: Position, count: usize, options: &[&[u8]]) -> Result<Walked, Stop> {
         let (mut keys, stop) = self.walk_stored(db, from, count, options).await?;
         self.update_overlay(from, stop).await?;
@@ -228,7 +230,7 @@ impl TrialExecutor {
     async fn random_key(&mut self, db: Db) -> Result<Option<Vec<u8>>, Stop> {
         let mut rng = Rng::new(self.seeds.next_u64());
         if self.overlay.gain(db).is_none() {
-            // A shard is chosen by its share of the keys.
+            // Choose a shard with a probability proportional to its key count.
             let counts = self.key_counts(db).await?;
             let replies = self.ask_all(db, &[b"RANDOMKEY"]).await?;
             let (mut chosen, mut total) = (None, 0);
@@ -258,7 +260,7 @@ impl TrialExecutor {
         Ok(None)
     }
 
-    /// Below level 6: removes the keys of a database one by one.
+    /// Removes the keys of a database one by one. Used below feature level 6.
     async fn flush(&mut self, db: Db) -> Result<(), Stop> {
         let mut next = Some(0);
         while let Some(from) = next {

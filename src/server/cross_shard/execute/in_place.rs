@@ -1,7 +1,9 @@
-//! A union or difference that replaces its own large source, as in `SUNIONSTORE all all new`, writes only what changes.
+//! Executes a union or difference that replaces its own large source, as in `SUNIONSTORE all all new`, by writing only
+//! the changes.
 //!
-//! The handler runs on a stand-in with the members that the small sources name, and with fillers for all others. If it leaves
-//! the fillers alone, it would leave those others alone too. Nothing is predicted: each step depends on the one before it.
+//! The handler runs on a stand-in for the destination. The stand-in has the members that also occur in the small
+//! sources, and *fillers* in place of all others. If the handler leaves the fillers unchanged, it would leave those
+//! other members unchanged too. Nothing is predicted, because each step depends on the previous one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +19,12 @@ use crate::storage::{Kind, Object};
 use crate::types::Db;
 use crate::types::number::format_f64;
 
-/// Copying such a destination costs less than the further round trips.
+/// Copying a destination up to this size is cheaper than the extra round trips.
 const COPIED_MAX_MEMBERS: usize = 512;
 const COPIED_MAX_BYTES: usize = 32 << 10;
-/// A destination that is so many times as large as the other sources costs more to copy than to edit.
+/// A destination this many times as large as the other sources costs more to copy than to edit.
 const DESTINATION_RATIO_MIN: usize = 4;
-/// The most arguments of one look-up or write. It is even, for ZADD.
+/// Maximum number of arguments in one lookup or write. Must be even, for ZADD.
 const PART_MAX_ARGS: usize = 1024;
 
 /// Members with their scores, which are 1 in a set.
@@ -32,14 +34,14 @@ fn members_of(value: &Value) -> Result<Members, Stop> {
     match Object::decode(&value.object).map_err(failed)? {
         Object::Set(members) => Ok(members.into_iter().map(|member| (member, 1.0)).collect()),
         Object::Zset(members) => Ok(members.into_iter().collect()),
-        // Without locks, the key may have changed its kind.
+        // Without locks, the key may have changed its type.
         _ => Err(Stop::Retry),
     }
 }
 
-/// The writes that turn some members of a key into others, and remove its expiry.
+/// Returns the writes that change a key's members from `before` to `after`, and remove its TTL.
 fn edits(db: Db, key: &[u8], kind: Kind, before: &Members, after: &Members) -> Vec<Part> {
-    // A member with a new score is removed first, because ZADD does not tell -0 from 0.
+    // A member with a new score is removed first, because ZADD does not distinguish -0 from 0.
     let differs =
         |member: &Vec<u8>| before.get(member).map(|it| it.to_bits()) != after.get(member).map(|it| it.to_bits());
     let removed = Vec::from_iter(before.keys().filter(|member| differs(member)).cloned());
@@ -48,7 +50,8 @@ fn edits(db: Db, key: &[u8], kind: Kind, before: &Members, after: &Members) -> V
         added.extend((kind == Kind::Zset).then(|| format_f64(score).as_bytes().to_vec()));
         added.push(member.clone());
     }
-    // EXPIRE and PERSIST count as a change for WATCH and client tracking, as the command does even if no member changes.
+    // EXPIRE and PERSIST count as a change for WATCH and client tracking, as the original command does even if no
+    // member changes.
     let mut parts = vec![Part::write(db, &[b"EXPIRE", key, b"1000000000"]), Part::write(db, &[b"PERSIST", key])];
     let names: [&[u8]; 2] = if kind == Kind::Set { [b"SREM", b"SADD"] } else { [b"ZREM", b"ZADD"] };
     for (name, args) in names.into_iter().zip([removed, added]) {
@@ -78,8 +81,8 @@ impl TrialExecutor {
         for (members, reply) in named.chunks(PART_MAX_ARGS).zip(replies) {
             before.extend(found(members, &reply)?);
         }
-        // Fillers keep the destination the largest source, which decides the rounding of sums. Two different scores reveal a weight or COUNT.
-        // Their length rules out the compact encoding, which has no -0.
+        // The fillers keep the destination the largest source, which determines the rounding of sums. Their two
+        // different scores reveal a weight or COUNT. Their length rules out the compact encoding, which has no -0.
         let seed = self.seeds.next_u64();
         let filler = |number| {
             (format!("{seed:064x} {number}").into_bytes(), if kind == Kind::Zset && number == 0 { 2.0 } else { 1.0 })
@@ -104,7 +107,7 @@ impl TrialExecutor {
         Ok(Some(format!(":{}\r\n", (count + after.len()).saturating_sub(before.len())).into_bytes()))
     }
 
-    /// If the destination is by far the largest source: its size, its kind and the other sources.
+    /// If the destination is by far the largest source, returns its size, its type and the other sources.
     async fn large_destination<'c>(
         &mut self,
         command @ (spec, db, args): Command<'c>,

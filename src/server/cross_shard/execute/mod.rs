@@ -51,9 +51,8 @@ use read_ahead::ReadAhead;
 
 const REPLY_TOO_LONG: &str = "ERR the reply is longer than client-output-buffer-limit allows; nothing was written";
 
-/// A key with its database.
 type Key = (Db, Vec<u8>);
-/// A command with its database and its arguments, the name first.
+/// A command with its database and arguments, including its name.
 type Command<'c> = (&'static CommandSpec, Db, &'c [&'c [u8]]);
 
 /// The effects of a run, which the commit applies.
@@ -65,15 +64,16 @@ pub(super) struct Results {
     pub events: Vec<(Slot, Event)>,
     /// The PUBLISH and SPUBLISH commands.
     pub messages: Vec<Step>,
-    /// Redis would refuse one of the writes above `maxmemory`.
+    /// Redis would reject one of the writes above `maxmemory`.
     pub needs_memory: bool,
     /// A script of the last request has flushed the database of the search indexes.
     pub drops_indexes: bool,
-    /// When the replies of TIME have passed, so that the next script on these keys gets a later one.
+    /// The commit waits until the times that TIME has returned are in the past, so that the next script on these keys
+    /// gets a later time.
     pub not_before: Option<Instant>,
     /// The commands of scripts, for the statistics and MONITOR.
     pub calls: Calls,
-    /// The requests that use a key after another's push.
+    /// The requests that use a key after another request's push.
     pub overtaking: Overtaking,
 }
 
@@ -93,7 +93,8 @@ pub(super) struct TrialExecutor {
     results: Results,
     /// The watched keys that have not changed.
     unchanged: BTreeSet<Key>,
-    /// If the current client is redirected, the slots that it has declared. The only other slots that it sees are the ones that this node leads.
+    /// The declared slots, if the current client is redirected. Besides these it can use only the slots that this node
+    /// leads.
     declared: Option<Vec<Slot>>,
     /// Whether a slot may migrate for the current request, to rename a large key.
     may_migrate: bool,
@@ -101,13 +102,15 @@ pub(super) struct TrialExecutor {
     watched: Vec<Slot>,
     /// Whether the run has flushed or swapped a database as a whole.
     pub(super) has_replaced_databases: bool,
-    /// Replacements and removals that the shards have not tried. Each goes ahead of the next action on its key.
+    /// Replacements and removals that have not been sent to the shards yet. Each is sent before the next action on its
+    /// key.
     noted: BTreeMap<Key, Action>,
-    /// The size of each replaced value. These are not predicted: a loop that adds to one would need a run for each iteration.
+    /// The size of each replaced value. Fetches of these are not predicted: a loop that adds to one would need a run
+    /// for each iteration.
     replaced: BTreeMap<Key, usize>,
     overlay: Overlay,
     read_ahead: Option<ReadAhead>,
-    /// For each version of an index that was searched, the number of writes before that, and their documents.
+    /// For each version of a searched index: the number of writes before the search, and the documents of those writes.
     uncommitted: BTreeMap<(u64, usize), (usize, Uncommitted)>,
     fetched_bytes: u64,
     written_bytes: u64,
@@ -140,7 +143,8 @@ impl TrialExecutor {
         }
     }
 
-    /// Executes a request and answers its reply. Later requests see its writes. It has a `position` if there are several.
+    /// Executes a request and returns its reply. Later requests see its writes. `position` is set if the run has
+    /// several requests.
     pub(super) async fn run(&mut self, member: &Member, position: Option<usize>) -> Result<Vec<u8>, Stop> {
         let (request, client) = (&member.request, member.client);
         (self.seeds, self.declared) = (Rng::new(member.seed), member.is_redirected.then(|| member.slots.clone()));
@@ -148,7 +152,7 @@ impl TrialExecutor {
         self.watched = member.watches.iter().flat_map(|watch| watch.slots.iter().copied()).collect();
         self.caller.clone_from(&member.caller);
         self.access.begin_request();
-        // Another client may see other shards.
+        // Another client may see different shards.
         self.read_ahead = None;
         self.set_client(client);
         let mut out = Vec::new();
@@ -186,17 +190,16 @@ impl TrialExecutor {
         Ok(out)
     }
 
-    /// Whether no request of this run has changed a watched key.
+    /// Returns whether no request of this run has changed the watched key.
     pub(super) fn is_unchanged(&self, key: &Key) -> bool {
         self.unchanged.contains(key)
     }
 
-    /// Ends the run.
     pub(super) fn finish(self) -> (Access, Results) {
         (self.access, self.results)
     }
 
-    /// Executes a command that is no script. Answers its reply.
+    /// Executes a command other than a script, and returns its reply.
     async fn follow(&mut self, plan: Plan, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         match plan {
             Plan::Direct(direct) => self.run_one(direct).await,
@@ -217,7 +220,7 @@ impl TrialExecutor {
         }
     }
 
-    /// Keeps a PUBLISH or SPUBLISH for the commit. The caller replaces the reply with the number of receivers.
+    /// Defers a PUBLISH or SPUBLISH until the commit. The caller replaces the reply with the number of receivers.
     fn publish_later(&mut self, (spec, db, args): Command<'_>) -> Result<Vec<u8>, Stop> {
         self.written_bytes += args.iter().map(|arg| arg.len() as u64).sum::<u64>();
         self.results.messages.push(Step { spec, db, args: args.iter().map(|arg| arg.to_vec()).collect() });
@@ -238,7 +241,7 @@ impl TrialExecutor {
         if bytes > max_bytes { Err(Stop::Failed(too_large(max_bytes))) } else { Ok(()) }
     }
 
-    /// Most bytes of a reply; 0 is no limit.
+    /// Returns the size limit of a reply; 0 for no limit.
     fn reply_max_bytes(&self) -> usize {
         self.server.limits.replies_max_bytes.load(Relaxed)
     }
@@ -249,7 +252,6 @@ impl TrialExecutor {
     }
 }
 
-/// The bytes of a reply.
 fn encoded(protocol: Protocol, write: impl FnOnce(&mut Reply<'_>)) -> Vec<u8> {
     let mut out = Vec::new();
     write(&mut Reply::new(&mut out, protocol));
@@ -260,7 +262,7 @@ fn is_error(reply: &[u8]) -> bool {
     reply.starts_with(b"-")
 }
 
-/// Ends a request with an error that is not its command's own.
+/// Fails the whole request, for an error that is not an ordinary error reply of its command.
 fn failed(error: impl std::fmt::Display) -> Stop {
     Stop::Failed(format!("ERR {error}; nothing was written"))
 }

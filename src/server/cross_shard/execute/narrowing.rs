@@ -1,6 +1,7 @@
 //! Commands whose result needs only a few elements of a large source.
 //!
-//! Reads at the source's shard find those elements. The command's own handler then runs on a value that has little else.
+//! Reads at the source's shard find those elements. The command's own handler then runs on a *stand-in*: a value that
+//! holds little more than those elements.
 
 use super::parts::{Part, kind_of};
 use super::sets::{collection, found, look_up, strings};
@@ -49,7 +50,7 @@ impl TrialExecutor {
         Ok(count.filter(|_| !is_error(&reply)).map_or(reply, |count| format!(":{count}\r\n").into_bytes()))
     }
 
-    /// The same command without a destination finds the members.
+    /// Finds the relevant members by running the read-only form of the command at the source's shard.
     async fn narrow_range<'c>(&mut self, command @ (spec, db, args): Command<'c>) -> Result<Narrowed<'c>, Stop> {
         if is_error(&self.reply_without_keys(command)?) {
             return Ok(Narrowed::default());
@@ -89,7 +90,7 @@ impl TrialExecutor {
         Ok(Narrowed { values, args: (name == "ZRANGE").then(|| [&args[..3], &range].concat()) })
     }
 
-    /// Of the keys that the patterns of SORT name, only strings and some fields of hashes matter.
+    /// Builds stand-ins for the keys that SORT's patterns name. Only strings and the named hash fields are fetched.
     pub(super) async fn narrow_named_keys(
         &mut self,
         (spec, _, args): Command<'_>,
@@ -115,7 +116,7 @@ impl TrialExecutor {
         Ok(keys.into_iter().zip(replies.chunks(1 + fields.len()).map(value)).into_map())
     }
 
-    /// With LIMIT and without weights in other keys, the source's shard can sort.
+    /// With LIMIT and without weights from other keys, the source's shard can do the sorting.
     async fn narrow_sort<'c>(&mut self, (_, db, args): Command<'c>) -> Result<Narrowed<'c>, Stop> {
         let (mut read, mut rest) = (vec![&b"SORT_RO"[..], args[1]], vec![args[0], args[1], b"BY", b"nosort"]);
         let (mut is_limited, mut is_unsorted) = (false, false);
@@ -133,7 +134,7 @@ impl TrialExecutor {
             return Ok(Narrowed::default());
         }
         let replies = self.probe(vec![Part::type_of(db, args[1]), Part::read(db, &read)]).await?;
-        // STORE sorts a set in spite of BY.
+        // With STORE, a set is sorted even if BY disables sorting.
         let is_known = kind_of(&replies[0])?.is_some_and(|kind| kind != Kind::Set || !is_unsorted);
         let Some(mut elements) = strings(&replies[1]).filter(|_| is_known) else { return Ok(Narrowed::default()) };
         if elements.is_empty() {

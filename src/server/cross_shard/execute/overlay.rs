@@ -1,4 +1,4 @@
-//! How the keys of a run differ from those in the shards' stores, for commands about all keys.
+//! Tracks how a run's writes change the set of keys in the shards' stores, for commands on all keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,27 +8,27 @@ use crate::storage::Kind;
 use crate::storage::placement::{Position, position};
 use crate::types::Db;
 
-/// The kinds of a written key; `None` where it is absent.
+/// The stored and the current type of a written key; `None` if the key does not exist.
 #[derive(Clone, Copy)]
 struct Kinds {
     stored: Option<Kind>,
     current: Option<Kind>,
 }
 
-/// The written keys of a run that holds all slots.
+/// The written keys of a run that has locked all slots.
 #[derive(Default)]
 pub(super) struct Overlay {
     written: BTreeMap<Key, Kinds>,
-    /// Keys that were written since their current kind was learned.
+    /// Keys that were written since their current type was last looked up.
     stale: BTreeSet<(Position, Key)>,
-    /// Keys that exist now and are not stored with that kind, in the order of SCAN.
+    /// Keys that exist now but are not stored with that type, in SCAN order.
     added: BTreeMap<(Db, Position, Vec<u8>), Kind>,
-    /// How many keys each database has gained.
+    /// The net change in each database's key count.
     gains: BTreeMap<Db, i64>,
 }
 
 impl Overlay {
-    /// Returns true before the first write of a key. Its stored kind must then be [told](Self::learn_stored).
+    /// Returns true before the first write to a key. The caller must then [record](Self::learn_stored) its stored type.
     pub(super) fn is_first_write(&mut self, key: &Key) -> bool {
         let is_first = !self.written.contains_key(key);
         if is_first {
@@ -45,7 +45,8 @@ impl Overlay {
         self.stale.insert((position(&key.1), key));
     }
 
-    /// The keys whose current kind must be [told](Self::learn_current) before the overlay is read between two positions.
+    /// Takes the keys whose current type the caller must [record](Self::learn_current) before it reads the overlay
+    /// between two positions.
     pub(super) fn take_stale(&mut self, from: Position, stop: Option<Position>) -> Vec<Key> {
         let before = |at| (at, (Db(0), Vec::new()));
         self.stale
@@ -65,7 +66,7 @@ impl Overlay {
         };
     }
 
-    /// Follows a flush or a swap, which the shards apply to their stored keys. No key may be stale.
+    /// Applies a flush or a swap, which the shards apply to their stored keys. No key may be stale.
     pub(super) fn replace(&mut self, replacement: &Replacement) {
         for ((db, key), kinds) in std::mem::take(self).written {
             let db = match *replacement {
@@ -78,18 +79,18 @@ impl Overlay {
         }
     }
 
-    /// Whether a stored key is gone, or has another kind now.
+    /// Returns whether a stored key has been deleted or has changed its type.
     pub(super) fn hides(&self, db: Db, key: &[u8]) -> bool {
         self.written.get(&(db, key.to_vec())).is_some_and(|kinds| kinds.stored != kinds.current)
     }
 
-    /// The added keys of a database, from a position on.
+    /// Returns a database's added keys, starting at a position.
     pub(super) fn added_from(&self, db: Db, from: Position) -> impl Iterator<Item = (Position, &[u8], Kind)> {
         let of_database = self.added.range((db, from, Vec::new())..).take_while(move |(place, _)| place.0 == db);
         of_database.map(|(place, &kind)| (place.1, place.2.as_slice(), kind))
     }
 
-    /// How many keys a database has gained; `None` if the run has written none of it.
+    /// Returns the net change in a database's key count, or `None` if the run has written none of its keys.
     pub(super) fn gain(&self, db: Db) -> Option<i64> {
         self.gains.get(&db).copied()
     }

@@ -17,9 +17,9 @@ const UNEXPECTED: &str = "a shard gave an unexpected answer, which is a bug in k
 pub(super) struct Part {
     slot: Slot,
     action: Action,
-    /// The keys that it names.
+    /// The keys that the action uses.
     keys: SmallVec<[Key; 1]>,
-    /// How many of them, from the first, it may change.
+    /// The number of leading `keys` that the action may change.
     written: usize,
 }
 
@@ -35,7 +35,7 @@ fn command(db: Db, args: &[&[u8]]) -> Action {
 }
 
 impl Part {
-    /// A command with one key.
+    /// Creates a part for a command with one key.
     pub(super) fn of_key(db: Db, args: &[&[u8]], key: &[u8], is_write: bool) -> Self {
         Self {
             slot: slot_of(key),
@@ -45,7 +45,7 @@ impl Part {
         }
     }
 
-    /// A write with several keys, all on one shard.
+    /// Creates a part for a write with several keys, all on one shard.
     pub(super) fn combination((spec, db, args): Command<'_>, databases: u16) -> Self {
         let changed = match changed_keys(spec, db, databases, args) {
             ChangedKeys::Keys(keys) => keys,
@@ -56,29 +56,28 @@ impl Part {
         Self { slot: slot_of(&keys[0].1), action: command(db, args), keys, written: changed.len() }
     }
 
-    /// A read of its first argument.
+    /// Creates a part for a read whose key is `args[1]`.
     pub(super) fn read(db: Db, args: &[&[u8]]) -> Self {
         Self::of_key(db, args, args[1], false)
     }
 
-    /// A write of its first argument.
+    /// Creates a part for a write whose key is `args[1]`.
     pub(super) fn write(db: Db, args: &[&[u8]]) -> Self {
         Self::of_key(db, args, args[1], true)
     }
 
-    /// A read of keys that are all on the shard of `slot`.
+    /// Creates a part for a read of keys that are all on the shard of `slot`.
     pub(super) fn read_at(slot: Slot, db: Db, args: &[&[u8]], keys: &[&[u8]]) -> Self {
         let keys = keys.iter().map(|key| (db, key.to_vec())).collect();
         Self { slot, action: command(db, args), keys, written: 0 }
     }
 
-    /// TYPE of a key.
     pub(super) fn type_of(db: Db, key: &[u8]) -> Self {
         Self::read(db, &[b"TYPE", key])
     }
 }
 
-/// The reply to a probe that has no error of its own.
+/// Returns a reader for the reply to a probe that should not fail. An error reply fails the request.
 pub(super) fn checked(reply: &[u8]) -> Result<ReplyReader<'_>, Stop> {
     let reader = ReplyReader::new(reply);
     match reader.error() {
@@ -87,7 +86,7 @@ pub(super) fn checked(reply: &[u8]) -> Result<ReplyReader<'_>, Stop> {
     }
 }
 
-/// The kind that TYPE has answered.
+/// Parses a reply to TYPE.
 pub(super) fn kind_of(reply: &[u8]) -> Result<Option<Kind>, Stop> {
     let name = checked(reply)?.rest().trim_ascii_end().strip_prefix(b"+");
     Ok(Kind::all().find(|kind| name == Some(kind.name().as_bytes())))
@@ -97,7 +96,8 @@ fn reply_of(outcome: Outcome) -> Result<Vec<u8>, Stop> {
     if let Outcome::Replied { reply, .. } = outcome { Ok(reply) } else { Err(failed(UNEXPECTED)) }
 }
 
-/// The write that repeats a tried one at the commit. SPOP would draw other members there.
+/// Returns a command that reproduces a tried write at the commit. SPOP becomes SREM, because it would pick other
+/// members.
 fn repeatable(args: Vec<Vec<u8>>, reply: &[u8]) -> Vec<Vec<u8>> {
     if !args[0].eq_ignore_ascii_case(b"SPOP") {
         return args;
@@ -116,7 +116,7 @@ fn repeatable(args: Vec<Vec<u8>>, reply: &[u8]) -> Vec<Vec<u8>> {
 }
 
 impl TrialExecutor {
-    /// Executes commands as the client's own. Answers their replies.
+    /// Executes commands on the client's behalf, records their writes and events, and returns their replies.
     pub(super) async fn execute(&mut self, parts: Vec<Part>, may_predict: bool) -> Result<Vec<Vec<u8>>, Stop> {
         let needs_keys = self.access.hints.needs_overlay || !self.unchanged.is_empty();
         let mut writes = SmallVec::<[_; 1]>::new();
@@ -139,17 +139,17 @@ impl TrialExecutor {
         Ok(replies)
     }
 
-    /// Executes reads that have no events. Answers their replies.
+    /// Executes internal reads, without recording events, and returns their replies.
     pub(super) async fn probe(&mut self, parts: Vec<Part>) -> Result<Vec<Vec<u8>>, Stop> {
         self.send(parts, false).await?.into_iter().map(reply_of).collect()
     }
 
-    /// The same, but the replies may be predictions, which can contradict each other.
+    /// Like `probe`, but the replies may be predictions, which can contradict each other.
     pub(super) async fn probe_or_predict(&mut self, parts: Vec<Part>) -> Result<Vec<Vec<u8>>, Stop> {
         self.send(parts, true).await?.into_iter().map(reply_of).collect()
     }
 
-    /// In one round trip, gets the values of some keys and the replies of some probes.
+    /// Fetches the values of `keys` and the replies to `probes` in one round trip.
     pub(super) async fn fetch(
         &mut self,
         keys: &[Key],
@@ -214,7 +214,7 @@ impl TrialExecutor {
         self.check_bytes(self.written_bytes)
     }
 
-    /// Sends the parts, each behind the noted writes of its keys. Returns the outcomes of the parts.
+    /// Sends the parts, each preceded by the `noted` writes to its keys. Returns the outcomes of the parts.
     async fn send(&mut self, parts: Vec<Part>, may_predict: bool) -> Result<Vec<Outcome>, Stop> {
         if parts.is_empty() {
             return Ok(Vec::new());
@@ -231,7 +231,7 @@ impl TrialExecutor {
                 if key_slot != slot {
                     self.access.note_slot(key_slot);
                 }
-                // Once the trial has written a key, no action tells how it is stored.
+                // Look up the stored type first: once the trial has written a key, no action can reveal it.
                 if (is_write || noted.is_some()) && self.access.hints.needs_overlay && self.overlay.is_first_write(&key)
                 {
                     actions.push((key_slot, Part::type_of(key.0, &key.1).action));

@@ -27,7 +27,7 @@ pub(super) enum Plan {
     SetDocuments,
     /// The handler runs on copies of the values.
     Whole,
-    /// The handler refuses the arguments before reading a key.
+    /// The handler rejects the arguments before reading a key.
     Malformed,
     AllKeys,
     /// PUBLISH or SPUBLISH.
@@ -40,7 +40,7 @@ pub(super) struct Direct {
     join: Join,
 }
 
-/// How the replies of parts become one. The first error among them is the whole reply.
+/// How the replies of parts are combined. The first error among them is the whole reply.
 #[derive(Clone, Copy)]
 enum Join {
     /// The command has one part.
@@ -49,13 +49,13 @@ enum Join {
     Streams,
 }
 
-/// The arguments of a command's keys; none if it has a wrong number of keys.
+/// Returns the indexes of a command's keys in its arguments; empty if the number of keys is invalid.
 pub(super) fn key_positions((spec, _, args): Command<'_>) -> Vec<usize> {
     keys_of(spec, args).unwrap_or_default().iter().map(|&(at, _)| at).collect()
 }
 
 impl Direct {
-    /// Divides an XREAD or XREADGROUP by stream. `None` if its arguments cannot be right.
+    /// Splits an XREAD or XREADGROUP by stream. Returns `None` if its arguments are invalid.
     pub(super) fn by_stream(command: Command<'_>) -> Option<Self> {
         let ((spec, db, args), keys) = (command, key_positions(command));
         let first = *keys.first()?;
@@ -98,7 +98,7 @@ impl Join {
     }
 }
 
-/// An array or a map without its header.
+/// Strips the header of an array or a map.
 fn elements(reply: &[u8]) -> &[u8] {
     let mut reader = ReplyReader::new(reply);
     reader.array();
@@ -140,7 +140,7 @@ impl TrialExecutor {
             return Plan::Direct(Direct::one(Part::read_at(slot, db, args, &keys)));
         }
         if let Shards::ByKey { width, combine } = spec.shards {
-            // One part for each key tells WATCH which of them have changed.
+            // Use one part per key, so that WATCH can tell which keys have changed.
             let part = |&(at, _): &(usize, _)| {
                 Part::of_key(db, &[&args[..1], &args[at..at + width]].concat(), args[at], is_write)
             };
@@ -164,14 +164,16 @@ impl TrialExecutor {
         }
     }
 
-    /// JSON.MSET checks every path against the documents as they were before it, so no key may be in two parts.
+    /// Returns whether a JSON.MSET can be split by key. It checks every path against the documents as they were before
+    /// the command, so no key may be in two parts.
     fn may_set_key_by_key(&self, keys: &[&[u8]]) -> bool {
         Level::LONG_TRANSACTIONS.is_in_force()
             && !self.access.hints.copies_documents
             && keys.chunk_by(|one, next| one == next).count() == keys.into_set().len()
     }
 
-    /// A command that reads some keys to write others copies nothing if one engine of one shard has them all.
+    /// Plans a command that reads some keys to write others. Nothing is copied if all keys are in one engine of one
+    /// shard.
     fn plan_combination(&self, command @ (spec, db, args): Command<'_>, keys: &[&[u8]]) -> Plan {
         let shard_of = |key| self.access.shard_of(slot_of(key));
         let is_together =
@@ -183,7 +185,6 @@ impl TrialExecutor {
         }
     }
 
-    /// Executes one command, and returns its reply.
     pub(super) async fn run_one(&mut self, Direct { parts, join }: Direct) -> Result<Vec<u8>, Stop> {
         let (mut replies, mut out) = (self.execute(parts, true).await?, Vec::new());
         match join {

@@ -1,16 +1,16 @@
-//! Stored keys that the shards have sent ahead of a script's SCAN loop. They cannot change, because the run holds all slots.
+//! Read-ahead for a script's SCAN loop. The stored keys cannot change, because the run has locked all slots.
 
 use crate::command::slot_walk::step_start;
 use crate::level::Level;
 use crate::storage::placement::{Position, position};
 use crate::types::Db;
 
-/// Each request of a loop visits so many times more keys than the last, up to the limits.
+/// Each request of a loop visits this many times as many keys as the last, up to the limits.
 const GROWTH: usize = 4;
 const COUNT_MAX: usize = 16 * 1024;
 const GROWING_MAX_BYTES: usize = 1 << 20;
 
-/// The keys of a step, and the position at which the walk goes on.
+/// The keys of a step, and the position at which the scan continues.
 pub(super) type Walked = (Vec<Vec<u8>>, Option<Position>);
 /// The database, and the values of MATCH and TYPE.
 pub(super) type Filter = (Db, [Option<Vec<u8>>; 2]);
@@ -20,13 +20,13 @@ pub(super) struct ReadAhead {
     pub(super) filter: Filter,
     from: Position,
     stop: Option<Position>,
-    /// Ascending.
+    /// In ascending order.
     keys: Vec<(Position, Vec<u8>)>,
     next_count: usize,
 }
 
 impl ReadAhead {
-    /// From a step in which each shard has visited `count` keys.
+    /// Creates the cache from a step in which each shard has visited `count` keys.
     pub(super) fn new(filter: Filter, from: Position, count: usize, (keys, stop): Walked) -> Self {
         let may_grow = keys.iter().map(Vec::len).sum::<usize>() < GROWING_MAX_BYTES;
         let mut keys = Vec::from_iter(keys.into_iter().map(|key| (position(&key), key)));
@@ -40,12 +40,12 @@ impl ReadAhead {
         self.from <= from && self.stop.is_none_or(|stop| from < stop)
     }
 
-    /// How many keys the shards should visit for a step that this does not cover.
+    /// Returns how many keys the shards should visit for a step that the cache does not cover.
     pub(super) fn count_for(&self, from: Position, count: usize) -> usize {
         if self.stop == Some(from) { self.next_count.max(count) } else { count }
     }
 
-    /// About `count` keys from a position that it covers.
+    /// Returns about `count` keys, starting at a position that the cache covers.
     pub(super) fn step(&self, from: Position, count: usize) -> Walked {
         let rest = &self.keys[self.keys.partition_point(|(at, _)| *at < from)..];
         let start_of = |index: usize| step_start(rest[index].0, Level::in_force());

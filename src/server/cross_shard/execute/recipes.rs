@@ -1,7 +1,7 @@
-//! Commands with several keys that need only a few elements of their values.
+//! Multi-key commands that need only a few elements of their values.
 //!
-//! Probes tell the kinds of the keys. The command's own handler then runs on tiny stand-ins, which gives its errors in their
-//! order. If it has work to do, commands with one key do that and yield the events.
+//! Probes find the keys' types. The command's own handler then runs on tiny stand-ins, so it reports errors in its
+//! usual order. If the command has an effect, single-key commands produce that effect and its events.
 
 use super::parts::{Part, kind_of};
 use super::plan::{Direct, key_positions};
@@ -14,7 +14,7 @@ use crate::server::cross_shard::access::Stop;
 use crate::storage::{Address, Kind, ListEnd, Object};
 
 impl TrialExecutor {
-    /// LMOVE and its like, between two keys.
+    /// Executes LMOVE or one of its variants between two keys.
     pub(super) async fn move_element(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let (_, db, args) = command;
         let (source, destination) = (args[1], args[2]);
@@ -26,13 +26,13 @@ impl TrialExecutor {
         if ran.changed_keys().is_empty() {
             return Ok(ran.reply);
         }
-        // Redis names the push first.
+        // Redis emits the event for the push first.
         let push = Part::write(db, &[push.as_bytes(), destination, ReplyReader::new(&element).bulk()]);
         self.complete_move(vec![push, Part::write(db, &[pop.as_bytes(), source])]).await?;
         Ok(element)
     }
 
-    /// SMOVE between two keys.
+    /// Executes SMOVE between two keys.
     pub(super) async fn move_member(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let (_, db, args) = command;
         let (source, destination, member) = (args[1], args[2], args[3]);
@@ -49,7 +49,8 @@ impl TrialExecutor {
         Ok(is_member)
     }
 
-    /// Runs a move with `stand_in` for each of its two keys that has that kind. Also returns the reply of `look`.
+    /// Runs a move on a scratch store, with `stand_in` for each of its two keys that has the same type. Also returns
+    /// the reply to `look`.
     async fn try_move(&mut self, command: Command<'_>, look: Part, stand_in: Object) -> Result<(Ran, Vec<u8>), Stop> {
         let (_, db, args) = command;
         let mut replies =
@@ -68,13 +69,13 @@ impl TrialExecutor {
         Ok((ran, looked))
     }
 
-    /// Executes both halves of a move. One fails only if a key has changed since the probes, because its slot is not locked.
+    /// Executes both halves of a move. A half fails only if an unlocked key has changed since the probes.
     async fn complete_move(&mut self, halves: Vec<Part>) -> Result<(), Stop> {
         let replies = self.execute(halves, true).await?;
         if replies.iter().any(|reply| is_error(reply)) { Err(Stop::Retry) } else { Ok(()) }
     }
 
-    /// A pop over several keys is the same command with only the first key that exists.
+    /// Executes a pop over several keys as the same command with only the first key that exists.
     pub(super) async fn pop_first(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let (spec, db, args) = command;
         let without_keys = self.reply_without_keys(command)?;
@@ -99,7 +100,8 @@ impl TrialExecutor {
         Ok(self.execute(vec![Part::of_key(db, &narrowed, key, true)], true).await?.swap_remove(0))
     }
 
-    /// JSON.MSET runs key by key. It changes nothing if it fails, so after an error the run is repeated on copies.
+    /// Executes JSON.MSET key by key. A failing JSON.MSET must change nothing, so after an error the run is repeated on
+    /// copies.
     pub(super) async fn set_documents(&mut self, (_, db, args): Command<'_>) -> Result<Vec<u8>, Stop> {
         let triples = args[1..].as_chunks::<3>().0.chunk_by(|one, next| one[0] == next[0]);
         let parts = triples.map(|of_key| Part::write(db, &[&args[..1], of_key.as_flattened()].concat())).collect();
@@ -108,7 +110,7 @@ impl TrialExecutor {
         if self.access.hints.copies_documents { Err(Stop::Retry) } else { Ok(replies.swap_remove(0)) }
     }
 
-    /// XREADGROUP checks all its streams before it changes one.
+    /// Executes XREADGROUP, which checks all its streams before it changes any.
     pub(super) async fn read_group(&mut self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         let (_, db, args) = command;
         let keys = key_positions(command);
@@ -129,7 +131,8 @@ impl TrialExecutor {
         Ok(out)
     }
 
-    /// The reply of an XREADGROUP on empty stand-ins. `replies` has those of TYPE and XPENDING for each key.
+    /// Returns the reply of an XREADGROUP on empty stand-ins. `replies` has the replies to TYPE and XPENDING for each
+    /// key.
     fn check_groups(
         &self,
         command: Command<'_>,
@@ -145,7 +148,7 @@ impl TrialExecutor {
                     let create: [&[u8]; 6] = [b"XGROUP", b"CREATE", args[at], group, b"0", b"MKSTREAM"];
                     self.run_on(&mut scratch, (xgroup, db, &create))?;
                 }
-                // A stream without the group has the error of an absent key.
+                // A stream without the group gives the same error as a missing key.
                 Some(Kind::Stream) | None => {}
                 Some(_) => scratch.put(Address::new(db, args[at]), Object::String(Vec::new()), None).map_err(failed)?,
             }

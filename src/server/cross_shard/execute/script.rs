@@ -1,7 +1,7 @@
 //! Runs a script whose commands are executed in a trial.
 //!
-//! Lua is synchronous, so the script keeps a thread, which waits for the shards. Its memory comes from a pool that the scripts of
-//! shards do not use, so no shard waits for it.
+//! Lua is synchronous, so the script occupies a thread while it waits for the shards. Its memory comes from a pool that
+//! the shards' own scripts do not use, so no shard waits for it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -27,22 +27,22 @@ use crate::stats::scripts::LongScript;
 use crate::types::Db;
 use crate::types::slot::slot_of;
 
-/// After this time a script is long: FUNCTION STATS shows it, and it can be killed.
+/// After this time a script counts as long-running: FUNCTION STATS shows it, and it can be killed.
 const LONG: Duration = Duration::from_millis(10);
-/// A void run ends once it has learned nothing for so long.
+/// Predictions are checked, and a void run is ended, if the run has made no call to another node for this long.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
-/// FUNCTION STATS shows so many arguments, and so many bytes of each.
+/// FUNCTION STATS shows at most this many arguments, and this many bytes of each.
 const SHOWN_MAX: usize = 128;
-/// Most scripts that run at a time. Each has a thread and an interpreter.
+/// Maximum number of concurrent scripts in each of `THREADS`. Each script has a thread and an interpreter.
 const THREADS_MAX: usize = 32;
 
-/// Where TIME begins within the transaction's millisecond. The shards' own scripts count from 0.
+/// The microsecond within the transaction's millisecond at which TIME starts. The shards' own scripts count from 0.
 const FIRST_MICROSECOND: u64 = 900;
 
-/// No client sees it: the [`Stop`] takes its place.
+/// A placeholder that no client sees, because the [`Stop`] replaces it.
 const STOPPED: &str = "ERR the run of the transaction was stopped";
 
-/// For scripts without and with locks. The former may wait for the latter.
+/// Permits for scripts without and with locks. They are separate because the former may wait for the latter.
 static THREADS: [Semaphore; 2] = [const { Semaphore::const_new(THREADS_MAX) }; 2];
 
 /// One call of a script.
@@ -52,9 +52,9 @@ struct Run<'r> {
     invocation: Invocation<'r>,
     request: &'r [&'r [u8]],
     begun: Instant,
-    /// The time of the last command.
+    /// The duration of the last command.
     command_ns: u64,
-    /// When its predictions were last reviewed, and their number then.
+    /// The time of the last review of the predictions, and the number of remote calls at that time.
     reviewed: (Instant, usize),
     has_written: bool,
     long: Option<Arc<LongScript>>,
@@ -63,7 +63,8 @@ struct Run<'r> {
 }
 
 impl TrialExecutor {
-    /// Runs a request that ends with an [`Invocation`]. Answers its reply. After an error of the script its writes stay.
+    /// Runs a request that ends with an [`Invocation`], and returns its reply. If the script raises an error, its
+    /// earlier writes remain.
     pub(super) async fn script(&mut self, db: Db, args: &[&[u8]]) -> Result<Vec<u8>, Stop> {
         let begun = clock::instant();
         let _permit = THREADS[usize::from(self.access.may_write())].acquire().await;
@@ -118,7 +119,7 @@ impl TrialExecutor {
         }
     }
 
-    /// Why a member of a Redis Cluster would refuse a command, if the client is redirected.
+    /// For a redirected client, returns the error with which a Redis Cluster member would reject a command.
     fn refusal_of_member(&self, command: Command<'_>) -> Option<CommandError> {
         let declared = self.declared.as_ref().filter(|_| !command.0.is_message())?;
         let mut slots = key_positions(command).into_iter().map(|at| slot_of(command.2[at]));
@@ -150,7 +151,7 @@ impl Run<'_> {
         if now > self.executor.access.deadline() { Err(self.abort(self.executor.access.overdue())) } else { Ok(()) }
     }
 
-    /// A wrong guess can lead into an endless loop that makes no further call for another node.
+    /// Ends a void run that has stopped calling other nodes, because a wrong guess can lead into such an endless loop.
     fn review(&mut self, now: Instant) -> Result<(), Stop> {
         let access = &mut self.executor.access;
         let calls = access.hints.predictions.calls();
@@ -191,17 +192,18 @@ impl Host for Run<'_> {
         if let Some(error) = self.executor.refusal_of_member(command) {
             return Ok(CommandOutcome::Failed(error));
         }
-        // Without locks, each call is served at a later time.
+        // Without locks, each call is served at a later time, but time must stand still in a script.
         if !self.executor.access.may_write() && spec.flags.has(Flags::TIME_DEPENDENT) {
             return Err(self.abort(Stop::NeedsLocks));
         }
         if spec.is_write() && !std::mem::replace(&mut self.has_written, true) {
-            // As in Redis, only a script's first write counts, and none with `allow-oom`.
+            // As in Redis, only a script's first write is checked against `maxmemory`, and none with `allow-oom`.
             let adds_data = spec.judged_as(args).flags.has(Flags::DENYOOM);
             self.executor.results.needs_memory |= adds_data && self.invocation.obeys_keyspace_limits;
         }
         let client = self.executor.client;
-        // A reply that is only somewhat too long ends the script at `script-max-memory`, as on one shard.
+        // Allow twice the budget, so that a slightly oversized reply fails with the `script-max-memory` error, as on
+        // one shard.
         let reply_max_bytes = self.invocation.budget.memory_bytes.saturating_mul(2);
         self.executor.set_client(Client::new(reply.protocol(), client.touch(), client.tracker(), reply_max_bytes));
         let plan = self.executor.plan(command);

@@ -1,4 +1,5 @@
-//! Searches in a run that holds all slots. The shards leave out the keys that the run has written, which are indexed here.
+//! Searches in a run that has locked all slots. The shards omit the keys that the run has written, which are indexed
+//! here instead.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ impl TrialExecutor {
         })
     }
 
-    /// The keys of an index that the writes from a position on may have changed.
+    /// Returns the keys covered by an index that the writes from position `first` on may have changed.
     fn written_keys(&self, index: &Definition, first: usize) -> BTreeSet<Key> {
         let keys = self.results.writes[first..].iter().filter_map(|(_, operation)| operation.written_keys()).flatten();
         keys.filter(|(db, key)| *db == Db(0) && index.covers(key)).map(|(db, key)| (db, key.to_vec())).into_set()

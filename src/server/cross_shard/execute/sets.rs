@@ -1,7 +1,7 @@
 //! Intersections and differences. Only the members of one source, the *base*, can be in the result.
 //!
-//! A small base is copied, and its members are looked up in the large sources. A large base is first sifted, so that memory
-//! follows the result.
+//! A small base is copied, and its members are looked up in the large sources. A large base is first filtered against
+//! them (`sift`), so that memory use depends on the size of the result.
 
 use std::collections::BTreeMap;
 
@@ -17,38 +17,38 @@ use crate::types::Db;
 use crate::types::number::{parse_f64, parse_u64};
 use crate::types::slot::slot_of;
 
-/// A collection with at most so many elements is copied whole.
+/// A collection with at most this many elements is copied whole.
 const SMALL_MAX: usize = 128;
-/// A larger base is sifted. Smaller sets can be ordered, which their intersection shows.
+/// A larger base is filtered. Smaller sets may have an ordered encoding, whose order is visible in their intersection.
 const COPIED_BASE_MAX: usize = 512;
-/// The size that the pages of a base grow to.
+/// The target size of the pages in which a base is read.
 const PAGE_BYTES: usize = 256 << 10;
 const FIRST_PAGE_MEMBERS: usize = 32;
-/// A page is looked up in so many sources at once.
+/// A page is looked up in this many sources at once.
 const SOURCES_PER_PROBE: usize = 32;
 
-/// The number of a key's members, its name and its kind.
+/// A key's cardinality, name and type.
 pub(super) type Source<'c> = (usize, &'c [u8], Kind);
 
 fn count_of(reply: &[u8]) -> Option<usize> {
     (!is_error(reply)).then(|| ReplyReader::new(reply).integer().unsigned_abs() as usize)
 }
 
-/// The elements of an array of strings; `None` for an error.
+/// Parses an array of strings. Returns `None` for an error reply.
 pub(super) fn strings(reply: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut reader = ReplyReader::new(reply);
     (!is_error(reply)).then(|| (0..reader.array()).map(|_| reader.bulk().to_vec()).collect())
 }
 
-/// SMISMEMBER or ZMSCORE.
+/// Builds an SMISMEMBER or ZMSCORE.
 pub(super) fn look_up(db: Db, key: &[u8], kind: Kind, members: &[Vec<u8>]) -> Part {
     let name: &[u8] = if kind == Kind::Set { b"SMISMEMBER" } else { b"ZMSCORE" };
     Part::read(db, &Vec::from_iter([name, key].into_iter().chain(members.iter().map(Vec::as_slice))))
 }
 
-/// For each member of a [`look_up`], its score if it was found.
+/// Returns, for each member of a [`look_up`], its score if it was found.
 fn scores(reply: &[u8]) -> Result<impl Iterator<Item = Option<f64>>, Stop> {
-    // Without locks, the key may have changed its kind.
+    // Without locks, the key may have changed its type.
     if is_error(reply) {
         return Err(Stop::Retry);
     }
@@ -61,7 +61,7 @@ fn scores(reply: &[u8]) -> Result<impl Iterator<Item = Option<f64>>, Stop> {
     }))
 }
 
-/// The members that [`look_up`] has found, with their scores.
+/// Returns the members that [`look_up`] has found, with their scores.
 pub(super) fn found(members: &[Vec<u8>], reply: &[u8]) -> Result<BTreeMap<Vec<u8>, f64>, Stop> {
     Ok(members.iter().zip(scores(reply)?).filter_map(|(member, score)| score.map(|it| (member.clone(), it))).collect())
 }
@@ -76,7 +76,8 @@ pub(super) fn collection(kind: Kind, members: BTreeMap<Vec<u8>, f64>) -> Object 
 }
 
 impl TrialExecutor {
-    /// The sources of a command. If one has another type, the inner error has stand-ins on which the command fails too.
+    /// Returns the sources of a command. If one has the wrong type, the inner error has stand-ins on which the command
+    /// fails the same way.
     pub(super) async fn count_sources<'c>(
         &mut self,
         (spec, db, args): Command<'c>,
@@ -102,8 +103,8 @@ impl TrialExecutor {
         Ok(Err(values))
     }
 
-    /// Stand-ins for the large sources. If the command only counts and the stand-ins lack members of the result, the count
-    /// goes to `size`.
+    /// Returns stand-ins for the large sources. If the command only counts and the stand-ins lack members of the
+    /// result, the count is stored in `size`.
     pub(super) async fn narrow_sets(
         &mut self,
         command @ (spec, db, _): Command<'_>,
@@ -119,7 +120,8 @@ impl TrialExecutor {
         let Some((&(base_count, base, kind), others)) = sources.split_first() else { return Ok(values) };
         let is_large =
             |&(count, key, _): &Source<'_>, members: usize| count > SMALL_MAX.max(2 * members) && key != base;
-        // The handler subtracts the small sources. Unless the others may remove half of the base, copying it is cheaper.
+        // The handler subtracts the small sources. Unless the large ones may remove half of the base, copying the base
+        // is cheaper.
         let sifted = Vec::from_iter(sources.iter().copied().filter(|it| it.0 > SMALL_MAX));
         let may_shrink = 2 * sifted.iter().skip(1).map(|it| it.0).sum::<usize>() > base_count;
         let (members, value) = if base_count > COPIED_BASE_MAX && may_shrink {
@@ -144,7 +146,8 @@ impl TrialExecutor {
         let (replies, filler) = (self.probe(probes).await?, self.seeds.next_u64());
         for (&(count, key, kind), reply) in sources.iter().zip(replies) {
             let mut kept = found(&members, &reply)?;
-            // Scores are added up in the order of the sources' sizes, which decides their rounding.
+            // Pad the stand-ins to keep the order of the sources' sizes. Scores are added in that order, which
+            // determines their rounding.
             let size = count.min(SMALL_MAX.max(2 * members.len()) + 1 + sources.partition_point(|it| it.0 < count));
             kept.extend((kept.len()..size).map(|number| (format!("{filler:x} {number}").into_bytes(), 0.0)));
             values.insert((db, key.to_vec()), Some(value_of(&collection(kind, kept), None)));
@@ -152,7 +155,8 @@ impl TrialExecutor {
         Ok(values)
     }
 
-    /// The members of the result, or their number in `size`. One more member keeps the base, the first source, from being empty.
+    /// Returns the members of the result, or stores their number in `size`. One extra member is included, so that the
+    /// stand-in for the base, the first source, is not empty.
     async fn sift(
         &mut self,
         (spec, db, args): Command<'_>,
@@ -199,7 +203,7 @@ impl TrialExecutor {
         }
     }
 
-    /// The next members of a source, and the cursor behind them. Only the last page can be empty.
+    /// Returns the next members of a source, and the cursor after them. Only the last page can be empty.
     async fn page(
         &mut self,
         db: Db,

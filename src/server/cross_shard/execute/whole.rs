@@ -1,4 +1,4 @@
-//! Runs a command's own handler here, on copies of its values, and writes the changed keys whole.
+//! Runs a command's own handler on this node, on copies of its values, and writes the changed keys back whole.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,12 +18,12 @@ use crate::storage::{Address, Object};
 use crate::types::UnixMs;
 use crate::types::slot::slot_of;
 
-/// With more bytes of values and keys, a command hands the thread's other tasks over.
+/// Above this size of keys and values, a command runs in `block_in_place`.
 const QUICK_BYTES_MAX: usize = 16 << 10;
-/// A larger key would hold up its shards for longer than a hand-over holds up one slot.
+/// Copying a larger key would block its shards for longer than a hand-over blocks one slot.
 const RENAMED_COPY_MAX_BYTES: u64 = 8 << 20;
 
-/// The known values of a command's keys; `None` for an absent key.
+/// The known values of a command's keys; `None` for a missing key.
 pub(super) type Values = BTreeMap<Key, Option<Value>>;
 
 /// The reply and the events of a command on a scratch store.
@@ -33,14 +33,15 @@ pub(super) struct Ran {
 }
 
 impl Ran {
-    /// Every change has an event. The declared keys would not do: GEORADIUS may name a destination that it ignores.
+    /// Derives the changed keys from the events. The declared keys are not reliable: GEORADIUS may name a destination
+    /// that it ignores.
     pub(super) fn changed_keys(&self) -> BTreeSet<Key> {
         let changes = self.notifications.iter().filter(|event| event.class != EventClass::KeyMiss);
         changes.map(|event| (event.db, event.key.clone())).into_set()
     }
 }
 
-/// The result of a run on all the values that it has asked for.
+/// The result of a run that had all the values it accessed.
 pub(super) struct Complete {
     pub(super) ran: Ran,
     pub(super) changes: Values,
@@ -52,7 +53,7 @@ pub(super) fn value_of(object: &Object, expires_at: Option<UnixMs>) -> Value {
     Value { object: bytes, expires_at }
 }
 
-/// Whether a pattern of SORT may name a key.
+/// Returns whether a SORT pattern may expand to `key`.
 fn may_name(pattern: &[u8], key: &[u8]) -> bool {
     pattern.iter().position(|&byte| byte == b'*').is_some_and(|star| key.starts_with(&pattern[..star]))
 }
@@ -68,7 +69,7 @@ impl TrialExecutor {
         buffer.limit(self.reply_max_bytes());
         let protocol = self.client.protocol();
         let Ok(ran) = catch_unwind(AssertUnwindSafe(|| scratch.run(command, &mut buffer.reply(protocol)))) else {
-            // The store may be half changed, and dropping it may panic again.
+            // The store may be inconsistent, and dropping it may panic again.
             std::mem::forget(std::mem::replace(scratch, self.scratch()));
             tracing::error!(command = command.0.name, "a command panicked; it was not executed");
             return Err(failed(format_args!("{} failed, which is a bug in kvorum", command.0.name)));
@@ -80,12 +81,12 @@ impl TrialExecutor {
         Ok(Ran { reply: buffer.into_vec(), notifications })
     }
 
-    /// The reply of a command in an empty store, which is its error if its arguments are wrong.
+    /// Returns a command's reply on an empty store, which is an error if its arguments are invalid.
     pub(super) fn reply_without_keys(&self, command: Command<'_>) -> Result<Vec<u8>, Stop> {
         Ok(self.run_on(&mut self.scratch(), command)?.reply)
     }
 
-    /// `values` has the sources that need not be fetched.
+    /// Executes a command on copies of its values. `values` has the sources that need not be fetched.
     pub(super) async fn on_whole_values(&mut self, command: Command<'_>, mut values: Values) -> Result<Vec<u8>, Stop> {
         let (mut sources, mut destinations) = self.sources_and_destinations(command);
         sources.retain(|key| !values.contains_key(key));
@@ -101,7 +102,7 @@ impl TrialExecutor {
         self.stop_large_rename(command).await?;
         loop {
             self.load(sources, std::mem::take(&mut destinations), &mut values).await?;
-            // A value that only changes its name need not be decoded.
+            // A value that only moves to another key need not be decoded.
             let is_transfer = command.0.transfers_value();
             let source = is_transfer.then(|| values.get_mut(&(command.1, command.2[1].to_vec()))?.as_mut()).flatten();
             let object =
@@ -132,7 +133,7 @@ impl TrialExecutor {
         }
     }
 
-    /// Decides `type_changed` by the real values, because the command has seen stand-ins.
+    /// Recomputes the `type_changed` events from the real types, because the command has seen only stand-ins.
     async fn correct_type_change(&mut self, events: &mut Vec<Notification>, changes: &Values) -> Result<(), Stop> {
         let overwritten = events.iter().filter(|event| event.class == EventClass::Overwritten);
         let keys = overwritten.map(|event| (event.db, event.key.clone())).into_set();
@@ -154,7 +155,7 @@ impl TrialExecutor {
         Ok(())
     }
 
-    /// Ends the run if a migration can spare it the copy of a large key.
+    /// Stops the run if a slot migration can avoid copying a large key.
     async fn stop_large_rename(&mut self, (spec, db, args): Command<'_>) -> Result<(), Stop> {
         if !self.may_migrate || !spec.is_rename() || self.server.spans_engines(spec, db, args) {
             return Ok(());
@@ -168,7 +169,7 @@ impl TrialExecutor {
         let mut reply = checked(&replies[0])?;
         let bytes = if reply.is_nil() { 0 } else { reply.integer().unsigned_abs() };
         let (source, destination) = (slot_of(args[1]), slot_of(args[2]));
-        // A migration fails the watches of its slot.
+        // A migration invalidates the watches of its slot, so prefer to move an unwatched one.
         let (moving, staying, max_bytes) = match [source, destination].map(|slot| self.watched.contains(&slot)) {
             [_, false] => (destination, source, RENAMED_COPY_MAX_BYTES),
             [false, true] => (source, destination, RENAMED_COPY_MAX_BYTES),
@@ -177,13 +178,13 @@ impl TrialExecutor {
         if bytes > max_bytes { Err(Stop::Apart(Apart { moving, staying, bytes })) } else { Ok(()) }
     }
 
-    /// Records a command's events. Answers its reply.
+    /// Records a command's events, and returns its reply.
     pub(super) fn accept(&mut self, ran: Ran) -> Vec<u8> {
         self.add_events(Event::all_of(self.shared.events, ran.notifications));
         ran.reply
     }
 
-    /// The keys whose values a command reads, and the others, of which only existence and expiry matter.
+    /// Returns the keys whose values a command reads, and those of which only existence and TTL matter.
     fn sources_and_destinations(&self, command: Command<'_>) -> (Vec<Key>, Vec<Key>) {
         let (spec, db, args) = command;
         let (mut sources, mut destinations) = (BTreeSet::new(), BTreeSet::new());
@@ -205,7 +206,7 @@ impl TrialExecutor {
         (sources.into_iter().collect(), destinations.into_iter().collect())
     }
 
-    /// Adds the values of some keys, and empty strings that stand in for others.
+    /// Adds the values of `whole` to `values`, and empty strings with the right TTL for `stand_ins`.
     async fn load(&mut self, whole: Vec<Key>, stand_ins: Vec<Key>, values: &mut Values) -> Result<(), Stop> {
         let probes: Vec<Part> = stand_ins.iter().map(|(db, key)| Part::read(*db, &[b"PEXPIRETIME", key])).collect();
         let may_predict = !whole.iter().any(|key| self.replaced.contains_key(key));
@@ -220,7 +221,8 @@ impl TrialExecutor {
         Ok(())
     }
 
-    /// The inner error has the keys that the command has looked at and that are not among the values.
+    /// Runs a command on a scratch store with `values`. The inner error lists the keys that it accessed and that
+    /// `values` lacks.
     pub(super) fn run_on_values(
         &self,
         command: Command<'_>,

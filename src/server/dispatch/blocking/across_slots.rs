@@ -1,8 +1,9 @@
 //! Blocking commands with keys in several slots. The client waits on its own node, and holds no lock meanwhile.
 //!
-//! It probes its keys when it arrives, when it is woken and when its time is over. If one has something for it, it makes an
-//! *attempt*: the command itself, which tries once, as an ordinary batch or as a transaction. Only attempts change anything, and
-//! only one that found nothing is repeated. So probes and queues decide when a client runs, but cannot lose or duplicate an element.
+//! The client probes its keys when it arrives, when it is woken and when it times out. If a key has data, the client
+//! makes an *attempt*: it runs the command once without blocking, as an ordinary batch or as a transaction. Only
+//! attempts change data, and only an attempt that found nothing is repeated. So probes and queues decide when a client
+//! runs, but cannot lose or duplicate an element.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,24 +23,24 @@ use crate::server::dispatch::driven::{as_one_reply, execute_limited};
 use crate::server::dispatch::plan::positions_of;
 use crate::shard::{self, CommandBatch, ExecuteOptions, Finding, Replies, Step};
 
-/// Probes of one client that are in flight at a time.
+/// Maximum number of concurrent probes for one client.
 const PROBES_IN_FLIGHT_MAX: usize = 64;
 
 /// The results of probing a client's keys.
 #[derive(Default)]
 struct Survey {
-    /// The keys for an attempt. A key is left out if earlier clients will take all its elements.
+    /// The keys to use in an attempt. A key is omitted if earlier clients will take all its elements.
     keys: Vec<usize>,
-    /// The first key that has something for the client, and whether earlier clients wait for it.
+    /// The first key that has data for the client, and whether earlier clients are waiting for that key.
     ready: Option<(usize, bool)>,
-    /// A `$` or `+` was replaced.
+    /// A stream ID `$` or `+` was replaced by a concrete ID.
     has_resolved: bool,
 }
 
 /// The reply to an attempt.
 struct Attempt {
     bytes: Vec<u8>,
-    /// A shard has counted the command.
+    /// A shard has already counted the command.
     is_counted: bool,
     started: Instant,
 }
@@ -51,9 +52,9 @@ impl Blocking {
         let mut is_first = true;
         // XREADGROUP creates its consumer whether or not there is anything to read.
         let mut must_run = command.reads_in_group();
-        // A type error after the client has waited. It counts only if a key is still ready.
+        // A WRONGTYPE error from an attempt after the client had waited. It is returned only if a key is still ready.
         let mut wrong_type: Option<Attempt> = None;
-        // A key that was seen to have an element. It is popped if the keys before it are empty afterwards.
+        // A key that was seen to have an element. It is popped if the keys before it turn out to be empty.
         let mut candidate = None;
         loop {
             let seen = candidate.take().filter(|_| command.is_divisible);
@@ -113,7 +114,8 @@ impl Blocking {
         }
     }
 
-    /// Probes the keys, or those before one that was `seen` to have an element. The error is the text for the client.
+    /// Probes all keys, or only those before the key that was `seen` to have an element. The error is the text for the
+    /// client.
     async fn survey(
         &self,
         command: &mut BlockingCommand,
@@ -156,10 +158,10 @@ impl Blocking {
         Ok(survey)
     }
 
-    /// Waits until an attempt may start. Returns how the wait ends if none may.
+    /// Waits until an attempt may start. Returns `Some` if the wait is cancelled or times out first.
     async fn wait_until_allowed(&self, is_first: bool) -> Option<End> {
         if !is_first {
-            // This lets the connection notice that its client has gone.
+            // Lets the connection detect that its client has disconnected.
             tokio::task::yield_now().await;
         }
         while self.server.pause_concerns(self.spec) {
@@ -171,7 +173,7 @@ impl Blocking {
             }
         }
         if self.client.is_killed() {
-            // Its connection ends the wait, and sends no reply.
+            // The connection cancels the wait and sends no reply.
             self.waiter.call_off.wait().await;
         }
         self.waiter.has_ended().then_some(End::CalledOff)
@@ -184,7 +186,7 @@ impl Blocking {
         }
     }
 
-    /// Executes the command once. An interruption would lose the popped element.
+    /// Executes the command once. Must not be interrupted, or the popped element would be lost.
     async fn attempt(&self, step: Step) -> Attempt {
         let (server, router, started) = (&self.server, self.server.router(), clock::instant());
         let (mailbox, options) = (self.client.mailbox.sibling(), ExecuteOptions { count: false, ..self.options });
@@ -194,9 +196,9 @@ impl Blocking {
             batch.push(step.spec, step.db, &step.borrowed());
             let replies = execute_limited(server, router.target(position), &mut batch, &mailbox, options, true).await;
             let bytes = as_one_reply(server, replies, options).bytes.into_vec();
-            // An empty reply means that the shard has handed the command back, because its slots have migrated.
+            // An empty reply means that the shard handed the command back, because its slots have migrated.
             if !bytes.is_empty() {
-                // Shards count writes whatever the options say, and the error is counted too.
+                // Shards count writes regardless of the options, and `as_one_reply` has counted an error.
                 return Attempt { is_counted: step.spec.is_write() || bytes.starts_with(b"-"), bytes, started };
             }
         }

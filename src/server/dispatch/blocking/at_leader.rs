@@ -1,4 +1,4 @@
-//! A client waits at the leader of its keys' shard, and follows that through failovers and migrations.
+//! Waits at the leader of the keys' shard, and follows the leader through failovers and migrations.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -19,20 +19,20 @@ use crate::shard::outcomes::Fate;
 use crate::shard::{Blocked, CommandBatch, Moved, Replies, SentTo, Unserved};
 use crate::types::{LogIndex, Slot};
 
-/// A replica that keeps a client waiting for this long was the leader.
+/// A replica that keeps a client waiting for this long must have been the leader.
 const LEADERSHIP_PROOF: Duration = Duration::from_secs(1);
 /// The minimum interval between requests to a leader that has no room for more waiters.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
-/// How long a lost answer is searched for. Giving up may lose an element, so a pop has more time than other writes.
+/// How long to try to recover a lost reply. Failing may lose an element, so a pop gets more time than other writes.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The answer of a Redis Cluster member that has stopped leading.
+/// The error of a Redis Cluster member that has lost its leadership.
 const LEADER_LOST: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
 /// Why a client has to be routed again.
 enum Reroute {
-    /// It keeps its place.
+    /// The client keeps waiting, at the same queue position.
     WaitsOn,
     Moved {
         sent_to: SentTo,
@@ -46,12 +46,12 @@ struct Wait<'a> {
     batch: &'a mut CommandBatch,
     /// The client's position in the leader's queue.
     order: Option<u64>,
-    /// When a leader was last known to have the client.
+    /// When the client was last known to be waiting at a leader.
     attended_at: Instant,
 }
 
 impl Blocking {
-    /// Waits wherever a slot is led. The batch becomes the command with the IDs that `$` stood for.
+    /// Waits at the leader that owns `slot`. Replaces `$` in the batch's command by concrete stream IDs.
     pub(super) async fn run_at_leader(&self, slot: Slot, batch: &mut CommandBatch) -> End {
         let mut wait = Wait { blocking: self, batch, order: None, attended_at: clock::instant() };
         let mut hints = Hints::default();
@@ -67,7 +67,7 @@ impl Blocking {
                 }
                 Err(Reroute::Moved { sent_to, has_waited }) => {
                     if has_waited {
-                        // This is another migration.
+                        // This is a new migration, so reset the hints and the timeout.
                         (hints, wait.attended_at) = (Hints::default(), clock::instant());
                     }
                     hints.learn(&Moved { shard: target.id(), slots: vec![(slot, sent_to.0)] });
@@ -124,7 +124,7 @@ impl Wait<'_> {
                     continue;
                 }
             };
-            // After the timeout, a request only checks the keys once more.
+            // A request that is sent after the deadline only checks the keys once more, so its duration proves nothing.
             if asked.elapsed() > LEADERSHIP_PROOF && deadline.is_none_or(|at| at > asked) {
                 self.attended_at = clock::instant();
             }
@@ -136,7 +136,7 @@ impl Wait<'_> {
                 Blocked::Served(replies) => return Ok(End::Served(replies.into_vec())),
                 Blocked::Refused(text) => return Ok(End::Failed(text.to_owned())),
                 Blocked::Unserved(Unserved::TimedOut) => return Ok(End::TimedOut),
-                // Unless the client has asked for it, the leader took this node for gone.
+                // Unless the client cancelled the wait, the leader considered this node lost.
                 Blocked::Unserved(Unserved::Cancelled) => return Err(Reroute::WaitsOn),
                 Blocked::Unserved(Unserved::Moved { sent_to, has_waited }) => {
                     return Err(Reroute::Moved { sent_to, has_waited });
@@ -175,7 +175,7 @@ impl Wait<'_> {
         }
     }
 
-    /// How the wait has ended whose answer was lost; `None` if nothing was taken for it.
+    /// Recovers the outcome of a wait whose reply was lost. Returns `None` if nothing was popped.
     async fn recover(&self, target: &Target, after: LogIndex) -> Option<End> {
         let node = self.blocking.server.cluster.as_ref().filter(|_| !self.batch.is_read_only())?;
         match recover(node, target, (self.batch.attempt, after), RECOVERY_TIMEOUT).await {

@@ -1,4 +1,4 @@
-//! Takes a blocking command apart by its keys.
+//! Splits a blocking command by its keys.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use crate::storage::Kind;
 use crate::types::Slot;
 use crate::types::slot::slot_of;
 
-/// A blocking command. Its keys are named by their position among those that it waits for.
+/// A blocking command. A `position` is an index into the keys that the command waits for.
 pub(super) struct BlockingCommand {
     step: Step,
     kind: Kind,
-    /// Where the keys that it waits for begin among the arguments. The ids of streams follow them.
+    /// Index of the first awaited key in the arguments. For streams, the IDs follow the keys.
     keys_at: usize,
     key_count: usize,
-    /// The command pops from its first non-empty key, so other keys can be left out.
+    /// The command pops from its first non-empty key, so the other keys can be omitted.
     pub(super) is_divisible: bool,
 }
 
@@ -38,12 +38,12 @@ impl BlockingCommand {
         slot_of(&self.step.args[self.keys_at + position])
     }
 
-    /// Whether it is XREADGROUP.
+    /// Returns whether the command is XREADGROUP.
     pub(super) fn reads_in_group(&self) -> bool {
         self.kind == Kind::Stream && self.step.spec.is_write()
     }
 
-    /// The command with some of its keys. A move keeps its destination.
+    /// Returns the command with only the given keys. A move keeps its destination.
     pub(super) fn with_keys(&self, positions: &[usize]) -> Step {
         let (before, from_keys) = self.step.args.split_at(self.keys_at);
         let (keys, behind) = from_keys.split_at(self.key_count);
@@ -61,12 +61,12 @@ impl BlockingCommand {
         Step { spec: self.step.spec, db: self.step.db, args }
     }
 
-    /// A probe of one key that does not wait.
+    /// Returns a non-blocking probe of one key.
     pub(super) fn probe(&self, position: usize, is_first: bool) -> Probe {
         Probe { db: self.step.db, args: self.with_keys(&[position]).args, is_first, wait_ms: 0 }
     }
 
-    /// Sets the id after which XREAD waits at a stream that has nothing for it. Returns whether that has changed the command.
+    /// Sets the ID after which XREAD waits on a stream without new entries. Returns whether the command changed.
     pub(super) fn resolve(&mut self, position: usize, id: Vec<u8>) -> bool {
         // The stream is empty. Several entries may be added before the next attempt, and `+` would skip all but the last.
         let id = if id == b"+" { b"0-0".to_vec() } else { id };
@@ -76,7 +76,7 @@ impl BlockingCommand {
         is_changed
     }
 
-    /// The topic of each key.
+    /// Returns the topic of each key.
     pub(super) fn topics(&self) -> Vec<Arc<Topic>> {
         let Step { spec, db, args } = &self.step;
         let options = if self.kind == Kind::Stream { shared_options(&self.step.borrowed()) } else { Vec::new() };

@@ -1,6 +1,7 @@
-//! Interrupts a pipeline behind a push, so that a client that blocks on several slots can pop first.
+//! Interrupts a pipeline after a push, so that a client that blocks on several slots can pop first.
 //!
-//! Only the clients that waited at the first interruption get a turn. So the cost follows the number of waiters, not the pipeline's length.
+//! Only the clients that were waiting at the first interruption are served. So the cost depends on the number of
+//! waiters, not on the pipeline's length.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use crate::stats::awaited::{AwaitedKeys, KeyHash};
 use crate::types::slot::slot_of;
 use crate::types::{Db, UnixMs};
 
-/// After so many interruptions that leave the same waiter first, the pipeline is assumed to bring it nothing.
+/// If the same waiter is still first after this many interruptions, the pipeline is assumed to have nothing for it.
 const FUTILE_MAX: u8 = 3;
 /// Bounds a connection's memory.
 const KEYS_MAX: usize = 1024;
@@ -28,14 +29,15 @@ pub(in crate::server::dispatch) struct Pushes {
     /// The keys that were pushed to since the last interruption.
     keys: BTreeSet<Key>,
     is_interrupted: bool,
-    /// The arrival order of the first interruption.
+    /// The time of the first interruption, as an arrival order.
     since: Option<u64>,
-    /// The arrival order of each key's first waiter, and the number of interruptions that have left this waiter first.
+    /// The arrival order of each key's first waiter, and the number of interruptions after which that waiter was still
+    /// first.
     first_waiters: BTreeMap<Key, (u64, u8)>,
 }
 
 impl Pushes {
-    /// Lets the next pipeline serve new waiters. Returns whether no push is left to remember.
+    /// Resets the state, so that the next pipeline serves new waiters. Returns whether no pushed keys remain.
     pub(in crate::server::dispatch) fn end_pipeline(&mut self) -> bool {
         (self.first_waiters, self.since) = Default::default();
         self.keys.is_empty()
@@ -49,7 +51,8 @@ impl Pushes {
         self.keys.extend(pushed);
     }
 
-    /// An old push must not make the connection wait for a leader that it no longer needs.
+    /// Drops keys that are no longer awaited, so that an old push does not make the connection wait for a leader that
+    /// it no longer needs.
     fn forget_lapsed(&mut self, awaited: &AwaitedKeys, now: UnixMs) {
         self.keys.retain(|(_, key)| awaited.has(KeyHash::of(key), now));
     }
@@ -59,7 +62,8 @@ impl Pushes {
         known.is_none_or(|(&(first, times), since)| first < since && times < FUTILE_MAX)
     }
 
-    /// Whether a command may read or remove a pushed element. Pushes do not count, or idle workers would pace their producer.
+    /// Returns whether a command may read or remove a pushed element. Plain pushes are exempt, or idle workers would
+    /// throttle their producer.
     fn are_seen_by(&self, (spec, db, args): Command<'_>) -> bool {
         let is_pushed = |&(at, _): &(usize, _)| self.keys.contains(&(db, args[at].to_vec()));
         let may_use_any_key = spec.flags.has(Flags::SCRIPT) || spec.is_about_all_keys();
@@ -90,13 +94,15 @@ impl Pushes {
     }
 }
 
-/// Whether the leader holds a command back behind an executed push. It does not at the destination of a move.
+/// Returns whether the leader itself delays this command after an executed push. The leader does not delay a move for
+/// its destination key.
 fn waits_at_leader(spec: &CommandSpec) -> bool {
     spec.flags.has(Flags::SCRIPT) || ((sees_elements(spec) || spec.waits.is_some()) && !adds_elements(spec))
 }
 
 impl Dispatcher<'_> {
-    /// Whether a command, or the block of an EXEC, must wait for the pending batches. If not, its own pushes are noted.
+    /// Returns whether a command, or the block of an EXEC, must wait for the pending batches and the pops that they
+    /// enable. If not, records the command's own pushes.
     #[inline]
     pub(in crate::server::dispatch) fn may_overtake_waiter(&self, request: &mut Request<'_>) -> bool {
         self.server.counters.awaited.any(self.now) && self.follows_push(request)
@@ -119,7 +125,7 @@ impl Dispatcher<'_> {
             Some(block) => block.commands.iter().for_each(|it| examine((it.spec, it.db, &it.borrowed()))),
             None => examine(command),
         }
-        // An extra flush would use up CLIENT REPLY SKIP.
+        // An extra flush would consume CLIENT REPLY SKIP.
         follows &= !request.session.skips_next();
         if follows || !pushed.is_empty() {
             let pushes = pushes.get_or_insert_default();

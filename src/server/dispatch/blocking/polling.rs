@@ -1,4 +1,4 @@
-//! Finds out what keys have, wherever they are led, and wakes the clients that wait for them.
+//! Probes keys at their leaders, and wakes the clients that wait for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +20,16 @@ use crate::shard::{Finding, Moved, PATIENCE, PROBE_WAIT_MAX, Probe, Probed, Queu
 use crate::stats::awaited::KeyHash;
 use crate::types::{ReadPolicy, Slot};
 
-/// How long a leader is searched for before the slot is routed again. Its shard may have given it away and then lost its majority.
+/// How long to search for a leader before routing the slot again. The shard may have handed the slot over and then lost
+/// its quorum.
 pub(super) const ROUTE_LASTS: Duration = Duration::from_secs(1);
-/// The shortest time between two probes of an empty key. It matters when the leader has no room for a probe to wait.
+/// The minimum interval between probes of an empty key. It matters when the leader has no room for another waiting
+/// probe.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// That time grows by this for each queue of the node, which bounds the rate of all probes.
+/// The interval is at least this long for each queue on the node, which bounds the total rate of probes.
 const POLL_INTERVAL_PER_QUEUE: Duration = Duration::from_micros(200);
 
-/// The turn of a client that came at `order`.
+/// Returns the queue position of a client that arrived at `order`, if the feature level supports positions.
 pub(super) fn turn_of(server: &Server, order: u64, claim: Option<u64>) -> Option<QueuePosition> {
     let node = server.cluster.as_ref().map_or(0, |node| node.number.0);
     Level::ORDER.is_in_force().then_some(QueuePosition { node, order, claim })
@@ -43,7 +45,7 @@ pub(in crate::server) async fn probe_owner(
     probe_for_reply(server, slot, probe, turn, ReadPolicy::Lease).await
 }
 
-/// The same for a finding on which a client's reply may rest.
+/// Like `probe_owner`, but under the client's read policy, because a reply may depend on the result.
 pub(super) async fn probe_for_reply(
     server: &Server,
     slot: Slot,
@@ -94,8 +96,8 @@ fn note_awaited(server: &Server, key: KeyHash) {
     }
 }
 
-/// Serves the queue of a topic until nobody waits in it. The last probe outlasts its clients, so those that repeat a short
-/// timeout find it still there.
+/// Serves a topic's queue until no client waits in it. The last probe outlives its clients, so clients that repeat a
+/// short timeout can reuse it.
 pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
     let (db, args) = (topic.name.0, topic.name.1.clone());
     let mut probe = Probe { db, args, is_first: false, wait_ms: 0 };
@@ -105,7 +107,8 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
         if turn_at(order).is_some() {
             note_awaited(&server, topic.key);
         }
-        // A client that arrives during this probe inherits its place.
+        // Keep the probe short for overdue clients, because a client that arrives during the probe inherits its
+        // position.
         let wait = if order == OVERDUE { POLL_INTERVAL } else { PROBE_WAIT_MAX };
         probe.wait_ms = wait.as_millis() as u64;
         let asked = clock::instant();
@@ -127,7 +130,7 @@ pub(super) async fn poll(server: Arc<Server>, topic: Arc<Topic>) {
         }
     }
     if let Some(turn) = turn_at(QueuePosition::NOBODY) {
-        // If this is lost, the claim expires.
+        // Release the claim. If this request is lost, the claim expires.
         let _ = probe_owner(&server, topic.slot, &probe, Some(turn)).await;
     }
 }

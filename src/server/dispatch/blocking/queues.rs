@@ -1,10 +1,12 @@
-//! The order of this node's clients that wait for keys in several slots.
+//! The wait queues of this node's clients that block on keys in several slots.
 //!
-//! Each [`Topic`] has a queue, and at most one poller. When the poller finds something, it wakes the first client, waits until
-//! that has finished, and probes again. So elements go out in order of arrival, and one element wakes one client.
+//! Each [`Topic`] has a queue and at most one poller. When the poller finds data, it wakes the first client, waits for
+//! that client to finish, and probes again. So elements are delivered in order of arrival, and one element wakes one
+//! client.
 //!
-//! A newcomer does not overtake those who wait. If there is enough for it too, it is *deferred*: it waits for them, and then runs
-//! together with the other deferred clients. Otherwise the workers of a full list would take turns forever.
+//! A new client does not overtake waiting ones. If there are enough elements for it too, it is *deferred*: it waits for
+//! the earlier clients, and then runs together with the other deferred clients. Otherwise the workers of a full list
+//! would keep running one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +21,12 @@ use crate::shard::{PATIENCE, QueuePosition, arrival_order};
 use crate::stats::awaited::KeyHash;
 use crate::types::{Db, Slot};
 
-/// The place of clients whose attempts take too long.
+/// The queue position of clients whose attempts take too long.
 pub(super) const OVERDUE: u64 = QueuePosition::NOBODY - 1;
 
-/// A key with the type and the consumer group that clients wait for.
+/// What clients wait for: a key, its expected type and any consumer group.
 pub(super) struct Topic {
-    /// The database, and a blocking command that waits for this topic alone. Competing clients share the name.
+    /// The database, and a blocking command that waits for this topic alone. Competing clients have the same name.
     pub(super) name: Name,
     pub(super) spec: &'static CommandSpec,
     pub(super) slot: Slot,
@@ -40,7 +42,7 @@ struct Member {
     busy_since: Option<Instant>,
     /// The client has found all its keys empty at least once.
     has_slept: bool,
-    /// The position of the topic that has woken the client.
+    /// The index in `topics` of the topic that woke the client.
     woken_by: Option<usize>,
 }
 
@@ -53,11 +55,11 @@ impl Member {
 
 #[derive(Default)]
 struct Queue {
-    /// By order of arrival.
+    /// The members' arrival orders.
     members: BTreeSet<u64>,
-    /// The members that have slept or are deferred. Newcomers must not overtake them.
+    /// The members that have slept or are deferred. New clients must not overtake them.
     waiters: BTreeSet<u64>,
-    /// Tells the poller that a member has left or waits again.
+    /// Notifies the poller that a member has left or is waiting again.
     settled: Arc<Notify>,
     has_poller: bool,
 }
@@ -69,12 +71,11 @@ struct State {
     queues: BTreeMap<Name, Queue>,
 }
 
-/// The queues of a node.
 #[derive(Default)]
 pub(in crate::server) struct WaitQueues(Mutex<State>);
 
 impl WaitQueues {
-    /// Enters a client behind all others. It counts as busy.
+    /// Appends a client to the queues of its topics. The client starts out busy.
     pub(super) fn enter(&self, topics: Vec<Arc<Topic>>) -> QueueTicket<'_> {
         let (mut state, wake) = (self.0.lock(), Arc::new(Notify::new()));
         state.last_order = arrival_order().max(state.last_order + 1);
@@ -93,18 +94,17 @@ impl WaitQueues {
         QueueTicket { queues: self, order, wake }
     }
 
-    /// Number of queues.
     pub(super) fn count(&self) -> usize {
         self.0.lock().queues.len()
     }
 
-    /// The place of the first client that waits for a topic. Without one, the poller counts as ended.
+    /// Returns the position of a topic's first waiter. After `None`, the poller must exit.
     pub(super) fn first_waiter(&self, topic: &Topic) -> Option<u64> {
         let mut state = self.0.lock();
         let (State { members, queues, .. }, now) = (&mut *state, clock::instant());
         let queue = queues.get_mut(&topic.name)?;
         let first = queue.waiters.iter().copied().find(|order| !members[order].is_overdue(now));
-        // Overdue clients keep their poller, but stand behind everybody.
+        // Overdue clients keep their poller running, but rank after all other clients.
         let first = first.or(queue.waiters.first().map(|_| OVERDUE));
         queue.has_poller = first.is_some();
         if queue.members.is_empty() {
@@ -113,7 +113,8 @@ impl WaitQueues {
         first
     }
 
-    /// Wakes the next clients for a key's elements, unless all arrived after `before`. Returns the signal that one has finished.
+    /// Wakes the next clients for a key's elements, unless all of them arrived after `before`. Returns the signal that
+    /// is notified when a client has finished.
     pub(super) fn wake(&self, topic: &Topic, elements: usize, before: u64) -> Option<Arc<Notify>> {
         let (mut state, now) = (self.0.lock(), clock::instant());
         let State { members, queues, .. } = &mut *state;
@@ -123,7 +124,7 @@ impl WaitQueues {
         let (mut rank, mut deferred) = (0, Vec::new());
         for order in &queue.members {
             let Some(member) = members.get_mut(order).filter(|member| !member.is_overdue(now)) else { continue };
-            // Readers take nothing from each other.
+            // Readers do not consume elements, so they can run together.
             let runs_alone = member.has_slept && topic.spec.is_write();
             if rank == elements || (runs_alone && rank > 0) {
                 break;
@@ -150,7 +151,7 @@ impl WaitQueues {
     }
 }
 
-/// A client's place in the queues of its keys. Dropping the ticket lets the next client run.
+/// A client's position in the queues of its keys. Dropping the ticket lets the next client run.
 pub(super) struct QueueTicket<'a> {
     queues: &'a WaitQueues,
     pub(super) order: u64,
@@ -158,7 +159,7 @@ pub(super) struct QueueTicket<'a> {
 }
 
 impl QueueTicket<'_> {
-    /// The number of earlier waiters for one of the client's keys, up to `most`.
+    /// Returns the number of earlier waiters for one of the client's keys, up to `most`.
     pub(super) fn ahead(&self, position: usize, most: usize) -> usize {
         let (state, now) = (self.queues.0.lock(), clock::instant());
         let topic = &state.members[&self.order].topics[position];
@@ -169,7 +170,7 @@ impl QueueTicket<'_> {
         earlier.filter(|&order| !state.members[order].is_overdue(now)).take(most).count()
     }
 
-    /// Begins to wait. Returns the topics for which the caller has to start a poller.
+    /// Marks the client as waiting. Returns the topics for which the caller must start a poller.
     pub(super) fn rest(&self, is_deferred: bool) -> Vec<Arc<Topic>> {
         let mut state = self.queues.0.lock();
         let State { members, queues, .. } = &mut *state;
@@ -188,7 +189,7 @@ impl QueueTicket<'_> {
         unpolled
     }
 
-    /// Waits for its turn. Returns the position of the key that has an element.
+    /// Waits until the client is woken. Returns the position of the key that has an element.
     pub(super) async fn woken(&self) -> Option<usize> {
         self.wake.notified().await;
         self.queues.0.lock().members.get_mut(&self.order)?.woken_by.take()

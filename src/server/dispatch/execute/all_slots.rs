@@ -1,4 +1,4 @@
-//! Starts a command about [all keys](crate::server::dispatch::all_keys).
+//! Starts a command on [all keys](crate::server::dispatch::all_keys).
 
 use crate::cluster::node::router::Args;
 use crate::command::{CommandSpec, Shards};
@@ -44,14 +44,14 @@ impl Dispatcher<'_> {
         if !spec.is_write() {
             return self.timed(request).until_the_end(args, executing);
         }
-        // A write goes on if its client leaves. The shards count its parts.
+        // A write continues even if its client disconnects. The shards count its parts.
         let executing = runtime::spawn(executing);
         Outcome::Wait(Box::pin(async move {
             executing.await.unwrap_or_else(|_| LateReply::error(CUT_OFF, options.protocol))
         }))
     }
 
-    /// All slots; for a read of a client that asks every node, those of this node.
+    /// Returns all slots, or only this node's for a read by a redirected client, which queries every node itself.
     fn slots_concerned(&self, session: &Session, spec: &CommandSpec) -> SlotSet {
         if spec.is_write() || !self.server.redirects(session) {
             return SlotSet::all();

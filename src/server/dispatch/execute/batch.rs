@@ -22,7 +22,8 @@ impl Dispatcher<'_> {
     ) -> Outcome {
         let (spec, args, position) = (request.spec, request.args, routed.position);
         if matches!(spec.handler, Handler::Write(_)) {
-            // The router of one shard computes no slot, but a cluster's guard needs it and would parse the command again.
+            // With one shard the router computes no slot, but in a cluster the guard needs it and would parse the
+            // command again.
             let needs_slot = routed.slot.is_none() && self.server.cluster.is_some();
             let slot = if needs_slot { slot_of_only_key(spec, args) } else { routed.slot };
             self.begin_unlocked(request);
@@ -45,7 +46,7 @@ impl Dispatcher<'_> {
                 return outcome;
             }
         } else if reads_here
-            // If the read meets an expired key, a later sweep removes the key.
+            // If the read finds an expired key, a later sweep removes the key.
             && request.batches.hold(|held| self.read(request.session, position, spec, args, held)).is_some()
         {
             return full(request.batches);
@@ -60,7 +61,7 @@ impl Dispatcher<'_> {
         let Request { spec, args, .. } = *request;
         self.begin_unlocked(request);
         request.batches.push_for(Place::Driver, spec, request.session.db, args).demand(policy);
-        // A command about all keys holds up all other clients, so they get a turn behind it.
+        // A command on all keys blocks all other clients, so end the batch to let them run.
         let ends_batch = spec.is_about_all_keys() || self.may_use_up_memory(request.batches, spec, args);
         if ends_batch { Outcome::Submit } else { full(request.batches) }
     }
@@ -70,10 +71,10 @@ impl Dispatcher<'_> {
         self.router.target(position).local().is_some_and(|shard| shard.reads.prefetches_rows())
     }
 
-    /// Whether a read can run on this node's replica without waiting. If so, the store stays locked.
+    /// Returns whether a read can run on this node's replica without waiting. If so, the store stays locked.
     #[inline(always)]
     fn may_read(&mut self, request: &Request<'_>, Routed { position, slot }: Routed, policy: ReadPolicy) -> bool {
-        // A batch can wait for the disk without a thread or a lock.
+        // A read that may need the disk goes into a batch, which can wait without holding a thread or a lock.
         if policy != ReadPolicy::Lease || (self.prefetches(position) && !request.spec.keys.is_empty()) {
             return false;
         }
@@ -88,8 +89,8 @@ impl Dispatcher<'_> {
         self.store.as_ref().is_some_and(|(_, store)| store.serves_all() || serves(store))
     }
 
-    /// Counts the memory that a write may add, and returns whether the batches could far exceed `maxmemory`. The batches must
-    /// end then, because a logged write cannot be refused.
+    /// Adds up the memory that a write may allocate, and returns whether the batches could far exceed `maxmemory`. They
+    /// must be submitted then, because a logged write cannot be rejected.
     #[inline(always)]
     pub(in crate::server::dispatch) fn may_use_up_memory(
         &self,
@@ -97,7 +98,7 @@ impl Dispatcher<'_> {
         spec: &CommandSpec,
         args: &[&[u8]],
     ) -> bool {
-        // The shard's leader may have a limit although this node has none.
+        // The shard's leader may have a memory limit even if this node has none.
         !matches!(spec.growth, Growth::Arguments)
             && (self.server.counters.budget.is_active() || self.server.cluster.is_some())
             && batches.add_growth(spec.growth.bytes(args)) >= BATCH_GROWTH_MAX_BYTES

@@ -1,4 +1,4 @@
-//! Plans a command or a script, admits it, and gives it to the executor of its [`Plan`].
+//! Plans a command or a script, admits it, and passes it to the executor of its [`Plan`].
 
 mod all_slots;
 mod alone;
@@ -50,7 +50,8 @@ impl Dispatcher<'_> {
     /// Looks up the facts that the planner needs about a command.
     #[inline]
     pub(super) fn footprint<'a>(&self, session: &Session, (spec, db, args): Command<'a>) -> Footprint<'a> {
-        // Repeated KEYS would use up the disk's reserve, and a flush must work without it. SWAPDB cannot do without locks.
+        // Locks are logged. On a full disk, repeated KEYS would use up the disk's reserve, and a flush must work even
+        // when the reserve is gone. SWAPDB always needs locks.
         let lacks_room =
             |space: &Space| space.is_full() && !spec.is_swap() && !(spec.is_flush() && space.takes_locks());
         let (is_wide, may_write) = (spec.is_about_all_keys(), spec.is_write() || session.transaction.is_some());

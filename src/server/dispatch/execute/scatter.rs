@@ -1,4 +1,4 @@
-//! Executes a command that divides by key, such as MGET or MSET, without the driver.
+//! Executes a command that splits by key, such as MGET or MSET, without the driver.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -22,7 +22,7 @@ use crate::shard::{CommandBatch, ExecuteOptions, Mailbox, Together, sees_element
 use crate::types::ReadPolicy;
 
 impl Dispatcher<'_> {
-    /// Each shard executes its part at a moment of its own, as in Redis Cluster.
+    /// Sends each shard its part. As in Redis Cluster, the command as a whole is not atomic.
     pub(super) fn scatter(&mut self, request: &mut Request<'_>, split: &Split<'_>, policy: ReadPolicy) -> Outcome {
         let (spec, db, args) = request.command();
         self.begin_unlocked(request);
@@ -56,7 +56,7 @@ impl Dispatcher<'_> {
         self.timed(request).until_the_end(args, reading)
     }
 
-    /// Answers a short read atomically, if this process can read all its shards now.
+    /// Executes a small read atomically. Returns `None` unless this process can read all the shards involved right now.
     #[inline(never)]
     pub(super) fn read_together(&mut self, request: &mut Request<'_>, mut split: Split<'_>) -> Option<Outcome> {
         const KEYS_MAX: usize = 1024;
@@ -75,7 +75,7 @@ impl Dispatcher<'_> {
         let (begun, options, mut replies) = (Tick::now(), request.session.options(), ReplyBuffer::default());
         replies.limit(REPLIES_MAX_BYTES);
         let ends = stores.read(options, &mut replies, &mut self.tally)?;
-        // A tracking client must be known before the next write.
+        // Register a tracking client's keys while the stores are locked, so that no write is missed.
         self.begin(request);
         drop(stores);
         let (replies, mut start) = (replies.into_vec(), 0);
@@ -104,12 +104,12 @@ struct MultiShardRead {
     router: Arc<Router>,
     mailbox: Arc<Mailbox>,
     options: ExecuteOptions,
-    /// The bytes that the replies of further parts may have.
+    /// Remaining budget for the replies of all parts.
     bytes_left: AtomicUsize,
 }
 
 impl MultiShardRead {
-    /// Reads all parts concurrently, each within an equal share of the limit. Larger parts are read again, one after the other.
+    /// Reads all parts concurrently, each within an equal share of the budget. Larger parts are retried one at a time.
     async fn all(&self, parts: &mut [(usize, CommandBatch)]) -> Option<Vec<Vec<u8>>> {
         let share = self.bytes_left.load(Relaxed) / parts.len().max(1);
         let reading = Vec::from_iter(parts.iter_mut().map(|part| self.part(part, share)));
@@ -122,7 +122,7 @@ impl MultiShardRead {
         replies.into_iter().collect()
     }
 
-    /// The reply of one shard; `None` if it is too long.
+    /// Returns the reply of one shard, or `None` if it is too long.
     async fn part(&self, (position, batch): &mut (usize, CommandBatch), max_bytes: usize) -> Option<Vec<u8>> {
         self.mailbox.limit_replies(max_bytes.max(1));
         let target = self.router.target(*position);

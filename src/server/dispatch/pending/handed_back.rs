@@ -1,4 +1,4 @@
-//! Gives the driver the requests of a pipeline that no shard has executed.
+//! Passes the requests of a pipeline that no shard has executed to the driver.
 
 use smallvec::SmallVec;
 
@@ -14,12 +14,13 @@ impl PendingBatches {
     pub(super) async fn drive_last(&mut self, how: &How<'_>, count: usize, out: &mut ReplyBuffer) {
         let mut requests = self.parts[0].batch.requests();
         requests.drain(..requests.len().saturating_sub(count));
-        // After replies that were cut the connection ends, but the requests that it has sent are executed.
+        // Even if the replies were truncated and the connection will be closed, the requests already received are
+        // executed.
         let mut replies = self.drive(how, requests).await;
         out.append(&mut replies.bytes);
     }
 
-    /// Executes the requests that have no reply yet, in the order of the pipeline.
+    /// Executes the requests that have no reply yet, in pipeline order.
     pub(super) async fn drive_unanswered(&mut self, how: &How<'_>) {
         let mut of_parts: Vec<_> = Vec::with_capacity(self.active);
         for part in &self.parts[..self.active] {
@@ -48,7 +49,7 @@ impl PendingBatches {
         }
     }
 
-    /// The part of each request, in the order of the pipeline. A command that was split has a request in several.
+    /// Returns the part index of each request, in pipeline order. A split command has a request in several parts.
     pub(super) fn parts_in_order(&self) -> Vec<usize> {
         let (mut all, mut routes) = (Vec::with_capacity(self.order.len()), &self.routes[..]);
         for item in &self.order {

@@ -1,4 +1,4 @@
-//! One shard's part of a connection's pending commands, and its way to that shard.
+//! One shard's part of a connection's pending commands, and its submission to that shard.
 
 use std::sync::Arc;
 
@@ -19,33 +19,32 @@ use crate::shard::{
 };
 use crate::types::ReadPolicy;
 
-/// Where a part's commands are.
+/// The result of submitting a part.
 #[derive(Clone, Copy, Default)]
 pub(super) enum State {
-    /// In the queue of the shard's replica here.
+    /// Queued at the local replica.
     Submitted,
-    /// The shard's replica here cannot execute them now; another may.
+    /// Not submitted: the batch must go to another node, or take the slow path in `finish`.
     #[default]
     Elsewhere,
-    /// Nowhere: the answer to each.
+    /// Rejected, with the error to return for each command.
     Refused(&'static str),
 }
 
-/// One shard's part.
 pub(in crate::server::dispatch) struct ShardBatch {
     pub(super) place: Place,
     pub(super) batch: CommandBatch,
     /// The strictest policy of its reads.
     pub(super) policy: ReadPolicy,
-    /// Where the replies arrive; the first part uses the client's own mailbox.
+    /// The mailbox for the replies. The first part uses the client's own.
     pub(super) mailbox: Option<Arc<Mailbox>>,
     pub(super) state: State,
     /// Held while the outcome of the submitted batch may have to be recovered.
     pub(super) lane: Option<Lane>,
     pub(super) replies: ReplyBuffer,
-    /// Where each reply ends.
+    /// The end offset of each reply.
     pub(super) ends: Vec<usize>,
-    /// Replies that were taken.
+    /// Number of replies already taken.
     pub(super) taken: usize,
 }
 
@@ -71,26 +70,26 @@ impl ShardBatch {
         self.policy = self.policy.stricter(policy);
     }
 
-    /// The range of the next reply in the part's replies.
+    /// Returns the range of the next reply in `replies`.
     pub(super) fn next(&mut self) -> std::ops::Range<usize> {
         let start = if self.taken == 0 { 0 } else { self.ends[self.taken - 1] };
         self.taken += 1;
         start..self.ends[self.taken - 1]
     }
 
-    /// Whether it has answered, and its last requests have no reply because they were not executed.
+    /// Returns whether the part has completed, but its last requests have no reply because they were not executed.
     #[inline]
     pub(super) fn is_handed_back(&self) -> bool {
         self.ends.len() < self.batch.len() && is_whole(&self.replies, &self.ends)
     }
 
-    /// Whether [`finish`](Self::finish) will execute reads on this thread, which may take long.
+    /// Returns whether [`finish`](Self::finish) will execute reads on this thread, which may be slow.
     pub(super) fn reads_here(&self, how: &How<'_>) -> bool {
         let replica = if self.policy == ReadPolicy::Lease { Target::serving } else { Target::local };
         self.batch.is_read_only() && matches!(self.place, Place::Shard(at) if replica(how.router.target(at)).is_some())
     }
 
-    /// Waits for the replies of the replica here, and returns whether it has executed the batch.
+    /// Waits for the local replica's replies, and returns whether that replica executed the batch.
     #[inline]
     pub(super) async fn wait_here(&self, how: &How<'_>, mailbox: &Mailbox, out: &mut ReplyBuffer) -> bool {
         let (State::Submitted, Place::Shard(position)) = (self.state, self.place) else { return false };
@@ -101,18 +100,18 @@ impl ShardBatch {
         outcome.is_some()
     }
 
-    /// Brings about the replies to commands that the replica here did not take. The driver's part gets none here: it is
-    /// treated like a batch that was handed back whole.
+    /// Obtains the replies if the local replica did not execute the batch. The driver's part gets none here: it is
+    /// treated like a batch that was handed back entirely.
     pub(super) async fn finish(&mut self, how: &How<'_>, mailbox: &Arc<Mailbox>) {
         let Place::Shard(position) = self.place else { return };
         let refusal = match (self.state, how.cluster) {
             (State::Refused(text), _) => text,
-            // Only a shard that stops during its conversion to a cluster gives such a batch back.
+            // This happens only if a shard stops during the conversion to a cluster.
             _ if self.batch.is_spent() => CANNOT_SERVE_TEXT,
             (State::Submitted | State::Elsewhere, Some(cluster)) => {
                 let target = how.router.target(position);
                 let options = ExecuteOptions { policy: self.policy, ..how.options };
-                // A batch that its guard has stopped need not go through the log again.
+                // A batch that its guard has rejected is rerouted directly, without another pass through the log.
                 let bounced_by =
                     target.local().filter(|_| matches!(self.state, State::Submitted) && !mailbox.is_lost());
                 let delivered = match bounced_by.and_then(|shard| shard.moved(&self.batch)) {
@@ -128,7 +127,7 @@ impl ShardBatch {
                 return;
             }
             (State::Submitted | State::Elsewhere, None) => match how.router.target(position).local() {
-                // It may have met a lock, for which it waits there.
+                // The batch may have hit a locked slot, for which `Shard::execute` waits.
                 Some(shard) => {
                     let options = ExecuteOptions { policy: ReadPolicy::Lease, ..how.options };
                     match Box::pin(shard.execute(&mut self.batch, mailbox, options)).await {
@@ -151,7 +150,7 @@ impl ShardBatch {
     }
 }
 
-/// Gives a batch to the shard's replica here, if it leads.
+/// Submits a batch to the shard's local replica, if that is the leader.
 pub(super) async fn submit(
     (batch, lane): (&mut CommandBatch, &mut Option<Lane>),
     how: &How<'_>,
@@ -161,7 +160,7 @@ pub(super) async fn submit(
 ) -> State {
     let Place::Shard(position) = place else { return State::Elsewhere };
     let Some(shard) = how.router.target(position).serving() else { return State::Elsewhere };
-    // Reads alone would make an empty log entry.
+    // A read-only batch would produce an empty log entry.
     if batch.is_read_only()
         || (policy == ReadPolicy::ReadIndex && batch.only_polls())
         || shard.executes_alone(batch)
@@ -193,12 +192,12 @@ pub(super) async fn submit(
         if mailbox.drops_write() {
             return State::Refused(CLIENT_LEFT);
         }
-        // The driver may read all parts again if one of several is handed back.
+        // If one of several parts is handed back, the driver may need all of them again, so the batch is only lent.
         let submission = if want_ends { Submission::Lent(batch) } else { Submission::Given(batch) };
         match shard.submit(submission, mailbox, how.options.protocol, how.options.touch) {
             Ok(()) => {
                 if batch.len() > LOOK_AHEAD_COMMANDS_MAX && batch.only_polls() {
-                    // They may have their replies already, and a long pipeline must not keep the thread.
+                    // The replies may be ready at once, and a long pipeline must not monopolize the thread.
                     tokio::task::yield_now().await;
                 }
                 return State::Submitted;

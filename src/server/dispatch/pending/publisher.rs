@@ -1,10 +1,10 @@
-//! The order of the messages that a connection and its scripts publish.
+//! Keeps the messages that a connection and its scripts publish in order.
 
 use crate::cluster::node::ClusterNode;
 use crate::shard::CommandBatch;
 
-/// Keeps the messages of a connection in order. PUBLISH sends from the client's node, a script from its shard's leader. So when
-/// a client changes between the two, its earlier messages have to arrive first.
+/// The source of a connection's latest messages. PUBLISH sends from the client's node, but a script from its shard's
+/// leader. So when a client switches between the two, its earlier messages must be delivered first.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum LastPublisher {
     /// No message is in flight.

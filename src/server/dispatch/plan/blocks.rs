@@ -15,23 +15,21 @@ const NO_SWAP: CommandError = CommandError::Static("ERR SWAPDB is not allowed in
 const WATCHED_ELSEWHERE: CommandError =
     CommandError::Static("CROSSSLOT the watched keys don't hash to the same slot as the keys of the transaction");
 
-/// The path of a block.
 #[derive(Clone, Copy, Debug)]
 pub struct BlockPlan {
-    /// The block's executor.
     pub place: Place,
     /// The block is added to the connection's pending batches. Otherwise the connection executes it alone.
     pub is_pipelined: bool,
-    /// PUBLISH and SPUBLISH travel with the block, and are sent where it commits.
+    /// PUBLISH and SPUBLISH are included in the block, and are sent where it commits.
     pub has_messages: bool,
     /// A script may need other shards, so the shard may hand the block back.
     pub may_leave_shard: bool,
-    /// The connection has work before or after the block.
+    /// The connection has work to do before or after the block.
     needs_connection: bool,
 }
 
 impl BlockPlan {
-    /// Whether the block may be added while other requests are pending.
+    /// Returns whether the block may be added while other requests are pending.
     pub fn may_join(&self, pending: &impl Pipeline, heavy_max: usize) -> bool {
         self.is_pipelined
             && pending.heavy() < heavy_max
@@ -39,7 +37,8 @@ impl BlockPlan {
             && (self.place == Place::Driver || !self.may_leave_shard)
     }
 
-    /// Adjusts the plan to one of its scripts. Preparing a script has side effects, so it follows the block's admission.
+    /// Adjusts the plan for one of the block's scripts. This is a separate step because preparing a script has side
+    /// effects, and so happens only after the block is admitted.
     #[must_use]
     pub fn with_script(mut self, reach: Reach) -> Self {
         self.needs_connection |= reach == Reach::Indexes;
@@ -50,14 +49,14 @@ impl BlockPlan {
     }
 }
 
-/// An error that ends a transaction at EXEC, as Redis words it.
+/// Wraps an error in Redis's EXECABORT message.
 pub fn abort_because(error: &CommandError) -> CommandError {
     let text = error.to_string();
     let why = text.strip_prefix("ERR ").unwrap_or(&text);
     CommandError::Text(format!("EXECABORT Transaction discarded because of: {why}"))
 }
 
-/// The error for a read or write that no block can contain in this mode.
+/// Returns the error for a read or write that no block can contain in this mode.
 pub fn refusal_in_block(mode: &Mode<'_>, spec: &'static CommandSpec, args: &[&[u8]]) -> Option<CommandError> {
     if mode.crosses_shards() {
         return (spec.is_swap() && mode.level < Level::LONG_TRANSACTIONS).then_some(NO_SWAP);
@@ -74,7 +73,7 @@ pub fn refusal_in_block(mode: &Mode<'_>, spec: &'static CommandSpec, args: &[&[u
     }
 }
 
-/// Plans the queued commands. `watched` has each shard with a watch, and the slot of its first watched key.
+/// Plans the queued commands. `watched` lists each shard that has a watch, with the slot of its first watched key.
 ///
 /// # Errors
 /// The reply to EXEC, if the mode does not allow the block.
@@ -90,7 +89,8 @@ pub fn block(
     }
     let (writes, searches) = (any(|it| it.spec.is_write()), any(|it| it.spec.is_driven_search()));
     let (has_scripts, spans_engines) = (any(|it| it.spec.flags.has(Flags::SCRIPT)), any(|it| it.spans_engines));
-    // A leader evaluates a block across engines outside the log. It can neither undo a script there nor cover all keys.
+    // A leader evaluates a cross-engine block outside the log, where it can neither undo a script nor run a command on
+    // all keys.
     let has_scripts_across_engines = has_scripts && mode.has_several_engines;
     let position = if mode.crosses_shards() {
         if mode.level < Level::LONG_TRANSACTIONS && any(|it| it.spec.is_swap()) {
@@ -103,7 +103,7 @@ pub fn block(
         (!(is_wide && mode.may_transact() && mode.level >= Level::ENGINE_TRANSACTIONS)).then_some(0)
     } else {
         let is_wide = any(|it| it.spec.is_about_all_keys());
-        // The command was queued while transactions could cross shards. In a cluster, the guard stops it.
+        // The command was queued while transactions could still cross shards. In a cluster, the guard rejects it.
         if is_wide && !mode.is_cluster {
             return Err(CommandError::Static(CROSS_SLOT));
         }
@@ -112,10 +112,10 @@ pub fn block(
     };
     let place = position.filter(|_| !searches).map_or(Place::Driver, Place::Shard);
     let is_evaluated = place != Place::Driver && (spans_engines || has_scripts_across_engines);
-    // The connection executes server commands, gives searches its user, and drops the indexes after a flush.
+    // The connection executes server commands, supplies the user for searches, and drops the indexes after a flush.
     let is_mixed = commands.clone().count() < queued.len() || searches || any(|it| it.drops_indexes);
     let needs_connection = is_mixed || !watched.is_empty();
-    // A message must not pass a command that changes its receivers.
+    // A message must not be reordered with a command that changes its receivers.
     let keeps_receivers = || queued.iter().all(|it| it.spec.is_message() || it.spec.group != Group::Pubsub);
     Ok(BlockPlan {
         place,
@@ -126,7 +126,7 @@ pub fn block(
     })
 }
 
-/// The position of the shard that has all keys and watches, if one does.
+/// Returns the position of the shard that has all keys and watches, if there is one.
 fn only_shard<'a>(
     mode: &Mode<'_>,
     commands: impl Iterator<Item = &'a Footprint<'a>>,
@@ -138,7 +138,7 @@ fn only_shard<'a>(
     first.filter(|_| positions.all(|position| position == first))
 }
 
-/// The slot that all keys and watches must share; `None` without any.
+/// Returns the slot that all keys and watches must share, or `None` if there are neither.
 fn only_slot<'a>(
     commands: impl Iterator<Item = &'a Footprint<'a>>,
     watched: &[(ShardId, Slot)],

@@ -11,26 +11,23 @@ use crate::script::Habit;
 use crate::types::ReadPolicy;
 use crate::types::slot::slot_of;
 
-/// A command, with the facts that its arguments do not show.
+/// A command, with the facts about it that cannot be derived from its arguments.
 #[derive(Clone, Copy)]
 pub struct Footprint<'a> {
-    /// Its entry in the command table.
     pub spec: &'static CommandSpec,
-    /// Its name and arguments.
     pub args: &'a [&'a [u8]],
-    /// The keys that it may use.
     pub reach: Reach,
-    /// Its keys are in different engines.
+    /// The command's keys are in different engines.
     pub spans_engines: bool,
-    /// It flushes the database of existing search indexes.
+    /// The command flushes the database on which search indexes exist.
     pub drops_indexes: bool,
-    /// It concerns all keys, and a disk is too full to log locks for it.
+    /// The command is on all keys, and a disk is too full to log the locks for it.
     pub lacks_room_for_locks: bool,
-    /// It concerns all keys, and slots may migrate meanwhile.
+    /// The command is on all keys, and slots may migrate while it runs.
     pub may_meet_migration: bool,
 }
 
-/// The path of a command or a script.
+/// How a command or a script is executed.
 pub enum Plan<'a> {
     /// Add it to the connection's batch for a shard. A read runs at once if this node can serve it.
     Shard(Routed),
@@ -46,22 +43,21 @@ pub enum Plan<'a> {
     AllKeys(Isolation),
     /// Block the client at the leader of a shard. With [`Place::Driver`], it blocks on its own node.
     Wait(Waiting, Place),
-    /// Reply with an error.
     Refuse(&'static str),
 }
 
-/// How a command about all keys is isolated from transactions.
+/// How a command on all keys is isolated from transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// It is atomic on each shard only.
+    /// Atomic on each shard only.
     PerShard,
-    /// It is repeated if a transaction has interfered.
+    /// Retried if a transaction has interfered.
     Validated,
-    /// It locks all slots.
+    /// Locks all slots.
     Locked,
 }
 
-/// The shortcut for GET, SET and most other commands, whose plan is [`Plan::Shard`] in every mode.
+/// The fast path for GET, SET and most other single-key commands, whose plan is [`Plan::Shard`] in every mode.
 #[inline(always)]
 pub fn one_key(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> Option<Routed> {
     let uses_first_argument_only =
@@ -114,15 +110,16 @@ pub fn command<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolic
     }
 }
 
-/// Whether a command about all keys takes effect at one moment on several shards, including those that appear while it is in flight.
+/// Returns whether a command on all keys must be atomic across shards, including shards that are created while it is in
+/// flight.
 pub(crate) fn is_atomic_across_shards(mode: &Mode<'_>, spec: &CommandSpec, policy: ReadPolicy) -> bool {
-    // A flush concerns all shards, even from a redirected client.
+    // A flush covers all shards, even for a redirected client.
     let is_wanted = spec.is_flush()
         || (mode.may_transact() && (spec.is_swap() || (spec.lists_all_keys() && policy != ReadPolicy::Stale)));
     is_wanted && mode.drives(Level::LONG_TRANSACTIONS)
 }
 
-/// `None` if the command can go to each shard as it is.
+/// Plans a command on all keys. Returns `None` if it can be sent to each shard unchanged.
 fn all_keys<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolicy) -> Option<Plan<'a>> {
     let spec = footprint.spec;
     let is_divided = if spec.is_flush() { mode.router.len() > 1 } else { mode.crosses_shards() };
@@ -140,7 +137,7 @@ fn all_keys<'a>(mode: &Mode<'_>, footprint: &Footprint<'a>, policy: ReadPolicy) 
     }
 }
 
-/// The positions of the shards that hold a command's keys. The table must not be empty.
+/// Returns the positions of the shards that hold a command's keys. The routing table must not be empty.
 pub fn positions_of(router: &Router, spec: &CommandSpec, args: &[&[u8]]) -> SmallVec<[usize; 4]> {
     if spec.is_about_all_keys() {
         return (0..router.len()).collect();

@@ -1,9 +1,10 @@
-//! Decides the path of every request, with pure functions. `tests/plans/table.txt` shows their results in each [`Mode`].
+//! Pure functions that decide how each request is executed. `tests/plans/table.txt` shows their results in each
+//! [`Mode`].
 //!
 //! | function | decides |
 //! |---|---|
 //! | [`command`] | the [`Plan`] of a command or a script, from its [`Footprint`] |
-//! | [`reach`] | whether a script may leave its declared keys |
+//! | [`reach`] | whether a script may use keys that it has not declared |
 //! | [`refusal_in_block`], [`block`] | whether a command can be queued after MULTI, and the [`BlockPlan`] at EXEC |
 //! | [`may_join`], [`BlockPlan::may_join`] | whether the connection's pending batches must be executed first |
 //! | [`Barrier::close_behind_script`] | which requests may follow a script |

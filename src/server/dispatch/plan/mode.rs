@@ -7,13 +7,13 @@ use crate::types::Slot;
 /// The executor of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// The shard at a position of the routing table.
+    /// The shard at this position in the routing table.
     Shard(usize),
-    /// The driver of transactions across shards.
+    /// The driver of cross-shard transactions.
     Driver,
 }
 
-/// The shard of a command.
+/// The shard to which a command is routed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Routed {
     /// The shard's position in the routing table.
@@ -22,16 +22,13 @@ pub struct Routed {
     pub slot: Option<Slot>,
 }
 
-/// The circumstances of a client's request.
+/// The configuration under which a client's request is planned.
 #[derive(Clone, Copy)]
 pub struct Mode<'r> {
-    /// The routing table of this turn.
     pub router: &'r Router,
-    /// The feature level in force.
     pub level: Level,
-    /// False on a standalone server.
     pub is_cluster: bool,
-    /// The client sees a member of a Redis Cluster.
+    /// The client treats this node as a member of a Redis Cluster.
     pub is_redirected: bool,
     /// `cross-shard-transactions`
     pub allows_transactions: bool,
@@ -44,30 +41,31 @@ pub struct Mode<'r> {
 }
 
 impl Mode<'_> {
-    /// Whether the driver is enabled, and the feature of a level is in force.
+    /// Returns whether the driver is enabled and the feature level is at least `feature`.
     #[inline]
     pub fn drives(&self, feature: Level) -> bool {
         self.allows_transactions && self.level >= feature
     }
 
-    /// Whether the driver may execute the client's requests. Even a single shard can hand a request back.
+    /// Returns whether the driver may execute the client's requests. Even a single shard can hand a request back.
     #[inline]
     pub fn may_transact(&self) -> bool {
         self.drives(Level::TRANSACTIONS) && !self.is_redirected
     }
 
-    /// Whether the slots are divided among shards, and a request may use any slots.
+    /// Returns whether there are several shards and a request may use any slots.
     #[inline]
     pub fn crosses_shards(&self) -> bool {
         self.is_divided() && self.may_transact()
     }
 
-    /// Whether a redirected client's scripts and blocks may use all slots that this node leads, as in Redis Cluster.
+    /// Returns whether a redirected client's scripts and blocks may use all slots that this node leads, as in Redis
+    /// Cluster.
     pub fn crosses_own_shards(&self) -> bool {
         self.is_cluster && self.is_divided() && self.is_redirected && self.drives(Level::LONG_TRANSACTIONS)
     }
 
-    /// Whether commands for different shards take effect in the order sent.
+    /// Returns whether commands for different shards take effect in the order sent.
     #[inline]
     pub fn keeps_order(&self) -> bool {
         self.crosses_shards() && self.is_ordered && self.level >= Level::ORDER

@@ -7,7 +7,7 @@ use crate::script::{Habit, Program, ScriptFlags};
 /// The keys that a request may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// The keys of its own shard. This holds for all commands but scripts.
+    /// Only keys on the request's own shard. This holds for all commands except scripts.
     Declared,
     /// Any keys. If the script leaves its declared slots or its engine, the shard undoes it and the driver runs it again.
     Undoable(Habit),
@@ -17,7 +17,6 @@ pub enum Reach {
 
 /// A call of a script or a function.
 pub struct ScriptCall<'a> {
-    /// The script or function.
     pub program: &'a Program,
     /// The call declares keys.
     pub has_keys: bool,
@@ -33,7 +32,7 @@ pub struct ScriptCall<'a> {
     pub names_are_plain: bool,
 }
 
-/// The reach of a call. `habit` tells what earlier calls with keys have done.
+/// Returns the reach of a call. `habit` reports whether the script's earlier calls stayed within their declared slots.
 pub fn reach(mode: &Mode<'_>, call: &ScriptCall<'_>, habit: impl FnOnce() -> Habit) -> Reach {
     if call.may_search && mode.drives(Level::SEARCH) && !mode.router.is_empty() {
         Reach::Indexes
@@ -44,7 +43,7 @@ pub fn reach(mode: &Mode<'_>, call: &ScriptCall<'_>, habit: impl FnOnce() -> Hab
     }
 }
 
-/// Whether a call is undone, and not refused, if it leaves its declared keys.
+/// Returns whether a call that leaves its declared keys is undone and rerun, rather than failed.
 pub fn is_undoable(mode: &Mode<'_>, call: &ScriptCall<'_>) -> bool {
     let (program, has) = (call.program, |flag| call.program.flags.has(flag));
     if mode.router.is_empty() || (program.uses_no_keys && call.names_are_plain) {
@@ -57,7 +56,7 @@ pub fn is_undoable(mode: &Mode<'_>, call: &ScriptCall<'_>) -> bool {
             && !(program.keeps_to_declared_keys && call.names_are_plain);
         return mode.may_transact() && call.is_logged && (may_change_engine || call.may_drop_indexes);
     }
-    // Redis Cluster limits a script with flags to one slot, unless the flags say otherwise.
+    // Redis Cluster limits a script that declares flags to one slot, unless it has `allow-cross-slot-keys`.
     let is_limited = has(ScriptFlags::DECLARED) && !has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS) && call.has_keys;
     mode.may_transact()
         || (mode.crosses_own_shards()

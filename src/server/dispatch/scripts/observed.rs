@@ -1,4 +1,5 @@
-//! What a script may ask about the server. The client's node looks before the script runs, and the log carries the result.
+//! The server state that a script may query. The client's node captures it before the script runs, and it is logged
+//! with the call.
 
 use std::sync::Arc;
 
@@ -11,12 +12,12 @@ use crate::script::{Channels, Program, Subscriptions};
 use crate::server::connection::session::Session;
 use crate::server::{Server, commands};
 
-/// The most channels of one kind, and bytes of their names, that a call carries.
+/// Limits on the channels of one kind that a call carries: their number, and the total length of their names.
 const CHANNELS_MAX: usize = 1024;
 const CHANNELS_MAX_BYTES: usize = 64 * 1024;
 const FEW_CHANNELS: usize = 16;
 
-/// The parts of an invocation from which a script's INFO and PUBSUB are answered.
+/// The parts of an invocation that supply a script's INFO and PUBSUB replies.
 #[derive(Default)]
 pub(super) struct Observed {
     pub(super) info: Option<Vec<u8>>,
@@ -32,7 +33,8 @@ impl Observed {
         let sections = usage.info_sections(values);
         let counts = usage.may_count_receivers(values) && Level::ALL_CLIENTS.is_in_force();
         let subscriptions = (counts || usage.may_call_pubsub(values)).then(|| {
-            // Where only the name of the command is an argument, so is the channel.
+            // If the command's name appears only among the script's arguments, the channel is assumed to be an argument
+            // too.
             let all_max = if usage.may_count_receivers(&[]) || usage.may_call_pubsub(values) {
                 CHANNELS_MAX
             } else {
@@ -66,7 +68,8 @@ fn info(server: &Arc<Server>, session: &mut Session, sections: &[&[u8]]) -> Opti
     Some(if reply.starts_with(b"=") { &text["txt:".len()..] } else { text }.to_vec())
 }
 
-/// All channels if they are few. Otherwise those among the script's keys and arguments, and this node's if they are few.
+/// Returns the subscriber counts of all channels if these are few. Otherwise returns those of the channels among the
+/// script's keys and arguments, plus this node's own channels if these are few.
 fn channels(pubsub: &PubSub, (kind, is_local): (Subscription, bool), all_max: usize, values: &[&[u8]]) -> Channels {
     let few = |is_local| {
         let all = pubsub.all_known_subscribers(kind, is_local, all_max)?;
@@ -81,7 +84,7 @@ fn channels(pubsub: &PubSub, (kind, is_local): (Subscription, bool), all_max: us
         bytes += if fits { name.len() } else { 0 };
         fits
     };
-    // Programs written for 0.5.0 rely on an answer while this node alone is below the limits.
+    // Programs written for 0.5.0 expect a reply as long as this node alone is below the limits.
     let own = few(true);
     let is_complete = own.is_some();
     let passed = values.iter().filter(fits).take(CHANNELS_MAX).map(|name| name.to_vec());

@@ -1,7 +1,7 @@
-//! The scripts and functions that a command of a transaction sees.
+//! The scripts and functions that are visible to each command of a transaction.
 //!
-//! All calls of a transaction are prepared before its SCRIPT and FUNCTION commands run. So the changes of those are first made
-//! on a copy.
+//! All script calls of a transaction are prepared before its SCRIPT and FUNCTION commands run. So the changes of those
+//! commands are first applied to a copy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,25 +14,26 @@ use crate::server::commands::scripts::{LibraryChange, is_mode};
 use crate::server::dispatch::transaction::Queued;
 use crate::server::scripts::{check_library_bytes, load_timer};
 
-/// The changes of a transaction so far.
+/// A transaction's changes to scripts and functions so far.
 pub(super) struct Staged<'s> {
     server: &'s Server,
     is_flushed: bool,
     /// By SHA-1.
     scripts: BTreeMap<Vec<u8>, Arc<Program>>,
-    /// `None` until they change.
+    /// `None` until the transaction changes the libraries.
     libraries: Option<Libraries>,
 }
 
 impl<'s> Staged<'s> {
-    /// `None` for a transaction without SCRIPT and FUNCTION.
+    /// Returns `None` for a transaction without SCRIPT and FUNCTION.
     pub(super) fn of(server: &'s Server, commands: &[Queued]) -> Option<Self> {
         use ServerCommand::{Function, Script};
         let manages = commands.iter().any(|queued| matches!(queued.spec.handler, Handler::Server(Function | Script)));
         manages.then(|| Self { server, is_flushed: false, scripts: BTreeMap::new(), libraries: None })
     }
 
-    /// Notes a command that calls no script. One that fails changes nothing, and gets its error in its turn.
+    /// Stages the effect of a SCRIPT or FUNCTION command. A failing command changes nothing, and gets its error when it
+    /// is executed.
     pub(super) fn note(&mut self, spec: &CommandSpec, args: &[&[u8]]) {
         match (spec.handler, args) {
             (Handler::Server(ServerCommand::Script), [_, name, text]) if name.eq_ignore_ascii_case(b"load") => {
@@ -68,7 +69,7 @@ impl<'s> Staged<'s> {
         Ok(program)
     }
 
-    /// The script or function of a call. The node's cache stays as it is.
+    /// Looks up the script or function of a call, without changing the node's cache.
     pub(super) fn program(&mut self, kind: Kind, name: &[u8]) -> Result<Arc<Program>, CommandError> {
         if kind.has_text() {
             return self.compile(name);

@@ -1,4 +1,4 @@
-//! Plans the block of an EXEC, admits it, and gives it to the pending batches or to the connection.
+//! Plans the block of an EXEC, admits it, and passes it to the pending batches or to the connection.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -53,7 +53,7 @@ impl Dispatcher<'_> {
         outcome
     }
 
-    /// The block's plan, if it may be executed now.
+    /// Returns the block's plan if the block may be executed now.
     fn admit_block(&self, request: &mut Request<'_>) -> Result<BlockPlan, Outcome> {
         if self.may_overtake_waiter(request) {
             return Err(Outcome::FlushFirst);
@@ -81,7 +81,7 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// The block's plan, or the error for EXEC.
+    /// Returns the block's plan, or the error for EXEC.
     fn plan_block(&self, session: &Session, transaction: &Transaction) -> Result<BlockPlan, CommandError> {
         if transaction.aborted {
             return Err(ABORTED);

@@ -21,7 +21,7 @@ use crate::types::{Db, ReadPolicy, ShardId};
 
 const TOO_MANY_WATCHED: &str = "ERR this client watches too many keys; release them with EXEC or UNWATCH";
 
-/// Keys by the position of their shard.
+/// Groups keys by the position of their shard.
 fn by_shard<'k>(router: &Router, keys: &[&'k [u8]]) -> VecMap<usize, Args<'k>> {
     let mut shares = VecMap::<usize, Args<'k>>::new();
     for &key in keys {
@@ -35,7 +35,6 @@ fn owned(keys: &[&[u8]]) -> Vec<Vec<u8>> {
 }
 
 impl Dispatcher<'_> {
-    /// `WATCH key …`
     pub(super) fn watch(&mut self, request: &mut Request<'_>) -> Outcome {
         let Request { spec, args, .. } = *request;
         let slot = slot_of(args[1]);
@@ -46,7 +45,7 @@ impl Dispatcher<'_> {
         } else if needs_one_slot && args[2..].iter().any(|key| slot_of(key) != slot) {
             Some(CommandError::Static(CROSS_SLOT))
         } else if self.server.redirects(request.session) {
-            // Only the leader knows what changes a key.
+            // Only the leader tracks changes to watched keys.
             self.redirection(request.session, ReadPolicy::Lease, spec, args)
         } else {
             None
@@ -95,13 +94,13 @@ impl Dispatcher<'_> {
 }
 
 impl Server {
-    /// Adds keys of any shards to a list of watches. Returns false if a leader could not be asked.
+    /// Watches keys on any shards, and adds them to `watches`. Returns false if a leader was unreachable.
     pub(in crate::server) async fn watch_keys(&self, db: Db, keys: &[&[u8]], watches: &Watches) -> bool {
         let shares: Vec<_> = by_shard(&self.router(), keys).values().map(|keys| owned(keys)).collect();
         self.watch_shares(db, &shares, watches).await
     }
 
-    /// The same for keys that are divided by shard already.
+    /// Like `watch_keys`, for keys that are already grouped by shard.
     async fn watch_shares(&self, db: Db, shares: &[Vec<Vec<u8>>], watches: &Watches) -> bool {
         let mut asking = Vec::with_capacity(shares.len());
         for keys in shares {
