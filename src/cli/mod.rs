@@ -1,6 +1,20 @@
-//! `kvorum cluster …`, `backup …`, `restore`, `import` and `export`: what an operator does from a command line.
+//! The command line of the `kvorum` program, and its administrative tools.
 //!
-//! The nodes do the work; this asks them, over the protocol that clients speak, and prints what they say.
+//! `arguments` parses the command line into an `Invocation`. For `kvorum server` that yields only the sources of the
+//! settings, whose flags are generated from the settings table. The tools `kvorum cluster`, `backup`, `restore`,
+//! `import` and `export` are ordinary clients that speak the Redis protocol, with the same credentials and TLS options
+//! as redis-cli.
+//!
+//! `cluster` and most of `backup` only send a command to one node and print its progress. The nodes do the work, so it
+//! continues if the tool is interrupted. `backup list`, `backup verify` and `restore` read the archive directly, so
+//! they work without the cluster that wrote it (`docs/internals/backup.md`).
+//!
+//! `import` and `export` move data themselves, over pipelined connections (`pipeline`). Both read a running server's
+//! keys through `keys/`. That server may be a Redis close to its `maxmemory`, or allow the user only a few commands, so
+//! **`keys/` measures values before it requests them, and never treats an error reply as an empty result.**
+//!
+//! Text from servers and files is untrusted, so `terminal` escapes control characters in it. `secrets` keeps passwords
+//! out of the process list and out of usage errors. Scripts can rely on the exit codes below.
 
 pub mod arguments;
 mod backup;

@@ -72,7 +72,6 @@ fn common(command: Command, file_help: &'static str) -> Command {
     command.arg(file).args([node, host, port, db]).args(Credentials::arguments())
 }
 
-/// `kvorum import`
 pub(super) fn import_command() -> Command {
     let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     let source = |name: &'static str, value: &'static str, help: &'static str| {
@@ -104,7 +103,6 @@ pub(super) fn import_command() -> Command {
     ])
 }
 
-/// `kvorum export`
 pub(super) fn export_command() -> Command {
     let force = Arg::new("force")
         .long("force")
@@ -147,7 +145,7 @@ fn node(matches: &ArgMatches) -> Result<Node, clap::Error> {
     Ok(Node { address, credentials: Credentials::of(matches) })
 }
 
-/// The server that the operand names, if it is a URL, and the only database to import.
+/// Returns the source server if the operand is a URL, and the database that the import is limited to.
 fn source(matches: &ArgMatches) -> Result<(Option<Node>, Option<u16>), &'static str> {
     let (operand, only) = (file(matches), matches.get_one::<u16>("db").copied());
     if !url::is_url(operand.as_os_str().as_encoded_bytes()) {
@@ -168,7 +166,6 @@ fn source(matches: &ArgMatches) -> Result<(Option<Node>, Option<u16>), &'static 
     }
 }
 
-/// What an `import` asks for.
 pub(super) fn import_options(matches: &ArgMatches) -> Result<ImportOptions, clap::Error> {
     let names: Vec<&String> = matches.get_many::<String>("rename-command").into_iter().flatten().collect();
     let (source, db) = source(matches).map_err(|why| clap::Error::raw(ErrorKind::InvalidValue, format!("{why}\n")))?;
@@ -183,7 +180,6 @@ pub(super) fn import_options(matches: &ArgMatches) -> Result<ImportOptions, clap
     })
 }
 
-/// What an `export` asks for.
 pub(super) fn export_options(matches: &ArgMatches) -> Result<ExportOptions, clap::Error> {
     let format = matches.get_one::<String>("format").expect("it has a default");
     let (_, dialect) = FORMATS.into_iter().find(|(name, _)| name == format).expect("the parser takes only these");

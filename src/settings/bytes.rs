@@ -1,4 +1,4 @@
-//! Numbers of bytes with Redis's units: `1k` is 1000, `1kb` is 1024, and so for `m` and `g`.
+//! Byte sizes with Redis's units: `1k` is 1000 and `1kb` is 1024, and likewise for `m` and `g`.
 
 const UNITS: [(&str, i64); 8] = [
     ("", 1),
@@ -11,7 +11,7 @@ const UNITS: [(&str, i64); 8] = [
     ("gb", 1 << 30),
 ];
 
-/// Reads a number of bytes. `None` when it is not one, or is more than an `i64` holds.
+/// Parses a size. Returns `None` if it is invalid or overflows an `i64`.
 pub(super) fn parse(text: &str) -> Option<i64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -19,7 +19,7 @@ pub(super) fn parse(text: &str) -> Option<i64> {
     number.parse::<i64>().ok()?.checked_mul(*factor)
 }
 
-/// Writes a number of bytes with the largest unit that divides it.
+/// Formats a size with the largest binary unit that divides it.
 pub(super) fn format(bytes: i64) -> String {
     let unit = UNITS.iter().rev().find(|(name, factor)| name.ends_with('b') && bytes % factor == 0);
     match unit {

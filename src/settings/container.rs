@@ -8,13 +8,15 @@ use super::redis::read_bounded;
 use super::spec::Value;
 use super::table::Setting;
 
-/// The caches that `maxmemory` does not count, and the percentage of the container's limit that each takes at most.
+/// The caches that `maxmemory` does not count, each with the maximum percentage of the container's limit that it may
+/// use.
 const CACHE_PERCENTS: [(Setting, u64); 2] = [(Setting::LsmBlockCacheBytes, 10), (Setting::LsmWriteBufferBytes, 5)];
-/// The least value of `lsm-write-buffer-bytes`.
+/// The minimum value of `lsm-write-buffer-bytes`.
 const CACHE_MIN_BYTES: u64 = 1 << 20;
 
 impl Loader {
-    /// Fits the caches to a memory limit, and applies `container-memory-percent`. Settings that were written keep their values.
+    /// Fits the caches to the container's memory limit, and applies `container-memory-percent`. Explicitly configured
+    /// settings keep their values.
     pub(super) fn fit_memory(&mut self, limit_bytes: Option<u64>) {
         let percent = self.settings.unsigned(Setting::ContainerMemoryPercent);
         let is_off = percent == 0 && self.places.contains_key(&Setting::ContainerMemoryPercent);
@@ -30,10 +32,11 @@ impl Loader {
         }
     }
 
-    /// Applies `requirepass-file`. The password becomes a default, so that CONFIG REWRITE does not copy it.
+    /// Applies `requirepass-file`. The password is stored as a default, so that CONFIG REWRITE does not copy it into
+    /// the configuration file.
     pub(super) fn read_password_file(&mut self) -> Result<(), LoadError> {
         let name = self.settings.string(Setting::RequirepassFile);
-        // An empty `requirepass` must not open a server whose operator has named a password file.
+        // Only a non-empty `requirepass` overrides the file: an empty one must not disable the password.
         if name.is_empty() || !self.settings.string(Setting::Requirepass).is_empty() {
             return Ok(());
         }

@@ -1,8 +1,8 @@
-//! Who gets how many of the process's file descriptors.
+//! Budgets the file descriptors of the process.
 //!
-//! A client costs one, and so does each file and each connection to another node. If clients could have all, the log could
-//! not begin its next segment. So the soft limit is raised as far as the operating system lets it, and `maxclients` is held
-//! to what the others leave.
+//! Each client, each open file and each connection to another node uses one. If clients could take all of them, the log
+//! could not open its next segment. So the soft limit is raised to the hard limit, and `maxclients` is capped at what
+//! remains after the other uses.
 
 use std::sync::OnceLock;
 
@@ -15,36 +15,36 @@ use crate::limits::{
 };
 use crate::storage::EngineKind;
 
-/// For the log, snapshots, listeners, the runtime and whatever is open for a moment.
+/// Reserved for the log, snapshots, listeners, the runtime and short-lived files.
 const PROCESS: u64 = 64;
-/// For a shard's own files, besides those of an LSM engine.
+/// Reserved for each shard's own files, apart from those of an LSM engine.
 const SHARD: u64 = 4;
-/// Files that an LSM engine cannot do without.
+/// The minimum number of open files for one LSM engine.
 const LSM_FILES_MIN: u64 = 32;
-/// Files that an LSM engine keeps open if descriptors are to spare: those of 4 TiB.
+/// The maximum number of open files for one LSM engine when descriptors are plentiful. Enough for 4 TiB.
 const LSM_SPARE_FILES_MAX: u64 = 1 << 16;
-/// The part of the limit that the files of LSM engines may have, and the part that the bus may have.
+/// The LSM engines and the bus each get at most the limit divided by this.
 const PART: u64 = 4;
-/// Replicas that a node of a cluster is expected to have.
+/// The number of replicas that a cluster node is assumed to have.
 const CLUSTER_SHARDS: u64 = 16;
 /// Stands for no limit.
 const UNLIMITED: u64 = 1 << 30;
 
-/// File descriptors, divided.
+/// The budget of file descriptors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Descriptors {
-    /// What the process may have open.
+    /// The limit of the process.
     pub limit: u64,
     /// For the files of all LSM engines together.
     lsm: u64,
     /// For TLS handshakes in progress.
     pub handshakes: usize,
-    /// What is left for clients.
+    /// The remainder, for clients.
     clients: u64,
 }
 
 impl Descriptors {
-    /// Divides the limit that is in force.
+    /// Computes the budget from the process's limit.
     pub fn of(settings: &Settings) -> Self {
         Self::divide(limit(), settings)
     }
@@ -52,7 +52,7 @@ impl Descriptors {
     fn divide(limit: u64, settings: &Settings) -> Self {
         let has_lsm = settings.default_engine() == EngineKind::Lsm
             || settings.keyspace_rules().rules().iter().any(|rule| rule.engine == EngineKind::Lsm);
-        // A node of a cluster does not know yet how many replicas it will have.
+        // A cluster node does not know yet how many replicas it will have.
         let (shards, bus) = match settings.bool(Setting::ClusterEnabled) {
             true => (CLUSTER_SHARDS, (limit / PART).min(BUS_CONNECTIONS_MAX as u64)),
             false => (settings.unsigned(Setting::Shards), 0),
@@ -63,20 +63,21 @@ impl Descriptors {
         let http = settings.port(Setting::HttpPort).map_or(0, |_| HTTP_CONNECTIONS_MAX as u64);
         let others = PROCESS + administrators + SHARD * shards + lsm + bus + handshakes + http;
         let clients = limit.saturating_sub(others).max(1);
-        // Only a very large engine has more files, so these stay available to a later CONFIG SET of `maxclients`.
+        // Give the LSM engines part of what `maxclients` leaves unused. Only a very large engine opens that many files,
+        // so these descriptors are not deducted from what a later CONFIG SET of `maxclients` may claim.
         let spare = clients.saturating_sub(settings.unsigned(Setting::Maxclients)) / PART;
         Self { limit, lsm: lsm + spare, handshakes: handshakes as usize, clients }
     }
 
-    /// Files that each of so many LSM engines may have open.
+    /// Returns the open file limit for each of `engines` LSM engines.
     pub fn lsm_files(&self, engines: usize) -> u64 {
         (self.lsm / engines.max(1) as u64).clamp(LSM_FILES_MIN, LSM_SPARE_FILES_MAX)
     }
 
-    /// Whether so many clients can be connected; if not, how many can.
+    /// Checks that there are enough descriptors for this many clients.
     ///
     /// # Errors
-    /// With the number that can.
+    /// The maximum possible number of clients.
     pub fn allow(&self, clients: u64) -> Result<(), u64> {
         if clients <= self.clients { Ok(()) } else { Err(self.clients) }
     }
@@ -87,7 +88,7 @@ fn limit() -> u64 {
     *LIMIT.get_or_init(raise)
 }
 
-/// Raises the soft limit to the hard one; returns what is in force then.
+/// Raises the soft limit to the hard limit, and returns the resulting limit.
 fn raise() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum
@@ -98,7 +99,7 @@ fn raise() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(UNLIMITED).min(UNLIMITED)
 }
 
-/// Lowers `maxclients` to what the operating system allows, and says so, as Redis does.
+/// Lowers `maxclients` to what the descriptor limit allows, with a warning, as Redis does.
 pub fn hold_maxclients(settings: &Settings) {
     let descriptors = Descriptors::of(settings);
     let asked = settings.unsigned(Setting::Maxclients);

@@ -1,4 +1,4 @@
-//! Why settings are refused.
+//! The errors of loading, changing and rewriting settings.
 
 use std::fmt;
 use std::io;
@@ -9,46 +9,43 @@ use super::suggest;
 use super::table::SETTINGS;
 use crate::types::text::one_line;
 
-/// Stands for a value that is not to be read.
+/// The placeholder for a sensitive value in error messages.
 pub(super) const SECRET: &str = "(secret)";
 
-/// The lines of a Redis configuration file that are not settings.
+/// The directives of a Redis configuration file that are not settings.
 const DIRECTIVES: [&str; 4] = ["include", "loadmodule", "rename-command", "user"];
 
-/// The part of a client's text that an error quotes, on one line.
+/// Truncates and escapes user input for quoting in an error message.
 pub(super) fn excerpt(text: &str) -> String {
     const SHOWN_MAX_BYTES: usize = 256;
     let shown = &text[..text.floor_char_boundary(SHOWN_MAX_BYTES)];
     format!("{}{}", one_line(shown), if shown.len() < text.len() { "…" } else { "" })
 }
 
-/// Why `CONFIG SET` changed nothing; displayed, it is the whole reply, as Redis words it.
+/// A failed `CONFIG SET`, which has changed nothing. The `Display` text is the complete error reply, worded as in
+/// Redis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingError {
-    /// There is no such setting.
     #[error("ERR Unknown option or number of arguments for CONFIG SET - '{0}'")]
     Unknown(String),
-    /// The setting cannot be changed, or not to this.
+    /// The setting cannot be changed, or the value is invalid.
     #[error("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")]
     Failed {
-        /// The setting, as it was named.
+        /// The setting's name as the client wrote it.
         name: String,
-        /// What is wrong.
         reason: String,
     },
 }
 
-/// Where a configured value was written.
+/// The location at which a value was configured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// A line of a file.
     File {
-        /// The file, as it was named.
+        /// The path as it was given.
         path: Arc<Path>,
-        /// The line, from 1.
+        /// One-based.
         line: usize,
     },
-    /// A flag.
     CommandLine,
 }
 
@@ -61,83 +58,68 @@ impl fmt::Display for Place {
     }
 }
 
-/// Why the server cannot start with what it was told.
+/// An invalid configuration, with which the server cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The configuration file cannot be read.
     #[error("cannot read the configuration file {}", path.display())]
     Unreadable {
-        /// The file.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
-    /// A line is malformed, or asks for something that kvorum does not have.
+    /// A line is malformed, or requests a feature that kvorum lacks.
     #[error("{place}: {message}")]
     Syntax {
-        /// The line.
         place: Place,
-        /// What the parser says.
         message: String,
     },
-    /// There is no such setting.
     #[error("{place}: unknown setting '{name}'{hint}")]
     Unknown {
-        /// Where it was written.
         place: Place,
-        /// The name.
         name: String,
-        /// A suggestion with its punctuation, or nothing.
+        /// A suggestion including its leading punctuation, or empty.
         hint: String,
     },
-    /// The value is not allowed.
     #[error("{place}: {name} cannot be '{value}': {reason}")]
     Value {
-        /// Where it was written.
         place: Place,
-        /// The setting.
         name: String,
-        /// What was written.
         value: String,
-        /// What is allowed, or what is wrong.
+        /// The allowed values, or what is wrong with this one.
         reason: String,
     },
-    /// The file names a new directory, and there are data in the usual one.
+    /// The file's `dir` does not exist, while the default directory contains data.
     #[error(
         "{}: dir is '{}', which does not exist, but {} contains data; remove dir from the file to use that data, or pass \
          --dir to start with an empty directory",
         path.display(), dir.display(), usual.display()
     )]
     OtherData {
-        /// The file.
+        /// The configuration file.
         path: PathBuf,
-        /// The directory that it names.
+        /// The directory that the file names.
         dir: PathBuf,
-        /// The one with data.
+        /// The directory that contains data.
         usual: PathBuf,
     },
     /// Settings contradict each other.
     #[error("{place}: {message}")]
     Conflict {
-        /// Where one of them was written.
+        /// The location of one of the settings.
         place: Place,
-        /// What is wrong, and the alternative.
         message: &'static str,
     },
-    /// A keyspace is not described well.
+    /// A keyspace definition is invalid.
     #[error("{place}: {message}")]
     Keyspace {
-        /// Where it was written.
         place: Place,
-        /// What is wrong.
         message: String,
     },
 }
 
 impl LoadError {
-    /// The error for a name that is no setting, with a suggestion.
+    /// Builds the error for an unknown name, with a suggestion.
     pub(super) fn unknown(place: Place, name: &str) -> Self {
-        // What follows may be a password, on a line that mixes the two formats.
+        // On a line that mixes the two formats, the text after `=` may be a password, so do not quote it.
         let (name, has_value) = name.split_once('=').map_or((name, false), |(name, _)| (name, true));
         let name = excerpt(name);
         let hint = match name.as_str() {
@@ -152,7 +134,7 @@ impl LoadError {
         Self::Unknown { place, name, hint }
     }
 
-    /// Whether the command line is to blame, and not a file.
+    /// Returns whether the error is in the command line rather than in a file.
     pub fn is_usage(&self) -> bool {
         match self {
             Self::Unreadable { .. } | Self::OtherData { .. } | Self::Conflict { .. } => false,
@@ -164,22 +146,20 @@ impl LoadError {
     }
 }
 
-/// Why `CONFIG REWRITE` left the file as it was.
+/// A failed `CONFIG REWRITE`, which has left the file unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
-    /// The server was started without a configuration file.
     #[error("ERR The server is running without a config file")]
     NoFile,
-    /// The file cannot be read or written.
     #[error("ERR Rewriting config file: {0}")]
     Io(#[from] io::Error),
-    /// The file is no longer TOML: it was edited since the start.
+    /// The file was edited after startup, and is no longer valid TOML.
     #[error("ERR Rewriting config file: the file is no longer valid TOML: {0}")]
     Syntax(String),
-    /// The same for a file in Redis's format.
+    /// Like `Syntax`, for a file in Redis's format.
     #[error("ERR Rewriting config file: the file is no longer valid: {0}")]
     Invalid(String),
-    /// A user has changed whom another file declares.
+    /// A user that is declared in an included file has changed.
     #[error(
         "ERR Rewriting config file: the user at {0} has changed, but included files are not rewritten; move the line to \
          the main file, or use an aclfile"

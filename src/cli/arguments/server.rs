@@ -1,7 +1,8 @@
-//! Reads the arguments of `kvorum server` as redis-server reads its own.
+//! Parses the arguments of `kvorum server` the way redis-server parses its own.
 //!
-//! A flag takes the words up to the next flag, and may come in one argument with them. clap cannot express that, nor names in
-//! any case, nor the order of different flags. It only prints the help.
+//! A flag takes all words up to the next flag, and may be passed in a single argument together with them. Names are
+//! case-insensitive, and the order of different flags matters. clap cannot express any of this, so it is used only to
+//! print the help.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -12,10 +13,11 @@ use clap::error::ErrorKind;
 use super::{Invocation, command};
 use crate::settings::{Flag, Kind, Setting, Sources};
 
-/// Everybody on the machine can read a command line, so the cluster's secret may come in this variable.
+/// The cluster secret may be passed in this environment variable, because every user of the machine can read a command
+/// line.
 pub(super) const SECRET_VARIABLE: &str = "KVORUM_CLUSTER_SECRET";
 
-/// Reads what follows `server`.
+/// Parses the arguments after `server`.
 pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
     let (mut sources, mut only_checks) = (Sources::default(), false);
     let mut args = args.iter().map(|arg| arg.as_bytes()).peekable();
@@ -30,7 +32,7 @@ pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
                 Flag { name: "config".to_owned(), values: vec![file.to_vec()] }
             }
             [b'-', b'-', flag @ ..] => split(flag)?,
-            // It is not quoted, because it may be part of a password.
+            // Do not quote the argument: it may be part of a password.
             [b'-', ..] => return Err(usage("unexpected argument; the name of a setting follows two dashes")),
             _ => {
                 sources.is_positional = true;
@@ -71,7 +73,7 @@ pub(super) fn parse(args: &[OsString]) -> Result<Invocation, clap::Error> {
     Ok(Invocation::Server { sources, only_checks })
 }
 
-/// Splits `name`, `name=value` or `name value …`.
+/// Parses `name`, `name=value` or `name value …`.
 fn split(flag: &[u8]) -> Result<Flag, clap::Error> {
     match flag.iter().position(|&byte| byte == b'=' || byte.is_ascii_whitespace()) {
         Some(at) if flag[at] == b'=' => {
@@ -82,7 +84,8 @@ fn split(flag: &[u8]) -> Result<Flag, clap::Error> {
     }
 }
 
-/// Whether an argument belongs to the flag before it. ACL rules and optional addresses begin with one dash.
+/// Returns whether an argument is a value of the preceding flag. ACL rules and optional bind addresses begin with one
+/// dash.
 fn is_value(flag: &str, arg: &[u8]) -> bool {
     match arg {
         [b'-', b'-', ..] | b"-" | b"-h" | b"-v" | b"-V" | b"-c" => false,
@@ -91,7 +94,8 @@ fn is_value(flag: &str, arg: &[u8]) -> bool {
     }
 }
 
-/// Joins the flags `--cluster-secret`, of which a rotation needs two. Without one, the environment may have the secret.
+/// Merges all `--cluster-secret` flags into one, because a rotation needs two secrets. Without any, falls back to the
+/// environment variable.
 fn gather_cluster_secrets(flags: &mut Vec<Flag>) {
     let name = Setting::ClusterSecret.spec().name;
     let mut values: Vec<_> = flags.extract_if(.., |flag| flag.name == name).flat_map(|flag| flag.values).collect();
@@ -103,7 +107,7 @@ fn gather_cluster_secrets(flags: &mut Vec<Flag>) {
     }
 }
 
-/// The help or the version, which clap hands over as an error.
+/// Returns the help or the version, which clap delivers as an error.
 fn printed(args: &[&OsStr]) -> clap::Error {
     let args = [OsStr::new("kvorum")].into_iter().chain(args.iter().copied());
     command().try_get_matches_from(args).expect_err("these flags only print")

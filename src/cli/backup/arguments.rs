@@ -52,19 +52,18 @@ fn work_dir() -> Arg {
         .help("Where the replay keeps its files [default: TMPDIR]")
 }
 
-/// A subcommand that is sent to one node.
+/// Declares a subcommand that is sent to one node.
 fn asking(name: &'static str, about: &'static str) -> Command {
     let node = Arg::new("node").long("node").value_name("HOST:PORT").env("KVORUM_NODE").default_value("127.0.0.1:6379");
     Command::new(name).about(about).arg(node.help("The server, or any node of the cluster"))
 }
 
-/// A subcommand that reads the archive.
+/// Declares a subcommand that reads the archive.
 fn reading(name: &'static str, about: &'static str) -> Command {
     let url = Arg::new("url").value_name("URL").help(format!("{URL} [default: the backup-url of --node]"));
     asking(name, about).arg(url).args(Storage::arguments())
 }
 
-/// `kvorum backup`
 pub(in crate::cli) fn backup_command() -> Command {
     let name = Arg::new("name").value_name("NAME").required(true).help("The name, for 'kvorum restore --mark'");
     Command::new("backup")
@@ -86,7 +85,8 @@ pub(in crate::cli) fn backup_command() -> Command {
         ])
 }
 
-/// `kvorum restore`. Its target is never a default, and never comes from the environment.
+/// Declares `kvorum restore`. The target must be given explicitly: it has no default, and is never taken from the
+/// environment.
 pub(in crate::cli) fn restore_command() -> Command {
     let option = |name: &'static str, value: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name(value).help(help)
@@ -133,7 +133,6 @@ fn work_dir_of(matches: &ArgMatches) -> PathBuf {
     matches.get_one::<PathBuf>("work-dir").cloned().unwrap_or_else(std::env::temp_dir)
 }
 
-/// What a `backup` asks for.
 pub(in crate::cli) fn backup_options(matches: &ArgMatches) -> BackupOptions {
     let (name, matches) = matches.subcommand().expect("clap insists on a subcommand");
     let node = node_of(matches);
@@ -154,7 +153,6 @@ pub(in crate::cli) fn backup_options(matches: &ArgMatches) -> BackupOptions {
     })
 }
 
-/// What a `restore` asks for.
 pub(in crate::cli) fn restore_options(matches: &ArgMatches) -> BackupOptions {
     if matches.get_flag("abort") {
         return BackupOptions(BackupCommand::Abort { node: node_of(matches) });

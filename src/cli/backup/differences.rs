@@ -1,4 +1,4 @@
-//! The settings, keyspaces and users in which a restore's target differs from the source of the backup.
+//! Compares the settings, keyspaces and users of a restore's target with those of the backup's source.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,15 +12,13 @@ use crate::settings::Settings;
 use crate::storage::KeyspaceRules;
 use crate::types::text::{key, one_line};
 
-/// The result of a comparison.
 pub(super) struct Differences {
-    /// What to print.
     pub(super) lines: Vec<String>,
-    /// The target will evict keys, and lacks a keyspace that protected some from that.
+    /// The target evicts keys, and lacks a keyspace that protected some keys from eviction on the source.
     pub(super) endangers_keys: bool,
 }
 
-/// What an archive of 0.5.0 tells of its source. It lacks the policies of keyspaces, and the settings of single nodes.
+/// Reconstructs the details for an archive of 0.5.0, which records neither keyspace policies nor per-node settings.
 fn details_of(meta: &Meta) -> anyhow::Result<Details> {
     let (rules, defaults) = (KeyspaceRules::decode(&meta.keyspaces)?, Settings::default());
     let mut settings = meta.settings.clone();
@@ -34,7 +32,8 @@ fn details_of(meta: &Meta) -> anyhow::Result<Details> {
     Ok(Details { settings, keyspaces: rules.tables(), ..Details::default() })
 }
 
-/// `restored` are the settings that the restore will set. `keyspaces` are the target's tables, with empty lines between them.
+/// Compares settings and keyspaces. `restored` are the settings that the restore will set. `keyspaces` are the target's
+/// TOML tables, separated by empty lines.
 pub(super) fn compare(
     (meta, details): &(Meta, Option<Details>),
     restored: &[(String, String)],
@@ -82,7 +81,7 @@ pub(super) fn compare(
     Ok(Differences { lines, endangers_keys: policy != "noeviction" && theirs.difference(&own).any(protects) })
 }
 
-/// The rules of each user in an ACL file.
+/// Parses an ACL file into the rules of each user.
 fn rules_by_user(file: &[u8]) -> BTreeMap<&[u8], Vec<&[u8]>> {
     let users = file.split(|&byte| byte == b'\n').filter_map(|line| {
         let mut words = line.strip_prefix(b"user ")?.split(|&byte| byte == b' ');
@@ -91,7 +90,7 @@ fn rules_by_user(file: &[u8]) -> BTreeMap<&[u8], Vec<&[u8]>> {
     users.into_map()
 }
 
-/// One line for each user that the ACL file of a backup would add, remove or change.
+/// Returns one line for each user that restoring the backup's ACL file would add, remove or change.
 pub(super) fn compare_users(restored: &[u8], target: &mut Pipeline) -> Result<Vec<String>, AdminError> {
     const KEEP: &str = "--keep-users leaves the target's users as they are";
     let listed = match target.call(&[b"ACL", b"LIST"]) {
@@ -108,7 +107,7 @@ pub(super) fn compare_users(restored: &[u8], target: &mut Pipeline) -> Result<Ve
         let change = match (own.get(name), theirs.get(name)) {
             (None, _) => "be added",
             (_, None) => "be removed",
-            // A restore never takes the password off its target.
+            // A restore never removes the password of the target's default user.
             (Some(own), Some(theirs)) if *name == b"default" && is_open(theirs) && !is_open(own) => return None,
             (Some(own), Some(theirs)) => {
                 let [own, theirs] =

@@ -12,7 +12,7 @@ use crate::ordered::ColdSort;
 use crate::server::restore::verify_replay;
 use crate::types::{UnixMs, human, text};
 
-/// What a label says, for people.
+/// Formats a mark's label for display.
 pub(super) fn describe(label: &Label) -> String {
     let described = match label {
         Label::Named(name) => format!("mark '{name}'"),
@@ -21,7 +21,7 @@ pub(super) fn describe(label: &Label) -> String {
     text::one_line(described).to_string()
 }
 
-/// Lists what can be restored.
+/// Lists the restorable times, full backups, marks and encryption keys.
 pub(super) fn list(storage: &Storage, json: bool) -> anyhow::Result<String> {
     let (runtime, archive) = storage.open()?;
     let catalog = runtime.block_on(archive.catalog())?;
@@ -38,7 +38,7 @@ pub(super) fn list(storage: &Storage, json: bool) -> anyhow::Result<String> {
     Ok(format!("{listed}\n"))
 }
 
-/// `number` is the key's place in the key file.
+/// Describes what an encryption key is needed for. `number` is its position in the key file.
 fn describe_key(id: &str, number: Option<usize>, need: &KeyNeed) -> String {
     let place = number.map_or_else(|| "NOT GIVEN".to_owned(), |number| format!("number {number} in the key file"));
     let uses = [
@@ -108,7 +108,7 @@ fn as_json(url: &str, catalog: &Catalog) -> Value {
     })
 }
 
-/// Checks every object, and with a work directory also that the logs lead from each image to the next.
+/// Verifies every object. With a `work_dir`, also verifies that replaying the log from each image yields the next one.
 pub(super) fn verify(storage: &Storage, work_dir: Option<&PathBuf>) -> anyhow::Result<String> {
     let (runtime, archive) = storage.open()?;
     let work = work_dir.map(|parent| work_directory(parent)).transpose()?;

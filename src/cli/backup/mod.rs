@@ -1,6 +1,6 @@
 //! `kvorum backup …` and `kvorum restore`.
 //!
-//! `list`, `verify` and `restore` read the archive themselves, so they work when the cluster is gone.
+//! `list`, `verify` and `restore` read the archive directly, so they work even if the cluster is gone.
 
 mod arguments;
 mod differences;
@@ -18,7 +18,7 @@ use self::restore::Restore;
 use self::storage::Storage;
 use super::{EXIT_OK, Node};
 
-/// A command line of `kvorum backup` or `kvorum restore`.
+/// The parsed arguments of `kvorum backup` or `kvorum restore`.
 #[derive(Debug)]
 pub struct BackupOptions(BackupCommand);
 
@@ -36,10 +36,10 @@ enum BackupCommand {
 }
 
 impl BackupOptions {
-    /// Does what is asked for; returns what to print, and the exit code.
+    /// Runs the subcommand. Returns the text to print, and the exit code.
     ///
     /// # Errors
-    /// When a node or the storage fails or refuses, or the archive is damaged.
+    /// If a node or the storage fails or rejects a request, or the archive is corrupt.
     pub fn execute(&self) -> anyhow::Result<(String, u8)> {
         let done = match &self.0 {
             BackupCommand::Now { node, waits } => orders::now(node, *waits),

@@ -13,11 +13,11 @@ use crate::ordered::IntoTree;
 use crate::resp::client::Value;
 use crate::types::{UnixMs, human};
 
-/// How long a node may take to answer. It answers `BACKUP MARK` only when the mark is restorable.
+/// The reply timeout. It is long because `BACKUP MARK` replies only once the mark is restorable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
-/// How often a running backup is looked at.
+/// The poll interval while waiting for a backup.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long a backup is waited for while its storage fails.
+/// How long to keep waiting for a backup while its storage is failing.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 const GOES_ON: &str = "the backup goes on without this program; see 'kvorum backup status'";
@@ -58,7 +58,7 @@ fn open(node: &Node) -> Result<Connection, AdminError> {
     Connection::open(&node.address, &node.credentials, ANSWER_TIMEOUT)
 }
 
-/// Sends a subcommand that returns a time.
+/// Sends a BACKUP subcommand that replies with a time in ms.
 fn order(connection: &mut Connection, args: &[&str]) -> Result<u64, AdminError> {
     let reply = connection.call(&[&["BACKUP"], args].concat())?;
     reply.text().parse().map_err(|_| connection.strange("the reply to BACKUP is not a time"))
@@ -68,7 +68,7 @@ fn shown(time_ms: u64) -> String {
     utc(UnixMs(i64::try_from(time_ms).unwrap_or(i64::MAX)))
 }
 
-/// The URL that a node archives to.
+/// Returns a node's `backup-url`.
 pub(super) fn url(node: &Node) -> anyhow::Result<String> {
     let status = Status::of(&mut open(node)?)?;
     ensure!(!status.text("url").is_empty(), "{} has no backup-url", node.address);
@@ -105,7 +105,7 @@ pub(super) fn now(node: &Node, waits: bool) -> anyhow::Result<String> {
     }
 }
 
-/// Names the present instant.
+/// Creates a named mark at the current instant.
 pub(super) fn mark(node: &Node, name: &str, is_kept: bool) -> anyhow::Result<String> {
     let mut connection = open(node)?;
     let time = order(&mut connection, &["MARK", name, "KEEP"][..2 + usize::from(is_kept)])?;
@@ -116,13 +116,13 @@ pub(super) fn mark(node: &Node, name: &str, is_kept: bool) -> anyhow::Result<Str
         Some(seconds) => format!("it expires after {}; --keep prevents that", shown(time + seconds * 1000)),
         None => "it expires with backup-retention; --keep prevents that".to_owned(),
     };
-    // Scripts read the time from the end of the standard output.
+    // Scripts read the time from the end of stdout, so the note on its lifetime goes to stderr.
     crate::cli::terminal::print(format_args!("mark '{name}' is restorable: {}\n", shown(time)));
     crate::cli::terminal::print_error(format_args!("{lifetime}\n"));
     Ok(String::new())
 }
 
-/// Leaves a kept mark to retention.
+/// Releases a kept mark, so that retention may delete it.
 pub(super) fn release(node: &Node, name: &str) -> anyhow::Result<String> {
     open(node)?.call(&["BACKUP", "RELEASE", name])?;
     Ok(format!("mark '{name}' now expires with backup-retention\n"))
@@ -134,13 +134,13 @@ pub(super) fn take_over(node: &Node) -> anyhow::Result<String> {
     now(node, true)
 }
 
-/// Why a node has no backups, if it should have.
+/// Returns the storage error that keeps a node from taking backups, if there is one.
 pub(super) fn storage_error(node: &Node) -> Option<String> {
     let status = Status::of(&mut open(node).ok()?).ok()?;
     Some(status.text("storage_error").to_owned()).filter(|error| !error.is_empty())
 }
 
-/// The state of backups for people. The exit code says whether they work.
+/// Returns the backup status as text, and an exit code that tells whether backups work.
 pub(super) fn status(node: &Node) -> anyhow::Result<(String, u8)> {
     let mut connection = open(node)?;
     let code = if Status::of(&mut connection)?.text("state") == "ok" { EXIT_OK } else { EXIT_UNHEALTHY };

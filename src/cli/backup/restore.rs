@@ -1,6 +1,6 @@
-//! `kvorum restore`: chooses a mark, replays it into an RDB file, and hands that to the target.
+//! `kvorum restore`: chooses a mark, replays it into an RDB file, and loads that into the target.
 //!
-//! The target is not changed before the whole backup has been read and verified.
+//! The target is not changed until the whole backup has been read and verified.
 
 use std::path::PathBuf;
 
@@ -18,17 +18,15 @@ use crate::clock;
 use crate::server::restore::{RdbOptions, Selection, write_rdb};
 use crate::types::{UnixMs, human, text};
 
-/// A mark that is older than the requested time by more than this is pointed out.
+/// A warning is printed if the chosen mark is more than this before the requested time.
 const CLOSE_MS: i64 = 5000;
 
-/// Where a backup is restored to.
 #[derive(Debug)]
 pub(super) enum Destination {
     Node(Node),
     File(PathBuf),
 }
 
-/// What to restore, and how.
 #[derive(Debug)]
 pub(super) struct Restore {
     pub(super) storage: Storage,
@@ -38,7 +36,7 @@ pub(super) struct Restore {
     pub(super) ignores_keyspaces: bool,
     pub(super) destination: Destination,
     pub(super) work_dir: PathBuf,
-    /// The target's keys may be deleted.
+    /// Allows deleting the target's keys.
     pub(super) replaces: bool,
     pub(super) keeps_users: bool,
     pub(super) keeps_settings: bool,
@@ -112,7 +110,7 @@ impl Restore {
         };
         let (path, bytes, databases) = (&options.path, written.bytes, written.databases);
         let dump = Dump { description: &description, path, bytes, databases, definitions };
-        // Before the users are replaced.
+        // Query this now: after the users are replaced, these credentials may no longer work.
         let without_backups =
             orders::storage_error(node).map(|why| format!("warning: the target has no backups: {why}"));
         let lines = target::restore(node, &dump, self.replaces)?.into_iter().chain(without_backups);
@@ -140,7 +138,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Adds the keys of a file to a target that stays open.
+    /// Imports the file's keys into a target that stays open to clients.
     fn merge(&self, node: &Node, file: PathBuf) -> anyhow::Result<String> {
         let (node, replace) = (node.clone(), self.replaces);
         let (summary, is_complete) =
@@ -149,7 +147,7 @@ impl Restore {
         Ok(summary)
     }
 
-    /// A warning if the mark is not close to the time that was asked for.
+    /// Returns a warning if the mark is not close to the requested time.
     fn distance(&self, mark: &Mark) -> Option<String> {
         let Target::At(time) = &self.point else { return None };
         let earlier_ms = time.0 - mark.time.0;

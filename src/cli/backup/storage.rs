@@ -17,10 +17,10 @@ use crate::runtime::start_threads;
 const THREADS: usize = 2;
 const SECRET_VARIABLE: &str = "AWS_SECRET_ACCESS_KEY";
 
-/// An archive as the command line names it. It holds no secret.
+/// The archive options from the command line. Contains no secrets.
 #[derive(Debug)]
 pub(super) struct Storage {
-    /// Without one, it is the `backup-url` of `node`.
+    /// If `None`, the `backup-url` of `node` is used.
     url: Option<String>,
     node: Option<Node>,
     endpoint: Option<String>,
@@ -33,7 +33,7 @@ pub(super) struct Storage {
 }
 
 impl Storage {
-    /// The options of the command line.
+    /// Declares the command-line options.
     pub(super) fn arguments() -> impl IntoIterator<Item = Arg> {
         let option = |name: &'static str, value: &'static str, help: &'static str| {
             Arg::new(name).long(name).value_name(value).help(help).hide_env_values(true)
@@ -58,7 +58,7 @@ impl Storage {
         .chain([keys])
     }
 
-    /// The values of those options, and of the operand `url`.
+    /// Reads the values of the options, and the operand `url`.
     pub(super) fn of(matches: &ArgMatches, node: Option<Node>) -> Self {
         let text = |name| matches.get_one::<String>(name).filter(|text| !text.is_empty()).cloned();
         let file = |name| matches.get_one::<PathBuf>(name).cloned();
@@ -75,7 +75,7 @@ impl Storage {
         }
     }
 
-    /// Opens the archive, with threads to read it on.
+    /// Opens the archive, and returns it with a runtime to read it on.
     pub(super) fn open(&self) -> anyhow::Result<(Runtime, Archive)> {
         let url = match (&self.url, &self.node) {
             (Some(url), _) => url.clone(),
@@ -107,7 +107,7 @@ impl Storage {
             ),
         };
         let (mut endpoint, mut region) = (self.endpoint.clone(), self.region.clone());
-        // A node's URL names a bucket of the node's service, which need not be Amazon's.
+        // A URL taken from a node refers to that node's S3 endpoint, which need not be Amazon's.
         if let (None, None, Some(node)) = (&self.url, &endpoint, &self.node) {
             let mut connection = Pipeline::open(&node.address, &node.credentials)?;
             let configured = connection.setting("backup-s3-endpoint")?;
@@ -125,7 +125,7 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
     (!secret.is_empty()).then(|| secret.to_owned()).with_context(|| format!("{} is empty", path.display()))
 }
 
-/// A private directory for a replay, which is removed with the value.
+/// Creates a temporary directory for a replay. It is deleted on drop.
 pub(super) fn work_directory(parent: &Path) -> anyhow::Result<TempDir> {
     let made = tempfile::Builder::new().prefix("kvorum-restore-").tempdir_in(parent);
     made.map_err(|error| anyhow!("cannot create a work directory in {}: {error}; see --work-dir", parent.display()))

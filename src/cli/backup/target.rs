@@ -1,6 +1,6 @@
-//! Loads a replayed backup into a server or cluster, which is closed to other clients meanwhile.
+//! Loads a replayed backup into a server or cluster, which is closed to other clients in the meantime.
 //!
-//! Everything goes over one connection, because the target admits only the connection that closed it.
+//! Everything is sent over one connection, because the target admits only the connection that closed it.
 
 use std::path::Path;
 
@@ -13,13 +13,13 @@ use crate::ordered::IntoTree;
 use crate::resp::client::Value;
 use crate::types::{UnixMs, human};
 
-/// By how much the clocks of two nodes may differ.
+/// The tolerated clock skew between two nodes.
 const CLOCK_MARGIN_MS: i64 = 5000;
 
 const STAYS_CLOSED: &str = "INCOMPLETE: the target may still answer LOADING. Repeat this command, or run 'kvorum restore \
                             --abort --node HOST:PORT' to empty and open it";
 
-/// What a backup has besides keys and libraries.
+/// The contents of a backup other than keys and libraries.
 #[derive(Default)]
 pub(super) struct Definitions {
     /// An ACL file; `None` keeps the target's users.
@@ -33,12 +33,12 @@ pub(super) struct Definitions {
 
 /// A replayed backup.
 pub(super) struct Dump<'d> {
-    /// What it is, for the target's log and status.
+    /// A description for the target's log and status.
     pub(super) description: &'d str,
-    /// An RDB file with keys and libraries, and its size.
+    /// An RDB file with the keys and libraries. `bytes` is its size.
     pub(super) path: &'d Path,
     pub(super) bytes: u64,
-    /// The number of databases that it needs.
+    /// The number of databases that the target must have.
     pub(super) databases: u16,
     pub(super) definitions: Definitions,
 }
@@ -86,12 +86,13 @@ fn connect(node: &Node, replaces: bool) -> anyhow::Result<(Pipeline, Status)> {
     Ok((connection, status))
 }
 
-/// Fails now what would otherwise fail only after the replay. Returns a connection, and the target's keyspaces.
+/// Runs, before the replay, the checks that would otherwise fail only after it. Returns a connection, and the target's
+/// keyspaces.
 pub(super) fn check(node: &Node, may_have_keys: bool) -> anyhow::Result<(Pipeline, String)> {
     connect(node, may_have_keys).map(|(connection, status)| (connection, status.keyspaces))
 }
 
-/// Closes the target, loads the backup and opens the target. Returns the lines to print.
+/// Closes the target, loads the backup, and reopens the target. Returns the lines to print.
 pub(super) fn restore(node: &Node, dump: &Dump<'_>, replaces: bool) -> anyhow::Result<Vec<String>> {
     let (mut connection, status) = connect(node, replaces)?;
     ensure!(
@@ -120,7 +121,7 @@ fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool
     let Definitions { users, settings, scripts, indexes, keeps_libraries } = &dump.definitions;
     let indexes = indexes.clone().map_or_else(|| crate::cli::indexes::definitions(&mut connection), Ok)?;
     empty(&mut connection)?;
-    // Before the long load, so that an interrupted restore leaves the definitions for the next attempt.
+    // Define the indexes before the long load, so that an interrupted restore leaves them for the next attempt.
     let indexed = crate::cli::indexes::replace(&mut connection, &indexes);
     if !keeps_libraries {
         connection.insist(&[b"FUNCTION", b"FLUSH"], true)?;
@@ -159,7 +160,7 @@ fn fill(mut connection: Pipeline, node: &Node, dump: &Dump<'_>, is_cluster: bool
     Ok(lines)
 }
 
-/// FLUSHALL is not sent needlessly, since it may be disabled.
+/// Deletes all keys. Sends FLUSHALL only if there are any, because the command may be disabled.
 fn empty(connection: &mut Pipeline) -> Result<(), AdminError> {
     if status(connection)?.keys > 0 {
         connection.insist(&[b"FLUSHALL"], true)?;
@@ -167,7 +168,7 @@ fn empty(connection: &mut Pipeline) -> Result<(), AdminError> {
     Ok(())
 }
 
-/// Eviction makes room without an error, so only the count shows it.
+/// Checks the target's key count. Eviction causes no error, so only the count reveals it.
 fn check_count(connection: &mut Pipeline, loaded: &Loaded) -> anyhow::Result<()> {
     let keys = status(connection)?.keys;
     let time = connection.call(&[b"TIME"])?.text();
@@ -182,7 +183,7 @@ fn check_count(connection: &mut Pipeline, loaded: &Loaded) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Deletes what an interrupted restore has loaded, and opens the target.
+/// Deletes the keys that an interrupted restore has loaded, and reopens the target.
 pub(super) fn abort(node: &Node) -> anyhow::Result<String> {
     let (mut connection, status) = connect(node, true)?;
     ensure!(status.is_closed, "{} has no unfinished restore", node.address);

@@ -1,4 +1,4 @@
-//! Instants as people write them. A time without a zone is refused: a guess could be hours off.
+//! Parses human-readable times. A time without a zone is rejected, because a guess could be hours off.
 
 use chrono::NaiveDate;
 
@@ -8,7 +8,7 @@ const FORMS: &str = "expected a time such as '2026-03-14 09:26:53 UTC', '2026-03
                      or '@1773480413'";
 const NO_ZONE: &str = "the time has no zone; add UTC, or an offset such as +01:00";
 const FUTURE: &str = "the time is in the future; check its zone, and that a number after '@' is in seconds";
-/// By how much the clock of the backup's source may be ahead.
+/// How far the clock of the backup's source may be ahead.
 const CLOCK_MARGIN_MS: i64 = 300_000;
 const UNITS: [(&[&str], i64); 4] = [
     (&["s", "sec", "secs", "second", "seconds"], 1000),
@@ -17,9 +17,10 @@ const UNITS: [(&[&str], i64); 4] = [
     (&["d", "day", "days"], 86_400_000),
 ];
 
-/// Reads a date and time with a zone, a time before `now`, or Unix seconds after an `@`.
+/// Parses a date and time with a zone, a time relative to `now`, or `@` followed by Unix seconds.
 ///
-/// A future time is refused: it would select the newest state, which has the mistake that is to be undone.
+/// A future time is rejected: it would select the newest state, which contains the very mistake that the restore is
+/// meant to undo.
 pub(super) fn parse(text: &str, now: UnixMs) -> Result<UnixMs, &'static str> {
     Some(instant(text, now)?).filter(|time| time.0 <= now.0 + CLOCK_MARGIN_MS).ok_or(FUTURE)
 }
@@ -43,7 +44,7 @@ fn instant(text: &str, now: UnixMs) -> Result<UnixMs, &'static str> {
     }
 }
 
-/// Splits behind the leading digits and separators.
+/// Splits `text` after its leading digits and separators.
 fn split_number<'t>(text: &'t str, separators: &str) -> (&'t str, &'t str) {
     text.split_at(text.find(|it: char| !it.is_ascii_digit() && !separators.contains(it)).unwrap_or(text.len()))
 }
@@ -52,14 +53,14 @@ fn number<T: std::str::FromStr>(digits: &str) -> Option<T> {
     digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
 }
 
-/// Seconds with an optional fraction, rounded down.
+/// Parses seconds with an optional fraction into milliseconds, rounding down.
 fn milliseconds(seconds: &str) -> Option<i64> {
     let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
     number::<u128>(fraction)?;
     number::<i64>(whole)?.checked_mul(1000)?.checked_add(number(&format!("{fraction:0<3.3}"))?)
 }
 
-/// A length of time such as `1h 30m`.
+/// Parses a duration such as `1h 30m`.
 fn span_ms(text: &str) -> Option<i64> {
     let (mut rest, mut sum) = (text.trim(), None);
     while !rest.is_empty() {

@@ -1,5 +1,5 @@
-//! `kvorum cluster recover`: empty nodes take the identities of lost ones, so that every group has a majority again. Then all
-//! nodes accept the loss of what only the lost ones had. Each step can be repeated.
+//! `kvorum cluster recover`: empty nodes take over the identities of lost ones, so that every group has a majority
+//! again. All nodes then accept the loss of the writes that only the lost nodes had. Each step is safe to repeat.
 
 use std::fmt::Write;
 use std::io::ErrorKind;
@@ -14,9 +14,9 @@ use crate::cli::{EXIT_ERROR, EXIT_OK, EXIT_UNHEALTHY};
 use crate::clock;
 use crate::ordered::IntoTree;
 
-/// How long the new nodes may take to restart, and then the shards to elect leaders.
+/// Timeout for each of two steps: the new nodes restarting, and the shards electing leaders.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a lost node gets to answer.
+/// Timeout for probing a node that is presumed lost.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn items(array: &Value) -> impl Iterator<Item = &Value> {
@@ -32,7 +32,8 @@ fn has_all_leaders(status: &Value) -> bool {
         && items(&status["shards"]).all(|shard| !shard["leader"].is_null())
 }
 
-/// Pairs each new node with the member whose place it takes, or says why the cluster cannot be recovered in this way.
+/// Pairs each new node with the member that it replaces, or returns the reason why the cluster cannot be recovered this
+/// way.
 fn plan<'p>(status: &'p Value, newcomers: &'p [Described<'p>]) -> Result<Vec<(&'p Described<'p>, &'p Value)>, String> {
     if status["cluster"].is_null() {
         return Err("it has no metadata; pass another surviving node with --node, or see \"A lost majority\" in docs/operate/recovery.md".to_owned());
@@ -135,7 +136,7 @@ impl ClusterOptions {
             "waiting for the new nodes; they need the cluster's secret, and cluster-announce-ip if the lost ones were \
              known by host name\n",
         );
-        // Until all nodes are connected, an election could overlook the longest log.
+        // Wait for all nodes first: until they are connected, an election could miss the replica with the longest log.
         let has_recovered = self.wait_for(|status| items(&status["nodes"]).all(|node| node["up"] == true), || ())?
             && self.wait_for(has_all_leaders, || {
                 all.iter().for_each(|node| drop(node.call(&["ACCEPT-LOSS"], ANSWER_TIMEOUT)))
@@ -146,8 +147,8 @@ impl ClusterOptions {
         Ok((self.show("STATUS", false)?, if has_recovered { EXIT_OK } else { EXIT_UNHEALTHY }))
     }
 
-    /// Why a member that counts as lost may be running. The node that was asked may only be unable to reach it. With
-    /// `force`, a process that does not say who it is counts as another one.
+    /// Returns evidence that a member presumed lost may still be running: the contacted node may merely be unable to
+    /// reach it. With `force`, a process that does not identify itself is assumed to be an unrelated server.
     fn sign_of_life(&self, node: &Value, newcomers: &[Described<'_>], force: bool) -> Option<String> {
         let addresses = ["plain_address", "tls_address", "address"].iter().filter_map(|field| node[field].as_str());
         let is_newcomer =
@@ -157,7 +158,7 @@ impl ClusterOptions {
         }
         let ask = |address| self.at(address).call(&["DESCRIBE"], PROBE_TIMEOUT);
         let answers = Vec::from_iter(addresses.into_set().into_iter().map(ask));
-        // It has another password or certificate.
+        // A refusal means that a server is running there, with a different password or certificate.
         let is_refusal = |answer: &Result<_, AdminError>| match answer {
             Err(AdminError::Io { source, .. }) => source.kind() == ErrorKind::InvalidData,
             other => matches!(other, Err(AdminError::Refused { .. })),
@@ -181,7 +182,7 @@ impl ClusterOptions {
         self.parse(&self.show("STATUS", true)?)
     }
 
-    /// Repeats `step` until the status meets a condition. Returns whether that happens in time.
+    /// Repeats `step` until the status meets the condition. Returns `false` on a timeout.
     fn wait_for(&self, condition: impl Fn(&Value) -> bool, step: impl Fn()) -> Result<bool, AdminError> {
         let deadline = clock::instant() + STEP_TIMEOUT;
         while clock::instant() < deadline {

@@ -1,6 +1,7 @@
 //! Copies the keys of a running server or cluster, and then compares both sides.
 //!
-//! It needs no replication, which managed services forbid. So it does not follow writes: the comparison only reveals them.
+//! This does not use replication, which managed services forbid. So concurrent writes are not copied; the comparison
+//! only reveals them.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -20,12 +21,12 @@ use crate::storage::rdb::file::{Entry, translate_payload};
 use crate::storage::rdb::{self, value_of};
 use crate::types::{Db, UnixMs, text};
 
-/// By so much the clocks of both sides may differ, and an expiry that was computed from a time to live may be off.
+/// The tolerance for clock skew between both sides, and for the error of an expiry computed from a TTL.
 const TIME_SLACK_MS: i64 = 5000;
-/// The most keys that are listed as different.
+/// Maximum number of differing keys to list.
 const DIFFERENCES_SHOWN_MAX: u64 = 20;
 
-/// The expiries of the keys that were copied, by a hash of database and name.
+/// The expiry of each copied key, keyed by a hash of its database and name.
 type Copied = HashMap<[u8; 16], UnixMs>;
 const NEVER: UnixMs = UnixMs(i64::MAX);
 
@@ -33,19 +34,20 @@ fn hash(db: Db, key: &[u8]) -> [u8; 16] {
     XxHash3_128::oneshot_with_seed(db.0.into(), key).to_le_bytes()
 }
 
-/// What expires before this time may be gone on one side only.
+/// Returns the time before which an expiring key may already be gone on one side only.
 fn horizon() -> UnixMs {
     UnixMs(clock::now().0 + TIME_SLACK_MS)
 }
 
-/// Returns what to print, and whether the target has all that the source has.
+/// Runs the copy. Returns the text to print, and whether the target has everything that the source has.
 pub(super) fn copy(node: &Node, options: &ImportOptions) -> Result<(String, bool), AdminError> {
     let (mut source, mut tally) = (Source::open(node, options.db)?, Tally::new());
     let mut parts = source.parts()?;
     if options.check {
         check(&mut source, &mut parts, &mut tally)?;
         report(&parts);
-        // A check may run before the writers stop.
+        // A check may run while clients still write, so missing keys are tolerated if the key count changed during the
+        // scan.
         let is_listed = parts.iter().flat_map(|part| &part.shortfall).all(|shortfall| shortfall.has_changed);
         return Ok((
             format!("{}, {} keys{}\n", node.address, tally.read, tally.notes()),
@@ -67,7 +69,7 @@ pub(super) fn copy(node: &Node, options: &ImportOptions) -> Result<(String, bool
     Ok((format!("{}\n{verdict}\n", tally.summary()), is_equal && has_definitions))
 }
 
-/// Copies function libraries and search indexes. Returns whether the target has taken all indexes.
+/// Copies function libraries and search indexes. Returns whether the target accepted all indexes.
 fn copy_definitions(source: &mut Pipeline, sender: &mut Sender<'_>, only: Option<u16>) -> Result<bool, AdminError> {
     match source.libraries() {
         Err(error @ AdminError::Refused { .. }) => {
@@ -95,7 +97,7 @@ fn copy_definitions(source: &mut Pipeline, sender: &mut Sender<'_>, only: Option
     Ok(is_complete)
 }
 
-/// Prints where a walk has found keys.
+/// Prints the key count or the shortfall of each part.
 fn report(parts: &[Part]) {
     for Part { address, db, keys, shortfall } in parts {
         match shortfall {
@@ -122,7 +124,7 @@ fn check(source: &mut Source<'_>, parts: &mut [Part], tally: &mut Tally) -> Resu
     })
 }
 
-/// When a hash loses its last field.
+/// Returns the time at which the last field of a hash expires, or `NEVER`.
 fn end_of_fields(payload: &[u8]) -> UnixMs {
     match rdb::has_field_expiries(payload).then(|| rdb::restore(payload)) {
         Some(Ok(Object::ExpiringHash(fields))) => {
@@ -165,7 +167,8 @@ fn copy_keys(source: &mut Source<'_>, parts: &mut [Part], sender: &mut Sender<'_
     sent.map(|()| copied)
 }
 
-/// What is compared of a key, whatever its encoding. `None` if all of it expires before `horizon`.
+/// Returns the encoding-independent digest and the expiry of a key. Returns `None` for a hash whose fields all expire
+/// before `horizon`.
 fn fingerprint((payload, expires_at): Dumped, horizon: UnixMs) -> Option<(Option<Digest>, UnixMs)> {
     let mut object = decode(&payload).ok();
     if let Some(Object::ExpiringHash(fields)) = &mut object {
@@ -175,12 +178,12 @@ fn fingerprint((payload, expires_at): Dumped, horizon: UnixMs) -> Option<(Option
     Some((object.map(|object| digest_value(&object, None)), expires_at.unwrap_or(NEVER)))
 }
 
-/// Warns of keys that only the target has. They are no error, because several sources may be merged.
+/// Warns if the target has more keys than the source. That is not an error, because several sources may be merged.
 fn report_surplus(parts: &[Part], target: &Node) -> Result<(), AdminError> {
     let (mut peer, mut listed) = (Peer::open(target.clone())?, BTreeMap::<Db, u64>::new());
     parts.iter().for_each(|part| *listed.entry(part.db).or_default() += part.keys);
     for (db, keys) in listed {
-        // The target's user needs no right to count.
+        // Ignore errors: the target's user need not be allowed to count keys.
         if let Ok(own) = peer.select(db).and_then(|()| peer.key_count())
             && own > keys
         {
@@ -193,7 +196,7 @@ fn report_surplus(parts: &[Part], target: &Node) -> Result<(), AdminError> {
     Ok(())
 }
 
-/// Reads both sides again. Returns the verdict, and whether they are equal.
+/// Reads both sides again. Returns the text of the verdict, and whether they are equal.
 fn compare(source: &mut Source<'_>, target_node: &Node, mut copied: Copied) -> Result<(String, bool), AdminError> {
     let (mut target, mut compared, mut different) = (None, 0, 0);
     let mut parts = source.parts()?;

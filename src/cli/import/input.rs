@@ -1,4 +1,4 @@
-//! Recognizes what is to be imported, and makes an RDB file of it.
+//! Detects the format of the input, and converts it to an RDB file if necessary.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Cursor, Read};
@@ -13,12 +13,12 @@ use crate::storage::{EncodingSettings, aof};
 
 pub(super) type Reader = FileReader<BufReader<Box<dyn Read>>>;
 
-/// Bytes read from a file at a time.
+/// The size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
-/// The auxiliary fields that mark an append-only file lie within this many bytes.
+/// The auxiliary fields that mark an append-only file are within this many bytes of its start.
 const HEADER_BYTES: u64 = 4096;
 
-/// The files to import for a path: itself, or what a directory holds.
+/// Returns the files to import for a path: the path itself, or the data files in a directory.
 pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, AdminError> {
     if path.as_os_str() == "-" || !path.is_dir() {
         return Ok(vec![path.to_owned()]);
@@ -42,14 +42,14 @@ fn choose(dir: &Path) -> io::Result<Vec<PathBuf>> {
         paths.cold_sort();
         Ok(paths)
     };
-    // `redis-cli --cluster backup` writes a file for each master.
+    // `redis-cli --cluster backup` writes one file per master.
     let backups = named(dir, "redis-node-", ".rdb")?;
     if !backups.is_empty() && dir.join("nodes.json").is_file() {
         return Ok(backups);
     }
     let mut manifests = named(dir, "", ".manifest")?;
     for folder in named(dir, "", "")?.iter().filter(|path| path.is_dir()) {
-        // A folder that cannot be read, such as lost+found, matters only if it has Redis's name.
+        // Ignore an unreadable folder, such as lost+found, unless it is Redis's `appendonlydir`.
         match named(folder, "", ".manifest") {
             Err(_) if !folder.ends_with("appendonlydir") => {}
             found => manifests.extend(found?),
@@ -60,7 +60,7 @@ fn choose(dir: &Path) -> io::Result<Vec<PathBuf>> {
     }
     let logs = if manifests.is_empty() { named(dir, "", ".aof")? } else { manifests };
     let dumps = named(dir, "", ".rdb")?;
-    // Their ages do not tell: a Redis that uses both writes the RDB file last, when it shuts down.
+    // The modification times cannot decide: a Redis that uses both writes the RDB file last, at shutdown.
     if let ([log, ..], [dump, ..]) = (&logs[..], &dumps[..]) {
         return Err(io::Error::other(format!(
             "it holds both {} and {}, and either may be outdated; name the first if Redis ran with 'appendonly yes', and \
@@ -79,7 +79,7 @@ fn choose(dir: &Path) -> io::Result<Vec<PathBuf>> {
     }
 }
 
-/// An open file, with its size if that is known.
+/// An open input, with its size if known.
 pub(super) enum Input {
     Rdb(Box<dyn Read>, Option<u64>),
     Aof(Box<dyn Read>, Option<u64>),
@@ -87,7 +87,7 @@ pub(super) enum Input {
 }
 
 impl Input {
-    /// Opens a file or the standard input, and notes if it is only one of several append-only files.
+    /// Opens a file or stdin. Records in `tally` if it is only one of several append-only files.
     pub(super) fn open(path: &Path, tally: &mut Tally) -> Result<Self, ReplayError> {
         let has_extension = |wanted: &str| path.extension().is_some_and(|it| it.eq_ignore_ascii_case(wanted));
         let (mut input, size): (Box<dyn Read>, _) = if path.as_os_str() == "-" {
@@ -108,7 +108,7 @@ impl Input {
         if let Ok(mut reader) = FileReader::new(&header[..]) {
             while let Ok(Some(Record::Aux(name, value))) = reader.next_record() {
                 is_append_only |= aof::marks_start(&name, &value);
-                // Under this name it is a whole file: Redis 7 loads it without a manifest.
+                // With the extension `.aof` it is a complete file: Redis 7 loads it without a manifest.
                 tally.is_aof_part |= aof::marks_base(&name, &value) && !has_extension("aof");
             }
         }
@@ -120,7 +120,7 @@ impl Input {
         !matches!(self, Self::Rdb(..))
     }
 
-    /// Replays append-only files first.
+    /// Returns an RDB reader. Append-only files are replayed into a temporary RDB file first.
     pub(super) fn into_reader(self, tally: &mut Tally) -> Result<Reader, ReplayError> {
         let (input, size) = match self {
             Self::Rdb(input, size) => (input, size),

@@ -1,4 +1,5 @@
-//! Stores a value that is too large for one RESTORE. One huge log entry would hold up its shard, and an argument has a limit.
+//! Stores a value that is too large for one RESTORE. Arguments have a size limit, and one huge log entry would stall
+//! its shard.
 
 use super::super::AdminError;
 use super::super::pipeline::Pipeline;
@@ -10,20 +11,20 @@ use crate::storage::rdb::pieces::{Command, Pieces};
 use crate::storage::{Object, rdb};
 use crate::types::{UnixMs, text};
 
-/// Collections above this size go in pieces.
+/// Collections above this size are sent in pieces.
 pub(super) const WHOLE_MAX_BYTES: usize = 8 << 20;
-/// The size and the number of commands at which a pipeline is sent.
+/// Maximum size of one pipeline. `PIECE_ELEMENTS` limits its number of commands.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECE_ELEMENTS: usize = 4096;
-/// More than a request needs besides its key and value.
+/// An upper bound on the size of a request without its key and value.
 const OVERHEAD_BYTES: usize = 1024;
-/// No compressed string grows by more than this factor.
+/// An upper bound on the factor by which a compressed string expands.
 const EXPANSION_MAX: usize = 100;
 const ENTRY_EXISTS: &str = "equal or smaller than the target stream top item";
 /// The settings that limit the size of a request.
 const LIMITS: [&str; 2] = ["proto-max-bulk-len", "client-query-buffer-limit"];
 
-/// Whether a key needs [`store`] on a server with this limit for an argument.
+/// Returns whether a key needs [`store`] on a server with this argument size limit.
 pub(super) fn is_large(entry: &Entry<'_>, argument_max_bytes: usize) -> bool {
     // RESTORE applies the limit to the decompressed strings too.
     let has_long_string = || rdb::decode(entry.value).is_ok_and(|it| it.longest_string_bytes() > argument_max_bytes);
@@ -31,7 +32,7 @@ pub(super) fn is_large(entry: &Entry<'_>, argument_max_bytes: usize) -> bool {
         || (entry.value.len() * EXPANSION_MAX > argument_max_bytes && has_long_string())
 }
 
-/// Begins to store a key that does not exist, with its value or the first part of it.
+/// Starts storing a key that does not exist yet. `entry` has its whole value, or the first part.
 pub(super) fn store<'s>(sender: &'s mut Sender<'_>, entry: Entry<'_>) -> Result<Builder<'s>, AdminError> {
     let argument_max_bytes = sender.value_bytes_max;
     let node = sender.select(entry.db)?;
@@ -59,13 +60,13 @@ pub(super) struct Builder<'p> {
     node: &'p mut Pipeline,
     pub(super) key: Vec<u8>,
     expiry: Option<UnixMs>,
-    /// Those that were sent.
+    /// The number of elements sent so far.
     elements: usize,
     argument_max_bytes: usize,
 }
 
 impl Builder<'_> {
-    /// Adds a further part of a collection.
+    /// Adds the next part of a collection.
     pub(super) fn add_part(&mut self, part: &[u8]) -> Result<(), AdminError> {
         let object = rdb::decode(part).map_err(|error| self.node.strange(&error.to_string()))?;
         self.add(&Pieces::of(&self.key, object).expect("only collections come in parts"))
@@ -83,7 +84,8 @@ impl Builder<'_> {
         self.pipeline(expiries)
     }
 
-    /// After an eviction the next piece creates the key again, so the number of keys does not show the loss.
+    /// Checks the key's element count. If the key was evicted, the next piece has recreated it, so the number of keys
+    /// would not reveal the loss.
     pub(super) fn check_count(&mut self, count_command: &str, count: usize) -> Result<(), AdminError> {
         let stored = self.node.insist(&[count_command.as_bytes(), &self.key], true)?.text();
         if stored != count.to_string() {
@@ -95,7 +97,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Sends commands that may be repeated. An entry that its stream has already is no error: the count shows what is missing.
+    /// Sends commands that are safe to retry. A stream entry that already exists is not an error: the element count
+    /// reveals any that are missing.
     pub(super) fn pipeline(&mut self, mut commands: &[Command]) -> Result<(), AdminError> {
         while !commands.is_empty() {
             let mut room_bytes = PIECE_BYTES.min(self.argument_max_bytes / 2);
@@ -116,7 +119,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Sends a command. The server's limits are raised for it if necessary: the source could store the value.
+    /// Sends one command. Temporarily raises the server's size limits if necessary, since the source was able to store
+    /// the value.
     fn call(&mut self, args: &[Vec<u8>], decompressed_bytes: usize) -> Result<(), AdminError> {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let mut raised = Vec::new();
@@ -137,7 +141,8 @@ impl Builder<'_> {
     }
 }
 
-/// Executes all commands or none, if the user may use MULTI. A stream takes no entry that it has missed before a later one.
+/// Sends the commands as one transaction, if the user may run MULTI. This matters for streams, which reject a missed
+/// entry once a later one was added.
 fn send_block(node: &mut Pipeline, commands: &[Command]) -> Result<(), AdminError> {
     node.push(&[b"MULTI"]);
     commands.iter().for_each(|args| node.push(&Vec::from_iter(args.iter().map(Vec::as_slice))));

@@ -1,4 +1,4 @@
-//! `kvorum import`: the keys of Redis's files or of a running server, sent to a server or a cluster.
+//! `kvorum import`: sends the keys from Redis's files, or from a running server, to a server or a cluster.
 
 mod copy;
 mod input;
@@ -23,29 +23,29 @@ use crate::storage::rdb::file::{Entry, FileError, Record};
 
 const STOPPED: &str = "INCOMPLETE: the import stopped here, and the rest of the file was not imported";
 
-/// What to import, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportOptions {
-    /// The file or directory; `-` is the standard input.
+    /// The file or directory; `-` is stdin.
     pub file: PathBuf,
-    /// The server to copy from instead.
+    /// A server to copy from, instead of `file`.
     pub source: Option<Node>,
-    /// Where to.
+    /// The target.
     pub node: Node,
-    /// Only this database of the file.
+    /// Import only this database.
     pub db: Option<u16>,
-    /// Whether keys that are there already are replaced.
+    /// Overwrite existing keys.
     pub replace: bool,
-    /// Only look at the file: every value is read, and no server is asked.
+    /// Only validate the source and all its values, without connecting to the target.
     pub check: bool,
-    /// Redis's `rename-command` lines: each a command, and its name in append-only files.
+    /// Redis's `rename-command` lines: each command, with the name that it has in the append-only files.
     pub renames: Vec<(String, String)>,
 }
 
-/// Imports a file, a directory, or the keys of a server.
+/// Imports a file, a directory, or the keys of a server. Returns the text to print, and whether everything was
+/// imported.
 ///
 /// # Errors
-/// When a file or the server fails. The answer is what to print, and whether everything was stored.
+/// If a file cannot be read, or a server fails.
 pub fn import(options: &ImportOptions) -> Result<(String, bool), AdminError> {
     if let Some(source) = &options.source {
         return copy::copy(source, options);
@@ -60,7 +60,7 @@ pub fn import(options: &ImportOptions) -> Result<(String, bool), AdminError> {
         let input = Input::open(&path, &mut tally).map_err(|error| in_file(error.to_string()))?;
         let is_append_only = input.is_append_only();
         if is_append_only && !options.check {
-            // A wrong address or password should not show only after the replay.
+            // Connect once now, so that a wrong address or password is reported before the long replay.
             Pipeline::open(&options.node.address, &options.node.credentials)?;
         }
         let reader = input.into_reader(&mut tally);
@@ -82,13 +82,13 @@ pub fn import(options: &ImportOptions) -> Result<(String, bool), AdminError> {
     Ok((text + "\n", tally.is_complete()))
 }
 
-/// Whether a record is a key of another database than the one to import.
+/// Returns whether a record is a key outside the selected database.
 fn is_excluded(record: &Record<'_>, only: Option<u16>) -> bool {
     let (Record::Key(Entry { db, .. }) | Record::Unsupported(db, ..)) = record else { return false };
     only.is_some_and(|only| only != db.0)
 }
 
-/// Sends a whole file. The inner error is the file's; the keys before it are stored all the same.
+/// Sends a whole file. The inner error is a read error of the file; the keys before it are still stored.
 fn send(reader: &mut Reader, sender: &mut Sender<'_>, only: Option<u16>) -> Result<Result<(), FileError>, AdminError> {
     let read = loop {
         match reader.next_record() {
@@ -105,7 +105,7 @@ fn send(reader: &mut Reader, sender: &mut Sender<'_>, only: Option<u16>) -> Resu
     Ok(read)
 }
 
-/// Reads a file to its end, and every value of it.
+/// Reads a file to its end, and decodes every value.
 fn check(reader: &mut Reader, tally: &mut Tally, only: Option<u16>) -> Result<(), FileError> {
     while let Some(record) = reader.next_record()? {
         match record {

@@ -1,7 +1,8 @@
 //! Sends keys and libraries to a server or a cluster.
 //!
-//! Each key is a RESTORE with the very bytes of the file, and the server checks them. Any node of a cluster takes any key,
-//! or names the node that does. Two batches are in flight to each node, so that neither side waits for the other.
+//! Each key is sent as a RESTORE with the file's bytes unchanged, and the server validates them. Any node of a cluster
+//! either accepts a key or redirects it. Up to two batches are in flight to each node, so that neither side waits for
+//! the other.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,12 +19,11 @@ use crate::storage::rdb::file::Entry;
 use crate::types::slot::client_slot_of;
 use crate::types::{Db, SLOT_COUNT, human};
 
-/// Bytes of requests that are sent together.
+/// A batch is sent once it has this many bytes, or `BATCH_KEYS` requests.
 const BATCH_BYTES: usize = 1 << 20;
-/// Keys that are sent together.
 const BATCH_KEYS: usize = 512;
 
-/// A RESTORE.
+/// A RESTORE request.
 struct Request {
     db: Db,
     args: Vec<Vec<u8>>,
@@ -35,7 +35,7 @@ struct Link {
     address: String,
     node: Pipeline,
     selected: Db,
-    /// Batches that were sent, the oldest first. `None` stands for a SELECT.
+    /// The batches in flight, oldest first. `None` stands for a SELECT.
     sent: VecDeque<Vec<Option<Request>>>,
     batch: Vec<Option<Request>>,
 }
@@ -50,18 +50,18 @@ impl Link {
     }
 }
 
-/// What an error says about repeating the request.
+/// How to handle an error reply.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// The key is there already.
+    /// The key already exists.
     Busy,
-    /// It surely was not executed, and may be soon.
+    /// The request can safely be retried.
     Again,
-    /// Another node takes the key.
+    /// Another node serves the key.
     Moved,
-    /// It is pointless to go on.
+    /// Abort the import.
     Stop,
-    /// This key cannot be stored.
+    /// Skip this key.
     Failed,
 }
 
@@ -72,24 +72,23 @@ fn verdict(message: &str, replace: bool) -> Verdict {
         "MOVED" => Verdict::Moved,
         "CLUSTERDOWN" | "LOADING" | "TRYAGAIN" => Verdict::Again,
         "OOM" | "MISCONF" | "NOAUTH" | "NOPERM" | "WRONGPASS" | "READONLY" | "ABORTED" => Verdict::Stop,
-        // It may have been executed; to do it twice does no harm if it replaces.
+        // It may have been executed, but a RESTORE with REPLACE is idempotent.
         _ if message.starts_with("ERR outcome unknown") && replace => Verdict::Again,
         _ => Verdict::Failed,
     }
 }
 
-/// The sending side of an import.
 pub(super) struct Sender<'i> {
     pub(super) tally: &'i mut Tally,
     target: &'i Node,
     replace: bool,
-    /// The first is to the node that the user has named.
+    /// The first link is to the node that the user named.
     links: Vec<Link>,
-    /// For each slot, the position of its link.
+    /// For each slot, the index of its link.
     routes: Vec<usize>,
-    /// The databases that were tried, with the reason if the server refuses one.
+    /// The databases selected so far, each with the error if the server rejected it.
     databases: BTreeMap<u16, Option<String>>,
-    /// The requests to repeat, and whether to wait before.
+    /// The requests to retry, and whether to pause before that.
     again: (Vec<Request>, bool),
     pub(super) value_bytes_max: usize,
 }
@@ -99,7 +98,7 @@ impl<'i> Sender<'i> {
         Self::over(Pipeline::open(&target.address, &target.credentials)?, target, replace, tally)
     }
 
-    /// Uses an open connection, which has database 0 selected.
+    /// Uses an open connection, which must have database 0 selected.
     pub(super) fn over(
         node: Pipeline,
         target: &'i Node,
@@ -107,7 +106,7 @@ impl<'i> Sender<'i> {
         tally: &'i mut Tally,
     ) -> Result<Self, AdminError> {
         let mut link = Link::over(node, &target.address);
-        // A user who may not read settings may have the right to store keys.
+        // Fall back to the default: a user may be allowed to store keys but not to read settings.
         let limit = link.node.setting("proto-max-bulk-len")?.and_then(|text| text.parse().ok());
         let value_bytes_max = limit.unwrap_or(usize::try_from(BULK_MAX_BYTES_DEFAULT).unwrap_or(usize::MAX));
         let (routes, databases) = (vec![0; usize::from(SLOT_COUNT)], [(0, None)].into_map());
@@ -127,7 +126,7 @@ impl<'i> Sender<'i> {
         self.links.swap_remove(0).node
     }
 
-    /// The first connection, with nothing in flight and this database selected.
+    /// Returns the first connection, with nothing in flight and `db` selected.
     pub(super) fn select(&mut self, db: Db) -> Result<&mut Pipeline, AdminError> {
         self.finish()?;
         let link = &mut self.links[0];
@@ -142,7 +141,7 @@ impl<'i> Sender<'i> {
         match self.links[0].node.call(&[&[b"FUNCTION", &b"LOAD"[..]], replace, &[text]].concat()) {
             Ok(_) => {}
             Err(AdminError::Refused { message, .. }) if verdict(&message, false) == Verdict::Failed => {
-                // The files of all nodes of a cluster have the same libraries.
+                // An identical library is not an error: the files of all nodes of a cluster contain the same libraries.
                 if !self.links[0].node.libraries()?.iter().any(|other| other == text) {
                     self.tally.fail_library(text, &message);
                     return Ok(());
@@ -178,8 +177,8 @@ impl<'i> Sender<'i> {
         if self.again.0.is_empty() { Ok(()) } else { self.finish() }
     }
 
-    /// Why the server has no such database, if so. The first SELECT of each database is sent alone: were it to fail in a
-    /// pipeline, the keys behind it would land in the database before.
+    /// Returns the reason if the server rejects this database. The first SELECT of each database is sent by itself: if
+    /// it failed in a pipeline, the keys after it would be stored in the previous database.
     fn refusal_of(&mut self, db: Db) -> Result<Option<String>, AdminError> {
         if let Some(known) = self.databases.get(&db.0) {
             return Ok(known.clone());
@@ -215,7 +214,7 @@ impl<'i> Sender<'i> {
         if is_full { self.send(position, 1) } else { Ok(()) }
     }
 
-    /// Sends a link's batch, and reads replies until only so many batches are in flight.
+    /// Sends a link's batch, and reads replies until at most `in_flight` batches are outstanding.
     fn send(&mut self, position: usize, in_flight: usize) -> Result<(), AdminError> {
         let link = &mut self.links[position];
         link.node.send()?;
@@ -251,7 +250,7 @@ impl<'i> Sender<'i> {
                 self.again.0.push(Request { attempts: request.attempts + 1, ..request });
             }
             Verdict::Failed => {
-                // RESTORE does not say what is wrong with a value.
+                // RESTORE's error does not say what is wrong with the payload, so decode it here to find out.
                 let cause = rdb::restore(&request.args[3]).err().map(|cause| format!(" ({cause})"));
                 self.tally.fail(db, key, &format!("{message}{}", cause.unwrap_or_default()));
             }
@@ -275,7 +274,7 @@ impl<'i> Sender<'i> {
         Ok(self.links.len() - 1)
     }
 
-    /// Sends what is left and waits for all replies; repeats what the server could not take.
+    /// Sends the remaining requests and waits for all replies, retrying after transient errors and redirects.
     pub(super) fn finish(&mut self) -> Result<(), AdminError> {
         loop {
             (0..self.links.len()).try_for_each(|position| self.send(position, 0))?;

@@ -1,4 +1,4 @@
-//! The server or cluster that a URL names, and walks over all its keys.
+//! The source server or cluster of a copy, and the scan of all its keys.
 
 use crate::cli::keys::{Dumper, Peer, Scan, Shortfall, databases, primaries};
 use crate::cli::progress::StatusLine;
@@ -7,14 +7,14 @@ use crate::clock;
 use crate::ordered::VecMap;
 use crate::types::Db;
 
-/// If a key expires within this time, others have probably just expired.
+/// If some key expires within this time, a drop in the key count is attributed to expiry.
 const EXPIRES_SOON_MS: i64 = 5 * 60 * 1000;
 
-/// The source of a copy. It keeps no connection, because one could time out while other primaries are read.
+/// The source of a copy. It keeps no connections, because one could time out while other primaries are being read.
 pub(super) struct Source<'n> {
     node: &'n Node,
     only: Option<u16>,
-    /// Each server's `evicted_keys` when it was first asked.
+    /// Each server's `evicted_keys` at the first connection to it.
     evicted_keys: VecMap<String, Option<u64>>,
 }
 
@@ -22,7 +22,7 @@ pub(super) struct Source<'n> {
 pub(super) struct Part {
     pub(super) address: String,
     pub(super) db: Db,
-    /// An estimate before a walk, and the number of listed keys after it.
+    /// An estimate before a scan, and the number of listed keys after it.
     pub(super) keys: u64,
     pub(super) shortfall: Option<Shortfall>,
 }
@@ -50,7 +50,7 @@ impl<'n> Source<'n> {
         Ok(peer)
     }
 
-    /// Asks where the keys are now.
+    /// Discovers the primaries and databases that currently hold keys.
     pub(super) fn parts(&mut self) -> Result<Vec<Part>, AdminError> {
         let (mut seed, mut parts) = (self.connect(&self.node.address)?, Vec::new());
         seed.select(Db(self.only.unwrap_or(0)))?;
@@ -68,7 +68,7 @@ impl<'n> Source<'n> {
         Ok(parts)
     }
 
-    /// Calls `visit` with each step of a scan of each part, and shows the progress.
+    /// Scans each part, calls `visit` with each batch of keys, and shows the progress.
     pub(super) fn walk(
         &mut self,
         parts: &mut [Part],
@@ -97,7 +97,8 @@ impl<'n> Source<'n> {
     }
 }
 
-/// Without INFO, the only sign of eviction is a fall in the number of keys that expiry does not explain.
+/// Fails if the source may be evicting keys. Without INFO, the only sign of that is a drop in the key count that expiry
+/// does not explain.
 fn check_no_loss(dumper: &mut Dumper, keys_before: u64) -> Result<(), AdminError> {
     let lost = keys_before.saturating_sub(dumper.peer.key_count()?);
     if lost == 0 || dumper.first_expiry.is_some_and(|at| at.0 < clock::now().0 + EXPIRES_SOON_MS) {

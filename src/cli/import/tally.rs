@@ -1,4 +1,5 @@
-//! What became of a file's keys. Each key that is left out is listed immediately, so that there may be any number of them.
+//! Counts the outcome of each key. A skipped key is printed immediately instead of being stored, so their number is
+//! unbounded.
 
 use std::time::Instant;
 
@@ -19,11 +20,11 @@ pub(super) struct Tally {
     existing: u64,
     failed: u64,
     unsupported: u64,
-    /// Keys and commands of append-only files.
+    /// The number of keys and commands skipped while replaying append-only files.
     not_replayed: u64,
-    /// Module data that belongs to no key.
+    /// The number of module data records that belong to no key.
     module_records: u64,
-    /// The file is one of several append-only files.
+    /// Whether the file is only one of several append-only files.
     pub(super) is_aof_part: bool,
     started: Instant,
 }
@@ -52,7 +53,7 @@ impl Tally {
         self.progress = Progress::begin(bytes, Unit::Bytes);
     }
 
-    /// Accounts for a record that holds nothing to store.
+    /// Accounts for a record that has nothing to store.
     pub(super) fn skip(&mut self, record: &Record<'_>) {
         match record {
             Record::Unsupported(db, key, what) => {
@@ -86,7 +87,7 @@ impl Tally {
         terminal::print(format_args!("skipped key {} in database {}: {reason}\n", text::key(key), db.0));
     }
 
-    /// Whether no key was left out, other than expired ones.
+    /// Returns whether no key was skipped, other than expired ones.
     pub(super) fn is_complete(&self) -> bool {
         self.existing + self.failed + self.unsupported + self.not_replayed == 0 && !self.is_aof_part
     }
@@ -96,7 +97,7 @@ impl Tally {
         format!("imported {} keys in {elapsed}{}", self.stored, self.notes())
     }
 
-    /// The counts that are not zero, each after a line break.
+    /// Formats the non-zero counts, each preceded by a newline.
     pub(super) fn notes(&self) -> String {
         let counts = [
             (self.expired, "had expired and were skipped"),

@@ -7,13 +7,15 @@ use crate::cli::{Credentials, Node};
 
 const DEFAULT_PORT: u16 = 6379;
 
-/// Whether an operand is a URL, and not a path. One with a mistyped scheme may have a password too.
+/// Returns whether an operand is a URL rather than a path. Any scheme counts, because a URL with a mistyped scheme may
+/// contain a password too.
 pub(in crate::cli) fn is_url(operand: &[u8]) -> bool {
     let scheme = operand.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-".contains(byte)).count();
     scheme > 0 && operand[scheme..].starts_with(b"://")
 }
 
-/// The server and the database that a URL names. It overrides the `given` credentials. No error quotes the URL.
+/// Parses a URL into a server and a database. Credentials in the URL override the `given` ones. Errors never quote the
+/// URL.
 pub(in crate::cli) fn parse(text: &str, given: Credentials) -> Result<(Node, Option<u16>), &'static str> {
     const FORM: &str = "the URL must be redis[s]://[USER:PASSWORD@]HOST[:PORT][/DB], with '/', '?', '#' and '%' in the password percent-encoded";
     let url = Url::parse(text).ok().filter(|url| url.query().is_none() && url.fragment().is_none()).ok_or(FORM)?;
@@ -25,7 +27,7 @@ pub(in crate::cli) fn parse(text: &str, given: Credentials) -> Result<(Node, Opt
         Some(url.path().trim_matches('/')).filter(|db| !db.is_empty()).map(str::parse).transpose().map_err(|_| FORM)?;
     let decoded = |part: &str| (!part.is_empty()).then(|| percent_decode_str(part).decode_utf8_lossy().into_owned());
     let (user, password) = match (decoded(url.username()), url.password().and_then(decoded).or(given.password)) {
-        // As redis-cli reads it.
+        // As in redis-cli, a single word before the `@` is the password.
         (password, None) => (None, password),
         both => both,
     };
@@ -33,7 +35,7 @@ pub(in crate::cli) fn parse(text: &str, given: Credentials) -> Result<(Node, Opt
     if !uses_tls && (given.authority.is_some() || given.identity.is_some() || given.server_name.is_some()) {
         return Err("the TLS options of the source need a rediss:// URL");
     }
-    // Redis 5 has no users.
+    // Omit the default user's name, because Redis 5 has no users.
     let user = user.filter(|name| name != "default");
     Ok((Node { address, credentials: Credentials { user, password, uses_tls, ..given } }, db))
 }

@@ -1,4 +1,4 @@
-//! Loads a file of which no key may be left out, over a connection that is open already. `kvorum restore` uses it.
+//! Loads an RDB file over an open connection, and fails if any key is skipped. Used by `kvorum restore`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,27 +17,26 @@ use crate::storage::{Object, rdb};
 use crate::types::UnixMs;
 
 const MINUTE_MS: i64 = 60_000;
-/// Expiries that are further away are not noted.
+/// Expiries further in the future than this are not tracked.
 const HORIZON_MS: i64 = 30 * 24 * 60 * MINUTE_MS;
 
-/// What was loaded.
 #[derive(Default)]
 pub(in crate::cli) struct Loaded {
     pub(in crate::cli) stored: u64,
-    /// Keys that were left out because their time had passed.
+    /// The number of keys skipped because they had expired.
     pub(in crate::cli) expired: u64,
-    /// The number of stored keys that expire in each minute.
+    /// The number of stored keys that expire in each minute, keyed by Unix time in minutes.
     expiring: BTreeMap<i64, u64>,
 }
 
 impl Loaded {
-    /// The number of stored keys that cannot have expired by some time.
+    /// Returns the number of stored keys that cannot have expired by `time`.
     pub(in crate::cli) fn lasting_until(&self, time: UnixMs) -> u64 {
         self.stored.saturating_sub(self.expiring.range(..=time.0 / MINUTE_MS).map(|(_, keys)| keys).sum())
     }
 }
 
-/// When a key is gone at the latest. A hash goes with its last field.
+/// Returns the time at which a key expires. A hash also expires with its last field.
 fn end_of(entry: &Entry<'_>) -> Option<UnixMs> {
     let hash = rdb::has_field_expiries(entry.value).then(|| rdb::decode(entry.value));
     let of_fields = match hash {
@@ -49,7 +48,7 @@ fn end_of(entry: &Entry<'_>) -> Option<UnixMs> {
     entry.expires_at.into_iter().chain(of_fields).min()
 }
 
-/// Stores all keys and libraries of an RDB file, and hands the connection back.
+/// Stores all keys and libraries of an RDB file, and returns the connection.
 pub(in crate::cli) fn load(connection: Pipeline, node: &Node, path: &Path) -> Result<(Pipeline, Loaded), AdminError> {
     let in_file = |message: String| AdminError::File { path: path.to_owned(), message };
     let file = File::open(path).map_err(|error| in_file(error.to_string()))?;
@@ -58,7 +57,7 @@ pub(in crate::cli) fn load(connection: Pipeline, node: &Node, path: &Path) -> Re
     let reader = FileReader::new(BufReader::new(file)).map_err(|error| in_file(error.to_string()))?;
     let mut reader = reader.with_plain_collections_in_parts(large::WHOLE_MAX_BYTES).with_stream_entries_apart();
     let mut sender = Sender::over(connection, node, true, &mut tally)?;
-    // The bar is drawn only on a terminal.
+    // The progress bar is drawn only on a terminal, so use a status line elsewhere.
     let line = (!std::io::stderr().is_terminal()).then(StatusLine::begin);
     let mut send_all = || {
         while let Some(record) = reader.next_record().map_err(|error| in_file(error.to_string()))? {

@@ -12,26 +12,28 @@ use crate::storage::rdb::{self, SaveOptions};
 use crate::storage::{EncodingSettings, Object};
 use crate::types::{Db, UnixMs, text};
 
-/// The expiry of a key that does not exist.
+/// The reply of PTTL and PEXPIRETIME for a key that does not exist.
 const MISSING: &[u8] = b"-2";
-/// A server with less free memory than this evicts for the connection alone.
+/// The largest value to request from a server whose free memory is unknown. With less free memory than this, the
+/// connection itself would cause evictions.
 const UNCHECKED_MAX_BYTES: u64 = 256 << 10;
 
-/// A key's reply to DUMP, and its expiry.
+/// A key's DUMP payload, and its expiry.
 pub(in crate::cli) type Dumped = (Vec<u8>, Option<UnixMs>);
 
-/// A key, and the replies about its expiry and its value.
+/// A key, with the replies for its expiry and its value.
 type Replies<'k> = (&'k [u8], Value, Value);
 
 /// Reads values from one database of a server, or of all nodes of a cluster.
 pub(in crate::cli) struct Dumper {
     pub(in crate::cli) peer: Peer,
-    /// The earliest expiry of the keys that were read.
+    /// The earliest expiry among the keys read so far.
     pub(in crate::cli) first_expiry: Option<UnixMs>,
     sizer: Sizer,
-    /// Whether the server has PEXPIRETIME. It is tried on the first key, because a user's patterns may forbid any other.
+    /// Whether the server supports PEXPIRETIME. Probed with the first real key, because the user's key patterns may
+    /// forbid any other.
     has_exact_times: Option<bool>,
-    /// The nodes to which this one has redirected.
+    /// Readers for the nodes to which this one has redirected.
     others: Vec<Dumper>,
 }
 
@@ -45,12 +47,12 @@ impl Dumper {
         self.peer.db
     }
 
-    /// Otherwise an expiry is off by the time that the reply took.
+    /// Returns whether expiries are exact. With PTTL they are off by the latency of the reply.
     pub(in crate::cli) fn has_exact_times(&self) -> bool {
         self.has_exact_times != Some(false)
     }
 
-    /// Calls `visit` with each of the keys that exists, in any order.
+    /// Calls `visit` for each key that exists, in any order.
     pub(in crate::cli) fn dump<'k>(
         &mut self,
         keys: impl Iterator<Item = &'k [u8]>,
@@ -91,7 +93,7 @@ impl Dumper {
         Ok(&mut self.others[position])
     }
 
-    /// Returns the keys that are worth another attempt, with their errors.
+    /// Reads the keys once. Returns those that should be retried, with their errors.
     fn attempt<'k>(
         &mut self,
         keys: Vec<&'k [u8]>,
@@ -127,7 +129,7 @@ impl Dumper {
                         self.first_expiry = self.first_expiry.into_iter().chain(expires_at).min();
                         visit(key, (payload, expires_at))?;
                     }
-                    // The next attempt shows whether the key has just expired.
+                    // The retry shows whether the key has just expired.
                     _ => refused.push((key, "it exists, but DUMP returns no value".to_owned())),
                 }
             }
@@ -139,11 +141,12 @@ impl Dumper {
         if self.has_exact_times() { b"PEXPIRETIME" } else { b"PTTL" }
     }
 
-    /// Takes all replies off the server before any is processed.
+    /// Reads the keys in one pipeline. Receives all replies before any is processed, so that they do not stay in the
+    /// server's output buffer.
     fn read<'k>(&mut self, keys: &[&'k [u8]]) -> Result<Vec<Replies<'k>>, AdminError> {
         let (expiry_command, connection) = (self.expiry_command(), &mut self.peer.connection);
         for key in keys {
-            // In this order, a key that expires in between is not taken for a persistent one.
+            // Read the expiry first, so that a key that expires in between is not mistaken for a persistent one.
             connection.push(&[expiry_command, key]);
             connection.push(&[b"DUMP", key]);
         }
@@ -151,7 +154,8 @@ impl Dumper {
         keys.iter().map(|&key| Ok((key, connection.reply()?, connection.reply()?))).collect()
     }
 
-    /// Only a string can be read in pieces of a known size.
+    /// Reads a large value. If the server may lack the memory for it, a string is read in pieces; other types cannot
+    /// be.
     fn read_large<'k>(&mut self, key: &'k [u8], bytes: u64) -> Result<Vec<Replies<'k>>, AdminError> {
         let fits = self.peer.require_room(bytes, &format!("key {}", text::key(key)));
         if (fits.is_err() || self.peer.room == Room::Unknown)
@@ -168,7 +172,7 @@ impl Dumper {
         fits.and_then(|()| self.read(&[key]))
     }
 
-    /// Returns `None` if the server refuses GETRANGE for the key.
+    /// Reads a string in pieces. Returns `None` if the server rejects GETRANGE for the key.
     fn read_string<'k>(&mut self, key: &'k [u8]) -> Result<Option<Replies<'k>>, AdminError> {
         let (command, piece_bytes, mut string) = (self.expiry_command(), self.peer.room.batch_bytes(), Vec::new());
         let mut ask = |command: &[u8], rest: &[&[u8]]| {
@@ -184,7 +188,7 @@ impl Dumper {
             }
         }
         let options = SaveOptions { encoding: &EncodingSettings::default(), compress: false };
-        // To GETRANGE, a key that has expired is an empty string.
+        // Check that the key still exists: GETRANGE returns an empty string for an expired key.
         let value = match ask(command, &[])? {
             Value::Bytes(after) if after != MISSING => Value::Bytes(rdb::dump(&Object::String(string), options)),
             _ => Value::Nil,

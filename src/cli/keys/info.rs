@@ -1,12 +1,12 @@
-//! A reply to INFO.
+//! Parses replies to INFO.
 
 use crate::types::Db;
 
-/// The text of some sections. It is empty if the server has refused INFO.
+/// The text of an INFO reply. Empty if the server rejected INFO.
 #[derive(Default)]
 pub(super) struct Info(pub(super) String);
 
-/// The keys of a database, including expired ones that the server has not deleted yet.
+/// The key counts of a database, including expired keys that the server has not deleted yet.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Count {
     pub(super) keys: u64,
@@ -22,7 +22,7 @@ impl Info {
         self.field(name)?.parse().ok()
     }
 
-    /// The databases with keys; `None` without the section.
+    /// Returns the databases that have keys, or `None` if the reply has no keyspace section.
     pub(super) fn keyspace(&self) -> Option<Vec<(Db, Count)>> {
         let database = |line: &str| {
             let (db, counts) = line.strip_prefix("db")?.split_once(':')?;

@@ -1,10 +1,13 @@
 //! Reads the keys of a running server or cluster with SCAN and DUMP.
 //!
 //! # Invariants
-//! - **Values are measured before they are requested.** Replies wait in the server's output buffer, which counts towards
-//!   Redis's `maxmemory`. A value of unknown size is requested alone, and last: Redis evicts only before a command.
-//! - **A refusal is never taken for an answer.** If the server does not say what it is or has, the reader stops.
-//! - **No count decides whether a database is scanned**, except the exact ones in Redis's INFO. Counts check the scan.
+//! - **Values are measured before they are requested.** Replies wait in the server's output buffer, which counts
+//!   towards Redis's `maxmemory`. A value of unknown size is requested by itself, as the last command of its pipeline,
+//!   because Redis evicts only before a command.
+//! - **An error reply is never treated as an empty result.** If the server will not reveal its mode or its keys,
+//!   reading stops.
+//! - **A key count never decides whether a database is scanned**, except for the exact counts in Redis's INFO. Counts
+//!   only verify the scan.
 
 mod dump;
 mod info;

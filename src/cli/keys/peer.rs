@@ -1,4 +1,4 @@
-//! A connection to a server whose keys are read, and what that server says about itself.
+//! A connection to a server whose keys are read, with the server's INFO.
 
 use super::info::{Count, Info};
 use super::room::Room;
@@ -7,11 +7,11 @@ use crate::cli::{AdminError, Node};
 use crate::resp::client::Value;
 use crate::types::{Db, human};
 
-/// Bytes of requests that are sent before their replies are read: less than what sockets hold, so that neither
-/// side waits for the other to read first, and than Redis's smallest query buffer.
+/// Maximum bytes of requests to send before reading their replies. Smaller than the socket buffers, so that the two
+/// sides cannot deadlock, and smaller than Redis's smallest query buffer.
 pub(super) const REQUEST_BYTES: usize = 12 * 1024;
 
-/// A reply that is a number, unless it is negative.
+/// Parses a reply as a non-negative integer.
 pub(in crate::cli) fn number(reply: &Value) -> Option<u64> {
     match reply {
         Value::Bytes(text) => std::str::from_utf8(text).ok()?.parse().ok(),
@@ -19,13 +19,12 @@ pub(in crate::cli) fn number(reply: &Value) -> Option<u64> {
     }
 }
 
-/// One server.
 pub(in crate::cli) struct Peer {
     pub(in crate::cli) node: Node,
     pub(in crate::cli) connection: Pipeline,
     /// Reading stops if the server's `evicted_keys` exceeds this.
     pub(in crate::cli) evicted_keys_max: Option<u64>,
-    /// The default sections, when the connection was opened.
+    /// The default INFO sections at the time the connection was opened.
     pub(super) info: Info,
     pub(super) room: Room,
     pub(super) db: Db,
@@ -54,12 +53,12 @@ impl Peer {
         !self.info.0.is_empty()
     }
 
-    /// Whether the server is a replica that does not get its primary's writes.
+    /// Returns whether the server is a replica whose link to its primary is down.
     pub(in crate::cli) fn is_stale_replica(&self) -> bool {
         self.info.field("master_link_status") == Some("down")
     }
 
-    /// The server's `evicted_keys` when the connection was opened.
+    /// Returns the server's `evicted_keys` at the time the connection was opened.
     pub(in crate::cli) fn evicted_keys(&self) -> Option<u64> {
         self.info.number("evicted_keys")
     }
@@ -69,7 +68,7 @@ impl Peer {
         Ok(Info(reply.map(|reply| reply.text()).unwrap_or_default()))
     }
 
-    /// Sends no SELECT unless the database changes, because the user may lack the command.
+    /// Sends SELECT only if the database changes, because the user may not be allowed to run it.
     pub(in crate::cli) fn select(&mut self, db: Db) -> Result<(), AdminError> {
         if db != self.db {
             self.connection.call(&[b"SELECT", db.0.to_string().as_bytes()])?;
@@ -78,12 +77,12 @@ impl Peer {
         Ok(())
     }
 
-    /// The number of keys that the server reports for the selected database.
+    /// Returns the key count that the server reports for the selected database.
     pub(in crate::cli) fn key_count(&mut self) -> Result<u64, AdminError> {
         Ok(self.count()?.keys)
     }
 
-    /// The larger of INFO's count and DBSIZE: either may cover only a part of a cluster.
+    /// Returns the larger of INFO's count and DBSIZE, because either may cover only part of a cluster.
     pub(super) fn count(&mut self) -> Result<Count, AdminError> {
         let keyspace = self.section("keyspace")?.keyspace();
         let size = self.connection.ask(&[b"DBSIZE"])?.as_ref().and_then(number);
@@ -95,7 +94,7 @@ impl Peer {
         Ok(Count { keys: count.keys.max(size.unwrap_or(0)), ..count })
     }
 
-    /// Measures the free memory again. Fails if there is too little to go on, or if keys were evicted.
+    /// Measures the server's free memory again. Fails if there is too little to continue, or if keys were evicted.
     pub(in crate::cli) fn check_memory(&mut self) -> Result<(), AdminError> {
         if self.room != Room::Unlimited {
             self.check_evictions()?;
@@ -128,7 +127,7 @@ impl Peer {
         }
     }
 
-    /// Sends `before KEY after` for each key, and returns the replies, which must be short.
+    /// Sends `before KEY after` for each key, and returns the replies. The replies must be short.
     pub(super) fn ask_each(
         &mut self,
         keys: &[impl AsRef<[u8]>],

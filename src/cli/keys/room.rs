@@ -1,27 +1,28 @@
-//! Decides how many bytes of replies a server can hold.
+//! Estimates how many bytes of replies a server can buffer without evicting keys.
 
 use super::info::Info;
 
-/// The replies of one round trip, if the server has plenty of memory.
+/// The reply bytes per round trip if the server has plenty of memory.
 const BATCH_MAX_BYTES: u64 = 1 << 20;
-/// The same if it has little, or does not say.
+/// The reply bytes per round trip if it has very little.
 const BATCH_MIN_BYTES: u64 = 16 << 10;
-/// Left free for the smallest batch, and for the latency histogram that Redis allocates at the first use of each command.
+/// Memory to leave free for the smallest batch, and for the latency histogram that Redis allocates at the first use of
+/// each command.
 const RESERVE_BYTES: u64 = 80 << 10;
 
-/// The memory that a server has free below its `maxmemory`.
+/// A server's free memory below its `maxmemory`, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Room {
     Unlimited,
     Unknown,
-    /// A reply above this many bytes costs no keys.
+    /// Exceeding this evicts no keys.
     Soft(u64),
-    /// A reply above this many bytes makes the server evict keys.
+    /// Exceeding this makes the server evict keys.
     Hard(u64),
 }
 
 impl Room {
-    /// `memory` is newer than `general`, and needs only that section.
+    /// `general` has the default INFO sections. `memory` may be newer, and needs only the memory section.
     pub(super) fn of(general: &Info, memory: &Info) -> Self {
         let free_bytes = match (memory.number("maxmemory"), memory.number("used_memory")) {
             (Some(0), _) => return Self::Unlimited,
@@ -42,7 +43,7 @@ impl Room {
         }
     }
 
-    /// The bytes to request in one round trip.
+    /// Returns the reply bytes to request in one round trip.
     pub(super) fn batch_bytes(self) -> u64 {
         match self {
             Self::Unlimited => BATCH_MAX_BYTES,
@@ -53,7 +54,8 @@ impl Room {
         }
     }
 
-    /// The memory that the server lacks to hold a reply without evicting. Its allocator rounds up by at most a quarter.
+    /// Returns how much memory the server lacks to buffer a reply without evicting. Allows for its allocator rounding
+    /// up by at most a quarter.
     pub(super) fn missing_bytes(self, reply_bytes: u64) -> u64 {
         let Self::Hard(free) = self else { return 0 };
         reply_bytes.saturating_add(reply_bytes / 4 + RESERVE_BYTES).saturating_sub(free)

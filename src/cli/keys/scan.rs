@@ -1,4 +1,4 @@
-//! Lists the keys of one database, and checks their number against the server's own count.
+//! Lists the keys of one database, and verifies their number against the server's own count.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -11,15 +11,17 @@ use crate::cli::pipeline::ATTEMPT_PAUSE;
 use crate::resp::client::Value;
 use crate::types::Db;
 
-/// The lengths of names cannot be asked for, so steps begin small and follow the longest name so far.
+/// The COUNT of the first SCAN. Key lengths cannot be known in advance, so steps start small and adapt to the longest
+/// key seen.
 const STEP_KEYS_FIRST: u64 = 4;
 const STEP_KEYS_MAX: u64 = 500;
-/// RESP's overhead for each name in a reply.
+/// The RESP overhead per key in a reply.
 const FRAMING_BYTES: u64 = 16;
-/// How often a count that is too high is read again without falling: the server may be about to delete expired keys.
+/// How many times to re-read a key count that is too high and not falling. The server may be about to delete expired
+/// keys.
 const RECOUNTS_MAX: usize = 10;
 
-/// A walk over the keys of the selected database. It names each key once.
+/// A scan of the selected database that returns each key only once.
 pub(in crate::cli) struct Scan {
     cursor: Option<Vec<u8>>,
     seen: HashSet<u128>,
@@ -28,13 +30,13 @@ pub(in crate::cli) struct Scan {
     counted_before: u64,
 }
 
-/// SCAN has listed fewer keys than the server counts.
+/// SCAN listed fewer keys than the server counts.
 pub(in crate::cli) struct Shortfall {
     address: String,
     db: Db,
     listed: u64,
     counted: u64,
-    /// The count has changed, so writers may be the cause.
+    /// Whether the count changed in the meantime, so that concurrent writes may be the cause.
     pub(in crate::cli) has_changed: bool,
 }
 
@@ -53,7 +55,7 @@ impl fmt::Display for Shortfall {
 impl Scan {
     pub(in crate::cli) fn begin(peer: &mut Peer) -> Result<Self, AdminError> {
         if peer.is_kvrocks() {
-            // Kvrocks counts only on request, in the background.
+            // Kvrocks counts its keys only on request, in the background.
             peer.connection.ask(&[b"DBSIZE", b"SCAN"])?;
         }
         let counted_before = if peer.is_kvrocks() { u64::MAX } else { peer.key_count()? };
@@ -62,7 +64,7 @@ impl Scan {
         Ok(Self { cursor, seen: HashSet::new(), step_keys: STEP_KEYS_FIRST, longest_bytes: 0, counted_before })
     }
 
-    /// The next keys; `None` at the end.
+    /// Returns the next keys, or `None` at the end.
     pub(in crate::cli) fn step(&mut self, peer: &mut Peer) -> Result<Option<Vec<Vec<u8>>>, AdminError> {
         let Some(cursor) = self.cursor.take() else { return Ok(None) };
         let count = self.step_keys.to_string();
@@ -84,7 +86,7 @@ impl Scan {
         self.seen.len() as u64
     }
 
-    /// Checks a complete walk.
+    /// Verifies a finished scan against the server's key count.
     pub(in crate::cli) fn finish(self, peer: &mut Peer) -> Result<Option<Shortfall>, AdminError> {
         peer.check_evictions()?;
         let (listed, mut counted, mut recounts, mut has_changed) = (self.listed(), self.counted_before, 0, false);
@@ -108,8 +110,8 @@ impl Scan {
     }
 }
 
-/// Whether the server may go on counting the expired keys that SCAN has skipped. A primary deletes them unless it is paused,
-/// and Redis's INFO reveals a pause only in the statistics of commands.
+/// Returns whether the server may keep counting the expired keys that SCAN skipped. A primary deletes them unless it is
+/// paused, and Redis's INFO reveals a pause only through the command statistics.
 fn keeps_expired_keys(peer: &mut Peer) -> Result<bool, AdminError> {
     let commands = peer.section("commandstats")?;
     let may_be_paused = ["cmdstat_client|pause", "cmdstat_client"].iter().any(|name| commands.field(name).is_some());

@@ -1,4 +1,4 @@
-//! Divides keys into batches whose values the server can hold as replies.
+//! Splits keys into batches whose replies the server can buffer.
 
 use super::peer::{Peer, REQUEST_BYTES, number};
 use crate::cli::AdminError;
@@ -7,25 +7,25 @@ use crate::resp::client::Value;
 
 type Words = &'static [&'static [u8]];
 
-/// The words before and after a key that ask for its size, best first. A sample could miss a collection's large elements,
-/// but Kvrocks lacks the option.
+/// The commands that measure a key, best first, as the words before and after the key. `SAMPLES 0` avoids missing a
+/// collection's large elements, but Kvrocks lacks that option.
 const QUESTIONS: [(Words, Words); 3] =
     [(&[b"MEMORY", b"USAGE"], &[b"SAMPLES", b"0"]), (&[b"MEMORY", b"USAGE"], &[]), (&[b"STRLEN"], &[])];
-/// The protocol's share of the requests for one key, and of their replies.
+/// The protocol overhead of the requests for one key, and of their replies.
 const FRAMING_BYTES: usize = 64;
-/// One key in so many is sampled, and stands for the others if no sampled value is larger than this.
+/// One key in this many is sampled. The sample stands for the others if no sampled value exceeds `SAMPLE_MAX_BYTES`.
 const SAMPLE_STRIDE: usize = 16;
 const SAMPLE_MAX_BYTES: u64 = 8 << 10;
 
 /// The keys of one round trip.
 pub(in crate::cli) enum Batch<'k> {
     Small(Vec<&'k [u8]>),
-    /// A key that exceeds a batch, with its size in bytes.
+    /// A key whose value exceeds the batch size, with its size in bytes.
     Large(&'k [u8], u64),
     Unmeasured(&'k [u8]),
 }
 
-/// Remembers which questions a server refuses.
+/// Measures keys, and remembers which of the `QUESTIONS` the server rejects.
 #[derive(Default)]
 pub(in crate::cli) struct Sizer {
     refused: usize,
@@ -48,8 +48,8 @@ impl Sizer {
         Ok(divide(keys.iter().copied().zip(sizes), peer.room.batch_bytes()))
     }
 
-    /// A size to assume for all keys of a kvorum cluster, if they seem small. There, each MEMORY USAGE is a round trip between
-    /// nodes, and a burst of replies evicts nothing.
+    /// For a kvorum cluster, returns a size to assume for all keys if a sample shows them to be small. There, each
+    /// MEMORY USAGE is a round trip between nodes, and a burst of replies evicts nothing.
     fn sample(&mut self, peer: &mut Peer, keys: &[&[u8]]) -> Result<Option<u64>, AdminError> {
         if !peer.is_kvorum() || peer.info.field("cluster_forwarded_runs").is_none() {
             return Ok(None);

@@ -10,22 +10,22 @@ use crate::resp::client::Value;
 use crate::types::slot::client_slot_of;
 use crate::types::{Db, SLOT_COUNT, Slot, SlotSet};
 
-/// Slots that are probed in one round trip.
+/// The number of slots probed per round trip.
 const PROBE_SLOTS: usize = 256;
-/// No server has this database.
+/// A database number that no server has.
 const IMPOSSIBLE_DB: &[u8] = b"2147483647";
 
-/// For which slots a server answers itself.
+/// The slots that a server serves without redirecting.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cli) enum Reach {
     All,
     /// A node that redirects clients, and lists only its own keys.
     Part,
-    /// The user's permissions do not let us find out.
+    /// The user's permissions do not allow finding out.
     Unknown,
 }
 
-/// The mode that INFO gives, or else HELLO, which needs no permission.
+/// Returns the server's mode from INFO, or else from HELLO, which needs no permission.
 fn mode(peer: &mut Peer) -> Result<Option<String>, AdminError> {
     if peer.info.field("cluster_enabled") == Some("1") {
         return Ok(Some("cluster".to_owned()));
@@ -37,25 +37,26 @@ fn mode(peer: &mut Peer) -> Result<Option<String>, AdminError> {
     Ok(fields.chunks_exact(2).find(|pair| pair[0].text() == "mode").map(|pair| pair[1].text()))
 }
 
-/// Whether SCAN on this server covers all slots.
+/// Determines whether SCAN on this server covers all slots.
 pub(in crate::cli) fn reach(peer: &mut Peer) -> Result<Reach, AdminError> {
     match mode(peer)?.as_deref() {
         Some("standalone") => Ok(Reach::All),
         Some("sentinel") => Err(peer.connection.strange("it is a Sentinel; use the address of the primary")),
         _ if is_main_port(peer)? => Ok(Reach::All),
-        // kvorum's main port and the only primary of a cluster serve all slots, and may announce an address that is out of reach.
+        // Probe instead of using CLUSTER SLOTS: kvorum's main port and a cluster's only primary serve all slots, but
+        // may announce an unreachable address.
         _ => probe(peer, &SlotSet::all()),
     }
 }
 
-/// Whether the settings show that this is a port on which kvorum forwards commands.
+/// Returns whether the settings show that this is a port on which kvorum forwards commands.
 fn is_main_port(peer: &mut Peer) -> Result<bool, AdminError> {
     let (is_other, port) = (peer.allows_info() && !peer.is_kvorum(), split(&peer.node.address)?.1.to_string());
     let mut has = |name, value: &str| peer.connection.setting(name).map(|found| found.as_deref() == Some(value));
     Ok(!is_other && has("cluster-routing", "proxy")? && (has("port", &port)? || has("tls-port", &port)?))
 }
 
-/// A command that the user may send for keys with this prefix.
+/// Returns a command that the user may run on keys with this prefix.
 fn permitted_command(peer: &mut Peer, prefix: &[u8]) -> Result<Option<&'static [u8]>, AdminError> {
     for command in [&b"PEXPIRETIME"[..], b"PTTL"] {
         let replies = peer.ask_each(&[[prefix, b"{0}"].concat()], (&[command], &[]))?;
@@ -66,7 +67,8 @@ fn permitted_command(peer: &mut Peer, prefix: &[u8]) -> Result<Option<&'static [
     Ok(None)
 }
 
-/// The name of some key, up to its hash tag. A user's key pattern is likely to allow other endings.
+/// Returns the name of an existing key, up to its hash tag. The user's key patterns are likely to allow other keys with
+/// that prefix.
 fn existing_prefix(peer: &mut Peer) -> Result<Vec<u8>, AdminError> {
     let mut scan = Scan::begin(peer)?;
     while let Some(keys) = scan.step(peer)? {
@@ -77,7 +79,7 @@ fn existing_prefix(peer: &mut Peer) -> Result<Vec<u8>, AdminError> {
     Ok(Vec::new())
 }
 
-/// Asks for a missing key in each slot, until the server redirects.
+/// Queries a made-up key in each of the slots, until the server redirects.
 fn probe(peer: &mut Peer, slots: &SlotSet) -> Result<Reach, AdminError> {
     let prefix = if permitted_command(peer, b"")?.is_some() { Vec::new() } else { existing_prefix(peer)? };
     let Some(command) = permitted_command(peer, &prefix)? else { return Ok(Reach::Unknown) };
@@ -110,7 +112,7 @@ fn probe(peer: &mut Peer, slots: &SlotSet) -> Result<Reach, AdminError> {
     Ok(Reach::All)
 }
 
-/// The slots of each primary in a reply to CLUSTER SLOTS; `None` unless every slot has one.
+/// Parses a CLUSTER SLOTS reply into the slots of each primary. Returns `None` unless every slot has a primary.
 fn owners(reply: &Value, own_host: &str) -> Option<VecMap<String, SlotSet>> {
     let Value::Array(ranges) = reply else { return None };
     let (mut owners, mut covered) = (VecMap::new(), SlotSet::new());
@@ -126,7 +128,7 @@ fn owners(reply: &Value, own_host: &str) -> Option<VecMap<String, SlotSet>> {
     covered.is_all().then_some(owners)
 }
 
-/// The addresses of the servers that together list all keys: a cluster's primaries, or the server itself.
+/// Returns the addresses of the servers that together list all keys: a cluster's primaries, or the server itself.
 pub(in crate::cli) fn primaries(mut seed: Peer) -> Result<Vec<String>, AdminError> {
     if reach(&mut seed)? == Reach::All {
         return Ok(vec![seed.node.address]);
@@ -141,10 +143,10 @@ pub(in crate::cli) fn primaries(mut seed: Peer) -> Result<Vec<String>, AdminErro
     };
     let unassigned = "CLUSTER SLOTS does not list a primary for every slot; repair the cluster first";
     let owners = owners(&reply, split(&seed.node.address)?.0).ok_or_else(|| seed.connection.strange(unassigned))?;
-    // Each connection takes memory on the server.
+    // Close it early: each connection uses memory on the server.
     drop(seed.connection);
     for (address, slots) in &owners {
-        // The keys that have left a migrating slot may be on a node that CLUSTER SLOTS does not list yet.
+        // Keys that have left a migrating slot may be on a node that CLUSTER SLOTS does not list yet.
         let mut peer = Peer::open(Node { address: address.clone(), ..seed.node.clone() })?;
         let is_migrating = match peer.connection.ask(&[b"CLUSTER", b"NODES"])? {
             Some(nodes) => nodes.text().contains("->-"),
@@ -157,19 +159,20 @@ pub(in crate::cli) fn primaries(mut seed: Peer) -> Result<Vec<String>, AdminErro
     Ok(owners.into_keys().collect())
 }
 
-/// The databases to scan, each with an estimate of its keys.
+/// Returns the databases to scan, each with an estimated key count.
 pub(in crate::cli) fn databases(peer: &mut Peer, only: Option<u16>) -> Result<Vec<(Db, u64)>, AdminError> {
     peer.select(Db(only.unwrap_or(0)))?;
     let mut found = vec![(peer.db, peer.key_count()?)];
     if only.is_some() {
         return Ok(found);
     }
-    // kvorum's INFO may cover only the node's replicas, and that of Kvrocks is as old as its last count.
+    // Do not trust the list from kvorum, whose INFO may cover only the node's replicas, or from Kvrocks, whose INFO is
+    // as old as its last count.
     if let Some(listed) = peer.info.keyspace().filter(|_| !peer.is_kvorum() && !peer.is_kvrocks()) {
         found.extend(listed.into_iter().filter(|(db, _)| db.0 > 0).map(|(db, count)| (db, count.keys)));
         return Ok(found);
     }
-    // A server that ignores SELECT has one database.
+    // A server that accepts any SELECT has only one database.
     if peer.connection.ask(&[b"SELECT", IMPOSSIBLE_DB])?.is_some() {
         peer.connection.call(&[b"SELECT", b"0"])?;
         return Ok(found);
@@ -177,7 +180,7 @@ pub(in crate::cli) fn databases(peer: &mut Peer, only: Option<u16>) -> Result<Ve
     let count = peer.connection.setting("databases")?.and_then(|count| count.parse().ok());
     for db in (1..count.unwrap_or(u16::MAX)).map(Db) {
         match peer.select(db) {
-            // Services with one database have many words for that.
+            // Services with a single database use many different error texts for this.
             Err(AdminError::Refused { message, .. }) if message.starts_with("ERR") => break,
             Err(AdminError::Refused { message, .. }) => {
                 return Err(peer
@@ -186,7 +189,7 @@ pub(in crate::cli) fn databases(peer: &mut Peer, only: Option<u16>) -> Result<Ve
             }
             selected => selected?,
         }
-        // One step of SCAN shows that a database is empty, whatever the server counts.
+        // Only an empty SCAN proves that a database is empty, whatever the server's count says.
         let keys = peer.connection.ask(&[b"DBSIZE"])?.as_ref().and_then(number).unwrap_or(0);
         if keys > 0 || peer.connection.insist(&[b"SCAN", b"0"], true)? != end_of_scan() {
             found.push((db, keys));
