@@ -243,7 +243,7 @@ impl Shape {
         }
     }
 
-    /// The longitudes and latitudes around the shape.
+    /// Returns the shape's bounding box, as longitude and latitude ranges.
     fn bounds(self, center: Point, functions: Functions) -> (Degrees, Degrees) {
         let (width, height) = match self {
             Self::Circle(radius) => (radius, radius),
@@ -259,7 +259,7 @@ impl Shape {
         )
     }
 
-    /// Bits for each coordinate with which a box and its neighbours cover the shape, about.
+    /// Estimates the bits per coordinate at which a box and its neighbours cover the shape.
     fn steps(self, center: Point) -> u8 {
         let mut radius = match self {
             Self::Circle(radius) => radius,
@@ -282,7 +282,7 @@ impl Shape {
         steps.clamp(1, i32::from(STEPS)) as u8
     }
 
-    /// The boxes to search, in Redis's order: they cover the shape, and none stands twice.
+    /// Returns the distinct boxes that cover the shape, in Redis's search order.
     pub fn boxes(self, center: Point, functions: Functions) -> Vec<GeoBox> {
         let (longitudes, latitudes) = self.bounds(center, functions);
         let mut steps = self.steps(center);
@@ -306,7 +306,7 @@ impl Shape {
         let mut boxes = vec![middle];
         for (east, north) in [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
             let next = middle.neighbor(east, north);
-            // With very large boxes one to the west is also one to the east.
+            // With very large boxes, the western and the eastern neighbour can be the same box.
             if wanted(east, north) && !boxes.contains(&next) {
                 boxes.push(next);
             }
@@ -338,7 +338,7 @@ mod tests {
         let (a, b) = (point_of(score_of(PALERMO)), point_of(score_of(CATANIA)));
         assert_eq!(format!("{:.4}", distance(a, b, Functions::Portable)), "166274.1516");
         assert_eq!(distance(a, a, Functions::Portable), 0.0);
-        // To the last bit, whatever the machine.
+        // The result is bit-identical on every machine.
         assert_eq!(distance(a, b, Functions::Portable).to_bits(), 0x4104_4c11_366a_1f64);
         let opposite = Point { longitude: a.longitude - 180.0, latitude: -a.latitude };
         assert!(distance(a, opposite, Functions::Portable) > 20_000_000.0);

@@ -1,49 +1,47 @@
-//! Glob patterns as `KEYS`, `SCAN … MATCH`, `PSUBSCRIBE` and ACL rules take them.
+//! Glob patterns for `KEYS`, `SCAN … MATCH`, `PSUBSCRIBE` and ACL rules.
 //!
 //! | pattern | matches |
 //! |---|---|
-//! | `*` | any bytes, also none |
+//! | `*` | any bytes, or none |
 //! | `?` | any byte |
 //! | `[abc]`, `[a-c]` | one of these bytes |
 //! | `[^abc]` | any other byte |
-//! | `\x` | `x`, whatever it is |
+//! | `\x` | the literal byte `x` |
 //!
-//! The oddities are those of Redis's `stringmatchlen`: a class without `]` ends with the pattern;
-//! `[]…` is an empty class; an escaped byte in a class minds its case even when others do not; range bounds
-//! compare as signed bytes and may be given in either order; and a pattern with a star matches the
-//! empty text only if it is a single `*`.
+//! The quirks of Redis's `stringmatchlen` are preserved: a class without `]` ends with the pattern; `[]…` is an empty
+//! class; an escaped byte in a class is always case-sensitive; range bounds compare as signed bytes and may be given in
+//! either order; and a pattern with a star matches the empty string only if it is a single `*`.
 //!
-//! There is no recursion. Every part of a pattern but a star takes exactly one byte, so when a
-//! match fails only the last star needs to take more: an earlier star that took more could
-//! only leave less text for the same remainder. The work is at most the square of the text's length, or its product with the
-//! pattern's if that is less.
+//! Matching is not recursive. Every element of a pattern except a star consumes exactly one byte, so after a mismatch
+//! only the last star needs to backtrack: extending an earlier star would only leave less text for the same remainder.
+//! The cost is at most the text's length times the smaller of the two lengths.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Runs of stars beyond which a pattern matches nothing, as in Redis (where it bounds a recursion).
+/// A pattern with more runs of stars matches nothing, as in Redis, where this limits the recursion depth.
 const STARS_MAX: usize = 1000;
 
-/// Classes of more bytes are tables.
+/// Longer character classes are compiled to lookup tables.
 const SHORT_CLASS_BYTES: usize = 32;
 
-/// A pattern that was read once, for many texts. To try it on a short text takes little, however long the pattern is.
+/// A compiled pattern. Matching a short text is cheap, however long the pattern is.
 pub struct Pattern {
-    /// The pattern, with one star for each run of them.
+    /// The pattern, with consecutive stars collapsed into one.
     parts: Vec<u8>,
     matches_all: bool,
     nocase: bool,
-    /// By where they begin, behind the `[`.
+    /// Keyed by the offset in `parts` after the `[`.
     long_classes: BTreeMap<usize, LongClass>,
 }
 
-/// Which bytes a class takes, and where the part behind it begins.
+/// A character class as a lookup table, with the offset of the next pattern element.
 struct LongClass {
     takes: [bool; 256],
     next: usize,
 }
 
 impl Pattern {
-    /// Reads a pattern. With `nocase`, ASCII letters match in either case.
+    /// Compiles a pattern. With `nocase`, ASCII letters match in either case.
     pub fn new(pattern: &[u8], nocase: bool) -> Self {
         let mut parts = Vec::with_capacity(pattern.len());
         let mut long_classes = BTreeMap::new();
@@ -72,7 +70,6 @@ impl Pattern {
         Self { parts, matches_all: pattern == b"*", nocase, long_classes }
     }
 
-    /// Whether a text matches.
     pub fn matches(&self, text: &[u8]) -> bool {
         let pattern = &self.parts;
         if self.matches_all {
@@ -83,7 +80,7 @@ impl Pattern {
         }
         let mut part = 0;
         let mut at = 0;
-        // Past the last star: the part after it, and where in the text that was last tried.
+        // Backtracking state: the pattern offset after the last star, and the text offset last tried for it.
         let mut retry: Option<(usize, usize)> = None;
         let mut stars = 0;
         while at < text.len() {
@@ -111,8 +108,8 @@ impl Pattern {
         matches!(pattern[part..], [] | [b'*'])
     }
 
-    /// Matches one byte with the part at `part`, which is no star. Returns where the next part begins, or nothing if they
-    /// do not match or the pattern has ended.
+    /// Matches one byte against the non-star element at `part`. Returns the next element's offset, or `None` on a
+    /// mismatch or at the end of the pattern.
     fn match_one(&self, part: usize, byte: u8) -> Option<usize> {
         let (literal, next) = match &self.parts[part..] {
             [] => return None,
@@ -134,12 +131,12 @@ impl Pattern {
     }
 }
 
-/// Whether `text` matches `pattern`; with `nocase`, ASCII letters match in either case.
+/// Returns whether `text` matches `pattern`. With `nocase`, ASCII letters match in either case.
 pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     Pattern::new(pattern, nocase).matches(text)
 }
 
-/// What stands in a class.
+/// An element of a character class.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Member {
     Escaped(u8),
@@ -157,7 +154,8 @@ impl Member {
     }
 }
 
-/// Takes the next member off a class, which is given from behind its `[` and `^`; `None` at its end, with the `]` taken.
+/// Consumes the next member of a class, which starts after its `[` and `^`. At the end, consumes the `]` and returns
+/// `None`.
 fn next_member(class: &mut &[u8]) -> Option<Member> {
     let (member, length) = match **class {
         [] => return None,
@@ -173,19 +171,19 @@ fn next_member(class: &mut &[u8]) -> Option<Member> {
     Some(member)
 }
 
-/// The class that begins a text, behind its `^` if there is one.
+/// Strips a leading `^` from a class. Returns whether the class is negated, and the rest.
 fn members(class: &[u8]) -> (bool, &[u8]) {
     class.strip_prefix(b"^").map_or((false, class), |class| (true, class))
 }
 
-/// The length of the class that begins a text, with its `]`.
+/// Returns the length of the class at the start of `class`, including its `]`.
 fn class_end(class: &[u8]) -> usize {
     let (_, mut rest) = members(class);
     while next_member(&mut rest).is_some() {}
     class.len() - rest.len()
 }
 
-/// Whether the class that begins a text takes a byte, and its length.
+/// Returns whether the class at the start of `class` matches `byte`, and the class's length.
 fn match_class(class: &[u8], byte: u8, nocase: bool) -> (bool, usize) {
     let (negated, mut rest) = members(class);
     let mut found = false;
@@ -199,7 +197,7 @@ impl LongClass {
     fn new(class: &[u8], next: usize, nocase: bool) -> Self {
         let (negated, mut rest) = members(class);
         let mut takes = [negated; 256];
-        // Each member is examined once, however often it occurs.
+        // Skip duplicate members.
         let mut known = BTreeSet::new();
         while let Some(member) = next_member(&mut rest) {
             if known.insert(member) {
@@ -222,8 +220,8 @@ fn in_range(from: u8, to: u8, byte: u8, nocase: bool) -> bool {
     (fold(low)..=fold(high)).contains(&fold(byte))
 }
 
-/// The bytes that every match (with `nocase` off) begins with: the pattern up to its first `*`,
-/// `?` or `[`, escapes resolved. An ordered engine visits only keys with this prefix.
+/// Returns the prefix of every case-sensitive match: the pattern up to its first `*`, `?` or `[`, with escapes
+/// resolved. An ordered engine scans only the keys with this prefix.
 pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::new();
     let mut rest = pattern;
@@ -322,7 +320,7 @@ mod tests {
         let class = "~".repeat(1 << 20);
         let class = Pattern::new(format!("*[{class}a-c]b").as_bytes(), false);
         let stars = Pattern::new(format!("x{}y", "*".repeat(1 << 20)).as_bytes(), false);
-        // With a walk over the pattern for each text this takes minutes.
+        // This would take minutes if every match scanned the whole pattern.
         for number in 0..100_000 {
             assert!(class.matches(format!("{number}ab").as_bytes()));
             assert!(!class.matches(format!("{number}db").as_bytes()));
@@ -340,7 +338,7 @@ mod tests {
         }
     }
 
-    /// The definition, tried every way: exponential, so for short patterns only.
+    /// A naive reference matcher. It takes exponential time, so use it only for short patterns.
     fn matches_by_definition(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
         match (pattern.first(), text) {
             (None, _) => text.is_empty(),

@@ -1,18 +1,17 @@
-//! HyperLogLog: how many different elements were added, within 0.81 % or so, in 12 KiB at most.
+//! HyperLogLog: estimates the number of distinct elements with a standard error of 0.81%, in about 12 KiB.
 //!
-//! The value is a string in exactly Redis's representation, so that values go back and forth:
+//! The value is a string in exactly Redis's format, so it can be exchanged with Redis:
 //!
 //! ```text
-//! value := "HYLL" | encoding: u8 | 3 bytes, not used | cardinality: u64, little-endian | registers
+//! value := "HYLL" | encoding: u8 | 3 unused bytes | cardinality: u64, little-endian | registers
 //! ```
-//! The highest bit of the cardinality says that it is out of date. Encoding 0 is `dense`: 16384 registers of 6 bits each.
-//! Encoding 1 is `sparse`: runs of registers, as long as that is short. The values of registers and the estimate
-//! are those of `estimate`.
+//! The highest bit of the cached cardinality marks it as stale. Encoding 0 is `dense`: 16384 registers of 6 bits each.
+//! Encoding 1 is `sparse`: run-length encoded registers, used while that is short. `estimate` computes the cardinality.
 //!
-//! Any client may store any string, so nothing here trusts the bytes: what is not exactly a HyperLogLog is
-//! [`Corrupt`].
+//! A client can store any string, so the bytes are untrusted: anything that is not a valid HyperLogLog is [`Corrupt`].
 //!
-//! Flajolet, Fusy, Gandouet, Meunier: "HyperLogLog: the analysis of a near-optimal cardinality estimation algorithm", 2007.
+//! Flajolet, Fusy, Gandouet, Meunier: "HyperLogLog: the analysis of a near-optimal cardinality estimation algorithm",
+//! 2007.
 
 mod dense;
 mod estimate;
@@ -22,37 +21,32 @@ mod sparse;
 
 pub use selftest::selftest;
 
-/// How many registers there are.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
-/// Bits of an element's hash that choose its register.
+/// Number of hash bits that select an element's register.
 const INDEX_BITS: u32 = 14;
-/// Bits of the hash that its register counts zeros in.
+/// Number of remaining hash bits, in which trailing zeros are counted.
 const COUNTED_BITS: u32 = 64 - INDEX_BITS;
-/// Largest value of a register that an element gives it.
+/// The largest register value that an element can produce.
 const REGISTER_MAX: u8 = COUNTED_BITS as u8 + 1;
 
 const MAGIC: &[u8] = b"HYLL";
 const HEADER_BYTES: usize = 16;
 const ENCODING_AT: usize = 4;
 const CARDINALITY: std::ops::Range<usize> = 8..16;
-/// Set in the last byte of the cardinality when it is out of date.
+/// Set in the last byte of the cached cardinality when it is stale.
 const STALE: u8 = 0x80;
 
-/// The bytes are not a HyperLogLog, although their header is one's.
+/// The bytes are not a valid HyperLogLog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt;
 
-/// The two ways to write registers down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// Every register by itself.
     Dense = 0,
-    /// As runs of equal registers.
     Sparse = 1,
 }
 
 impl Encoding {
-    /// Redis's name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Dense => "dense",
@@ -61,7 +55,7 @@ impl Encoding {
     }
 }
 
-/// The encoding of a string whose header and length are a HyperLogLog's; `None` for all others.
+/// Returns the encoding, or `None` if the header or the length is not that of a HyperLogLog.
 pub fn encoding(bytes: &[u8]) -> Option<Encoding> {
     if bytes.len() < HEADER_BYTES || !bytes.starts_with(MAGIC) {
         return None;
@@ -73,7 +67,7 @@ pub fn encoding(bytes: &[u8]) -> Option<Encoding> {
     }
 }
 
-/// A HyperLogLog to which nothing was added, in its sparse form.
+/// Returns an empty HyperLogLog in the sparse encoding.
 pub fn empty() -> Vec<u8> {
     let mut bytes = vec![0; HEADER_BYTES];
     bytes[..MAGIC.len()].copy_from_slice(MAGIC);
@@ -82,27 +76,27 @@ pub fn empty() -> Vec<u8> {
     bytes
 }
 
-/// Which register an element concerns, and the value that the register has at least once it was added.
+/// Returns an element's register index, and the value to which adding the element raises that register.
 pub fn place_of(element: &[u8]) -> (usize, u8) {
     /// Redis's seed.
     const SEED: u64 = 0xadc8_3b19;
     let hash = murmur::hash(element, SEED);
     let index = hash as usize & (REGISTERS - 1);
-    // A bit beyond the hash ends the count of zeros.
+    // A sentinel bit limits the number of trailing zeros.
     let counted = hash >> INDEX_BITS | 1 << COUNTED_BITS;
     (index, counted.trailing_zeros() as u8 + 1)
 }
 
-/// Whether adding would change a register of a dense HyperLogLog.
+/// Returns whether `raise` would change a dense HyperLogLog.
 pub fn would_change_dense(bytes: &[u8], (index, value): (usize, u8)) -> bool {
     dense::get(&bytes[HEADER_BYTES..], index) < value
 }
 
-/// Raises a register to a value; returns whether it was below. What is sparse becomes dense when it outgrows
-/// `sparse_max_bytes`, header included, or the value is too large for it.
+/// Raises a register to at least `value`, and returns whether it changed. Converts to the dense encoding if the size,
+/// including the header, would exceed `sparse_max_bytes`, or if the value is too large for the sparse encoding.
 ///
 /// # Errors
-/// [`Corrupt`] when the runs are not those of all registers; the bytes are then left in any state.
+/// [`Corrupt`] if the header or the runs are invalid. The contents of `bytes` are then unspecified.
 pub fn raise(bytes: &mut Vec<u8>, (index, value): (usize, u8), sparse_max_bytes: usize) -> Result<bool, Corrupt> {
     match encoding(bytes).ok_or(Corrupt)? {
         Encoding::Dense => Ok(dense::raise(&mut bytes[HEADER_BYTES..], index, value)),
@@ -117,10 +111,10 @@ pub fn raise(bytes: &mut Vec<u8>, (index, value): (usize, u8), sparse_max_bytes:
     }
 }
 
-/// Turns what is sparse into what is dense; returns whether it was sparse.
+/// Converts to the dense encoding. Returns whether it was sparse.
 ///
 /// # Errors
-/// [`Corrupt`] when the runs are not those of all registers; nothing is changed then.
+/// [`Corrupt`] if the header is invalid or the runs do not cover exactly all registers. Nothing is changed then.
 pub fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
     if encoding(bytes).ok_or(Corrupt)? == Encoding::Dense {
         return Ok(false);
@@ -142,21 +136,21 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
     Ok(true)
 }
 
-/// Notes that the cardinality in the header is out of date.
+/// Marks the cached cardinality as stale.
 pub fn invalidate(bytes: &mut [u8]) {
     bytes[CARDINALITY.end - 1] |= STALE;
 }
 
-/// The cardinality in the header, unless it is out of date.
+/// Returns the cached cardinality, unless it is stale.
 pub fn cached(bytes: &[u8]) -> Option<u64> {
     let cardinality = u64::from_le_bytes(bytes[CARDINALITY].try_into().expect("it has eight bytes"));
     (bytes[CARDINALITY.end - 1] & STALE == 0).then_some(cardinality)
 }
 
-/// The estimate of how many different elements were added.
+/// Estimates the number of distinct elements, ignoring the cache.
 ///
 /// # Errors
-/// [`Corrupt`] when the runs are not those of all registers.
+/// [`Corrupt`] if the header is invalid or the runs do not cover exactly all registers.
 pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     let encoding = encoding(bytes).ok_or(Corrupt)?;
     let registers = &bytes[HEADER_BYTES..];
@@ -167,15 +161,15 @@ pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     Ok(estimate::cardinality(&histogram))
 }
 
-/// The runs of a sparse HyperLogLog as `PFDEBUG DECODE` shows them.
+/// Formats the runs of a sparse HyperLogLog for `PFDEBUG DECODE`.
 ///
 /// # Errors
-/// [`Corrupt`] when the runs are not those of all registers.
+/// [`Corrupt`] if the runs do not cover exactly all registers.
 pub fn describe_sparse(bytes: &[u8]) -> Result<String, Corrupt> {
     sparse::describe(bytes.get(HEADER_BYTES..).ok_or(Corrupt)?)
 }
 
-/// All registers, a byte each: what unions are made in.
+/// All registers, unpacked to one byte each, for computing unions.
 pub struct Registers(Box<[u8; REGISTERS]>);
 
 impl Default for Registers {
@@ -185,10 +179,10 @@ impl Default for Registers {
 }
 
 impl Registers {
-    /// Raises every register to what it is in a HyperLogLog, if that is more.
+    /// Merges a HyperLogLog by taking the maximum of each register.
     ///
     /// # Errors
-    /// [`Corrupt`] when the runs are not those of all registers.
+    /// [`Corrupt`] if the header is invalid or the runs do not cover exactly all registers.
     pub fn merge(&mut self, bytes: &[u8]) -> Result<(), Corrupt> {
         let encoding = encoding(bytes).ok_or(Corrupt)?;
         let registers = &bytes[HEADER_BYTES..];
@@ -208,12 +202,11 @@ impl Registers {
         Ok(())
     }
 
-    /// The values, by index.
     pub fn values(&self) -> &[u8; REGISTERS] {
         &self.0
     }
 
-    /// The estimate of how many different elements were added.
+    /// Estimates the number of distinct elements.
     pub fn count(&self) -> u64 {
         let mut histogram: estimate::Histogram = [0; 64];
         self.0.iter().for_each(|&value| histogram[usize::from(value)] += 1);

@@ -1,6 +1,6 @@
-//! Sizes, times and tables as people read them.
+//! Human-readable sizes, durations and tables.
 
-/// Bytes for people.
+/// Formats a size in binary units, such as `1.5 KiB`.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = count as f64;
@@ -12,7 +12,7 @@ pub fn bytes(count: u64) -> String {
     if unit == 0 { format!("{count} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }
 
-/// Seconds for people.
+/// Formats a duration as `m:ss` or `h:mm:ss`.
 pub fn duration(seconds: f64) -> String {
     let whole = seconds.round().max(0.0) as u64;
     match (whole / 3600, whole / 60 % 60, whole % 60) {
@@ -21,7 +21,7 @@ pub fn duration(seconds: f64) -> String {
     }
 }
 
-/// Lines whose columns are as wide as their longest cell. Control characters in cells are escaped.
+/// Formats a table with left-aligned columns. Control characters in cells are escaped.
 pub fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let rows = rows.map(|row| row.map(|cell| super::text::one_line(cell).to_string()));
     let rows: Vec<[String; N]> = [head.map(str::to_owned)].into_iter().chain(rows).collect();

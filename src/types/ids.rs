@@ -1,11 +1,11 @@
-//! Newtypes for the numbers that must not be mixed up.
+//! Newtypes for numbers that must not be mixed up.
 
 use crate::codec::{Decode, Encode};
 
 /// Number of hash slots, as in Redis Cluster.
 pub const SLOT_COUNT: u16 = 16384;
 
-/// One of the [`SLOT_COUNT`] points of the hash circle.
+/// A hash slot, below [`SLOT_COUNT`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Slot(pub u16);
 
@@ -13,14 +13,14 @@ pub struct Slot(pub u16);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct Db(pub u16);
 
-/// A point in time in milliseconds since the Unix epoch.
+/// A time in milliseconds since the Unix epoch.
 ///
-/// Signed as in Redis, where a time to live may lie before 1970.
+/// Signed as in Redis, where an expiry time may be before 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct UnixMs(pub i64);
 
-/// Position of an entry in a raft group's log; the first entry has index 0 or 1
-/// depending on how the group was made.
+/// The position of an entry in a raft group's log. The first entry has index 0 or 1, depending on how the group was
+/// created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 pub struct LogIndex(pub u64);
 
@@ -33,10 +33,11 @@ pub struct ShardId(pub u32);
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// A standalone server. It keeps this number when it becomes the first node of a cluster, because its logs have it.
+    /// The ID of a standalone server. It keeps this ID when it becomes the first node of a cluster, because its logs
+    /// contain it.
     pub const STANDALONE: Self = Self(1);
 
-    /// Whether a node's name begins with this number.
+    /// Returns whether `name` starts with this ID as 16 hex digits.
     pub fn is_named(self, name: &str) -> bool {
         name.starts_with(&format!("{:016x}", self.0))
     }

@@ -1,8 +1,8 @@
-//! The hash of tables in memory: XXH3 with a secret of the process.
+//! The hash function of in-memory tables: XXH3 with a per-process secret.
 //!
-//! An attacker who knows the secret of a hash can make names that share one value, and a table of them takes time with the square of their
-//! number. So the secret is drawn when the process starts. Nothing may follow from a hash that is stored, sent, or the same on all
-//! replicas: neither an order nor a cursor.
+//! An attacker who knows the secret can craft colliding keys, which make a table take quadratic time. So the secret is
+//! chosen at random when the process starts. Nothing that is stored, sent, or compared between replicas may depend on
+//! this hash, including iteration orders and cursors.
 
 use std::sync::OnceLock;
 
@@ -10,7 +10,7 @@ use twox_hash::XxHash3_64;
 
 use crate::types::rng::Rng;
 
-/// As long as XXH3's own.
+/// The length of XXH3's default secret.
 const SECRET_BYTES: usize = 192;
 
 static SECRET: OnceLock<[u8; SECRET_BYTES]> = OnceLock::new();
@@ -22,13 +22,12 @@ fn secret_of(seed: u64) -> [u8; SECRET_BYTES] {
     secret
 }
 
-/// Draws the secret from a random seed. Only the first call has an effect, and none once something was hashed: then the secret is
-/// one that everybody knows, as in unit tests.
+/// Derives the secret from a random seed. Only the first call has an effect, and only before anything was hashed.
+/// Otherwise, as in unit tests, a fixed, publicly known secret is used.
 pub fn draw_secret(seed: u64) {
     let _ = SECRET.set(secret_of(seed));
 }
 
-/// The hash of a name.
 #[inline]
 pub fn keyed_hash(name: &[u8]) -> u64 {
     let secret = SECRET.get_or_init(|| secret_of(0));
@@ -43,7 +42,8 @@ mod tests {
 
     #[test]
     fn names_made_to_collide_do_not() {
-        // XXH3 multiplies the first eight bytes, mixed with the secret, by the next eight: zero times anything is zero.
+        // XXH3 XORs the first eight bytes with the secret and multiplies the result by the next eight. Here the first
+        // factor is zero.
         let public_secret = 0xbe4b_a423_396c_feb8_u64;
         let names = (0..1_000_u64).map(|n| [&public_secret.to_le_bytes()[..], &n.to_le_bytes(), &[b'x'; 16]].concat());
         let (public, keyed): (BTreeSet<_>, BTreeSet<_>) =

@@ -1,6 +1,30 @@
-//! Pure values and algorithms: newtypes, slots, numbers, globs.
+//! Pure values and algorithms that all other layers build on.
 //!
-//! Nothing here does I/O, reads a clock, or knows of any other module.
+//! Clients depend on the exact results of Redis: which strings are numbers, how a double is printed, which keys a
+//! pattern matches, which slot a key has. This folder reproduces those rules (`number`, `decimal`, `score`, `glob`,
+//! `words`, `slot`), and the algorithms behind bitmaps, HyperLogLog and geo sets (`bits`, `hll`, `geo`), independently
+//! of commands and storage. It also defines the newtypes that layers exchange (`ids`).
+//!
+//! JSON documents and Bloom filters are *extension types* (`extension`): a head that implements one trait, plus
+//! numbered pages. Storage engines handle them only through that trait, so a new type needs an entry in `EXTENSIONS`
+//! but no engine code.
+//!
+//! This is the lowest layer. It imports only the helpers that every layer may use: `codec` for byte encodings,
+//! `level.rs` for feature levels, and `ordered`. Bounds that several layers share are named in `limits.rs`.
+//!
+//! # Invariants
+//! - **No I/O, no clock and no randomness.** Times and seeds are arguments, because every replica must compute the same
+//!   result from a log entry. For the same reason, floating-point functions come from the `libm` crate or are emulated
+//!   with integers. `geo` uses the C library only for entries of feature level 1.
+//! - **A key's slot never changes.** The rules of `tag_prefixes` are fixed for a process, a data directory and a
+//!   cluster.
+//! - **Untrusted text is escaped where it is written** (`text`): in logs, INFO, metrics and the CLI.
+//! - **Nothing observable depends on `keyed_hash`**, whose secret differs between processes.
+//!
+//! # Caveats
+//! The output of `rng`, the JSON limits and the costs of JSON paths determine the outcome of logged commands. Changing
+//! one changes how existing logs replay, so it needs a feature level. The tag prefix rules and the hash secret are
+//! process-wide, and can each be set only once.
 
 pub mod bits;
 pub mod bloom;

@@ -1,7 +1,7 @@
-//! Numbers from and to text, with exactly the strictness of Redis.
+//! Parses and formats numbers exactly as Redis does.
 //!
-//! Clients tell integers from other strings by what Redis accepts as one, so these parsers neither
-//! trim nor guess: what they accept is what the C library accepts, less what Redis refuses on top.
+//! Clients rely on which strings Redis accepts as numbers, so these parsers neither trim nor guess: they accept what
+//! the C library accepts, except for what Redis additionally rejects.
 
 mod float_text;
 mod grisu;
@@ -12,8 +12,8 @@ use std::io::Write as _;
 use crate::level::Level;
 pub(super) use float_text::{Digits, FloatText, Rounded, round_binary, scan_float};
 
-/// Reads a signed 64-bit integer as Redis's `string2ll`: an optional `-`, then digits without a
-/// leading zero, and nothing else. `0` is the only zero.
+/// Parses an `i64` like Redis's `string2ll`: an optional `-`, then digits without a leading zero, and nothing else.
+/// `-0` is rejected.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -21,7 +21,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     };
     match digits {
         [b'0'] => return (!negative).then_some(0),
-        // Nineteen digits are the most that an i64 has, and always fit a u64.
+        // An i64 has at most 19 digits, and any 19 digits fit a u64.
         [b'1'..=b'9', ..] if digits.len() <= 19 => {}
         _ => return None,
     }
@@ -36,11 +36,10 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
-/// Reads an unsigned 64-bit integer as Redis's `string2ull`, which falls back on `strtoull`: white
-/// space and a `+` may stand before the digits, and leading zeros are no matter.
+/// Parses a `u64` like Redis's `string2ull`, which falls back to `strtoull`: leading whitespace, a `+` and leading
+/// zeros are allowed.
 ///
-/// One oddity is left out: `strtoull` takes `-05` for 2^64 - 5. Here a minus sign is accepted for
-/// zero only.
+/// One quirk is not reproduced: `strtoull` parses `-05` as 2^64 - 5. Here a minus sign is accepted only for zero.
 pub fn parse_u64(text: &[u8]) -> Option<u64> {
     let text = &text[text.iter().take_while(|byte| is_c_space(**byte)).count()..];
     let (negative, digits) = match text {
@@ -62,11 +61,10 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     (!negative || value == 0).then_some(value)
 }
 
-/// Reads a double as Redis's `getDoubleFromObject`: all that `strtod` takes (decimal, hexadecimal,
-/// `inf`, `infinity` in any case) with no space around it, except NaN, a number too large for a double,
-/// and one so small that it would become zero.
+/// Parses a double like Redis's `getDoubleFromObject`: anything that `strtod` accepts (decimal, hexadecimal, and `inf`
+/// or `infinity` in any case). Rejects surrounding whitespace, NaN, overflow, and underflow to zero.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
-    /// A double holds every whole number of so many digits.
+    /// Every integer with up to this many digits is exactly representable as a double.
     const EXACT_DIGITS_MAX: usize = 15;
     let add_digit = |whole: u64, byte: &u8| byte.is_ascii_digit().then(|| whole * 10 + u64::from(byte - b'0'));
     if (1..=EXACT_DIGITS_MAX).contains(&text.len())
@@ -93,7 +91,7 @@ fn hexadecimal_f64(digits: &Digits<'_>) -> Option<f64> {
         Rounded::Finite { mantissa: 0, .. } if !digits.is_zero() => return None,
         Rounded::Finite { mantissa: 0, .. } => 0.0,
         Rounded::Finite { mantissa, exponent } => {
-            // 2^52 is the hidden bit: without it the number is subnormal, its exponent the least.
+            // Bit 52 is the implicit leading bit. If it is clear, the number is subnormal and its biased exponent is 0.
             let biased = if mantissa >> 52 == 0 { 0 } else { (exponent + 1075).unsigned_abs().into() };
             f64::from_bits((biased << 52) | (mantissa & ((1 << 52) - 1)))
         }
@@ -106,7 +104,7 @@ pub(crate) fn is_c_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')
 }
 
-/// The text of a double, on the stack.
+/// A formatted double in a stack buffer.
 #[derive(Clone, Copy)]
 pub struct FloatString {
     bytes: [u8; FloatString::CAPACITY],
@@ -114,7 +112,7 @@ pub struct FloatString {
 }
 
 impl FloatString {
-    /// The longest texts have 26 bytes: a sign, 18 digits and 7 zeros.
+    /// The longest output has 26 bytes: a sign, 18 digits and 7 zeros.
     const CAPACITY: usize = 32;
 
     fn new() -> Self {
@@ -130,7 +128,7 @@ impl FloatString {
         self.push(&b"00000000000000000"[..count]);
     }
 
-    /// Digits without an exponent; `exponent` is that of the first one.
+    /// Writes digits in positional notation. `exponent` is the decimal exponent of the first digit.
     fn push_positional(&mut self, digits: &[u8], exponent: i32) {
         let Ok(zeros) = usize::try_from(exponent) else {
             self.push(b"0.");
@@ -146,7 +144,8 @@ impl FloatString {
         }
     }
 
-    /// Digits with the exponent of the first one, which is padded to `exponent_width` digits.
+    /// Writes digits in scientific notation. `exponent` is that of the first digit, and is zero-padded to
+    /// `exponent_width` digits.
     fn push_scientific(&mut self, digits: &[u8], exponent: i32, exponent_width: usize) {
         self.push_positional(digits, 0);
         self.push(if exponent < 0 { b"e-" } else { b"e+" });
@@ -156,12 +155,10 @@ impl FloatString {
         self.push(magnitude);
     }
 
-    /// The text's bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
 
-    /// The text.
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(self.as_bytes()).expect("a number is written in ASCII")
     }
@@ -185,23 +182,25 @@ impl fmt::Debug for FloatString {
     }
 }
 
-/// Writes a double as Redis 8 does in replies, in listpacks and in the arguments of scripts: whole numbers up to 2^62 in full, others
-/// with as few digits as read back to the same double; `inf`, `-inf`, `nan`.
+/// Formats a double as Redis 8 does in replies, listpacks and script arguments: integers up to 2^62 in full, other
+/// numbers with a short digit string that round-trips (Grisu2), and `inf`, `-inf` or `nan`.
 pub fn format_f64(value: f64) -> FloatString {
     format_with(value, (1u64 << 62) as f64, push_shortest)
 }
 
-/// Writes a double as C's `%.17g`: 17 significant digits less trailing zeros, and an exponent if it is below -4 or above 16.
+/// Formats a double like C's `%.17g`: 17 significant digits without trailing zeros, in scientific notation if the
+/// exponent is below -4 or above 16.
 pub fn format_f64_17_digits(value: f64) -> FloatString {
     format_with(value, (1u64 << 52) as f64, push_17_digits)
 }
 
-/// Writes a double as the commands of a feature level do.
+/// Formats a double as commands do at the given feature level.
 pub fn format_f64_at(value: f64, level: Level) -> FloatString {
     if level >= Level::REDIS_8 { format_f64(value) } else { format_f64_17_digits(value) }
 }
 
-/// `push_digits` writes what is finite, unless it is a whole number up to `whole_max`.
+/// Formats zero, non-finite values, and integers up to `whole_max`. For other values, writes the sign and calls
+/// `push_digits` with the magnitude.
 fn format_with(value: f64, whole_max: f64, push_digits: fn(&mut FloatString, f64)) -> FloatString {
     let mut text = FloatString::new();
     if value.is_nan() {

@@ -1,11 +1,11 @@
-//! Finds the prefixes of a key in a sorted set, without looking at the others.
+//! Finds the prefixes of a key in a sorted set, without scanning the whole set.
 
 use super::ids::Db;
 use crate::ordered::ColdSort;
 
-/// The members of a sorted set that a key starts with, longest first.
+/// Iterates over the members of a sorted set that are prefixes of `key`, longest first.
 ///
-/// `floor` returns the greatest member that is not above its argument, and its value.
+/// `floor` returns the greatest member that is less than or equal to its argument, with its value.
 pub fn prefixes_of<'p, T>(
     key: &[u8],
     floor: impl Fn(&[u8]) -> Option<(&'p [u8], T)>,
@@ -19,18 +19,18 @@ pub fn prefixes_of<'p, T>(
                 rest = member.len().checked_sub(1).map(|shorter| &bound[..shorter]);
                 return Some((member, value));
             }
-            // A longer prefix than the common one would lie between the member and the bound.
+            // No member can be a longer prefix than the common one, since it would sort between `member` and `bound`.
             rest = Some(&bound[..member.iter().zip(bound).take_while(|(one, other)| one == other).count()]);
         }
     })
 }
 
-/// An index of a list of keyspaces, each given by its database and prefix.
+/// A longest-prefix index over a list of keyspaces, each given by its database and prefix.
 #[derive(Clone, Debug, Default)]
 pub struct PrefixIndex(Vec<(Db, Vec<u8>, usize)>);
 
 impl PrefixIndex {
-    /// Indexes a list. Of equal items, the first counts.
+    /// Indexes a list. For duplicates, the first occurrence wins.
     pub fn new<'p>(list: impl Iterator<Item = (Db, &'p [u8])>) -> Self {
         let mut entries: Vec<_> = list.enumerate().map(|(at, (db, prefix))| (db, prefix.to_vec(), at)).collect();
         entries.cold_sort();
@@ -38,7 +38,7 @@ impl PrefixIndex {
         Self(entries)
     }
 
-    /// The position in the list of the longest prefix of a key.
+    /// Returns the list position of the longest prefix that matches `key`.
     pub fn longest(&self, db: Db, key: &[u8]) -> Option<usize> {
         let mut matching = prefixes_of(key, |bound| {
             let above = self.0.partition_point(|entry| (entry.0, entry.1.as_slice()) <= (db, bound));

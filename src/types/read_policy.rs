@@ -1,25 +1,25 @@
-//! How a read makes sure that it misses nothing.
+//! Read consistency policies.
 
-/// What a read waits for, and who may answer it.
+/// Which replica may serve a read, and what it must wait for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ReadPolicy {
-    /// The leader answers while its lease lasts, and asks a quorum otherwise.
+    /// The leader serves reads while it holds its lease, and otherwise confirms its leadership with a quorum.
     #[default]
     Lease = 0,
-    /// The leader asks a quorum for each batch of reads.
+    /// The leader confirms its leadership with a quorum for each batch of reads.
     ReadIndex = 1,
-    /// Any replica answers once it has applied what the leader had.
+    /// Any replica serves the read once it has applied the leader's read index.
     Follower = 2,
-    /// Any replica answers with what it has.
+    /// Any replica serves the read from its current state, which may be stale.
     Stale = 3,
 }
 
 impl ReadPolicy {
-    /// All of them, in the order of their numbers.
+    /// All policies, indexed by their number.
     pub const ALL: [Self; 4] = [Self::Lease, Self::ReadIndex, Self::Follower, Self::Stale];
 
-    /// Its name in settings.
+    /// Returns the name used in settings.
     pub fn name(self) -> &'static str {
         match self {
             Self::Lease => "lease",
@@ -29,23 +29,21 @@ impl ReadPolicy {
         }
     }
 
-    /// The policy with a name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|policy| policy.name().eq_ignore_ascii_case(name))
     }
 
-    /// The policy with a number.
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
     }
 
-    /// Whether a replica that does not lead may answer.
+    /// Returns whether a follower may serve the read.
     pub fn any_replica(self) -> bool {
         matches!(self, Self::Follower | Self::Stale)
     }
 
-    /// The policy that keeps the promises of both. Three of the four promise the same to a read; between those it is
-    /// the one that trusts least: not another replica, then not the clocks.
+    /// Returns the policy that satisfies both. All policies except `Stale` are linearizable, so among them it picks the
+    /// one with the fewest assumptions: `Follower` also relies on another replica, and `Lease` on clocks.
     #[must_use]
     pub fn stricter(self, other: Self) -> Self {
         let trust = |policy| match policy {

@@ -1,16 +1,16 @@
-//! Bounds of ranges of scores and of members, as ZRANGEBYSCORE and ZRANGEBYLEX read them.
+//! Parses the range bounds of ZRANGEBYSCORE and ZRANGEBYLEX.
 
 use super::number::{FloatText, parse_f64, scan_float};
 
-/// The score of a bound and whether it is excluded, as Redis reads it with `strtod`: other than elsewhere nothing
-/// at all is zero, white space may stand before the number, and one that is too large is infinite. `None` for what
-/// is not a number, and for NaN.
+/// Parses a score bound, and returns the score and whether it is exclusive. Redis uses plain `strtod` here, so unlike
+/// elsewhere an empty string is zero, leading whitespace is allowed, and overflow gives infinity. Returns `None` for
+/// invalid input and NaN.
 pub fn parse_score_bound(text: &[u8]) -> Option<(f64, bool)> {
     let (text, excluded) = match text {
         [b'(', rest @ ..] => (rest, true),
         whole => (whole, false),
     };
-    // C's strings end at a zero byte.
+    // A C string ends at a NUL byte.
     let text = text.split(|&byte| byte == 0).next().unwrap_or_default();
     if text.is_empty() {
         return Some((0.0, excluded));
@@ -18,7 +18,7 @@ pub fn parse_score_bound(text: &[u8]) -> Option<(f64, bool)> {
     let spaces = text.iter().take_while(|&&byte| super::number::is_c_space(byte)).count();
     let text = &text[spaces..];
     let score = parse_f64(text).or_else(|| match scan_float(text)? {
-        // Too large, or too small.
+        // `parse_f64` rejects overflow and underflow, but they are valid here.
         FloatText::Decimal(_) => std::str::from_utf8(text).ok()?.parse().ok(),
         FloatText::Hexadecimal(digits) if digits.exponent < 0 => Some(0.0),
         FloatText::Hexadecimal(digits) => Some(if digits.negative { f64::NEG_INFINITY } else { f64::INFINITY }),
@@ -27,12 +27,12 @@ pub fn parse_score_bound(text: &[u8]) -> Option<(f64, bool)> {
     Some((score, excluded))
 }
 
-/// A bound of a range of members.
+/// A bound of a lexicographic range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LexBound<'a> {
     /// `-`: before all members.
     First,
-    /// `+`: behind all members.
+    /// `+`: after all members.
     Last,
     /// `[member`
     Included(&'a [u8]),
@@ -41,7 +41,6 @@ pub enum LexBound<'a> {
 }
 
 impl<'a> LexBound<'a> {
-    /// Reads one.
     pub fn parse(text: &'a [u8]) -> Option<Self> {
         match text {
             b"-" => Some(Self::First),

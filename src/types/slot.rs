@@ -1,14 +1,14 @@
-//! From a key to its hash slot, as Redis Cluster does it.
+//! Maps a key to its hash slot, as in Redis Cluster.
 //!
-//! The slot is the CRC-16 of the key modulo [`SLOT_COUNT`], where the CRC is the one called XMODEM
-//! (polynomial 0x1021, initial value 0, nothing reflected). A key with a hash tag (`{…}`) is hashed
-//! by the tag alone, so that a client can keep keys together. [`TagPrefixes`] can shorten what is hashed further.
+//! The slot is the key's CRC-16/XMODEM (polynomial 0x1021, initial value 0, not reflected) modulo [`SLOT_COUNT`]. If a
+//! key has a hash tag (`{…}`), only the tag is hashed, so that clients can keep keys together. [`TagPrefixes`] can
+//! shorten the hashed part further.
 
 use super::ids::{SLOT_COUNT, Slot};
 use super::tag_prefixes::TagPrefixes;
 
-/// `TABLES[k][b]` is the CRC of byte `b` followed by `k` zero bytes; eight of them take in eight
-/// bytes at a step ("slicing by eight", Kounavis and Berry, 2005).
+/// `TABLES[k][b]` is the CRC of byte `b` followed by `k` zero bytes. Eight tables allow processing eight bytes per step
+/// ("slicing by eight", Kounavis and Berry, 2005).
 const TABLES: [[u16; 256]; 8] = tables();
 
 const fn tables() -> [[u16; 256]; 8] {
@@ -58,8 +58,7 @@ pub fn crc16(bytes: &[u8]) -> u16 {
     crc
 }
 
-/// The part of a key that decides its slot: what is between the first `{` and the first `}` after
-/// it, or the whole key if there is no such pair or nothing between them.
+/// Returns the bytes between the first `{` and the next `}`, or the whole key if there is no such pair or it is empty.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     let after = &key[open + 1..];
@@ -69,24 +68,26 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// The part of a key that is hashed. Rules apply inside braces too, so that `name` and `{name}:more` stay together.
+/// Returns the part of a key that is hashed. The `hash-tag-prefixes` rules also apply inside braces, so that `name` and
+/// `{name}:more` stay in one slot.
 #[inline]
 pub fn hashed_part(key: &[u8]) -> &[u8] {
     let tag = if is_short_without_brace(key) { key } else { hash_tag(key) };
     TagPrefixes::of_process().map_or(tag, |rules| rules.tag_of(tag))
 }
 
-/// The slot that a key belongs to.
+/// Returns a key's slot, with the `hash-tag-prefixes` rules applied.
 pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hashed_part(key)) % SLOT_COUNT)
 }
 
-/// The slot that a cluster client computes, which knows no rules.
+/// Returns the slot that a cluster client computes, which ignores `hash-tag-prefixes`.
 pub fn client_slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hash_tag(key)) % SLOT_COUNT)
 }
 
-/// Looks for `{` in a key of 8 to 32 bytes, a word at a time: calling `memchr` would cost as much as the CRC.
+/// Returns whether a key has 8 to 32 bytes and no `{`. Checks a word at a time, since calling `memchr` would cost as
+/// much as the CRC.
 #[inline]
 fn is_short_without_brace(key: &[u8]) -> bool {
     const ONES: u64 = 0x0101_0101_0101_0101;

@@ -8,90 +8,76 @@ use crate::codec::{Decode, DecodeValueError, Decoder, Encode, EncodeError, Encod
 
 const WORDS: usize = SLOT_COUNT as usize / 64;
 
-/// A set of slots: one bit for each. It is encoded and shown as its ranges, like `0-99,200`.
+/// A bitmap of slots. It is encoded and displayed as ranges, such as `0-99,200`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SlotSet(Box<[u64; WORDS]>);
 
 impl SlotSet {
-    /// No slot.
     pub fn new() -> Self {
         Self(Box::new([0; WORDS]))
     }
 
-    /// Every slot.
     pub fn all() -> Self {
         Self(Box::new([u64::MAX; WORDS]))
     }
 
-    /// The slots from `first` to `last`, both included.
+    /// Returns the slots from `first` to `last`, inclusive.
     pub fn range(first: Slot, last: Slot) -> Self {
         (first.0..=last.0).map(Slot).collect()
     }
 
-    /// Whether a slot is in the set.
     #[inline]
     pub fn contains(&self, slot: Slot) -> bool {
         self.0[usize::from(slot.0) / 64 % WORDS] >> (slot.0 % 64) & 1 != 0
     }
 
-    /// Adds a slot.
     pub fn insert(&mut self, slot: Slot) {
         self.0[usize::from(slot.0) / 64] |= 1 << (slot.0 % 64);
     }
 
-    /// Removes a slot.
     pub fn remove(&mut self, slot: Slot) {
         self.0[usize::from(slot.0) / 64] &= !(1 << (slot.0 % 64));
     }
 
-    /// Adds the slots of another set.
     pub fn insert_all(&mut self, other: &Self) {
         self.0.iter_mut().zip(&*other.0).for_each(|(word, other)| *word |= other);
     }
 
-    /// Removes the slots of another set.
     pub fn remove_all(&mut self, other: &Self) {
         self.0.iter_mut().zip(&*other.0).for_each(|(word, other)| *word &= !other);
     }
 
-    /// The slots that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         Self(Box::new(std::array::from_fn(|index| self.0[index] & other.0[index])))
     }
 
-    /// The slots that are in this set and not in the other.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         Self(Box::new(std::array::from_fn(|index| self.0[index] & !other.0[index])))
     }
 
-    /// Whether the other set has every slot of this one.
     pub fn is_subset(&self, other: &Self) -> bool {
         self.0.iter().zip(&*other.0).all(|(word, other)| word & !other == 0)
     }
 
-    /// Whether no slot is in both sets.
     pub fn is_disjoint(&self, other: &Self) -> bool {
         self.0.iter().zip(&*other.0).all(|(word, other)| word & other == 0)
     }
 
-    /// Whether the set has no slot.
     pub fn is_empty(&self) -> bool {
         *self.0 == [0; WORDS]
     }
 
-    /// Whether the set has every slot.
     pub fn is_all(&self) -> bool {
         *self.0 == [u64::MAX; WORDS]
     }
 
-    /// The number of slots.
     pub fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// The slots in ascending order.
+    /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
         (0u16..).zip(&*self.0).filter(|(_, word)| **word != 0).flat_map(|(index, &word)| {
             let words = std::iter::successors(Some(word), |word| Some(word & (word - 1)).filter(|&rest| rest != 0));
@@ -99,7 +85,7 @@ impl SlotSet {
         })
     }
 
-    /// The runs of consecutive slots in ascending order.
+    /// Iterates over the ranges of consecutive slots in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = RangeInclusive<Slot>> + '_ {
         let mut slots = self.iter().peekable();
         std::iter::from_fn(move || {

@@ -1,38 +1,36 @@
-//! Ids of the entries of streams.
+//! Stream entry IDs.
 
 use std::fmt;
 
 use super::number::parse_u64;
 
-/// Longest text that can be an id. Redis's own bound.
+/// Maximum length of an ID as text, as in Redis.
 const TEXT_MAX_BYTES: usize = 127;
 
-/// The id of an entry: a time and a number among the entries of that time. Ids order entries.
+/// A stream entry's ID, which also determines its order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
-    /// Milliseconds since the Unix epoch, or what the client takes for them.
+    /// Milliseconds since the Unix epoch, unless the client chose the ID.
     pub ms: u64,
-    /// Distinguishes entries of one millisecond.
+    /// Distinguishes entries of the same millisecond.
     pub seq: u64,
 }
 
 impl StreamId {
-    /// The smallest id, `0-0`. No entry has it.
+    /// The smallest ID, `0-0`. No entry has it.
     pub const MIN: Self = Self { ms: 0, seq: 0 };
-    /// The largest id.
     pub const MAX: Self = Self { ms: u64::MAX, seq: u64::MAX };
 
-    /// The id of these parts.
     pub const fn new(ms: u64, seq: u64) -> Self {
         Self { ms, seq }
     }
 
-    /// Whether it is `0-0`, which stands for "none" in many places.
+    /// Returns whether the ID is `0-0`, which often means "none".
     pub fn is_zero(self) -> bool {
         self == Self::MIN
     }
 
-    /// The id after this one; none is after the largest.
+    /// Returns the next ID, or `None` for `MAX`.
     pub fn next(self) -> Option<Self> {
         match self.seq.checked_add(1) {
             Some(seq) => Some(Self { seq, ..self }),
@@ -40,7 +38,7 @@ impl StreamId {
         }
     }
 
-    /// The id before this one; none is before the smallest.
+    /// Returns the previous ID, or `None` for `MIN`.
     pub fn previous(self) -> Option<Self> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(Self { seq, ..self }),
@@ -48,24 +46,25 @@ impl StreamId {
         }
     }
 
-    /// Sixteen bytes that sort as ids do.
+    /// Encodes the ID big-endian, so that byte order equals ID order.
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 
-    /// The id of [`to_bytes`](Self::to_bytes).
+    /// The inverse of [`to_bytes`](Self::to_bytes).
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let number = u128::from_be_bytes(bytes);
         Self { ms: (number >> 64) as u64, seq: number as u64 }
     }
 
-    /// Reads `ms-seq`, or `ms` alone, which takes `missing_seq`.
+    /// Parses `ms-seq`, or `ms` alone with `missing_seq` as the sequence number.
     pub fn parse(text: &[u8], missing_seq: u64) -> Option<Self> {
         let (ms, seq) = split(text)?;
         Some(Self { ms: parse_u64(ms)?, seq: seq.map_or(Some(missing_seq), parse_u64)? })
     }
 
-    /// Reads the id of a new entry: like [`parse`](Self::parse), and `ms-*` leaves the rest to the stream.
+    /// Parses the ID of a new entry. Like [`parse`](Self::parse) with a default sequence number of 0, but also accepts
+    /// `ms-*`.
     pub fn parse_new(text: &[u8]) -> Option<NewId> {
         let (ms, seq) = split(text)?;
         let ms = parse_u64(ms)?;
@@ -77,7 +76,7 @@ impl StreamId {
     }
 }
 
-/// The parts around the first `-`.
+/// Splits at the first `-`. Returns `None` if the text is too long.
 fn split(text: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
     if text.len() > TEXT_MAX_BYTES {
         return None;
@@ -88,19 +87,19 @@ fn split(text: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
     }
 }
 
-/// What a client says of the id of a new entry.
+/// The ID argument of XADD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewId {
-    /// Nothing (`*`): it follows from the time.
+    /// `*`: generated from the current time.
     Auto,
-    /// Its time (`ms-*`).
+    /// `ms-*`: only the sequence number is generated.
     Time(u64),
-    /// All of it.
+    /// An explicit ID.
     Exact(StreamId),
 }
 
 impl NewId {
-    /// The id after `last` at a time, or `None` when no id after it is as wanted.
+    /// Returns the ID of the new entry, or `None` if it would not be greater than `last`.
     pub fn resolve(self, last: StreamId, now_ms: u64) -> Option<StreamId> {
         let id = match self {
             Self::Auto if now_ms > last.ms => StreamId::new(now_ms, 0),

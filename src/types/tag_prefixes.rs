@@ -1,7 +1,7 @@
-//! `hash-tag-prefixes`: rules by which the beginning of a key acts as its hash tag.
+//! `hash-tag-prefixes`: rules that make a key's prefix act as its hash tag.
 //!
-//! They decide slots, which logs, rows and snapshots store. So a process has one list for life, and a data directory, the nodes of
-//! a cluster and the replay of a backup must all have the same.
+//! The rules determine slots, which are stored in logs, rows and snapshots. So they are fixed for the life of a
+//! process, and must be the same for a data directory, for all nodes of a cluster, and when a backup is replayed.
 
 use std::sync::OnceLock;
 
@@ -10,29 +10,28 @@ const RULE_MAX_BYTES: usize = 64;
 
 static OF_PROCESS: OnceLock<TagPrefixes> = OnceLock::new();
 
-/// Why a text is no list of rules.
+/// The reason why a list of rules is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidPrefixes {
-    /// Each costs time for every key.
+    /// The rules are limited because they are matched against every key.
     #[error("at most {RULES_MAX} prefixes of {RULE_MAX_BYTES} bytes each are allowed")]
     TooLong,
-    /// A `*` has no end.
     #[error("in {0:?}, each '*' needs a separator after it, as in 'bull:*:'; a prefix needs no '*' at its end")]
     OpenStar(String),
-    /// A rule has a brace, a comma or a control character.
     #[error("{0:?} contains a brace, a comma or a control character; separate prefixes with spaces")]
     Character(String),
 }
 
-/// Rules in order of precedence. A `*` stands for the bytes up to the next character of its rule.
+/// Rules in order of precedence. A `*` matches all bytes up to the first occurrence of the character that follows it in
+/// the rule.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TagPrefixes(Vec<String>);
 
 impl TagPrefixes {
-    /// Reads rules that are separated by spaces.
+    /// Parses whitespace-separated rules.
     ///
     /// # Errors
-    /// When one is invalid, or there are too many.
+    /// If a rule is invalid, or there are too many.
     pub fn parse(text: &str) -> Result<Self, InvalidPrefixes> {
         let parse = |(position, rule): (usize, &str)| match rule {
             _ if position >= RULES_MAX || rule.len() > RULE_MAX_BYTES => Err(InvalidPrefixes::TooLong),
@@ -47,19 +46,20 @@ impl TagPrefixes {
         text.split_whitespace().enumerate().map(parse).collect::<Result<_, _>>().map(Self)
     }
 
-    /// The first rule of a text that is probably a comment or has quotes. Released builds accept those, so existing data may
-    /// depend on one.
+    /// Returns the first rule that looks like a comment or contains quotes. `parse` must accept such rules, because
+    /// released builds do and existing data may depend on them.
     pub fn find_mistake(text: &str) -> Option<&str> {
         const QUOTES: [char; 12] = ['"', '\'', '`', '‘', '’', '‚', '“', '”', '„', '«', '»', '‟'];
         text.split_whitespace().find(|rule| rule.starts_with('#') || rule.contains(QUOTES))
     }
 
-    /// What [`parse`](Self::parse) reads.
+    /// Formats the rules for [`parse`](Self::parse).
     pub fn text(&self) -> String {
         self.0.join(" ")
     }
 
-    /// Makes these the rules of the process, which must hold no keys. Returns false if it has others.
+    /// Installs these rules for the process, which must not hold any keys yet. Returns `false` if different rules are
+    /// already installed.
     #[must_use]
     pub fn enforce(self) -> bool {
         if self.0.is_empty() {
@@ -68,18 +68,17 @@ impl TagPrefixes {
         OF_PROCESS.set(self).err().is_none_or(|refused| Self::of_process() == Some(&refused))
     }
 
-    /// The rules of the process, if it has any.
+    /// Returns the process's rules, or `None` if it has none.
     #[inline]
     pub fn of_process() -> Option<&'static Self> {
         OF_PROCESS.get()
     }
 
-    /// The text of the rules of the process.
     pub fn text_of_process() -> String {
         Self::of_process().map(Self::text).unwrap_or_default()
     }
 
-    /// The beginning of a name that the first fitting rule matches, or else all of it.
+    /// Returns the prefix of `name` that the first matching rule matches, or all of `name` if no rule matches.
     #[inline(never)]
     pub fn tag_of<'n>(&self, name: &'n [u8]) -> &'n [u8] {
         self.0.iter().find_map(|rule| matched_len(rule.as_bytes(), name)).map_or(name, |len| &name[..len])

@@ -1,10 +1,10 @@
-//! Escaping for text that clients, peers and files supply, so that it cannot forge a line or control a terminal.
+//! Escapes untrusted text from clients, peers and files, so that it cannot forge a line or control a terminal.
 //!
-//! Logs, INFO, metrics and the CLI escape everything where they write it; callers need not.
+//! Logs, INFO, metrics and the CLI escape everything when they write it, so their callers need not.
 
 use std::fmt::{self, Display, Write};
 
-/// The most bytes of a key that a message shows.
+/// Maximum number of bytes of a key that a message shows.
 const KEY_SHOWN_MAX_BYTES: usize = 1024;
 
 /// Displays a value on one line, with its control characters escaped.
@@ -17,18 +17,19 @@ pub fn lines(value: impl Display) -> impl Display {
     fmt::from_fn(move |out| write!(Escaper { out, keeps_newlines: true }, "{value}"))
 }
 
-/// A key as printable ASCII, truncated if it is very long.
+/// Formats a key as escaped ASCII, truncated if it is very long.
 pub fn key(key: &[u8]) -> String {
     let shown = &key[..key.len().min(KEY_SHOWN_MAX_BYTES)];
     format!("{}{}", shown.escape_ascii(), if shown.len() < key.len() { "…" } else { "" })
 }
 
-/// A peer's reply to AUTH, unless it quotes the arguments, as a server without that command does.
+/// Strips the quoted arguments, which contain the password, from a peer's reply to AUTH. A server without that command
+/// echoes them in its error.
 pub fn auth_error(reply: &str) -> &str {
     reply.split(", with args beginning with").next().unwrap_or(reply)
 }
 
-/// Control characters, Unicode line separators, and the characters that reorder text on a screen.
+/// Returns true for control characters, Unicode line separators, and bidirectional text controls.
 fn needs_escape(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -49,7 +50,7 @@ impl<W: Write> Write for Escaper<W> {
             written = at + character.len_utf8();
             match u8::try_from(character) {
                 Ok(byte @ ..0x20) => write!(self.out, "{}", byte.escape_ascii())?,
-                // JSON allows these unescaped, so they get JSON's notation.
+                // These can appear unescaped in JSON, so use JSON's notation to keep it valid.
                 _ => write!(self.out, "\\u{:04x}", u32::from(character))?,
             }
         }

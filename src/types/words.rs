@@ -1,8 +1,8 @@
-//! The words of an inline request or a configuration line, with Redis's quoting (`sdssplitargs`).
+//! Splits an inline request or a configuration line into words, with Redis's quoting (`sdssplitargs`).
 //!
-//! Words are separated by white space. Within `"…"`, `\n \r \t \b \a` and `\xHH` mean what they
-//! mean in C and any other escaped byte means itself; within `'…'` only `\'` is special. A quote
-//! may open in the middle of a word, but where it closes the word ends.
+//! Words are separated by whitespace. Within `"…"`, `\n \r \t \b \a` and `\xHH` have their C meaning, and any other
+//! escaped byte stands for itself. Within `'…'`, only `\'` is special. A quote may open in the middle of a word, but
+//! the closing quote must end the word.
 
 use super::number::is_c_space;
 
@@ -10,7 +10,7 @@ use super::number::is_c_space;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnbalancedQuotes;
 
-/// Appends the words' bytes to `unescaped` and tells the place of each.
+/// Appends the unescaped words to `unescaped`, and calls `word` with each one's start and end offset there.
 pub fn split_words(
     line: &[u8],
     unescaped: &mut Vec<u8>,
@@ -28,11 +28,11 @@ pub fn split_words(
     }
 }
 
-/// Unescapes the word that `text` begins with; returns what follows it.
+/// Unescapes the word at the start of `text`, and returns the remaining text.
 fn take_word<'a>(mut text: &'a [u8], unescaped: &mut Vec<u8>) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         text = match text {
-            // A vertical tab or a form feed separates words only after another separator.
+            // A vertical tab or a form feed is skipped between words, but does not end an unquoted word.
             [] | [b' ' | b'\n' | b'\r' | b'\t', ..] => return Ok(text),
             [b'"', quoted @ ..] => return take_double_quoted(quoted, unescaped),
             [b'\'', quoted @ ..] => return take_single_quoted(quoted, unescaped),

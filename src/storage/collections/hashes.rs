@@ -12,16 +12,13 @@ use crate::types::rng::Rng;
 
 type VisitExpiringField<'v> = dyn FnMut(&[u8], &[u8], Option<UnixMs>) -> bool + 'v;
 
-/// A read view of one hash.
 pub enum HashRead<'a> {
-    /// In the hash engine.
     Native(HashFields<'a>),
-    /// As rows.
     Rows(RowHash<'a>),
 }
 
 impl<'a> HashRead<'a> {
-    /// Number of fields, those included that have expired and were not yet removed.
+    /// Returns the number of fields, including expired fields that have not been removed yet.
     pub fn len(&self) -> u64 {
         match self {
             Self::Native(hash) => hash.len(),
@@ -29,12 +26,12 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// Never true: empty hashes do not exist.
+    /// Always false: empty hashes do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether all fields have expired. It visits none of them.
+    /// Returns whether all fields have expired, without iterating over them.
     pub fn is_expired(&self) -> StorageResult<bool> {
         match self {
             Self::Native(hash) => Ok(hash.is_expired()),
@@ -50,7 +47,7 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// The expiry of a field, if the field is there.
+    /// Returns `None` if the field does not exist, and `Some(None)` if it has no expiry.
     pub fn field_expiry(&self, field: &[u8]) -> StorageResult<Option<Option<UnixMs>>> {
         match self {
             Self::Native(hash) => Ok(hash.field_expiry(field)),
@@ -58,7 +55,6 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// Whether any field has an expiry.
     pub fn has_expiries(&self) -> bool {
         match self {
             Self::Native(hash) => hash.has_expiries(),
@@ -66,7 +62,7 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// Is true if a field has expired and waits for the sweep.
+    /// Returns whether an expired field has yet to be removed.
     pub fn has_due_fields(&self) -> bool {
         match self {
             Self::Native(hash) => hash.has_due_fields(),
@@ -74,7 +70,7 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// The whole hash; `None` when all its fields have expired.
+    /// Copies the hash into an `Object`. Returns `None` if all its fields have expired.
     pub(in crate::storage) fn object(&self) -> StorageResult<Option<Object>> {
         let mut fields = Vec::with_capacity(usize::try_from(self.len()).unwrap_or(0));
         self.for_each(&mut |field, value| {
@@ -98,7 +94,7 @@ impl<'a> HashRead<'a> {
         Ok(Some(Object::Hash(expiring.into_iter().map(|field| (field.field, field.value)).collect())))
     }
 
-    /// [`for_each`](Self::for_each) with the expiry of each field.
+    /// Like [`for_each`](Self::for_each), but also passes each field's expiry.
     pub(in crate::storage) fn for_each_with_expiry(&self, visit: &mut VisitExpiringField<'_>) -> StorageResult<()> {
         let mut expiry = Ok(None);
         self.for_each(&mut |field, value| {
@@ -110,7 +106,6 @@ impl<'a> HashRead<'a> {
         expiry.map(drop)
     }
 
-    /// The value of a field.
     pub fn get(&self, field: &[u8]) -> StorageResult<Option<Cow<'a, [u8]>>> {
         match self {
             Self::Native(hash) => Ok(hash.get(field).map(Cow::Borrowed)),
@@ -129,8 +124,8 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// One step of `HSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A compact hash is
-    /// visited whole in one step.
+    /// Runs one step of `HSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A compact hash is returned in
+    /// a single step.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitField<'_>) -> StorageResult<ScanCursor> {
         match self {
             Self::Native(hash) => Ok(hash.scan(cursor, count, visit)),
@@ -138,8 +133,7 @@ impl<'a> HashRead<'a> {
         }
     }
 
-    /// Visits one field chosen uniformly at random (as nearly as the engine can); none if all have
-    /// expired.
+    /// Visits one random unexpired field, if there is any. The choice is as uniform as the engine allows.
     pub fn random(&self, rng: &mut Rng, visit: &mut VisitField<'_>) -> StorageResult<()> {
         match self {
             Self::Native(hash) => {

@@ -1,6 +1,7 @@
-//! Collections as commands see them: a read view of each kind, and its part of [`Engine`](super::Engine).
+//! Collections as commands see them: for each type, a read view and its part of the [`Engine`](super::Engine) trait.
 //!
-//! A view is an enum over the engines' own views, so that a read neither allocates nor calls through a pointer.
+//! A view is an enum over the engines' own views: `Native` for the hash engine, and `Rows` for the disk engines. Unlike
+//! a trait object, it needs no allocation and no dynamic dispatch.
 
 mod hashes;
 mod lists;

@@ -1,4 +1,4 @@
-//! The read view of a set, and the operations of every engine on sets.
+//! The read view of a set, and the set operations that every engine implements.
 
 use crate::storage::hash::SetMembers;
 use crate::storage::rows::RowSet;
@@ -7,16 +7,16 @@ use crate::storage::{Address, Object, ScanCursor, StorageResult};
 use crate::types::UnixMs;
 use crate::types::rng::Rng;
 
-/// The operations of sets; part of [`crate::storage::Engine`].
+/// The set operations of [`crate::storage::Engine`].
 pub trait SetEngine {
-    /// A read view of the set at a key; `WrongType` when it holds another kind.
+    /// Returns a view of the set at a key, or `WrongType` if it holds another type.
     fn members(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<SetRead<'_>>>;
-    /// Adds members, creating the set; returns how many are new.
+    /// Adds members, creating the set if necessary. Returns how many are new.
     fn set_add(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<usize>;
-    /// Removes members, and the key with the last one; returns how many were there.
+    /// Removes members, and the key if the set becomes empty. Returns how many existed.
     fn set_remove(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<usize>;
-    /// Removes the member that [`SetRead::random`] draws, and the key with the last one. Passes it to `popped`, and returns
-    /// whether there was a set.
+    /// Removes the member that [`SetRead::random`] would pick and passes it to `popped`. Removes the key if the set
+    /// becomes empty. Returns `false` if the key does not exist.
     fn set_pop(
         &mut self,
         at: Address<'_>,
@@ -26,7 +26,7 @@ pub trait SetEngine {
     ) -> StorageResult<bool> {
         draw_and_remove(self, at, rng, now, popped)
     }
-    /// The whole value of a key that is known to hold this kind.
+    /// Copies the whole set at a key.
     fn set_object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Object>> {
         let Some(set) = self.members(at, now)? else { return Ok(None) };
         let mut members = Vec::with_capacity(usize::try_from(set.len()).expect("counts fit the address space"));
@@ -36,8 +36,8 @@ pub trait SetEngine {
         })?;
         Ok(Some(Object::Set(members)))
     }
-    /// Creates or replaces a key with the whole value. The set begins in the encoding `least` and leaves it as the members
-    /// require. Without members the key is gone afterwards.
+    /// Creates or replaces a key with a whole set. The set starts in the encoding `least`, and is converted as the
+    /// members require. If `members` is empty, the key is removed.
     fn put_set(
         &mut self,
         at: Address<'_>,
@@ -47,7 +47,7 @@ pub trait SetEngine {
     ) -> StorageResult<()>;
 }
 
-/// [`SetEngine::set_pop`] by way of the member's name.
+/// Implements [`SetEngine::set_pop`] by picking a member and removing it by name.
 pub(in crate::storage) fn draw_and_remove(
     engine: &mut (impl SetEngine + ?Sized),
     at: Address<'_>,
@@ -66,8 +66,8 @@ pub(in crate::storage) fn draw_and_remove(
 }
 
 impl SetRead<'_> {
-    /// Puts the members of a set that is to take this one's place into an order in which a running scan visits those that
-    /// stay.
+    /// Orders the members of a set that will replace this one, so that a running scan still visits the members that
+    /// both have.
     pub fn arrange(&self, members: &mut [Vec<u8>]) {
         if let Self::Native(set) = self {
             members.sort_by_cached_key(|member| set.place(member).unwrap_or(usize::MAX));
@@ -75,16 +75,12 @@ impl SetRead<'_> {
     }
 }
 
-/// A read view of one set.
 pub enum SetRead<'a> {
-    /// In the hash engine.
     Native(SetMembers<'a>),
-    /// As rows.
     Rows(RowSet<'a>),
 }
 
 impl SetRead<'_> {
-    /// Number of members.
     pub fn len(&self) -> u64 {
         match self {
             Self::Native(set) => set.len(),
@@ -92,12 +88,11 @@ impl SetRead<'_> {
         }
     }
 
-    /// Never true: empty sets do not exist.
+    /// Always false: empty sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether the set has a member.
     pub fn contains(&self, member: &[u8]) -> StorageResult<bool> {
         match self {
             Self::Native(set) => Ok(set.contains(member)),
@@ -116,8 +111,8 @@ impl SetRead<'_> {
         }
     }
 
-    /// One step of `SSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A set that is not a hash table is visited
-    /// whole in one step.
+    /// Runs one step of `SSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A set that is not a
+    /// `hashtable` is returned in a single step.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> StorageResult<ScanCursor> {
         match self {
             Self::Native(set) => Ok(set.scan(cursor, count, visit)),
@@ -125,7 +120,7 @@ impl SetRead<'_> {
         }
     }
 
-    /// Visits one member chosen uniformly at random (as nearly as the engine can).
+    /// Visits one random member. The choice is as uniform as the engine allows.
     pub fn random(&self, rng: &mut Rng, visit: &mut dyn FnMut(&[u8])) -> StorageResult<()> {
         match self {
             Self::Native(set) => {

@@ -1,4 +1,4 @@
-//! The read view of a sorted set, and the operations of every engine on sorted sets.
+//! The read view of a sorted set, and the sorted set operations that every engine implements.
 
 use std::ops::Range;
 
@@ -9,11 +9,11 @@ use crate::storage::{Address, Object, ScanCursor, StorageResult};
 use crate::types::UnixMs;
 use crate::types::rng::Rng;
 
-/// The operations of sorted sets; part of [`crate::storage::Engine`].
+/// The sorted set operations of [`crate::storage::Engine`].
 pub trait ZsetEngine {
-    /// A read view of the sorted set at a key; `WrongType` when it holds another kind.
+    /// Returns a view of the sorted set at a key, or `WrongType` if it holds another type.
     fn zset(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<ZsetRead<'_>>>;
-    /// The whole value of a key that is known to hold this kind.
+    /// Copies the whole sorted set at a key.
     fn zset_object(&self, at: Address<'_>, now: UnixMs) -> StorageResult<Option<Object>> {
         let Some(zset) = self.zset(at, now)? else { return Ok(None) };
         let mut members = Vec::with_capacity(zset.len() as usize);
@@ -23,8 +23,8 @@ pub trait ZsetEngine {
         })?;
         Ok(Some(Object::Zset(members)))
     }
-    /// Adds members in turn, or changes their scores, as the rule says; creates the set with its first member.
-    /// No score is a NaN.
+    /// Adds or updates the members in order, as `rule` allows. Creates the key with its first member. No score may be
+    /// NaN.
     fn zset_add(
         &mut self,
         at: Address<'_>,
@@ -32,10 +32,10 @@ pub trait ZsetEngine {
         rule: ScoreRule,
         now: UnixMs,
     ) -> StorageResult<ZaddOutcome>;
-    /// Removes members, and the key with the last one; returns how many were there.
+    /// Removes members, and the key if the set becomes empty. Returns how many existed.
     fn zset_remove(&mut self, at: Address<'_>, members: &[&[u8]], now: UnixMs) -> StorageResult<u64>;
-    /// Removes the members with the ranks of a range, and the key with the last one. Reports each, upwards or, when
-    /// `reverse`, downwards.
+    /// Removes a range of ranks, and the key if the set becomes empty. Passes each member to `removed`, in descending
+    /// order if `reverse`.
     fn zset_remove_range(
         &mut self,
         at: Address<'_>,
@@ -44,8 +44,8 @@ pub trait ZsetEngine {
         now: UnixMs,
         removed: &mut dyn FnMut(&[u8], f64),
     ) -> StorageResult<u64>;
-    /// Creates or replaces a key with the whole value: members in order, none twice, no score a NaN. No members
-    /// are no key.
+    /// Creates or replaces a key with a whole sorted set. The members must be sorted and distinct, and no score may be
+    /// NaN. If `members` is empty, the key is removed.
     fn put_zset(
         &mut self,
         at: Address<'_>,
@@ -54,16 +54,12 @@ pub trait ZsetEngine {
     ) -> StorageResult<()>;
 }
 
-/// A read view of one sorted set.
 pub enum ZsetRead<'a> {
-    /// In the hash engine.
     Native(SortedSet<'a>),
-    /// As rows.
     Rows(RowZset<'a>),
 }
 
 impl ZsetRead<'_> {
-    /// Number of members.
     pub fn len(&self) -> u64 {
         match self {
             Self::Native(zset) => zset.len(),
@@ -71,12 +67,12 @@ impl ZsetRead<'_> {
         }
     }
 
-    /// Never true: empty sorted sets do not exist.
+    /// Always false: empty sorted sets do not exist.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether it is kept compactly: as a listpack, in Redis's words.
+    /// Returns whether the encoding is `listpack`.
     pub fn is_compact(&self) -> bool {
         match self {
             Self::Native(zset) => zset.is_compact(),
@@ -84,7 +80,6 @@ impl ZsetRead<'_> {
         }
     }
 
-    /// The score of a member.
     pub fn score(&self, member: &[u8]) -> StorageResult<Option<f64>> {
         match self {
             Self::Native(zset) => Ok(zset.score(member)),
@@ -92,7 +87,6 @@ impl ZsetRead<'_> {
         }
     }
 
-    /// Rank and score of a member.
     pub fn rank(&self, member: &[u8]) -> StorageResult<Option<(u64, f64)>> {
         match self {
             Self::Native(zset) => Ok(zset.rank(member)),
@@ -100,7 +94,7 @@ impl ZsetRead<'_> {
         }
     }
 
-    /// Number of members before a place: the rank of the first one behind it.
+    /// Returns the number of members before `edge`, which is the rank of the first member after it.
     pub fn count_before(&self, edge: ZsetEdge<'_>) -> StorageResult<u64> {
         match self {
             Self::Native(zset) => Ok(zset.count_before(edge)),
@@ -108,13 +102,13 @@ impl ZsetRead<'_> {
         }
     }
 
-    /// The ranks between two places; empty when the second is not behind the first.
+    /// Returns the ranks between two edges. The range is empty unless `to` is after `from`.
     pub fn ranks(&self, from: ZsetEdge<'_>, to: ZsetEdge<'_>) -> StorageResult<Range<u64>> {
         let end = self.count_before(to)?;
         Ok(self.count_before(from)?.min(end)..end)
     }
 
-    /// Visits the members with the ranks of a range, upwards or, when `reverse`, downwards.
+    /// Visits the members in a range of ranks, descending if `reverse`.
     pub fn walk(&self, ranks: Range<u64>, reverse: bool, visit: &mut VisitMember<'_>) -> StorageResult<()> {
         let ranks = ranks.start..ranks.end.min(self.len());
         if ranks.is_empty() {
@@ -129,8 +123,8 @@ impl ZsetRead<'_> {
         }
     }
 
-    /// One step of `ZSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A compact set is visited whole in
-    /// one step.
+    /// Runs one step of `ZSCAN`, with the guarantees of [`crate::storage::Engine::scan`]. A compact set is returned in
+    /// a single step.
     pub fn scan(&self, cursor: ScanCursor, count: usize, visit: &mut VisitMember<'_>) -> StorageResult<ScanCursor> {
         match self {
             Self::Native(zset) => Ok(zset.scan(cursor, count, visit)),

@@ -1,22 +1,22 @@
-//! How far a group has read, counted in entries.
+//! A consumer group's `entries-read` counter and lag.
 //!
-//! A stream counts the entries that were ever added. Where no entry was removed from the middle of what is left, the
-//! number of entries up to an id follows for the ids at both ends, and a group's count can be carried on from
-//! delivery to delivery. Otherwise it is unknown. The rules are those of Redis 8, and below feature level 5 those of
-//! Redis 7.0.
+//! A stream counts all entries ever added. If no entry was deleted from the middle of the remaining ones, that count
+//! gives the logical position of the first and the last ID, and a group's counter can be incremented with each
+//! delivery. Otherwise the counter is unknown. The rules are those of Redis 8, or below feature level 5 those of Redis
+//! 7.0.
 
 use super::{GroupHead, StreamHead};
 use crate::level::Level;
 use crate::types::StreamId;
 
 impl StreamHead {
-    /// Whether XDEL may have removed an entry from `start` on.
+    /// Returns whether XDEL may have removed an entry at or after `start`.
     fn has_gap_from(&self, start: StreamId, level: Level) -> bool {
         let counts = level >= Level::REDIS_8 || self.first <= self.max_deleted;
         counts && self.len > 0 && !self.max_deleted.is_zero() && start <= self.max_deleted
     }
 
-    /// How many entries a group has read that has come to an id, if that can be told.
+    /// Returns the `entries-read` of a group whose last delivered ID is `id`, or `None` if it is unknown.
     fn read_up_to(&self, id: StreamId, level: Level) -> Option<u64> {
         let is_decided = self.added == 0 || (self.len == 0 && id <= self.last);
         if level >= Level::REDIS_8 && !is_decided && !id.is_zero() && id < self.max_deleted {
@@ -25,7 +25,7 @@ impl StreamHead {
         self.added_up_to(id)
     }
 
-    /// How many entries were added up to an id, if that can be told.
+    /// Returns how many entries were added up to and including `id`, or `None` if that is unknown.
     pub fn added_up_to(&self, id: StreamId) -> Option<u64> {
         if self.added == 0 {
             return Some(0);
@@ -39,7 +39,7 @@ impl StreamHead {
         if !self.max_deleted.is_zero() && self.max_deleted >= self.first {
             return None;
         }
-        // XSETID may set fewer than there are.
+        // XSETID can set `added` below the length.
         let before_first = self.added.saturating_sub(self.len);
         match id.cmp(&self.first) {
             std::cmp::Ordering::Less => Some(before_first),
@@ -50,7 +50,7 @@ impl StreamHead {
 }
 
 impl GroupHead {
-    /// How many entries are yet to be delivered, if that can be told.
+    /// Returns the number of entries yet to be delivered, or `None` if it is unknown.
     pub fn lag(&self, stream: &StreamHead, level: Level) -> Option<i64> {
         if stream.added == 0 {
             return Some(0);
@@ -66,7 +66,7 @@ impl GroupHead {
         Some(stream.added.wrapping_sub(read).cast_signed())
     }
 
-    /// Notes that an entry was delivered.
+    /// Advances the last delivered ID and `entries_read` for a delivered entry.
     pub fn deliver(&mut self, stream: &StreamHead, id: StreamId, level: Level) {
         if id <= self.last {
             return;

@@ -1,39 +1,37 @@
-//! Integers of 1 to 64 bits at any offset of a string: `BITFIELD`.
+//! `BITFIELD`: integers of 1 to 64 bits at any bit offset of a string.
 
-/// The type of a bit field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FieldType {
-    /// Whether the highest bit is a sign (two's complement).
+    /// Whether the field is signed (two's complement).
     signed: bool,
-    /// 1 to 64, or 63 without a sign, so that every value fits an `i64`.
+    /// 1 to 64, or at most 63 if unsigned, so that every value fits an `i64`.
     bits: u32,
 }
 
-/// What becomes of a value that does not fit its field.
+/// How to handle a value that does not fit its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overflow {
-    /// Its low bits are taken.
+    /// Keep the low bits.
     Wrap,
-    /// The nearest value that fits is taken.
+    /// Clamp to the field's range.
     Saturate,
-    /// Nothing is written.
+    /// Do not write.
     Fail,
 }
 
 impl FieldType {
-    /// A type, if there is one with so many bits.
+    /// Returns `None` if `bits` is out of range.
     pub fn new(signed: bool, bits: i64) -> Option<Self> {
         let max = if signed { 64 } else { 63 };
         let bits = u32::try_from(bits).ok().filter(|bits| (1..=max).contains(bits))?;
         Some(Self { signed, bits })
     }
 
-    /// How many bits it takes.
     pub fn bits(self) -> u64 {
         u64::from(self.bits)
     }
 
-    /// The least and the greatest value.
+    /// Returns the minimum and the maximum value.
     fn limits(self) -> (i128, i128) {
         if self.signed {
             let beyond = 1i128 << (self.bits - 1);
@@ -43,9 +41,9 @@ impl FieldType {
         }
     }
 
-    /// The value at a bit offset; what lies beyond the string's end is zero.
+    /// Reads the field at a bit offset. Bits past the end of the string are zero.
     pub fn get(self, bytes: &[u8], offset: u64) -> i64 {
-        // A field touches nine bytes at most.
+        // A field spans at most nine bytes.
         let start = usize::try_from(offset / 8).unwrap_or(usize::MAX);
         let mut window = [0; 16];
         if let Some(rest) = bytes.get(start..) {
@@ -58,10 +56,10 @@ impl FieldType {
         i64::try_from(value).expect("a field has 64 bits, or 63 without a sign")
     }
 
-    /// Writes a value at a bit offset of a string that reaches beyond the field.
+    /// Writes the field at a bit offset.
     ///
     /// # Panics
-    /// When the string ends before the field does.
+    /// If the string ends before the field does.
     pub fn set(self, bytes: &mut [u8], offset: u64, value: i64) {
         let start = usize::try_from(offset / 8).expect("the field lies in the string");
         let end = usize::try_from((offset + self.bits()).div_ceil(8)).expect("the field lies in the string");
@@ -75,13 +73,13 @@ impl FieldType {
         place.copy_from_slice(&window[..place.len()]);
     }
 
-    /// The sum of a field's value and an increment, made to fit; `None` if it does not and must not be written.
+    /// Adds an increment and applies `overflow`. Returns `None` if the sum overflows under `Fail`.
     pub fn add(self, value: i64, increment: i64, overflow: Overflow) -> Option<i64> {
         self.fit(i128::from(value) + i128::from(increment), overflow)
     }
 
-    /// A value from a client, made to fit; `None` if it does not and must not be written. To a field without a sign
-    /// a negative number is one beyond all others, as in Redis.
+    /// Applies `overflow` to a value that is being set. Returns `None` if it overflows under `Fail`. As in Redis, an
+    /// unsigned field treats a negative number as a very large one.
     pub fn fit_new(self, value: i64, overflow: Overflow) -> Option<i64> {
         let value = if self.signed { i128::from(value) } else { i128::from(value.cast_unsigned()) };
         self.fit(value, overflow)

@@ -1,18 +1,18 @@
 //! Scalable Bloom filters.
 //!
-//! A filter is a sequence of sub-filters, of which the last takes new items. Each is a blocked Bloom filter (Putze, Sanders and
-//! Singler, 2007): all bits of an item are in one page, so a command reads one page of each sub-filter, whatever its size. A
-//! page that was never written does not exist, and counts as zeros.
+//! A filter is a sequence of sub-filters, and new items go into the last one. Each is a blocked Bloom filter (Putze,
+//! Sanders and Singler, 2007): all bits of an item are in one page, so a command reads one page per sub-filter,
+//! regardless of its size. A page that was never written is not stored, and reads as zeros.
 //!
 //! ```text
 //! head       := version: u8 = 1 | error rate: f64 | expansion: u16 | items: u64 | sub-filter+        little-endian
-//! sub-filter := capacity: u64 | pages: u32 | bytes of a page: u16 | bits of an item: u8
+//! sub-filter := capacity: u64 | pages: u32 | bytes per page: u16 | bits per item: u8
 //! ```
 //!
-//! Pages are numbered through all sub-filters. `probe` has the hash function, which is part of the format.
+//! Pages are numbered consecutively across all sub-filters. The hash function in `probe` is part of the format.
 //!
-//! A filter in Valkey's layout (`valkey`) has version 2, since feature level 6. Its head has `tightening ratio: f64 | seed: 32 bytes`
-//! behind the items, and its sub-filters are `capacity: u64 | bytes: u64 | bits of an item: u16`.
+//! A filter in Valkey's layout (`valkey`) has version 2, since feature level 6. Its head has `tightening ratio: f64 |
+//! seed: 32 bytes` after `items`, and its sub-filters are `capacity: u64 | bytes: u64 | bits per item: u16`.
 
 mod probe;
 mod sizing;
@@ -31,50 +31,45 @@ use crate::codec::{DecodeError, Reader};
 
 const VERSION: u8 = 1;
 const VALKEY_VERSION: u8 = 2;
-/// Initial capacities, as in Redis.
+/// Valid initial capacities, as in Redis.
 pub const CAPACITIES: RangeInclusive<u64> = 1..=1 << 30;
-/// Expansion rates, as in Redis. A filter with 0 does not scale.
+/// Valid expansion rates, as in Redis. 0 means that the filter does not scale.
 pub const EXPANSIONS: RangeInclusive<u64> = 0..=1 << 15;
-/// Other rates are clamped: above as in Redis, and below because the hash has 128 bits.
+/// Error rates are clamped to this range. The maximum is Redis's, and the minimum follows from the 128-bit hash.
 const ERROR_RATES: RangeInclusive<f64> = 1e-24..=0.25;
-/// 16 GiB.
+/// Limits a filter to about 16 GiB.
 const PAGES_MAX: u32 = 1 << 25;
-/// Sums and expansions of capacities cannot overflow.
+/// The limit in Valkey's layout, so that adding and expanding capacities cannot overflow.
 const SUB_FILTER_CAPACITY_MAX: u64 = 1 << 40;
 const SUB_FILTERS_MAX: usize = 1024;
 
-/// Why a filter cannot be created, or takes no more items.
+/// The reason why a filter cannot be created or cannot take another item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BloomError {
-    /// It has its capacity and does not scale.
     #[error("non scaling filter is full")]
     Full,
-    /// It would have too many pages.
     #[error("the filter would exceed the limit of 16 GiB")]
     TooLarge,
-    /// It would exceed a limit of Valkey's layout.
     #[error("a filter in Valkey's layout is limited to 1 GiB, {SUB_FILTERS_MAX} sub-filters and an error rate above 0")]
     TooLargeForValkey,
-    /// It would have too many sub-filters.
     #[error("the filter would exceed the limit of {SUB_FILTERS_MAX} sub-filters")]
     TooManySubFilters,
 }
 
-/// What a filter is created with.
 #[derive(Clone, Copy, Debug)]
 pub struct Parameters {
-    /// The bound on the probability of a false positive.
+    /// The maximum probability of a false positive.
     pub error_rate: f64,
-    /// Items of the first sub-filter; one of [`CAPACITIES`].
+    /// Capacity of the first sub-filter, within [`CAPACITIES`].
     pub capacity: u64,
-    /// The factor between the capacities of sub-filters; one of [`EXPANSIONS`].
+    /// The capacity ratio of consecutive sub-filters, within [`EXPANSIONS`].
     pub expansion: u16,
     /// `None` for kvorum's own layout.
     pub valkey: Option<ValkeyLayout>,
 }
 
 impl Parameters {
-    /// Those of Redis.
+    /// Redis's defaults.
     pub const DEFAULT: Self = Self { error_rate: 0.01, capacity: 100, expansion: 2, valkey: None };
 }
 
@@ -85,7 +80,7 @@ struct SubFilter {
     shape: Shape,
 }
 
-/// The head of a filter: everything but its bits.
+/// A filter's head: everything except its bits.
 #[derive(Clone, Debug)]
 pub struct Filter {
     error_rate: f64,
@@ -96,10 +91,10 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// An empty filter.
+    /// Creates an empty filter.
     ///
     /// # Errors
-    /// When it would be too large.
+    /// If it would be too large.
     pub fn new(Parameters { error_rate, capacity, expansion, valkey }: Parameters) -> Result<Self, BloomError> {
         let error_rate =
             if valkey.is_some() { error_rate } else { error_rate.clamp(*ERROR_RATES.start(), *ERROR_RATES.end()) };
@@ -109,8 +104,8 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Adds a sub-filter. The nth gets 1 / (n (n + 1)) of the error rate. These shares add up to 1 as halves would, but late
-    /// sub-filters need far fewer bits.
+    /// Adds a sub-filter. In kvorum's layout, the nth of a scaling filter gets 1 / (n (n + 1)) of the error rate. Like
+    /// successive halves these shares sum to 1, but late sub-filters need far fewer bits.
     fn grow(&mut self, capacity: u64) -> Result<(), BloomError> {
         if let Some(layout) = &self.valkey {
             return self.push(capacity, layout.shape(self.sub_filters.len(), capacity, self.error_rate));
@@ -144,20 +139,20 @@ impl Filter {
         self.sub_filters.last().expect("a filter has a sub-filter")
     }
 
-    /// Hashes an item.
     pub fn hash(&self, item: &[u8]) -> ItemHash {
         self.valkey.as_ref().map_or_else(|| ItemHash::of(item), |layout| layout.hash(item))
     }
 
-    /// The bits of an item in each sub-filter, newest first.
+    /// Returns an item's probes for each sub-filter, newest first.
     pub fn probes(&self, item: ItemHash) -> impl Iterator<Item = impl Iterator<Item = Probe>> {
         self.sub_filters.iter().rev().map(move |it| Probe::all(item, it.first_page, it.shape))
     }
 
-    /// Counts an item that no sub-filter has, and returns the bits to set.
+    /// Counts a new item, scaling the filter if necessary, and returns the probes to set. The caller must have checked
+    /// that no sub-filter contains the item.
     ///
     /// # Errors
-    /// When there is no room. The filter is unchanged then.
+    /// If the filter is full and cannot scale. It is then unchanged.
     pub fn admit(&mut self, item: ItemHash) -> Result<impl Iterator<Item = Probe> + use<>, BloomError> {
         if self.items == self.capacity() {
             let expansion = self.expansion().ok_or(BloomError::Full)?;
@@ -167,32 +162,31 @@ impl Filter {
         Ok(Probe::all(item, self.newest().first_page, self.newest().shape))
     }
 
-    /// The number of items that were admitted.
+    /// Returns the number of items added.
     pub fn items(&self) -> u64 {
         self.items
     }
 
-    /// The number of items at which it has to scale.
+    /// Returns the total capacity of all sub-filters.
     pub fn capacity(&self) -> u64 {
         self.sub_filters.iter().map(|it| it.capacity).sum()
     }
 
-    /// The expansion rate, if it scales.
+    /// Returns the expansion rate, or `None` if the filter does not scale.
     pub fn expansion(&self) -> Option<u64> {
         (self.expansion > 0).then_some(self.expansion.into())
     }
 
-    /// The number of sub-filters.
     pub fn sub_filter_count(&self) -> u64 {
         self.sub_filters.len() as u64
     }
 
-    /// The number of pages, written or not.
+    /// Returns the number of pages, including those never written.
     pub fn page_count(&self) -> u32 {
         self.sub_filters.last().map_or(0, |it| it.first_page + it.shape.pages)
     }
 
-    /// Its size once all pages are written.
+    /// Returns the filter's size once all pages have been written.
     pub fn full_bytes(&self) -> u64 {
         self.memory_bytes() as u64 + self.sub_filters.iter().map(|it| it.shape.bytes()).sum::<u64>()
     }
@@ -200,7 +194,7 @@ impl Filter {
     fn is_valid(&self) -> bool {
         let is_fraction = |number: f64| number > 0.0 && number < 1.0;
         let is_sound = |SubFilter { capacity, shape, .. }: &SubFilter| {
-            // Valkey allows error rates at which an item has less than a bit.
+            // Valkey allows error rates that give less than one bit per item.
             (self.valkey.is_some() || *capacity <= shape.bytes() * 8)
                 && shape.bytes().min(*capacity) > 0
                 && shape.page_bytes <= PAGE_MAX_BYTES
@@ -283,7 +277,7 @@ impl Extension for Filter {
     }
 
     fn memory_bytes(&self) -> usize {
-        // Scripts can store this figure, so it must not follow the layout of the structs.
+        // Scripts can store this figure, so it must not depend on the structs' memory layout.
         48 + 24 * self.sub_filters.len()
     }
 

@@ -1,15 +1,14 @@
-//! Where the bits of an item are.
+//! Maps an item to its bits.
 //!
-//! An item's hash is its XXH3-128 without a seed. Each sub-filter derives a sequence of words from it: the first chooses the
-//! page, and each of the others one bit. Double hashing would be cheaper, but a page has too few arithmetic progressions for
-//! low error rates.
+//! An item's hash is its unseeded XXH3-128. Each sub-filter derives a sequence of words from the hash: the first
+//! selects the page, and each further word one bit. Double hashing would be cheaper, but a page has too few distinct
+//! arithmetic progressions for low error rates.
 
 use twox_hash::XxHash3_128;
 
 use super::sizing::Shape;
 use super::valkey;
 
-/// The hash of an item.
 #[derive(Clone, Copy)]
 pub struct ItemHash(pub(super) u128);
 
@@ -31,12 +30,12 @@ pub struct Probe {
     item: ItemHash,
     first_page: u32,
     shape: Shape,
-    /// In Valkey's layout, the position of its only bit in the sub-filter.
+    /// In Valkey's layout a probe is a single bit. This is its position in the sub-filter.
     bit: Option<u64>,
 }
 
 impl Probe {
-    /// All those of an item in a sub-filter.
+    /// Returns an item's probes in one sub-filter: a single probe, or one per bit in Valkey's layout.
     pub(super) fn all(item: ItemHash, first_page: u32, shape: Shape) -> impl Iterator<Item = Self> {
         let is_spread = shape.padding_bytes.is_some();
         (0..if is_spread { shape.item_bits } else { 1 }).map(move |index| Self {
@@ -51,32 +50,32 @@ impl Probe {
         u32::from(self.shape.page_bytes) * 8
     }
 
-    /// A word of the sequence, scaled to below `bound`.
+    /// Returns word `index` of the item's sequence, scaled to `0..bound`.
     fn draw(&self, index: u16, bound: u32) -> u32 {
         let (low, high) = (self.item.0 as u64, (self.item.0 >> 64) as u64);
         let word = mix(mix(low.wrapping_add(u64::from(self.first_page) << 8 | u64::from(index))) ^ high);
         ((u128::from(word) * u128::from(bound)) >> 64) as u32
     }
 
-    /// The number of their page.
+    /// Returns the number of the page that holds the bits.
     pub fn page(&self) -> u32 {
         self.first_page
             + self.bit.map_or_else(|| self.draw(0, self.shape.pages), |bit| (bit / u64::from(self.page_bits())) as u32)
     }
 
-    /// The offset and the mask of each.
+    /// Iterates over each bit's byte offset and mask within the page.
     fn bits(&self) -> impl Iterator<Item = (usize, u8)> {
         let drawn = (1..=self.bit.map_or(self.shape.item_bits, |_| 0)).map(|index| self.draw(index, self.page_bits()));
         let bits = drawn.chain(self.bit.map(|bit| (bit % u64::from(self.page_bits())) as u32));
         bits.map(|bit| (bit as usize / 8, 1 << (bit % 8)))
     }
 
-    /// Whether all are set in their page.
+    /// Returns whether all bits are set in `page`.
     pub fn is_in(&self, page: &[u8]) -> bool {
         self.bits().all(|(offset, mask)| page.get(offset).is_some_and(|byte| byte & mask != 0))
     }
 
-    /// Sets them in their page, which is empty if it was never written.
+    /// Sets the bits in `page`, which is empty if it was never written.
     pub fn set_in(&self, page: &mut Vec<u8>) {
         page.resize(self.shape.page_bytes.into(), 0);
         self.bits().for_each(|(offset, mask)| page[offset] |= mask);

@@ -1,12 +1,12 @@
-//! How large a sub-filter must be. `libm` gives the same results on every replica, and `std` does not.
+//! Computes the size of a sub-filter. Uses `libm`, which unlike `std` gives the same results on every replica.
 
 use libm::{ceil, exp, log, log2, pow, round, sqrt};
 
-/// Smaller pages would fill more unevenly, and larger ones cost more to rewrite. With its number and header, a page of this
-/// size fits an allocation of 512 bytes.
+/// Smaller pages would fill more unevenly, and larger ones cost more to rewrite. With its number and header, a page of
+/// this size fits a 512-byte allocation.
 pub(super) const PAGE_MAX_BYTES: u16 = 496;
 const PAGE_MAX_BITS: f64 = PAGE_MAX_BYTES as f64 * 8.0;
-/// The share of the error rate that is planned for, so that a measured rate stays below the requested one.
+/// Filters are sized for this fraction of the requested error rate, so that the measured rate stays below it.
 const MARGIN: f64 = 0.85;
 
 /// The dimensions of a sub-filter.
@@ -20,10 +20,10 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// The dimensions for a capacity and an error rate. The number of pages saturates.
+    /// Computes the dimensions for a capacity and an error rate. The page count saturates instead of overflowing.
     pub(super) fn of(capacity: u64, error_rate: f64) -> Self {
         let rate = error_rate * MARGIN;
-        // False positives are not counted as items, and the fill of a small filter varies.
+        // Add a margin: false positives are not counted as items, and the fill of a small filter varies.
         let items = capacity as f64 * (1.0 + rate / 2.0) + sqrt(capacity as f64);
         let item_bits = round(-log2(rate));
         let bits_per_item = -item_bits / log(1.0 - pow(rate, 1.0 / item_bits));
@@ -48,7 +48,7 @@ impl Shape {
         }
     }
 
-    /// The dimensions of a bitmap in Valkey's layout. The number of pages saturates.
+    /// Computes the dimensions of a bitmap in Valkey's layout. The page count saturates instead of overflowing.
     pub(super) fn spread(bytes: u64, item_bits: u16) -> Self {
         let page_bytes = bytes.clamp(1, PAGE_MAX_BYTES.into());
         let pages = bytes.div_ceil(page_bytes).try_into().unwrap_or(u32::MAX);
@@ -61,7 +61,7 @@ impl Shape {
     }
 }
 
-/// The false-positive rate with a mean of `load` items in a page. Their number has a Poisson distribution.
+/// Returns the false-positive rate if the number of items per page is Poisson-distributed with mean `load`.
 fn rate_at(load: f64, item_bits: f64) -> f64 {
     let spread = 8.0 * sqrt(load);
     let first = (load - spread).max(0.0) as u32;

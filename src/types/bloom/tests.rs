@@ -56,7 +56,7 @@ fn the_false_positive_rate_stays_within_the_requested_one() {
     }
 }
 
-/// Low rates cannot be sampled, but they follow from the share of set bits in each page.
+/// Low rates cannot be measured by sampling, so compute them from the fraction of set bits in each page.
 #[test]
 fn the_fill_of_the_pages_meets_low_rates() {
     for error_rate in [1e-4, 1e-6, 1e-9] {

@@ -1,9 +1,9 @@
-//! The layout of Valkey's filters, in which an item's bits are spread over the whole sub-filter, and their form in RDB.
+//! Valkey's filter layout, in which an item's bits are spread over the whole sub-filter, and its RDB encoding.
 //!
 //! ```text
 //! filter     := sub-filters | expansion | error rate | tightening ratio | 1, or 0 for Valkey's fixed seed | sub-filter+
 //! sub-filter := capacity | items, only in the last | bitmap
-//! bitmap     := 1: u8 | bytes: u64 | bits of an item: u32 | seed: 32 bytes | bits            one string, little-endian
+//! bitmap     := 1: u8 | bytes: u64 | bits per item: u32 | seed: 32 bytes | bits            one string, little-endian
 //! ```
 
 use std::f64::consts::LN_2;
@@ -17,28 +17,28 @@ use super::{Filter, ItemHash};
 use crate::codec::Reader;
 use crate::types::extension::{RdbField, RdbFields};
 
-/// The name and the encoding of the type in RDB.
+/// Valkey's module type name and encoding version in RDB.
 pub const VALKEY_RDB: (&str, u16) = ("bloomfltr", 1);
-/// 1 GiB. DUMP has to write all bits, even those of pages that do not exist.
+/// Limits a filter to 1 GiB, because DUMP must write all bits, including those of unwritten pages.
 pub(super) const PAGES_MAX: u32 = (1 << 30) / PAGE_MAX_BYTES as u32;
-/// More than the lowest error rate needs.
+/// More bits per item than the lowest error rate needs.
 pub(super) const ITEM_BITS_MAX: u16 = 1100;
 const BITMAP_VERSION: u8 = 1;
 const LARGEST_PRIME: u64 = u64::MAX - 58;
 
 type Page = (u32, Vec<u8>);
 
-/// The further parameters of a filter in this layout.
+/// The additional parameters of a filter in Valkey's layout.
 #[derive(Clone, Copy, Debug)]
 pub struct ValkeyLayout {
     /// The keys of two SipHash-1-3 functions.
     pub seed: [u8; 32],
-    /// The factor between the error rates of sub-filters.
+    /// The ratio of the error rates of consecutive sub-filters.
     pub tightening: f64,
 }
 
 impl ValkeyLayout {
-    /// For what BF.INSERT leaves out.
+    /// The defaults for options that BF.INSERT omits.
     pub const DEFAULT: Self = Self { seed: *b"kvorum: the default seed of bits", tightening: 0.5 };
 
     pub(super) fn hash(&self, item: &[u8]) -> ItemHash {
@@ -52,7 +52,7 @@ impl ValkeyLayout {
         ItemHash(half(&keys[0]) | half(&keys[1]) << 64)
     }
 
-    /// The dimensions of the sub-filter at a position.
+    /// Computes the dimensions of the sub-filter at index `position`.
     pub(super) fn shape(&self, position: usize, capacity: u64, error_rate: f64) -> Shape {
         let rate = error_rate * pow(self.tightening, position as f64);
         let bytes = ceil(capacity as f64 * log(rate) / (-8.0 * (LN_2 * LN_2)));
@@ -60,7 +60,7 @@ impl ValkeyLayout {
     }
 }
 
-/// The position of one of an item's bits in a sub-filter.
+/// Returns the position of an item's `index`-th bit in a sub-filter.
 pub(super) fn bit_of(item: ItemHash, index: u16, shape: Shape) -> u64 {
     let (first, second) = (item.0 as u64, (item.0 >> 64) as u64);
     let word = match index {
@@ -80,12 +80,12 @@ fn double(fields: &mut RdbFields<'_, '_>) -> Option<f64> {
 }
 
 impl Filter {
-    /// Whether Valkey can load it.
+    /// Returns whether the filter uses Valkey's layout, so that Valkey can load it.
     pub fn has_valkey_layout(&self) -> bool {
         self.valkey.is_some()
     }
 
-    /// Reads a filter and its pages. `None` if it is malformed or exceeds a limit.
+    /// Reads a filter and its pages from RDB fields. Returns `None` if it is malformed or exceeds a limit.
     pub fn from_valkey(fields: &mut RdbFields<'_, '_>) -> Option<(Self, Vec<Page>)> {
         let (count, expansion) = (integer(fields)?, integer(fields)?.try_into().ok()?);
         let (error_rate, tightening, _is_seed_random) = (double(fields)?, double(fields)?, integer(fields)?);
@@ -113,7 +113,7 @@ impl Filter {
         (fields.next().is_none() && filter.is_valid()).then_some((filter, pages))
     }
 
-    /// The reverse, for pages in ascending order. `None` if it has the other layout.
+    /// Returns the filter's RDB fields, or `None` if it has kvorum's layout. `pages` must be in ascending order.
     pub fn to_valkey(&self, pages: &[Page]) -> Option<Vec<RdbField<'static>>> {
         use RdbField::{Double, Integer};
         let (layout, mut pages) = (self.valkey.as_ref()?, pages.iter().peekable());

@@ -6,12 +6,12 @@ fn number(text: &str) -> LongDouble {
     LongDouble::parse(text.as_bytes()).unwrap_or_else(|| panic!("{text} is a number"))
 }
 
-/// `2^power` in decimal digits.
+/// Returns `2^power` in decimal.
 fn power_of_two(power: u32) -> String {
     (BigUint::from(1u32) << power).to_string()
 }
 
-// The expected texts of this file were printed by a C program with `strtold` and `%.17Lf` on x86-64.
+// The expected strings in this file were printed by a C program with `strtold` and `%.17Lf` on x86-64.
 
 #[test]
 fn numbers_are_read_and_written_as_by_c() {
@@ -118,7 +118,7 @@ fn what_is_no_number() {
 
 #[test]
 fn the_largest_and_the_smallest() {
-    // The largest number is 2^16384 - 2^16320, and what is half a step above it is too large.
+    // The largest number is 2^16384 - 2^16320, and half an ULP above it overflows.
     let power = BigUint::from(1u32) << 16320;
     let product: BigUint = &power * u64::MAX;
     let largest = product.to_string();
@@ -135,7 +135,7 @@ fn the_largest_and_the_smallest() {
 
 #[test]
 fn ties_go_to_the_even_number() {
-    // 2^65 + 2 lies between two neighbours of 64 bits that are four apart.
+    // Above 2^65, representable numbers are four apart, so 2^65 + 2 is a tie.
     let base: u128 = 1 << 65;
     for (offset, rounded) in [(1, 0), (2, 0), (3, 4), (5, 4), (6, 8), (7, 8), (10, 8)] {
         let written = number(&(base + offset).to_string()).to_human_string();

@@ -2,15 +2,15 @@
 
 use super::{Degrees, GeoBox, LATITUDE_MAX, LONGITUDE_MAX, Point, STEPS, degrees, radians, spread};
 
-/// The boxes that cover a polygon are at most so many in each direction.
+/// Maximum number of covering boxes in each direction.
 const BOXES_ACROSS_MAX: u32 = 3;
 
-/// A polygon by its vertices. An edge joins the last one to the first.
+/// A polygon's vertices. The last one is connected to the first.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Polygon(pub Vec<Point>);
 
 impl Polygon {
-    /// The mean of the vertices in space, projected to the surface. Distances are measured from here.
+    /// Returns the 3D mean of the vertices, projected onto the surface. Distances are measured from this point.
     pub fn center(&self) -> Point {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
         for vertex in &self.0 {
@@ -22,7 +22,7 @@ impl Polygon {
         Point { longitude: degrees(libm::atan2(y, x)), latitude: degrees(libm::atan2(z, libm::hypot(x, y))) }
     }
 
-    /// Is true if a ray from the point to the east crosses an odd number of edges.
+    /// Returns whether the point is inside: a ray from it to the east crosses an odd number of edges.
     pub fn contains(&self, point: Point) -> bool {
         let is_crossed = |(from, to): &(&Point, &Point)| {
             let share = (point.latitude - from.latitude) / (to.latitude - from.latitude);
@@ -32,7 +32,7 @@ impl Polygon {
         !self.0.iter().zip(self.0.iter().cycle().skip(1)).filter(is_crossed).count().is_multiple_of(2)
     }
 
-    /// The boxes to search: they cover the polygon, and none stands twice.
+    /// Returns distinct boxes that together cover the polygon.
     pub fn boxes(&self) -> Vec<GeoBox> {
         let span = |max: f64, of: fn(&Point) -> f64| {
             let cells = self.0.iter().map(|vertex| Degrees::symmetric(max).fixed_point(of(vertex), STEPS));

@@ -1,21 +1,17 @@
-//! Registers one by one.
+//! The dense encoding: six bits per register.
 //!
-//! Register `i` is the six bits from bit `6 * i` on, where bits are counted from the least significant of the first
-//! byte: four registers are three bytes.
+//! Register `i` starts at bit `6 * i`, counted from the least significant bit of the first byte. So four registers take
+//! three bytes.
 
 use super::estimate::Histogram;
 use super::{REGISTER_MAX, REGISTERS};
 
-/// Bits of a register.
 const BITS: usize = 6;
-/// The six bits.
 const MASK: u8 = (1 << BITS) - 1;
-/// Bytes of all registers.
 pub(super) const BYTES: usize = REGISTERS * BITS / 8;
 
 const _: () = assert!(REGISTER_MAX <= MASK);
 
-/// The value of a register.
 pub(super) fn get(registers: &[u8], index: usize) -> u8 {
     let (byte, shift) = (index * BITS / 8, index * BITS % 8);
     let low = u16::from(registers[byte]);
@@ -23,7 +19,7 @@ pub(super) fn get(registers: &[u8], index: usize) -> u8 {
     ((low | high << 8) >> shift) as u8 & MASK
 }
 
-/// Raises a register to a value; returns whether it was below.
+/// Raises a register to at least `value`. Returns whether it changed.
 pub(super) fn raise(registers: &mut [u8], index: usize, value: u8) -> bool {
     if get(registers, index) >= value {
         return false;
@@ -37,15 +33,15 @@ pub(super) fn raise(registers: &mut [u8], index: usize, value: u8) -> bool {
     true
 }
 
-/// The four registers of three bytes.
+/// Unpacks four registers from three bytes.
 fn four(bytes: &[u8]) -> [u8; 4] {
     let word = u32::from(bytes[0]) | u32::from(bytes[1]) << 8 | u32::from(bytes[2]) << 16;
     [0, 6, 12, 18].map(|shift| (word >> shift) as u8 & MASK)
 }
 
-/// How many registers have each value.
+/// Counts the registers with each value.
 pub(super) fn histogram(registers: &[u8]) -> Histogram {
-    // Neighbours often have the same value: four tables keep their additions apart.
+    // Adjacent registers often have the same value. Four tables keep their increments from depending on each other.
     let mut tables: [Histogram; 4] = [[0; 64]; 4];
     for bytes in registers.chunks_exact(3) {
         for (table, value) in tables.iter_mut().zip(four(bytes)) {
@@ -59,7 +55,7 @@ pub(super) fn histogram(registers: &[u8]) -> Histogram {
     all
 }
 
-/// Raises registers of a byte each to those here.
+/// Sets each register of `into` to the maximum of itself and the one in `registers`.
 pub(super) fn merge(registers: &[u8], into: &mut [u8; REGISTERS]) {
     for (bytes, into) in registers.chunks_exact(3).zip(into.chunks_exact_mut(4)) {
         for (register, value) in into.iter_mut().zip(four(bytes)) {

@@ -1,17 +1,17 @@
-//! From the values of registers to a number of elements.
+//! Estimates the cardinality from the register values.
 //!
-//! Otmar Ertl: "New cardinality estimation algorithms for HyperLogLog sketches", 2017, algorithm 6. Redis computes
-//! the same in doubles, operation by operation, so the estimates agree to the digit.
+//! Otmar Ertl: "New cardinality estimation algorithms for HyperLogLog sketches", 2017, algorithm 6. The floating-point
+//! operations are the same as Redis's, so the estimates are identical.
 
 use super::{COUNTED_BITS, REGISTERS};
 
-/// How many registers have each value. The values that 6 bits can hold are more than elements give.
+/// The number of registers with each value. It covers all 6-bit values, although elements cannot produce the highest
+/// ones.
 pub(super) type Histogram = [u32; 64];
 
-/// The limit of the constant alpha for many registers: 1 / (2 ln 2).
+/// The limit of the constant alpha as the number of registers grows: 1 / (2 ln 2).
 const ALPHA: f64 = 0.721_347_520_444_481_7;
 
-/// The estimate for a histogram of all registers.
 pub(super) fn cardinality(histogram: &Histogram) -> u64 {
     let registers = REGISTERS as f64;
     let share = |value: usize| f64::from(histogram[value]) / registers;
@@ -22,7 +22,7 @@ pub(super) fn cardinality(histogram: &Histogram) -> u64 {
         z *= 0.5;
     }
     z += registers * sigma(share(0));
-    // Registers that no element gave can make this any number: casts saturate.
+    // Crafted registers can make this arbitrarily large. The cast saturates.
     (ALPHA * registers * registers / z).round() as u64
 }
 
@@ -43,7 +43,7 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
-/// The correction for registers that have their largest value.
+/// The correction for registers at their maximum value.
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;

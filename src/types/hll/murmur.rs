@@ -1,6 +1,6 @@
-//! MurmurHash64A (Austin Appleby, public domain), the 64-bit hash by which Redis finds registers.
+//! MurmurHash64A (Austin Appleby, public domain), the hash that Redis uses for HyperLogLog.
 
-/// The hash of `bytes`; words are little-endian on every machine.
+/// Hashes `bytes`, reading words as little-endian on every machine.
 pub(super) fn hash(bytes: &[u8], seed: u64) -> u64 {
     const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
     const SHIFT: u32 = 47;

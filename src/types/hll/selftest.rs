@@ -1,18 +1,17 @@
-//! `PFSELFTEST`: checks that the code computes on this machine what it does on others.
+//! `PFSELFTEST`: checks the register encoding and the accuracy of the estimates on this machine.
 
 use super::{REGISTERS, Registers, count, dense, empty, make_dense, place_of, raise};
 use crate::types::rng::Rng;
 
-/// Adds so many different elements, and looks at the estimates on the way.
+/// Number of distinct elements to add. The estimate is checked at each power of ten.
 const ELEMENTS: u64 = 200_000;
-/// The standard error is 1.04 / √16384. An estimate of one run is off by more than five times that about once
-/// in two million.
+/// Five times the standard error of 1.04 / √16384. A correct estimate exceeds this about once in two million runs.
 const ERROR_MAX: f64 = 5.0 * 0.008_125;
 
-/// Says what is wrong, if anything is.
+/// Runs the self-test.
 ///
 /// # Errors
-/// A sentence on the first thing that is wrong.
+/// A description of the first failure.
 pub fn selftest() -> Result<(), String> {
     registers()?;
     estimates()

@@ -1,43 +1,41 @@
-//! Registers as runs.
+//! The sparse encoding: run-length encoded registers.
 //!
 //! ```text
 //! 00nnnnnn            n + 1 registers are zero
 //! 01nnnnnn nnnnnnnn   n + 1 registers are zero
 //! 1vvvvvnn            n + 1 registers are v + 1
 //! ```
-//! When a register is raised, the run that it is in is split, and neighbours with the same value are joined. Which are
-//! joined and when is Redis's way, so that the same elements make the same bytes.
+//! Raising a register splits its run, and then merges adjacent runs with the same value. Merging follows Redis exactly,
+//! so that the same elements produce the same bytes.
 
 use super::estimate::Histogram;
 use super::{Corrupt, HEADER_BYTES, REGISTERS};
 
-/// All registers are zero.
+/// One run in which all registers are zero.
 pub(super) const EMPTY: [u8; 2] = [LONG_ZERO | 0x3f, 0xff];
 
 const LONG_ZERO: u8 = 0x40;
 const VALUE: u8 = 0x80;
-/// Registers of the longest run of a value.
+/// Maximum length of a run of non-zero registers.
 const VALUE_LEN_MAX: usize = 4;
-/// Registers of the longest run of zeros that one byte can say.
+/// Maximum length of a one-byte run of zeros.
 const SHORT_ZERO_LEN_MAX: usize = 64;
-/// Largest value that a run can have.
+/// Maximum register value in this encoding.
 const VALUE_MAX: u8 = 32;
-/// Runs that are looked at for joining after one was split.
+/// Number of runs that are checked for merging after a split.
 const JOINED_RUNS: usize = 5;
 
-/// Registers of equal value in a row.
+/// Consecutive registers with the same value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Run {
-    /// What they all are.
     pub(super) value: u8,
-    /// How many they are.
     pub(super) len: usize,
-    /// Whether it takes two bytes.
+    /// Whether the run is encoded in two bytes.
     long: bool,
 }
 
 impl Run {
-    /// The run that begins at `at`.
+    /// Decodes the run at offset `at`.
     fn read(bytes: &[u8], at: usize) -> Result<Self, Corrupt> {
         let first = bytes[at];
         if first & VALUE != 0 {
@@ -56,13 +54,13 @@ impl Run {
     }
 }
 
-/// A run of a value.
+/// Encodes a run of non-zero registers.
 fn value_run(value: u8, len: usize) -> u8 {
     debug_assert!((1..=VALUE_MAX).contains(&value) && (1..=VALUE_LEN_MAX).contains(&len));
     VALUE | (value - 1) << 2 | (len - 1) as u8
 }
 
-/// All runs; an error, and the end, where they are not runs of exactly all registers.
+/// Iterates over the runs. Ends with an error if they do not cover exactly all registers.
 pub(super) fn runs(bytes: &[u8]) -> impl Iterator<Item = Result<Run, Corrupt>> {
     let (mut at, mut index, mut over) = (0, 0, false);
     std::iter::from_fn(move || {
@@ -85,7 +83,7 @@ pub(super) fn runs(bytes: &[u8]) -> impl Iterator<Item = Result<Run, Corrupt>> {
     })
 }
 
-/// How many registers have each value.
+/// Counts the registers with each value.
 pub(super) fn histogram(bytes: &[u8]) -> Result<Histogram, Corrupt> {
     let mut histogram: Histogram = [0; 64];
     for run in runs(bytes) {
@@ -95,7 +93,7 @@ pub(super) fn histogram(bytes: &[u8]) -> Result<Histogram, Corrupt> {
     Ok(histogram)
 }
 
-/// The runs as `PFDEBUG DECODE` shows them.
+/// Formats the runs for `PFDEBUG DECODE`.
 pub(super) fn describe(bytes: &[u8]) -> Result<String, Corrupt> {
     let mut words = Vec::new();
     for run in runs(bytes) {
@@ -109,18 +107,17 @@ pub(super) fn describe(bytes: &[u8]) -> Result<String, Corrupt> {
     Ok(words.join(" "))
 }
 
-/// What became of the attempt to raise a register.
+/// The result of `raise`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Raised {
-    /// It is as high already.
+    /// The register already had at least this value.
     No,
-    /// It was raised.
     Yes,
-    /// The registers have to become dense for that. Nothing was changed.
+    /// The change needs the dense encoding. Nothing was changed.
     TooSmall,
 }
 
-/// Raises a register of the runs that follow the header.
+/// Raises a register to at least `value`. `bytes` includes the header.
 pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, max_bytes: usize) -> Result<Raised, Corrupt> {
     if value > VALUE_MAX {
         return Ok(Raised::TooSmall);
@@ -146,7 +143,7 @@ pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, max_bytes: usi
     pieces.push(value, 1);
     pieces.push(run.value, first + run.len - index - 1);
     let growth = pieces.len.saturating_sub(run.byte_len());
-    // What takes no more room than before is written however much there is.
+    // A change that does not grow the string is allowed even above `max_bytes`.
     if growth > 0 && bytes.len() + growth > max_bytes {
         return Ok(Raised::TooSmall);
     }
@@ -155,7 +152,7 @@ pub(super) fn raise(bytes: &mut Vec<u8>, index: usize, value: u8, max_bytes: usi
     Ok(Raised::Yes)
 }
 
-/// What a run becomes when one of its registers is raised.
+/// The encoded runs that replace a run when one of its registers is raised.
 #[derive(Default)]
 struct Pieces {
     bytes: [u8; 5],
@@ -168,7 +165,7 @@ impl Pieces {
         self.len += 1;
     }
 
-    /// Adds a run, if it is of any register.
+    /// Appends a run, unless `len` is 0.
     fn push(&mut self, value: u8, len: usize) {
         match (value, len) {
             (_, 0) => {}
@@ -182,7 +179,7 @@ impl Pieces {
     }
 }
 
-/// Joins neighbours of the same value among the next few runs.
+/// Merges adjacent runs of the same value, among the next `JOINED_RUNS` from offset `at`.
 fn join(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..JOINED_RUNS {
         let Some(Ok(run)) = bytes.get(at).map(|_| Run::read(bytes, at)) else { return };
@@ -192,7 +189,7 @@ fn join(bytes: &mut Vec<u8>, mut at: usize) {
             if run.value == next.value && len <= VALUE_LEN_MAX {
                 bytes[at + 1] = value_run(run.value, len);
                 bytes.remove(at);
-                // What was joined may join with what follows.
+                // The merged run may merge with the next one too.
                 continue;
             }
         }

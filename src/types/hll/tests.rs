@@ -1,7 +1,7 @@
 use super::*;
 use crate::types::rng::Rng;
 
-/// `hll-sparse-max-bytes` as it is by default.
+/// The default of `hll-sparse-max-bytes`.
 const SPARSE_MAX: usize = 3000;
 
 fn of(elements: impl Iterator<Item = u64>, sparse_max_bytes: usize) -> Vec<u8> {
@@ -14,7 +14,7 @@ fn of(elements: impl Iterator<Item = u64>, sparse_max_bytes: usize) -> Vec<u8> {
 
 #[test]
 fn hash_is_that_of_redis() {
-    // From a redis-server: PFADD, then PFDEBUG DECODE.
+    // The expected value is from redis-server: PFADD, then PFDEBUG DECODE.
     let bytes = of(1..=3, SPARSE_MAX);
     assert_eq!(describe_sparse(&bytes).unwrap(), "Z:7527 v:1,1 Z:3445 v:1,1 Z:4397 v:4,1 Z:1012");
 }
@@ -43,7 +43,7 @@ fn raising_agrees_with_plain_registers() {
         let max_bytes = [20, 200, 3000, usize::MAX][round % 4];
         let mut bytes = empty();
         let mut plain = [0u8; REGISTERS];
-        // Few indexes and values make runs that split and join.
+        // Few distinct indexes and values make runs split and merge often.
         let indexes = [20, 300, REGISTERS as u64][round % 3];
         for _ in 0..400 {
             let (index, value) = (rng.below(indexes) as usize, 1 + rng.below(3) as u8 + rng.below(33) as u8 / 32 * 40);

@@ -1,4 +1,4 @@
-//! Arrays. A long array of numbers is packed when it is made, and stays so until it is edited.
+//! JSON arrays. A long array of numbers is packed as `f32` or `f64` when it is created, and unpacked when it is edited.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use super::value::VALUE_BYTES;
 use super::{Precision, Value};
 use crate::types::compaction::{Compaction, DONE, Step};
 
-/// Shorter arrays would save too little.
+/// Packing a shorter array would save too little.
 const PACKED_LEN_MIN: usize = 16;
 
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ fn number_value(number: f64, has_integers: bool) -> Value {
     if has_integers && number as i64 as f64 == number { Value::Int(number as i64) } else { Value::Float(number) }
 }
 
-/// The packed form, if every element comes out of it unchanged.
+/// Packs the elements if that is lossless. Also returns `has_integers`.
 fn pack(values: &[Value]) -> Option<(Elements, bool)> {
     if values.len() < PACKED_LEN_MIN || values[0].as_f64().is_none() {
         return None;
@@ -45,7 +45,6 @@ fn pack(values: &[Value]) -> Option<(Elements, bool)> {
     Some((Elements::Doubles(numbers.into()), has_integers))
 }
 
-/// An array. It is made from a vector or an iterator.
 #[derive(Clone, Debug)]
 pub struct Array(Arc<Contents>);
 
@@ -55,12 +54,12 @@ impl Array {
         Self(Arc::new(Contents { elements, precision, has_integers }))
     }
 
-    /// The precision that the array was created with. It only shortens the text, while all elements fit it.
+    /// Returns the precision with which the array was created. It only shortens the printed numbers, and only while all
+    /// elements are representable in it.
     pub(super) fn precision(&self) -> Precision {
         self.0.precision
     }
 
-    /// The number of elements.
     pub fn len(&self) -> usize {
         match &self.0.elements {
             Elements::Values(values) => values.len(),
@@ -69,12 +68,11 @@ impl Array {
         }
     }
 
-    /// Whether it has no element.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// An element. Only a number can be owned.
+    /// Returns an element. It is borrowed unless the array is packed.
     pub fn get(&self, position: usize) -> Option<Cow<'_, Value>> {
         let number = match &self.0.elements {
             Elements::Values(values) => return values.get(position).map(Cow::Borrowed),
@@ -84,17 +82,16 @@ impl Array {
         Some(Cow::Owned(number_value(number, self.0.has_integers)))
     }
 
-    /// The elements in order.
     pub fn iter(&self) -> impl Iterator<Item = Cow<'_, Value>> {
         (0..self.len()).map(|position| self.get(position).expect("it is within the array"))
     }
 
-    /// The elements, unless they are packed.
+    /// Returns the elements, or an empty slice if the array is packed.
     pub(super) fn unpacked(&self) -> &[Value] {
         if let Elements::Values(values) = &self.0.elements { values } else { &[] }
     }
 
-    /// What packing has saved.
+    /// Returns the bytes that packing currently saves.
     pub(super) fn saved_bytes(&self) -> usize {
         match &self.0.elements {
             Elements::Values(_) => 0,
@@ -103,13 +100,13 @@ impl Array {
         }
     }
 
-    /// What packing has saved, or would.
+    /// Returns the bytes that packing saves, or would save if the array were packed.
     pub(super) fn savable_bytes(&self) -> usize {
         let Some((elements, has_integers)) = pack(self.unpacked()) else { return self.saved_bytes() };
         Self(Arc::new(Contents { elements, has_integers, precision: self.precision() })).saved_bytes()
     }
 
-    /// Unpacks the elements.
+    /// Returns the elements for editing, after unpacking them if necessary.
     pub(super) fn elements_mut(&mut self) -> &mut Vec<Value> {
         if self.saved_bytes() > 0 {
             let elements = Elements::Values(self.iter().map(Cow::into_owned).collect());

@@ -15,7 +15,7 @@ const MAP: u8 = 5;
 const TAG: u8 = 6;
 const SIMPLE: u8 = 7;
 
-/// `None` unless the bytes are exactly one value within the limits.
+/// Returns `None` unless the bytes are exactly one value within the limits.
 pub(super) fn decode(bytes: &[u8]) -> Option<Value> {
     let mut decoder = Decoder { rest: bytes, size_bytes: VALUE_BYTES };
     decoder.value(0).filter(|_| decoder.rest.is_empty())
@@ -27,7 +27,7 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    /// The major type, the additional information and the argument of an item.
+    /// Reads an item's major type, additional information and argument.
     fn head(&mut self) -> Option<(u8, u8, u64)> {
         let first = *self.rest.split_off_first()?;
         let information = first & 0x1f;
@@ -39,7 +39,7 @@ impl Decoder<'_> {
         Some((first >> 5, information, argument))
     }
 
-    /// Checks a length, and counts its memory before that is allocated.
+    /// Validates a length, and charges its memory against the size limit before it is allocated.
     fn length(&mut self, len: u64, heap_bytes: impl Fn(usize) -> usize) -> Option<usize> {
         let len = usize::try_from(len).ok().filter(|&len| len <= self.rest.len())?;
         self.size_bytes += heap_bytes(len);

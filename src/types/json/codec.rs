@@ -81,7 +81,7 @@ fn put_tagged(tag: u8, number: u64, out: &mut Vec<u8>) {
     push_varint(out, number);
 }
 
-/// Returns the root and its size.
+/// Decodes a document into its root value and its size.
 pub(super) fn decode(bytes: &[u8]) -> Result<(Value, Size), Malformed> {
     let [VERSION, rest @ ..] = bytes else { return Err(Malformed("an unknown version of a JSON document")) };
     let mut decoder = Decoder { rest, size: VALUE_BYTES.into() };
@@ -150,7 +150,7 @@ impl Decoder<'_> {
         Text::from_utf8(self.rest.split_off(..len)?)
     }
 
-    /// Reads a length, and counts its memory before that is allocated.
+    /// Reads a length, and charges its memory against the size limit before it is allocated.
     #[inline]
     fn length(&mut self, heap_bytes: impl Fn(usize) -> usize) -> Option<usize> {
         let len = usize::try_from(self.varint()?).ok().filter(|&len| len <= self.rest.len())?;

@@ -1,4 +1,4 @@
-//! The value of a key.
+//! A JSON document: the value of a key.
 
 use smallvec::{SmallVec, smallvec};
 
@@ -12,14 +12,14 @@ use crate::ordered::ColdSort;
 use crate::types::compaction::{Compaction, Step};
 use crate::types::extension::{Extension, ExtensionId, Identity, Malformed, RdbField, RdbFields, Undo};
 
-/// The RDB encoding that is one string of JSON text. Redis and Valkey both load it.
+/// The RDB encoding version for a single string of JSON text. Redis and Valkey both load it.
 const RDB_TEXT: u16 = 3;
-/// The RDB encoding of Redis 8.8: one string of CBOR.
+/// The RDB encoding version of Redis 8.8: a single string of CBOR.
 const RDB_CBOR: u16 = 4;
-/// For more edits, copying their containers takes less memory than a journal.
+/// Above this many locations, copying the edited containers takes less memory than a journal.
 const JOURNALED_EDITS_MAX: usize = 1024;
 
-/// A value within the limits, and its size.
+/// A JSON value that is within the limits, with its cached size.
 #[derive(Clone, Debug)]
 pub struct Document {
     root: Value,
@@ -36,10 +36,10 @@ impl PartialEq for Document {
 }
 
 impl Document {
-    /// Measures a value.
+    /// Creates a document and computes its size.
     ///
     /// # Errors
-    /// When it is too deep or too large.
+    /// If the value is too deep or too large.
     pub fn new(root: Value) -> Result<Self, LimitError> {
         check_depth(root.depth())?;
         let size = root.size();
@@ -47,7 +47,6 @@ impl Document {
         Ok(Self { root, size, journal: Journal::default() })
     }
 
-    /// The whole value.
     pub fn root(&self) -> &Value {
         &self.root
     }
@@ -68,7 +67,7 @@ impl Document {
         Some(self.journal.within(location, |journal| edit(&mut Node::new(value, location.len(), bytes, work, journal))))
     }
 
-    /// Runs an edit with a journal of its own.
+    /// Runs an edit with a fresh journal, and returns that journal.
     fn journaled<T>(&mut self, edit: impl FnOnce(&mut Self) -> T) -> (T, Journal) {
         let outer = std::mem::replace(&mut self.journal, Journal::open());
         (edit(self), std::mem::replace(&mut self.journal, outer))
@@ -79,11 +78,11 @@ impl Document {
         self.size = size;
     }
 
-    /// Calls `edit` for each location, and returns the results in the order of the locations. Descendants are edited
-    /// before their ancestors, so no edit invalidates the location of another.
+    /// Calls `edit` for each location, and returns the results in the order of `locations`. Descendants are edited
+    /// before their ancestors, so no edit invalidates another's location.
     ///
     /// # Errors
-    /// The first error of `edit`, which must have left its own node unchanged. The edits before it are undone.
+    /// The first error of `edit`, which must have left its own node unchanged. All earlier edits are undone.
     pub fn edit<T: Clone, E>(
         &mut self,
         locations: &[Location],
@@ -119,7 +118,8 @@ impl Document {
         edited.map(|()| results)
     }
 
-    /// Removes values other than the root. Returns their number, without repetitions and those inside another.
+    /// Removes the values at `locations`, except the root. Returns their number, not counting duplicates or values
+    /// inside another removed value.
     pub fn remove(&mut self, mut locations: Vec<Location>) -> usize {
         locations.cold_sort();
         locations.dedup_by(|later, earlier| later.starts_with(earlier));

@@ -1,4 +1,4 @@
-//! What the edits of a document have replaced, so that undoing them needs no copy of a container.
+//! The undo log of a document's edits, which avoids copying whole containers.
 
 use std::ops::Range;
 
@@ -6,23 +6,23 @@ use super::path::Location;
 use super::value::release_spare;
 use super::{Text, Value};
 
-/// One change of a value.
+/// One change to a value, with the previous state needed to undo it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Change {
     Replaced(Value),
-    /// A string had this length.
+    /// A string's length before an append.
     Appended(usize),
-    /// The elements in the range stand in the place of these.
+    /// The range of inserted elements, and the elements that they replaced.
     Spliced(Range<usize>, Vec<Value>),
-    /// Elements were at these ascending positions.
+    /// Removed elements with their former positions, in ascending order.
     RemovedElements(Vec<(usize, Value)>),
     AddedMember(Text),
     RemovedMember(usize, Text, Value),
-    /// The changes of the descendant at a location.
+    /// Changes to the descendant at a location.
     Within(Location, Vec<Self>),
 }
 
-/// Changes in the order in which they were made; `None` if nobody will undo them.
+/// Changes in the order in which they were made, or `None` if nothing is being recorded.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[expect(clippy::box_collection, reason = "every document has this field, and few use it")]
 pub(super) struct Journal(Option<Box<Vec<Change>>>);
@@ -38,7 +38,7 @@ impl Journal {
         }
     }
 
-    /// Runs `edit`, whose changes are those of the descendant at a location.
+    /// Runs `edit`, and attributes the changes that it records to the descendant at `location`.
     pub(super) fn within<T>(&mut self, location: &[usize], edit: impl FnOnce(&mut Self) -> T) -> T {
         let first = self.0.as_ref().map_or(0, |changes| changes.len());
         let result = edit(self);

@@ -1,8 +1,8 @@
-//! JSON documents: values, their text and stored forms, paths and edits.
+//! JSON documents: values, their text and stored encodings, paths and edits.
 //!
-//! - A [`Document`] is within the [`limits`], and knows its size without walking its value.
+//! - A [`Document`] is always within the [`limits`], and tracks its size so that it need not traverse its value.
 //! - Clones share their contents, and an edit copies at most the containers on its path.
-//! - An edit that fails has changed nothing.
+//! - A failed edit changes nothing.
 //! - No result depends on hashes, spare capacity, packing or sharing, so all replicas and engines agree.
 
 mod array;

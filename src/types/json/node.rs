@@ -1,4 +1,4 @@
-//! Edits of one value in a document. Each checks the limits first, and keeps the document's size up to date.
+//! Edits of one value in a document. Each edit enforces the limits and keeps the document's size up to date.
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -8,11 +8,11 @@ use super::limits::{LimitError, Work, check_depth, check_size};
 use super::value::{Size, VALUE_BYTES, release_spare};
 use super::{Array, Object, Text, Value};
 
-/// A value that is being edited. An edit for another type of value does nothing.
+/// A value that is being edited. An edit that does not apply to the value's type is a no-op.
 #[derive(Debug)]
 pub struct Node<'a> {
     value: &'a mut Value,
-    /// The number of its ancestors.
+    /// Number of ancestors.
     depth: usize,
     document_size: &'a mut Size,
     work: &'a mut Work,
@@ -33,12 +33,10 @@ impl<'a> Node<'a> {
         Self { value, depth, document_size, work, journal }
     }
 
-    /// The value as it is now.
     pub fn value(&self) -> &Value {
         self.value
     }
 
-    /// Replaces the value.
     pub fn replace(&mut self, new: &Value) -> Edited {
         check_depth(self.depth + new.depth())?;
         let new_size = new.heap_size();
@@ -49,7 +47,6 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    /// Appends to a string.
     pub fn append_text(&mut self, suffix: &str) -> Edited {
         let Value::String(text) = self.value else { return Ok(()) };
         resize(self.document_size, text.heap_bytes().into(), Text::heap_bytes_for(text.len() + suffix.len()).into())?;
@@ -58,7 +55,7 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    /// Replaces elements of an array. The range must be within the array.
+    /// Replaces a range of array elements. The range must be in bounds.
     pub fn splice(&mut self, range: Range<usize>, new: &[Value]) -> Edited {
         let Value::Array(array) = self.value else { return Ok(()) };
         check_depth(self.depth + 1 + new.iter().map(Value::depth).max().unwrap_or(0))?;
@@ -71,7 +68,7 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    /// Removes the elements of an array that are outside a range. The range must be within the array.
+    /// Removes the array elements outside `kept`. The range must be in bounds.
     pub fn trim(&mut self, kept: Range<usize>) -> Edited {
         let Value::Array(array) = self.value else { return Ok(()) };
         self.work.charge(kept.len() * VALUE_BYTES)?;
@@ -86,7 +83,7 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    /// Adds a member to an object that lacks it. Returns whether it did.
+    /// Adds a member to an object. Returns `false` if the member exists or the value is not an object.
     pub fn add_member(&mut self, name: &str, value: &Value) -> Result<bool, LimitError> {
         let Value::Object(object) = self.value else { return Ok(false) };
         if object.position(name).is_some() {
@@ -115,7 +112,7 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    /// Removes the children at ascending positions, in one pass.
+    /// Removes the children at `positions`, which must be ascending.
     pub(super) fn remove_children(&mut self, positions: impl Iterator<Item = usize> + Clone) {
         match self.value {
             Value::Array(array) => {
@@ -132,8 +129,8 @@ impl<'a> Node<'a> {
                 release_spare(elements);
             }
             Value::Object(object) => {
-                // The order of removal decides the order of the remaining members. Redis removes them by name, and
-                // those named by a number last, in descending order.
+                // The order of removal determines the order of the remaining members. Redis removes them in name order,
+                // except that numeric names come last, in descending order.
                 let mut names: Vec<_> = positions.filter_map(|at| Some(object.get_index(at)?.0.clone())).collect();
                 let number = |name: &Text| name.parse::<u64>().ok().map(Reverse);
                 names.sort_unstable_by(|one, other| {
@@ -146,7 +143,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// The elements of an array that is about to change. An undo packs them again, as the restored size assumes.
+/// Unpacks an array for editing. The journal saves the packed array, because the size that an undo restores assumes it.
 pub(super) fn unpack<'a>(array: &'a mut Array, document_size: &mut Size, journal: &mut Journal) -> &'a mut Vec<Value> {
     if array.saved_bytes() > 0 {
         document_size.saved_bytes -= array.saved_bytes();
@@ -166,7 +163,7 @@ fn total_size(elements: &[Value]) -> Size {
     elements.iter().fold(Size::default(), |sum, element| sum + element.size())
 }
 
-/// What a member adds to an object that does not have it.
+/// Returns the size that a new member adds to `object`.
 fn member_size(object: &Object, name: &Text, value: &Value) -> Size {
     let slot_bytes = Object::heap_bytes_for(object.len() + 1) - Object::heap_bytes_for(object.len());
     value.heap_size() + (slot_bytes + name.heap_bytes()).into()

@@ -1,4 +1,4 @@
-//! Objects, whose members keep their insertion order.
+//! JSON objects. Members are in insertion order, except that a removal moves the last member into the gap.
 
 use std::sync::Arc;
 
@@ -10,22 +10,22 @@ use super::{Text, Value};
 use crate::types::compaction::{Compaction, DONE, Step};
 use crate::types::keyed_hash::keyed_hash;
 
-/// The most members that are searched linearly.
+/// Objects with more members get a hash index.
 const LINEAR_MEMBERS_MAX: usize = 32;
 
 const MEMBER_BYTES: usize = 32;
 
-/// A member's average share of the index.
+/// Average index size per member.
 const INDEX_ENTRY_BYTES: usize = 8;
 
-/// An object. Names are unique.
+/// A JSON object with unique member names.
 #[derive(Clone, Debug, Default)]
 pub struct Object(Arc<Members>);
 
 #[derive(Clone, Debug, Default)]
 struct Members {
     list: Vec<(Text, Value)>,
-    /// The positions in a long list, by name. It is never iterated, so hashes have no visible effect.
+    /// Member positions by name, for large objects. No result depends on its iteration order.
     index: Option<Box<HashTable<u32>>>,
 }
 
@@ -39,7 +39,8 @@ impl Members {
         index.find(keyed_hash(name), |&at| self.list[at as usize].0.as_bytes() == name).map(|&at| at as usize)
     }
 
-    /// Builds the index if the list needs one. A repeated name keeps its first position and its last value.
+    /// Removes duplicate names and builds the index if needed. A repeated name keeps its first position and its last
+    /// value.
     fn new(mut list: Vec<(Text, Value)>) -> Self {
         let mut index = (list.len() > LINEAR_MEMBERS_MAX).then(|| Box::new(HashTable::with_capacity(list.len())));
         let mut kept = 0;
@@ -77,32 +78,26 @@ impl Members {
 }
 
 impl Object {
-    /// The number of members.
     pub fn len(&self) -> usize {
         self.0.list.len()
     }
 
-    /// Whether there are no members.
     pub fn is_empty(&self) -> bool {
         self.0.list.is_empty()
     }
 
-    /// The position of a member.
     pub fn position(&self, name: &str) -> Option<usize> {
         self.0.position(name.as_bytes())
     }
 
-    /// The value of a member.
     pub fn get(&self, name: &str) -> Option<&Value> {
         self.position(name).map(|position| &self.0.list[position].1)
     }
 
-    /// The member at a position.
     pub fn get_index(&self, position: usize) -> Option<(&Text, &Value)> {
         self.0.list.get(position).map(|(name, value)| (name, value))
     }
 
-    /// The members in order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Text, &Value)> + DoubleEndedIterator {
         self.0.list.iter().map(|(name, value)| (name, value))
     }
@@ -111,7 +106,7 @@ impl Object {
         Arc::make_mut(&mut self.0).list.get_mut(position).map(|(_, value)| value)
     }
 
-    /// Appends a member whose name is new.
+    /// Appends a member. Its name must be new.
     pub(super) fn push(&mut self, name: Text, value: Value) {
         let members = Arc::make_mut(&mut self.0);
         let position = members.list.len() as u32;
@@ -157,7 +152,7 @@ impl Object {
         self.push(last.0, last.1);
     }
 
-    /// The memory of an object of `len` members, without what their names and values allocate.
+    /// Returns the memory of an object with `len` members, excluding the heap memory of their names and values.
     pub(super) const fn heap_bytes_for(len: usize) -> usize {
         CONTAINER_BYTES + len * if len > LINEAR_MEMBERS_MAX { MEMBER_BYTES + INDEX_ENTRY_BYTES } else { MEMBER_BYTES }
     }

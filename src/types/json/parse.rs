@@ -1,4 +1,4 @@
-//! Reads JSON text. Redis uses `serde_json` too, so the error texts are the same.
+//! Parses JSON text. Redis also uses `serde_json`, so the error messages are the same.
 
 use std::cell::Cell;
 use std::fmt;
@@ -10,23 +10,23 @@ use super::limits::{check_depth, check_size};
 use super::value::{CONTAINER_BYTES, VALUE_BYTES};
 use super::{Array, Object, Precision, Text, Value};
 
-/// Why text is not a value, with the line and the column.
+/// A syntax or limit error, with its line and column.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct ParseError(#[from] serde_json::Error);
 
-/// Reads exactly one value.
+/// Parses exactly one value.
 ///
 /// # Errors
-/// When the text is not JSON, or as soon as the value is too deep or too large for a document.
+/// If the text is not JSON, or as soon as the value becomes too deep or too large for a document.
 pub fn parse(text: &[u8]) -> Result<Value, ParseError> {
     parse_with_precision(text, None)
 }
 
-/// Like [`parse`]. With a precision, the elements of every array of numbers become floats of that precision.
+/// Like [`parse`]. With a precision, the elements of every all-numeric array are rounded to floats of that precision.
 ///
 /// # Errors
-/// Also when such an element is out of range.
+/// As for `parse`, and if such an element is out of range.
 pub fn parse_with_precision(text: &[u8], precision: Option<Precision>) -> Result<Value, ParseError> {
     // Validating the whole text once is faster than validating each string.
     match str::from_utf8(text) {

@@ -1,11 +1,10 @@
 //! The floating-point formats of JSON.SET's `FPHA` option.
 
-/// A floating-point format. Numbers of every format are held as the equal `f64`.
+/// A floating-point format. Numbers of every format are stored as the equal `f64`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Precision {
     /// IEEE 754 binary16.
     F16,
-    /// bfloat16.
     Bf16,
     /// IEEE 754 binary32.
     F32,
@@ -24,7 +23,7 @@ impl Precision {
         }
     }
 
-    /// The nearest number of this format; `None` on overflow.
+    /// Rounds to the nearest number of this format. Returns `None` on overflow.
     pub(super) fn round(self, number: f64) -> Option<f64> {
         let (fraction_bits, exponent_max) = match self {
             Self::F16 => (10, 15),
@@ -37,7 +36,8 @@ impl Precision {
         (libm::ilogb(rounded) <= exponent_max).then_some(rounded)
     }
 
-    /// For a 16-bit format, the number with the fewest digits that rounds to `number`. An integer keeps its digits.
+    /// For a 16-bit format, returns the number with the fewest decimal digits that rounds to `number`. Integers are
+    /// returned unchanged.
     pub(super) fn shortest(self, number: f64) -> f64 {
         if number.fract() == 0.0 {
             return number;
@@ -56,7 +56,7 @@ impl Precision {
         }
     }
 
-    /// The number with these bits, if it is finite.
+    /// Decodes a number of this format from its bits. Returns `None` if it is not finite.
     pub(super) fn decode(self, bits: u64) -> Option<f64> {
         let number = match self {
             Self::F16 => {

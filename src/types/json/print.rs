@@ -1,4 +1,4 @@
-//! Writes JSON text as Redis does.
+//! Prints JSON text as Redis does.
 
 use std::borrow::Borrow;
 use std::io::{self, Cursor};
@@ -8,37 +8,37 @@ use serde_json::ser::{CompactFormatter, Formatter};
 use super::limits::LimitError;
 use super::{Array, Precision, Text, Value};
 
-/// Longer text is measured before it is written, so that text beyond the limit is never allocated.
+/// Longer output is measured in a first pass, so that output above the limit is never allocated.
 const UNMEASURED_MAX_BYTES: usize = 16 << 20;
 
 const INITIAL_BYTES: usize = 256;
 
-/// How JSON text is written. The default has no white space.
+/// Formatting options. The default has no whitespace.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Style<'a> {
-    /// Starts a line, once for each level.
+    /// Written at the start of a line, once per nesting level.
     pub indent: &'a [u8],
-    /// Ends a line.
+    /// Written at the end of a line.
     pub newline: &'a [u8],
-    /// Follows a colon.
+    /// Written after a colon.
     pub space: &'a [u8],
-    /// Writes every float with all its digits, whatever the [`Precision`] of its array.
+    /// Print floats with full `f64` precision, regardless of their array's [`Precision`].
     pub is_exact: bool,
 }
 
 impl Style<'_> {
-    /// The text of a value.
+    /// Prints a value.
     ///
     /// # Errors
-    /// When it is longer than `max_bytes`.
+    /// If the output would exceed `max_bytes`.
     pub fn print(self, value: &Value, max_bytes: usize) -> Result<Vec<u8>, LimitError> {
         self.run(max_bytes, |printer| printer.value(value))
     }
 
-    /// The text of an array of values.
+    /// Prints `values` as a JSON array.
     ///
     /// # Errors
-    /// When it is longer than `max_bytes`.
+    /// If the output would exceed `max_bytes`.
     pub fn print_all(self, values: &[impl Borrow<Value>], max_bytes: usize) -> Result<Vec<u8>, LimitError> {
         self.run(max_bytes, |printer| printer.list(b"[]", values.iter().map(Borrow::borrow), Printer::value))
     }
@@ -60,7 +60,7 @@ type Printed = Result<(), LimitError>;
 struct Printer<'a> {
     style: Style<'a>,
     out: Vec<u8>,
-    /// The length so far. Beyond `kept_bytes`, text is only counted.
+    /// The output length so far. Output beyond `kept_bytes` is counted but not stored.
     len: usize,
     kept_bytes: usize,
     max_bytes: usize,
@@ -185,7 +185,7 @@ fn hex_digit(value: u8) -> u8 {
 #[inline]
 fn find_escape(text: &[u8]) -> Option<usize> {
     let needs_escape = |&byte: &u8| (byte < 0x20) | (byte == b'"') | (byte == b'\\');
-    // Without an early exit, the test of a chunk is vectorized.
+    // Without an early exit, the compiler vectorizes the test of a chunk.
     let is_plain = |chunk: &&[u8; 16]| !chunk.iter().fold(false, |found, byte| found | needs_escape(byte));
     let plain = 16 * text.as_chunks().0.iter().take_while(is_plain).count();
     text[plain..].iter().position(needs_escape).map(|at| plain + at)

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use crate::types::compaction::Compaction;
 
-/// The longest string that fits into a [`Value`](super::Value).
+/// Maximum length of a string that is stored inline in a [`Value`](super::Value).
 const INLINE_BYTES: usize = 14;
 
-/// An `Arc<String>`, as the allocator rounds it.
+/// Allocated size of an `Arc<String>`, excluding the string's buffer.
 const SHARED_OVERHEAD_BYTES: usize = 48;
 
 /// A UTF-8 string that is cloned in constant time.
@@ -24,7 +24,7 @@ enum Repr {
 }
 
 impl Text {
-    /// `None` if the bytes are not UTF-8.
+    /// Returns `None` if the bytes are not UTF-8.
     #[inline]
     pub fn from_utf8(bytes: &[u8]) -> Option<Self> {
         if bytes.len() <= INLINE_BYTES && bytes.is_ascii() {
@@ -40,7 +40,7 @@ impl Text {
         Self(Repr::Inline(bytes.len() as u8, padded))
     }
 
-    /// The bytes. This is cheaper than [`as_str`](Self::as_str), which validates a short string again.
+    /// Cheaper than [`as_str`](Self::as_str), which revalidates an inline string.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
@@ -49,7 +49,6 @@ impl Text {
         }
     }
 
-    /// The string.
     pub fn as_str(&self) -> &str {
         match &self.0 {
             Repr::Inline(..) => str::from_utf8(self.as_bytes()).expect("every constructor checks for UTF-8"),
@@ -57,7 +56,6 @@ impl Text {
         }
     }
 
-    /// Appends a string.
     pub fn push_str(&mut self, suffix: &str) {
         match &mut self.0 {
             Repr::Shared(text) => Arc::make_mut(text).push_str(suffix),
@@ -65,7 +63,7 @@ impl Text {
         }
     }
 
-    /// The memory that a string of `len` bytes allocates.
+    /// Returns the heap memory of a string of `len` bytes.
     pub(super) const fn heap_bytes_for(len: usize) -> usize {
         if len <= INLINE_BYTES { 0 } else { SHARED_OVERHEAD_BYTES + len.next_multiple_of(16) }
     }

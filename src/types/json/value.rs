@@ -8,37 +8,31 @@ use crate::types::compaction::{Compaction, DONE, Step};
 
 pub(super) const VALUE_BYTES: usize = 16;
 
-/// The shared part of an empty array or object, as the allocator rounds it.
+/// Allocated size of the `Arc` of an empty array or object.
 pub(super) const CONTAINER_BYTES: usize = 48;
 
 const _: () = assert!(size_of::<Value>() <= VALUE_BYTES);
 
 /// A JSON value. Clones share containers and long strings, and an edit copies only the shared containers on its path.
 ///
-/// `==` ignores the order of members, and tells an integer from a float of the same value.
+/// `==` ignores the order of members, and distinguishes an integer from a float of the same value.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Value {
-    /// `null`.
     #[default]
     Null,
-    /// `true` or `false`.
     Bool(bool),
-    /// An integer.
     Int(i64),
     /// An integer above `i64::MAX`.
     UInt(u64),
-    /// Any other number. It is finite.
+    /// Any other number. Always finite.
     Float(f64),
-    /// A string.
     String(Text),
-    /// An array.
     Array(Array),
-    /// An object.
     Object(Object),
 }
 
 impl Value {
-    /// The element or member at a position.
+    /// Returns the array element or member value at `position`.
     pub fn child(&self, position: usize) -> Option<Cow<'_, Self>> {
         match self {
             Self::Array(array) => array.get(position),
@@ -47,12 +41,12 @@ impl Value {
         }
     }
 
-    /// The elements or the values of the members, in order.
+    /// Iterates over the array elements or member values in order.
     pub fn children(&self) -> impl Iterator<Item = Cow<'_, Self>> {
         (0..).map_while(|position| self.child(position))
     }
 
-    /// The value that a sequence of positions leads to.
+    /// Follows a sequence of child positions.
     pub fn descendant(&self, positions: &[usize]) -> Option<Cow<'_, Self>> {
         positions.iter().try_fold(Cow::Borrowed(self), |value, &position| match value {
             Cow::Borrowed(value) => value.child(position),
@@ -72,7 +66,7 @@ impl Value {
         }
     }
 
-    /// The name that JSON.TYPE gives.
+    /// Returns the name that JSON.TYPE reports.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null",
@@ -85,12 +79,12 @@ impl Value {
         }
     }
 
-    /// The approximate memory of the value. It depends only on the content, not on sharing, packing or spare capacity.
+    /// Returns the approximate memory use. It depends only on the content, not on sharing, packing or spare capacity.
     pub fn size_bytes(&self) -> usize {
         self.size().bytes
     }
 
-    /// The same if all arrays that can be packed are.
+    /// Returns `size_bytes` as it would be if every packable array were packed.
     pub fn packed_bytes(&self) -> usize {
         self.size_bytes() - self.savable_bytes()
     }
@@ -119,7 +113,7 @@ impl Value {
         }
     }
 
-    /// The most arrays and objects that are nested in each other.
+    /// Returns the nesting depth of arrays and objects, which is 0 for a scalar.
     pub fn depth(&self) -> usize {
         match self {
             Self::Array(array) => 1 + array.unpacked().iter().map(Self::depth).max().unwrap_or(0),
@@ -128,7 +122,7 @@ impl Value {
         }
     }
 
-    /// The nearest float to a number.
+    /// Converts a number to the nearest float. Returns `None` for other types.
     pub fn as_f64(&self) -> Option<f64> {
         match *self {
             Self::Int(number) => Some(number as f64),
@@ -157,12 +151,12 @@ impl From<u64> for Value {
     }
 }
 
-/// The memory of some values.
+/// The memory use of one or more values.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Size {
-    /// What limits count. It depends only on the content.
+    /// The size that limits apply to. It depends only on the content.
     pub(super) bytes: usize,
-    /// The part of it that packed arrays do not use.
+    /// The part of `bytes` that packing saves.
     pub(super) saved_bytes: usize,
 }
 
@@ -188,7 +182,7 @@ impl Sub for Size {
     }
 }
 
-/// Shrinks a vector that is mostly empty, so that real memory follows the computed size. Returns whether it did.
+/// Shrinks a mostly empty vector, so that the real memory use stays close to the computed size. Returns whether it did.
 pub(super) fn release_spare<T>(items: &mut Vec<T>) -> bool {
     let is_sparse = items.capacity() > 3 * items.len() + 4;
     if is_sparse {

@@ -1,10 +1,9 @@
-//! What `strtod` and `strtold` have in common: the grammar, and rounding to a binary format.
+//! The parts that `strtod` and `strtold` share: the grammar, and rounding to a binary format.
 
-/// A number's text, understood but not yet rounded to a format.
+/// A number that has been parsed but not yet rounded to a format.
 pub(in crate::types) enum FloatText<'a> {
     /// `inf` or `infinity`, in any case.
     Infinity {
-        /// Whether a minus sign stands before it.
         negative: bool,
     },
     /// Digits and a power of ten.
@@ -13,22 +12,22 @@ pub(in crate::types) enum FloatText<'a> {
     Hexadecimal(Digits<'a>),
 }
 
-/// The digits of a number; at least one of the two runs is not empty.
+/// The digits of a number. At least one of `integer` and `fraction` is non-empty.
 pub(in crate::types) struct Digits<'a> {
-    /// Whether a minus sign stands before it.
     pub(in crate::types) negative: bool,
     /// Digits before the point.
     pub(in crate::types) integer: &'a [u8],
     /// Digits after the point.
     pub(in crate::types) fraction: &'a [u8],
-    /// Power of ten, or of two if the digits are hexadecimal; of absurd size if so written.
+    /// A power of ten, or of two if the digits are hexadecimal. Its magnitude can be up to `EXPONENT_MAX`.
     pub(in crate::types) exponent: i64,
 }
 
-/// Far beyond any format's exponents, and small enough to add the length of a text to.
+/// Exponents are clamped to this. It is far beyond any format's range, and adding a text's length to it cannot
+/// overflow.
 const EXPONENT_MAX: i64 = 1 << 56;
 
-/// Understands the whole of `text`, or nothing. NaN is not among the numbers.
+/// Parses all of `text`. Returns `None` if it is invalid or NaN.
 pub(in crate::types) fn scan_float(text: &[u8]) -> Option<FloatText<'_>> {
     let (negative, unsigned) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -77,13 +76,12 @@ fn scan_exponent(digits: &[u8]) -> Option<i64> {
 }
 
 impl Digits<'_> {
-    /// Whether all digits are zero.
     pub(in crate::types) fn is_zero(&self) -> bool {
         self.integer.iter().chain(self.fraction).all(|digit| *digit == b'0')
     }
 
-    /// Hexadecimal digits as `significand * 2^exponent`, and whether anything nonzero was left out
-    /// below the significand.
+    /// Converts hexadecimal digits to `significand * 2^exponent`. Also returns the sticky bit: whether non-zero digits
+    /// below the significand were dropped.
     pub(in crate::types) fn hexadecimal_parts(&self) -> (u128, i64, bool) {
         let mut significand = 0u128;
         let mut exponent = self.exponent;
@@ -104,25 +102,24 @@ impl Digits<'_> {
     }
 }
 
-/// A number in a binary format.
+/// A number rounded to a binary format.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::types) enum Rounded {
-    /// `mantissa * 2^exponent`, the mantissa of full precision unless the exponent is the least.
+    /// `mantissa * 2^exponent`. The mantissa is normalized unless the exponent is the minimum.
     Finite {
-        /// At most as many bits as the precision.
+        /// Has at most `precision` bits.
         mantissa: u64,
-        /// Of the mantissa's lowest bit.
+        /// The exponent of the mantissa's lowest bit.
         exponent: i32,
     },
-    /// Beyond the largest number of the format.
+    /// Larger than the format's largest number.
     Overflow,
 }
 
-/// Rounds `significand * 2^exponent` (and a little more, if `sticky`) to the nearest number with
-/// `precision` bits whose lowest has an exponent from `exponent_min` to `exponent_max`; a tie goes to
-/// the even one.
+/// Rounds `significand * 2^exponent` to `precision` bits, to nearest, ties to even. `sticky` means that the exact value
+/// is slightly larger. `exponent_min` and `exponent_max` bound the exponent of the result's lowest bit.
 ///
-/// If `sticky`, the significand must have more bits than the precision and one, or be zero.
+/// If `sticky` is set, the significand must be zero or have more than `precision + 1` bits.
 pub(in crate::types) fn round_binary(
     significand: u128,
     exponent: i64,
@@ -136,7 +133,7 @@ pub(in crate::types) fn round_binary(
         return zero;
     }
     let bits = 128 - significand.leading_zeros();
-    // Where the lowest kept bit lies: at the precision's end, but not below the format's least.
+    // The exponent of the lowest kept bit: keep `precision` bits, or fewer for a subnormal number.
     let lowest = (exponent + i64::from(bits) - i64::from(precision)).max(i64::from(exponent_min));
     let dropped = lowest - exponent;
     let mut mantissa = match dropped {
@@ -157,7 +154,7 @@ pub(in crate::types) fn round_binary(
     }
     let mut lowest = lowest;
     if mantissa >> precision != 0 {
-        // Rounding up carried into a new bit, so the bit that goes is zero.
+        // Rounding up carried into a new bit, so the bit that is shifted out is zero.
         mantissa >>= 1;
         lowest += 1;
     }

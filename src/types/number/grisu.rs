@@ -1,8 +1,9 @@
-//! The decimal digits of a double by Grisu2 (Loitsch: "Printing floating-point numbers quickly and accurately with integers", 2010).
+//! Converts a double to decimal digits with Grisu2 (Loitsch: "Printing floating-point numbers quickly and accurately
+//! with integers", 2010).
 //!
-//! The digits always read back as the same double. For about one double in a thousand they are not the shortest or the closest
-//! that do, so the standard library's digits would differ from those of Redis, which uses this algorithm. Which doubles these
-//! are depends on the cached power that is chosen.
+//! The digits always parse back to the same double, but for about one double in a thousand they are not the shortest or
+//! closest such digits. Redis uses this algorithm, so the standard library's output would differ from Redis's there.
+//! Which doubles are affected depends on the choice of the cached power.
 
 use std::f64::consts::LOG10_2;
 
@@ -10,7 +11,8 @@ use std::f64::consts::LOG10_2;
 const FIRST_POWER: i32 = -348;
 const POWER_STEP: i32 = 8;
 const POWER_COUNT: usize = 87;
-/// The binary exponents of a scaled value. Its integral part then fits 32 bits, and ten times its fraction fits 64.
+/// The range of binary exponents of a scaled value. Its integer part then fits 32 bits, and ten times its fraction fits
+/// 64.
 const SCALED_EXPONENT_MIN: i32 = -60;
 const SCALED_EXPONENT_MAX: i32 = -32;
 
@@ -37,7 +39,8 @@ static POWERS: [Binary; POWER_COUNT] = {
     powers
 };
 
-/// A power of ten, rounded to 64 bits. The steps keep 120 bits or more, so their errors do not reach those.
+/// Computes a power of ten, rounded to 64 bits. Intermediate results keep at least 120 bits, so their errors do not
+/// affect the result.
 const fn power_of_ten(power: i32) -> Binary {
     const SPARE_BITS: u32 = 4;
     let (mut wide, mut exponent) = (1u128 << 123, -123);
@@ -52,7 +55,7 @@ const fn power_of_ten(power: i32) -> Binary {
     Binary { significand: ((wide + (1 << 59)) >> 60) as u64, exponent: exponent + 60 }
 }
 
-/// A power of ten that scales a value with this binary exponent, and its decimal exponent.
+/// Returns the cached power of ten that scales a value with this binary exponent into range, and its decimal exponent.
 fn scale_for(exponent: i32) -> (Binary, i32) {
     let estimate = (f64::from(-exponent - 87) * LOG10_2) as i32;
     let mut index = (estimate - FIRST_POWER) / POWER_STEP;
@@ -66,7 +69,7 @@ fn scale_for(exponent: i32) -> (Binary, i32) {
     }
 }
 
-/// The digits of the magnitude of a finite double that is not zero.
+/// Converts the magnitude of a finite, non-zero double.
 pub(super) fn decimal_of(value: f64) -> Decimal {
     const HIDDEN_BIT: u64 = 1 << 52;
     let fraction = value.to_bits() & (HIDDEN_BIT - 1);
@@ -74,7 +77,7 @@ pub(super) fn decimal_of(value: f64) -> Decimal {
         0 => (fraction, -1074),
         biased => (fraction | HIDDEN_BIT, biased - 1075),
     };
-    // In quarters of the last bit. Below a power of two, doubles are twice as dense.
+    // Work in quarter ULPs, since doubles just below a power of two are twice as dense.
     let middle = significand << 2;
     let (low, high) = (middle - if significand == HIDDEN_BIT { 1 } else { 2 }, middle + 2);
     let shift = high.leading_zeros();
@@ -82,15 +85,15 @@ pub(super) fn decimal_of(value: f64) -> Decimal {
     let (scale, power) = scale_for(exponent);
     let scaled =
         |quarters: u64| ((u128::from(quarters << shift) * u128::from(scale.significand) + (1 << 63)) >> 64) as u64;
-    // The interval is narrowed by the error of the products.
+    // Narrow the interval by the rounding error of the products.
     let (low, middle, high) = (scaled(low) + 1, scaled(middle), scaled(high) - 1);
     let mut decimal = shortest_below(high, high - low, high - middle, (exponent + scale.exponent + 64).unsigned_abs());
     decimal.exponent -= power;
     decimal
 }
 
-/// The number with the fewest digits that is at most `width` below `high`; of several, the one closest to `distance` below it.
-/// All three have `fraction_bits` bits after the binary point.
+/// Returns the number with the fewest digits in `high - width..=high`. If there are several, picks the one closest to
+/// `high - distance`. These three arguments are fixed-point numbers with `fraction_bits` fractional bits.
 fn shortest_below(high: u64, mut width: u64, mut distance: u64, fraction_bits: u32) -> Decimal {
     let one = 1u64 << fraction_bits;
     let (mut significand, mut rest) = (high >> fraction_bits, high & (one - 1));

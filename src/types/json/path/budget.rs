@@ -1,16 +1,16 @@
-//! The work and memory that the paths of one command may use.
+//! Limits the work and memory that the paths of one command may use.
 //!
-//! Charges depend only on the path and the document, so every replica refuses the same commands. For the same reason,
-//! changing a charge changes the meaning of existing log entries.
+//! Charges depend only on the path and the document, so every replica rejects the same commands. Changing a charge
+//! therefore changes the outcome of existing log entries.
 
 use super::pattern::Patterns;
 use super::{MEMORY_MAX_BYTES, PathError, STEPS_MAX};
 use crate::level::Level;
 
-/// Bytes that one step compares, hashes or copies.
+/// Number of bytes that one step compares, hashes or copies.
 const BYTES_PER_STEP: usize = 16;
 
-/// What is left of a command's limits. All paths and keys of a command share one budget.
+/// The remaining steps and memory of a command. All its paths and keys share one budget.
 #[derive(Debug)]
 pub struct Budget {
     steps: usize,
@@ -19,7 +19,7 @@ pub struct Budget {
     pub(super) level: Level,
 }
 
-/// A limit that evaluation ran into. Unlike [`PathError`], it is returned in a register.
+/// The limit that evaluation exceeded. Unlike [`PathError`], it is small enough to be returned in a register.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Exceeded {
     Steps,
@@ -48,17 +48,17 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// The budget of one command. Allocates nothing.
+    /// Creates a full budget, without allocating.
     pub fn new() -> Self {
         Self::with_steps(STEPS_MAX)
     }
 
-    /// The same with the charges of a feature level, which a command's handler must use.
+    /// Creates a full budget with the charges of a feature level. Command handlers must use this constructor.
     pub fn at(level: Level) -> Self {
         Self { level, ..Self::new() }
     }
 
-    /// A budget with another step limit, for tests and fuzzing.
+    /// Creates a budget with a custom step limit, for tests and fuzzing.
     pub fn with_steps(steps: usize) -> Self {
         Self { steps, memory_bytes: MEMORY_MAX_BYTES, patterns: Patterns::default(), level: Level::OF_BUILD }
     }
@@ -73,13 +73,14 @@ impl Budget {
         self.charge(1 + text.len() / BYTES_PER_STEP)
     }
 
-    /// Charges for allocating and filling memory. Sizes are constants, because `size_of` varies between platforms.
+    /// Charges for allocating and filling memory. Callers pass constant sizes, because `size_of` varies between
+    /// platforms.
     pub(super) fn allocate(&mut self, bytes: usize) -> Limited<()> {
         self.memory_bytes = self.memory_bytes.checked_sub(bytes).ok_or(Exceeded::Memory)?;
         self.charge(bytes / BYTES_PER_STEP)
     }
 
-    /// Runs a test that keeps nothing that it allocates, and refunds its memory.
+    /// Runs `test` and then refunds the memory that it was charged. It must not retain any allocation.
     pub(super) fn with_temporary_memory(&mut self, test: impl FnOnce(&mut Self) -> Limited<bool>) -> Limited<bool> {
         let memory_bytes = self.memory_bytes;
         let result = test(self);

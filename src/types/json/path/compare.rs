@@ -10,7 +10,7 @@ use super::syntax::{Comparison, SetRelation};
 use super::{Value, numbers, walk};
 use crate::types::json::Array;
 
-/// Whether any value on the left and any value on the right satisfy the operator. The caller resolves `!=` and `nin`,
+/// Returns whether any pair of a left and a right value satisfies the operator. The caller handles `!=` and `nin`,
 /// which negate the whole result.
 pub(super) fn compare(
     mut left: Operand<'_>,
@@ -65,7 +65,8 @@ fn contains(array: &Array, wanted: &Value, budget: &mut Budget) -> Limited<bool>
     any(array.iter(), |element| equal(&element, wanted, numbers::equal, budget))
 }
 
-/// Deep equality. It has no shortcut for shared containers: sharing differs between replicas, and the cost must not.
+/// Tests deep equality. There is no shortcut for shared containers, because sharing differs between replicas and the
+/// cost must not.
 fn equal(left: &Value, right: &Value, same_number: fn(&Value, &Value) -> bool, budget: &mut Budget) -> Limited<bool> {
     budget.charge(1)?;
     Ok(match (left, right) {
@@ -85,7 +86,7 @@ fn equal(left: &Value, right: &Value, same_number: fn(&Value, &Value) -> bool, b
     })
 }
 
-/// The order of two scalars of the same type.
+/// Compares two scalars of the same type. Returns `None` for any other pair.
 fn order(left: &Value, right: &Value, budget: &mut Budget) -> Limited<Option<Ordering>> {
     Ok(match (left, right) {
         (Value::Null, Value::Null) => Some(Ordering::Equal),

@@ -9,13 +9,13 @@ use super::operand::{Operand, Shape};
 use super::syntax::{Arithmetic, Comparison, Expression, Function, Origin, Segment};
 use super::{Value, functions, numbers, walk};
 
-/// Bounds the stack. A filter that uses `$` walks the document again from inside a walk, so their depths add up.
+/// Limits stack depth. A filter that uses `$` starts a new traversal inside the current one, so their depths add up.
 const RECURSION_MAX: usize = 512;
 
-/// Steps for a function call, besides its arguments and its own work.
+/// Fixed cost of a function call, excluding its arguments and its own work.
 const CALL_STEPS: usize = 3;
 
-/// What `$` and `@` stand for.
+/// The values of `$` and `@`.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'v> {
     root: &'v Value,
@@ -50,7 +50,7 @@ impl<'v> Scope<'v> {
         }
     }
 
-    /// Whether a condition holds. A path holds if it matches, whatever the value.
+    /// Evaluates a condition. A path is true if it has a match, regardless of the matched value.
     pub(super) fn test(self, condition: &'v Expression<'_>, budget: &mut Budget) -> Limited<bool> {
         let scope = self.deeper()?;
         budget.charge(1)?;
@@ -113,7 +113,7 @@ impl<'v> Scope<'v> {
         }
         let [left_is_path, right_is_path] = [left, right].map(|side| matches!(side, Expression::Query(..)));
         let (left, right) = (self.evaluate(left, budget)?, self.evaluate(right, budget)?);
-        // A path without matches is unequal to everything, but a failed computation satisfies no operator.
+        // A path without matches is unequal to everything, but a failed computation makes every comparison false.
         if (!left_is_path && left.is_nothing()) || (!right_is_path && right.is_nothing()) {
             return Ok(false);
         }

@@ -1,4 +1,5 @@
-//! Parses filters and projections by recursive descent, loosest operator first.
+//! A recursive-descent parser for filters and projections. The rules are listed from the lowest precedence to the
+//! highest.
 
 use super::scanner::{Parsed, Scanner};
 use super::syntax::{Arithmetic, COMPARISONS, Expression, Function, Origin, Segments, Unary};
@@ -101,7 +102,7 @@ fn primary<'p>(scanner: &mut Scanner<'p>) -> Parsed<Expression<'p>> {
     }
 }
 
-/// The name of a function and the opening parenthesis.
+/// Consumes a function name and its opening parenthesis, if present.
 fn function(scanner: &mut Scanner<'_>) -> Option<Function> {
     let mut ahead = *scanner;
     let function = Function::named(ahead.take_while(|byte| byte.is_ascii_lowercase())).filter(|_| ahead.accept("("))?;
@@ -109,7 +110,7 @@ fn function(scanner: &mut Scanner<'_>) -> Option<Function> {
     Some(function)
 }
 
-/// Comma-separated items and the closing token.
+/// Parses comma-separated items and the closing token.
 fn list<'p, T>(
     scanner: &mut Scanner<'p>,
     close: &'static str,

@@ -1,4 +1,4 @@
-//! The functions of filters and projections. Arguments of the wrong type or number give no value.
+//! The functions of filters and projections. A call with the wrong type or number of arguments yields no value.
 
 use std::borrow::Cow;
 
@@ -93,7 +93,7 @@ fn concat<'v>(first: &Operand<'v>, rest: &[Operand<'v>], budget: &mut Budget) ->
     let mut joined = String::new();
     for part in std::iter::once(first).chain(rest) {
         let Some(Value::String(text)) = part.only() else { return Ok(None) };
-        // The buffer grows by doubling.
+        // Charge twice the size, since the buffer grows by doubling.
         budget.allocate(2 * (VALUE_BYTES + text.len()))?;
         joined.push_str(text);
     }

@@ -1,4 +1,4 @@
-//! Arithmetic. It uses only operations that IEEE 754 defines exactly, so all platforms agree.
+//! Arithmetic in paths. It uses only operations that IEEE 754 defines exactly, so all platforms agree.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -7,14 +7,14 @@ use super::Value;
 use super::syntax::{Aggregate, Arithmetic, Unary};
 use crate::types::json::Array;
 
-/// A floating-point remainder may loop over the difference of the exponents.
+/// A floating-point remainder can take time proportional to the difference of the exponents.
 const FLOAT_REMAINDER_STEPS: usize = 200;
 
 pub(super) fn float(number: f64) -> Option<Value> {
     number.is_finite().then_some(Value::Float(number))
 }
 
-/// Rounds toward zero, and saturates.
+/// Converts a number to `i64`, rounding toward zero and saturating.
 pub(super) fn truncate(value: &Value) -> Option<i64> {
     value.as_f64().map(|number| number as i64)
 }
@@ -45,7 +45,7 @@ pub(super) fn binary_steps(left: &Value, operator: Arithmetic, right: &Value) ->
     if operator == Arithmetic::Remainder && !integers { FLOAT_REMAINDER_STEPS } else { 2 }
 }
 
-/// Integers give an integer, unless they are divided or the result overflows.
+/// Applies an operator. Two integers give an integer, except on division or overflow.
 pub(super) fn binary(left: &Value, operator: Arithmetic, right: &Value) -> Option<Value> {
     if let (&Value::Int(left), &Value::Int(right)) = (left, right) {
         let exact = match operator {
@@ -83,7 +83,7 @@ pub(super) fn unary(function: Unary, value: &Value) -> Option<Value> {
     }
 }
 
-/// `None` unless there are elements and all are numbers.
+/// Returns `None` if the array is empty or has a non-numeric element.
 pub(super) fn aggregate(function: Aggregate, elements: &Array) -> Option<Value> {
     let first = elements.get(0)?;
     let extreme = |wanted| {

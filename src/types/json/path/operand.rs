@@ -1,4 +1,4 @@
-//! The result of an expression: any number of values. No value is what Redis calls Nothing.
+//! The result of an expression: zero or more values. Redis calls the absence of a value Nothing.
 
 use std::borrow::Cow;
 
@@ -14,18 +14,19 @@ const CLONE_STEPS: usize = 6;
 pub(super) struct Operand<'v> {
     pub values: Matches<'v>,
     pub shape: Shape,
-    /// Its values are neither matches nor literals.
+    /// Whether the values were computed, rather than matched or given as literals.
     pub is_computed: bool,
 }
 
-/// Whether the values of an operand can stand for the elements of an array.
+/// Determines when an operation that expects a collection treats the operand's values as the elements of an array.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shape {
-    /// At most one value: never.
+    /// At most one value. Never treated as an array's elements.
     Single,
-    /// Matches of a wildcard, union, slice or filter: if the operation does not apply to the matches themselves.
+    /// The matches of a wildcard, union, slice or filter. Treated as an array if the operation does not apply to the
+    /// matches themselves.
     Matches,
-    /// The result of `keys()` or `append()`: always.
+    /// The result of `keys()` or `append()`. Always treated as an array.
     List,
 }
 
@@ -60,7 +61,7 @@ impl<'v> Operand<'v> {
         self.values.is_empty() && self.shape != Shape::List
     }
 
-    /// The value, if there is exactly one.
+    /// Returns the value if there is exactly one.
     pub(super) fn only(&self) -> Option<&Value> {
         match self.values.as_slice() {
             [value] => Some(value),
@@ -68,7 +69,8 @@ impl<'v> Operand<'v> {
         }
     }
 
-    /// Prepares the operand of an operator that expects a collection. Any match may satisfy the operator.
+    /// Prepares the operand of an operator that expects a collection. Matches stay separate if `applies` holds for any
+    /// of them.
     pub(super) fn for_operator(self, applies: fn(&Value) -> bool, budget: &mut Budget) -> Limited<Self> {
         let keep_matches = self.values.iter().any(|value| applies(value));
         self.gather(keep_matches, budget)
@@ -98,7 +100,7 @@ pub(super) fn has_length(value: &Value) -> bool {
     matches!(value, Value::String(_) | Value::Array(_) | Value::Object(_))
 }
 
-/// The number of characters, elements or members.
+/// Returns the number of characters, elements or members.
 pub(super) fn length(value: &Value, budget: &mut Budget) -> Limited<Option<i64>> {
     Ok(match value {
         Value::String(text) => {

@@ -1,9 +1,9 @@
-//! Regular expressions, compiled once per command and charged for before they run.
+//! Regular expressions in paths. Each is compiled once per command, and charged to the budget before it runs.
 //!
-//! The `regex` crate cannot be interrupted, and its size limit does not cover the expansion of character classes. The
-//! worst case of both compiling and matching is therefore estimated from the syntax tree of the pattern.
+//! The `regex` crate cannot be interrupted, and its size limit does not cover the expansion of character classes. So
+//! the worst-case cost of compiling and matching is estimated from the pattern's syntax tree.
 //!
-//! The compiled size and the Unicode tables are those of the crate. An upgrade that changes them can change a result,
+//! The compiled size and the Unicode tables come from the crate. An upgrade that changes them can change a result,
 //! which matters while replicas run different versions.
 
 use std::collections::BTreeMap;
@@ -16,19 +16,19 @@ use super::PATTERN_MAX_BYTES;
 use super::budget::{Budget, Exceeded, Limited};
 use crate::level::Level;
 
-/// The compiler recurses over groups and repetitions.
+/// Limits nesting, because the regex compiler recurses over groups and repetitions.
 const PATTERN_NESTING_MAX: u32 = 32;
-/// Limits on the compiled size, tried in turn so that a small pattern is charged little. A byte costs one step, which
-/// also bounds the memory of a command's patterns.
+/// Limits on the compiled size, tried in order so that a small pattern is charged little. Each byte costs one step,
+/// which also bounds the memory of a command's patterns.
 const SIZE_LIMITS_BYTES: [usize; 5] = [4 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20];
 const STEPS_PER_SOURCE_BYTE: usize = 100;
 /// Steps for building a class such as `\w` or `\p{Greek}` from the Unicode tables.
 const UNICODE_CLASS_STEPS: usize = 50_000;
-/// Steps for finding a compiled pattern and starting a search.
+/// Steps for looking up a compiled pattern and starting a search.
 const SEARCH_STEPS: usize = 10;
-/// A pattern with more steps per byte is translated again for a closer estimate.
+/// If the first estimate exceeds this many steps per byte, `active_states` computes a tighter one.
 const CHEAP_STEPS_PER_BYTE_MAX: usize = 32;
-/// Texts are classed by the bits in their length. The last class has all longer ones.
+/// Texts are grouped by the bit length of their size. The last class includes all longer texts.
 const LENGTH_CLASSES: usize = 12;
 const CODE_POINTS: usize = char::MAX as usize + 1;
 
@@ -38,7 +38,7 @@ pub(super) enum Anchoring {
     Whole,
 }
 
-/// The patterns of a command, by anchoring and source. `None` is an invalid pattern.
+/// A command's compiled patterns, by anchoring and source. `None` marks an invalid pattern.
 #[derive(Debug, Default)]
 pub(super) struct Patterns([BTreeMap<Box<str>, Option<Pattern>>; 2]);
 
@@ -48,7 +48,7 @@ struct Pattern {
     steps_per_byte: [usize; LENGTH_CLASSES],
 }
 
-/// Whether `text` matches. An invalid pattern matches nothing.
+/// Returns whether `text` matches. An invalid pattern matches nothing.
 pub(super) fn is_match(source: &str, anchoring: Anchoring, text: &str, budget: &mut Budget) -> Limited<bool> {
     if source.len() > PATTERN_MAX_BYTES {
         return Err(Exceeded::Pattern);
@@ -100,7 +100,8 @@ fn compile(source: &str, anchoring: Anchoring, budget: &mut Budget) -> Limited<O
     Err(Exceeded::Pattern)
 }
 
-/// Like [`Cost::states`], without the copies of a repetition that the text's length or the expression `before` rules out.
+/// Like [`Cost::states`], but omits the copies of a repetition that cannot be active, given the text's length and the
+/// preceding expression `before`.
 fn active_states(tree: &Hir, before: Option<&Hir>, text_bytes: usize) -> usize {
     let states = |tree, before| active_states(tree, before, text_bytes);
     match tree.kind() {
@@ -127,7 +128,8 @@ fn active_states(tree: &Hir, before: Option<&Hir>, text_bytes: usize) -> usize {
     }
 }
 
-/// Whether `before` cannot end within a run of the class `body`, so that such runs never overlap.
+/// Returns whether `before` cannot end inside a run of the class `body`, so that partial matches of the run never
+/// overlap.
 fn delimits(before: &Hir, body: &Hir) -> bool {
     let HirKind::Class(Class::Unicode(class)) = body.kind() else { return false };
     let has = |character| class.iter().any(|range| (range.start()..=range.end()).contains(&character));
@@ -138,7 +140,8 @@ fn delimits(before: &Hir, body: &Hir) -> bool {
     }
 }
 
-/// A search allocates a slot for every capture in every state, outside the size limit. Nothing here reads captures.
+/// Makes all groups non-capturing. Captures are never read, and a search would allocate a slot for each one in every
+/// state, which the size limit does not cover.
 fn remove_captures(tree: &mut Ast) {
     match tree {
         Ast::Group(group) => {
@@ -154,7 +157,7 @@ fn remove_captures(tree: &mut Ast) {
     }
 }
 
-/// The character in lower case, if the tree is one ASCII character.
+/// Returns the lowercase character if the tree is a single ASCII literal.
 fn ascii_literal(tree: &Ast) -> Option<char> {
     match tree {
         Ast::Literal(literal) if literal.c.is_ascii() => Some(literal.c.to_ascii_lowercase()),
@@ -169,7 +172,8 @@ struct Cost {
 }
 
 impl Cost {
-    /// The states that can be active simultaneously, weighted by their cost. Adds the classes to `compile_steps`.
+    /// Estimates the states that can be active at once, weighted by their cost. Adds the cost of building classes to
+    /// `compile_steps`.
     fn states(&mut self, tree: &Ast) -> usize {
         match tree {
             Ast::Empty(_) | Ast::Literal(_) | Ast::Dot(_) => 1,
@@ -230,7 +234,7 @@ impl Cost {
         self.ignores_case |= flags.and_then(|flags| flags.flag_state(Flag::CaseInsensitive)) == Some(true);
     }
 
-    /// Returns an upper bound on the code points in the class, as does [`Self::class_item`].
+    /// Returns an upper bound on the number of code points in the class, as does [`Self::class_item`].
     fn class(&mut self, set: &ClassSet) -> usize {
         let code_points = match set {
             ClassSet::Item(item) => self.class_item(item),
@@ -261,7 +265,7 @@ impl Cost {
         CODE_POINTS
     }
 
-    /// Case folding visits every code point of a class.
+    /// Charges for case folding, which visits every code point of a class. Returns `code_points`.
     fn fold_case(&mut self, code_points: usize) -> usize {
         if self.ignores_case {
             self.compile_steps = self.compile_steps.saturating_add(code_points + code_points.min(4096) * 10);

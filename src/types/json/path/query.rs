@@ -1,4 +1,4 @@
-//! A parsed path, and the choice between JSONPath, the legacy syntax and a projection.
+//! A parsed path, which is JSONPath, the legacy syntax or a projection.
 
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -12,7 +12,6 @@ use super::{Budget, Location, Matches, PATH_MAX_BYTES, PathError, Value, express
 const LOCATION_BYTES: usize = 64;
 const POSITION_BYTES: usize = 8;
 
-/// A parsed path.
 #[derive(Clone, Debug)]
 pub struct Path<'p> {
     text: &'p str,
@@ -27,7 +26,7 @@ enum Body<'p> {
 }
 
 impl<'p> Path<'p> {
-    /// Parses a path of either syntax.
+    /// Parses a path in either syntax.
     pub fn parse(text: &'p [u8]) -> Result<Self, PathError> {
         if text.len() > PATH_MAX_BYTES {
             return Err(PathError::TooLong);
@@ -45,32 +44,33 @@ impl<'p> Path<'p> {
         }
     }
 
-    /// Whether the path has the legacy syntax, for which commands reply with one result.
+    /// Returns whether the path uses the legacy syntax, for which commands reply with a single result.
     pub fn is_legacy(&self) -> bool {
         self.legacy
     }
 
-    /// Whether the path names the whole document.
+    /// Returns whether the path selects the whole document.
     pub fn is_root(&self) -> bool {
         self.segments().is_some_and(<[_]>::is_empty)
     }
 
-    /// Whether the path consists of single names and indexes, and so has at most one match.
+    /// Returns whether the path consists only of single names and indexes, and so has at most one match.
     pub fn is_static(&self) -> bool {
         self.segments().is_some_and(walk::is_static)
     }
 
-    /// The path as the client wrote it.
+    /// Returns the path as the client wrote it.
     pub fn text(&self) -> &'p str {
         self.text
     }
 
-    /// The path in JSONPath syntax, as error replies quote it.
+    /// Returns the path in JSONPath syntax, as error replies quote it.
     pub fn normalized(&self) -> Cow<'p, str> {
         normalize(self.text, self.legacy)
     }
 
-    /// The parent's path and the name, if the path ends in `.name` or `["name"]`. The parent keeps the whole text.
+    /// Splits a path that ends in `.name` or `["name"]` into its parent and the name. The parent's `text` is still that
+    /// of the whole path.
     pub fn split_last_name(&self) -> Option<(Self, &str)> {
         match self.segments()? {
             [.., Segment::Descendants, _] => None,
@@ -79,7 +79,7 @@ impl<'p> Path<'p> {
         }
     }
 
-    /// The values that the path selects or computes.
+    /// Returns the values that the path selects or computes.
     pub fn select<'v>(&self, root: &'v Value, budget: &mut Budget) -> Result<Matches<'v>, PathError> {
         Ok(match &self.body {
             Body::Segments(segments) => Scope::new(root).query(Origin::Root, segments, budget)?.values,
@@ -90,7 +90,7 @@ impl<'p> Path<'p> {
         })
     }
 
-    /// The locations of the matches, in the order of [`Self::select`]. One may repeat, or lie inside another.
+    /// Returns the locations of the matches, in the order of [`Self::select`]. They may repeat or be nested.
     pub fn locate(&self, root: &Value, budget: &mut Budget) -> Result<Vec<Location>, PathError> {
         let segments = self.segments().ok_or(PathError::Projection)?;
         let mut locations = Vec::new();
@@ -110,7 +110,7 @@ impl<'p> Path<'p> {
     }
 }
 
-/// Parses `text` as its normalized form, without building that.
+/// Parses a path that is not a projection, as if it were normalized, but without building the normalized text.
 fn parse_plain<'p>(text: &'p str, legacy: bool, segments: &mut Segments<'p>) -> Parsed<()> {
     let mut scanner = Scanner::new(text);
     if !legacy {

@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 use super::NESTING_MAX;
 
-/// Why parsing stopped.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Failure {
     Expected { offset: usize, what: &'static str },
@@ -41,7 +40,7 @@ impl<'p> Scanner<'p> {
         parsed
     }
 
-    /// The first byte of the next token.
+    /// Skips spaces and returns the first byte of the next token.
     #[inline]
     pub(super) fn peek(&mut self) -> Option<u8> {
         while let Some(rest) = self.rest.strip_prefix(' ') {
@@ -50,7 +49,7 @@ impl<'p> Scanner<'p> {
         self.rest.bytes().next()
     }
 
-    /// Whether `token` follows without a space before it.
+    /// Returns whether `token` follows immediately, without a space.
     #[inline]
     pub(super) fn touches(&self, token: &str) -> bool {
         self.rest.starts_with(token)
@@ -75,7 +74,7 @@ impl<'p> Scanner<'p> {
         if self.peek().is_none() { Ok(()) } else { Err(self.expected("the end of the path")) }
     }
 
-    /// `wanted` must give the same answer for all bytes outside ASCII.
+    /// `wanted` must return the same result for all non-ASCII bytes, so that no character is split.
     pub(super) fn take_while(&mut self, mut wanted: impl FnMut(u8) -> bool) -> &'p str {
         let length = self.rest.bytes().take_while(|&byte| wanted(byte)).count();
         let (taken, rest) = self.rest.split_at_checked(length).unwrap_or(("", self.rest));
@@ -83,14 +82,14 @@ impl<'p> Scanner<'p> {
         taken
     }
 
-    /// A member name without quotes.
+    /// Reads an unquoted member name.
     #[inline]
     pub(super) fn name(&mut self) -> Option<&'p str> {
         self.peek();
         Some(self.take_while(is_name_byte)).filter(|name| !name.is_empty())
     }
 
-    /// An integer without leading zeros, saturated to 64 bits.
+    /// Reads an integer without leading zeros, saturating at the `i64` limits.
     pub(super) fn integer(&mut self) -> Option<i64> {
         let mut ahead = *self;
         let sign = if ahead.accept("-") { -1 } else { 1 };
@@ -106,7 +105,7 @@ impl<'p> Scanner<'p> {
         )
     }
 
-    /// A string in single or double quotes. Only its own quote and the backslash can be escaped.
+    /// Reads a string in single or double quotes. Only its own quote character and the backslash can be escaped.
     pub(super) fn string(&mut self) -> Parsed<Cow<'p, str>> {
         let quote = self.accept_one_of(&[("\"", "\""), ("'", "'")]).ok_or(self.expected("a string"))?;
         let is_plain = |byte| byte != b'\\' && quote.as_bytes() != [byte];

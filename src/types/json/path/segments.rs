@@ -6,7 +6,7 @@ use super::expressions;
 use super::scanner::{Parsed, Scanner};
 use super::syntax::{COMPARISONS, Segment, Segments, Slice};
 
-/// Appends segments up to the first token that starts none, or up to a method call.
+/// Parses segments until the next token does not start one, or starts a method call.
 pub(super) fn parse<'p>(scanner: &mut Scanner<'p>, segments: &mut Segments<'p>) -> Parsed<()> {
     loop {
         let (before, count) = (*scanner, segments.len());
@@ -25,7 +25,7 @@ pub(super) fn parse<'p>(scanner: &mut Scanner<'p>, segments: &mut Segments<'p>) 
     }
 }
 
-/// Appends what follows a dot. A legacy path may start here.
+/// Parses the segment after a dot. A legacy path may start with such a segment.
 pub(super) fn after_dot<'p>(scanner: &mut Scanner<'p>, segments: &mut Segments<'p>) -> Parsed<()> {
     if scanner.touches(".") && scanner.accept(".") {
         segments.push(Segment::Descendants);
@@ -42,7 +42,8 @@ pub(super) fn after_dot<'p>(scanner: &mut Scanner<'p>, segments: &mut Segments<'
     Ok(())
 }
 
-/// The name or wildcard that may follow `@` or `$` in an expression without a dot, unless it reads as an operator.
+/// Parses a name or wildcard that follows `@` or `$` without a dot. Returns `None` if there is none, or if the token is
+/// an operator.
 pub(super) fn undotted<'p>(scanner: &mut Scanner<'p>) -> Option<Segment<'p>> {
     let mut ahead = *scanner;
     let token = if ahead.accept("*") { "*" } else { ahead.name()? };

@@ -20,7 +20,7 @@ pub(super) enum Segment<'p> {
     Indexes(Box<[i64]>),
     Slice(Box<Slice>),
     Wildcard,
-    /// The node and everything below it, parents first.
+    /// The node and all its descendants, in pre-order.
     Descendants,
     Filter(Box<Expression<'p>>),
 }
@@ -78,7 +78,7 @@ pub(super) enum SetRelation {
     Disjoint,
 }
 
-/// An operator comes before those that are a prefix of it.
+/// The comparison operators. Each must precede any operator that is a prefix of it.
 pub(super) const COMPARISONS: &[(&str, Comparison)] = &[
     ("==", Comparison::Equal),
     ("!=", Comparison::NotEqual),

@@ -8,7 +8,7 @@ use super::evaluate::Scope;
 use super::syntax::Segment;
 use super::{Location, Object, Value};
 
-/// Receives each match and its location, and says whether to look for more.
+/// Called with each match and its location. Returns whether to continue.
 pub(super) type Visitor<'w, 'v> = dyn FnMut(Cow<'v, Value>, &Location, &mut Budget) -> Limited<ControlFlow<()>> + 'w;
 
 /// Visits the nodes that `segments` select from `start`, in Redis's order.
@@ -22,7 +22,7 @@ pub(super) fn walk<'v>(
     Walk { budget, visitor, location: Location::new() }.apply(segments, scope.at(start))
 }
 
-/// Follows a path of names and indexes to its only match.
+/// Follows a path of single names and indexes to its only match.
 pub(super) fn follow<'v>(
     segments: &[Segment<'_>],
     start: &'v Value,
@@ -48,7 +48,7 @@ pub(super) fn is_static(segments: &[Segment<'_>]) -> bool {
 }
 
 pub(super) fn member_position(object: &Object, name: &str, budget: &mut Budget) -> Limited<Option<usize>> {
-    // A small object is scanned, and the index of a large one misses the cache.
+    // A small object is scanned linearly, and a lookup in the index of a very large one misses the cache.
     budget.charge(match object.len() {
         members @ ..=32 => 1 + members * (1 + name.len() / 64) / 4,
         33..=4096 => 3,
@@ -58,7 +58,8 @@ pub(super) fn member_position(object: &Object, name: &str, budget: &mut Budget) 
     Ok(object.position(name))
 }
 
-/// A negative index counts from the end. As in Redis, one that lies before the start means the first element.
+/// Clamps an index to `0..=length`. A negative index counts from the end and, as in Redis, selects the first element if
+/// it is out of range.
 fn clamp(index: i64, length: usize) -> usize {
     let length = length as i64;
     (if index < 0 { index + length } else { index }).clamp(0, length) as usize

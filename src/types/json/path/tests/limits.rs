@@ -1,4 +1,4 @@
-//! Expensive paths are refused, and none overflows the stack.
+//! Tests that expensive paths are rejected, and that no path overflows the stack.
 
 use super::super::{Budget, MEMORY_MAX_BYTES, NESTING_MAX, PATH_MAX_BYTES, Path, PathError, Value};
 use super::{json, path};
@@ -19,7 +19,7 @@ fn nest(open: &str, inner: &str, close: &str, depth: usize) -> String {
     format!("$[?{}{inner}{}]", open.repeat(depth), close.repeat(depth))
 }
 
-/// Half of a thread's default, which leaves the rest to the callers.
+/// Runs a test with half the default thread stack, since in production the callers use part of it.
 fn on_small_stack(test: fn()) {
     std::thread::Builder::new().stack_size(1 << 20).spawn(test).unwrap().join().unwrap();
 }

@@ -1,4 +1,4 @@
-//! Random paths against a model that applies one step at a time to a list of `serde_json` nodes.
+//! Compares random paths with a model that applies one step at a time to a list of `serde_json` nodes.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -19,7 +19,7 @@ enum Step {
     Filter(Condition),
 }
 
-/// Each step says whether `..` precedes it.
+/// Each step's flag says whether `..` precedes it.
 type Steps = Vec<(bool, Step)>;
 
 #[derive(Clone, Debug)]
