@@ -1,4 +1,4 @@
-//! The rules of a selector that begin with `+` or `-`. The last one that names a command decides.
+//! A selector's `+` and `-` rules. The last rule that matches a command decides.
 
 use super::newer::{OF_LEVEL_6, is_always_accepted, is_newer};
 use super::rule::{Applied, SYNTAX, join};
@@ -16,7 +16,7 @@ enum Target {
     Command(&'static CommandSpec),
     /// A command with this subcommand or first argument, in lower case.
     FirstArgument(&'static CommandSpec, Vec<u8>),
-    /// A command or category of Redis or Valkey that kvorum does not have.
+    /// A Redis or Valkey command or category that kvorum does not have.
     Absent(Vec<u8>),
 }
 
@@ -45,7 +45,7 @@ impl Target {
         }
     }
 
-    /// Whether builds of a feature level refuse its name.
+    /// Returns whether builds that support only `level` reject this name.
     fn is_newer(&self, level: Level) -> bool {
         let text = self.text();
         let is_new_command =
@@ -54,7 +54,7 @@ impl Target {
             || (level < Level::ORDER && OF_LEVEL_6.contains(&&text[..]))
     }
 
-    /// Whether an earlier rule has no effect any more.
+    /// Returns whether this rule makes an earlier one redundant.
     fn overrides(&self, earlier: &Self) -> bool {
         match (self, earlier) {
             (Self::Command(spec), Self::FirstArgument(other, _)) => spec.name == other.name,
@@ -72,10 +72,9 @@ impl Target {
     }
 }
 
-/// The commands that a selector allows.
 #[derive(Clone, Default)]
 pub(super) struct CommandRules {
-    /// Commands that no rule names are allowed.
+    /// Commands that no rule matches are allowed.
     allows_others: bool,
     rules: Vec<(bool, Target)>,
 }

@@ -7,22 +7,18 @@ use crate::limits::ACL_LOG_TEXT_MAX_BYTES;
 pub enum Reason {
     /// The user is unknown or disabled, or the password is wrong.
     Auth,
-    /// The command.
     Command,
-    /// A database.
     Database,
-    /// A key.
     Key,
     /// The keys that the BY pattern of a SORT may name.
     SortBy,
     /// The keys that a GET pattern of a SORT may name.
     SortGet,
-    /// A channel.
     Channel,
 }
 
 impl Reason {
-    /// Its name in ACL LOG.
+    /// Returns the reason's name in ACL LOG.
     pub fn name(self) -> &'static str {
         match self {
             Self::Auth => "auth",
@@ -34,22 +30,19 @@ impl Reason {
     }
 }
 
-/// A missing permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
-    /// Its kind.
     pub reason: Reason,
-    /// The command, database, key or channel; of a long one the beginning.
+    /// The command, database, key or channel, truncated if it is long.
     pub object: Vec<u8>,
 }
 
 impl Denial {
-    /// A denial of this object.
     pub fn new(reason: Reason, object: &[u8]) -> Self {
         Self { reason, object: object[..object.len().min(ACL_LOG_TEXT_MAX_BYTES)].to_vec() }
     }
 
-    /// The error for the client, with its code.
+    /// Returns the error for the client, including its code.
     pub fn error(&self, user: &[u8]) -> String {
         let code = match self.reason {
             Reason::Auth => "WRONGPASS",
@@ -59,7 +52,7 @@ impl Denial {
         format!("{code} {}", self.message(user))
     }
 
-    /// The error without its code.
+    /// Returns the error without its code.
     pub fn message(&self, user: &[u8]) -> String {
         match self.reason {
             Reason::Database => "No permissions to access database".to_owned(),
@@ -69,7 +62,7 @@ impl Denial {
         }
     }
 
-    /// The answer of ACL DRYRUN, which names the object.
+    /// Returns the reply to ACL DRYRUN, which names the object.
     pub fn explanation(&self, user: &[u8]) -> String {
         let (user, object) = (String::from_utf8_lossy(user), String::from_utf8_lossy(&self.object));
         match self.reason {

@@ -1,4 +1,4 @@
-//! The latest denials, as ACL LOG shows them.
+//! The most recent denials, for ACL LOG.
 
 use std::collections::VecDeque;
 
@@ -6,24 +6,20 @@ use super::denial::Denial;
 use crate::limits::ACL_LOG_TEXT_MAX_BYTES;
 use crate::types::UnixMs;
 
-/// A denial counts in an equal entry that is among so many of the newest, as in Redis.
+/// A denial is merged into an equal entry among this many newest ones, as in Redis.
 const GROUPING_ENTRIES: usize = 10;
-/// An older entry counts no further denials.
+/// An entry that has not been updated for this long takes no further denials.
 const GROUPING_MS: i64 = 60_000;
 
-/// Where a denied command stood.
+/// Where a denied command was called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
-    /// By itself.
     TopLevel,
-    /// In a transaction.
     Multi,
-    /// In a script or a function.
     Lua,
 }
 
 impl Context {
-    /// Its name in ACL LOG.
     pub fn name(self) -> &'static str {
         match self {
             Self::TopLevel => "toplevel",
@@ -36,34 +32,27 @@ impl Context {
 /// One or more equal denials.
 #[derive(Clone, Debug)]
 pub struct LogEntry {
-    /// Counts the entries since the start.
     pub id: i64,
-    /// The number of denials.
     pub count: i64,
-    /// The missing permission.
     pub denial: Denial,
-    /// Where the command stood.
     pub context: Context,
-    /// The user's name.
     pub user: Vec<u8>,
-    /// The last client, as CLIENT INFO describes it.
+    /// The most recent client, in the format of CLIENT INFO.
     pub client: String,
     /// The time of the first denial.
     pub created: UnixMs,
-    /// The time of the last.
+    /// The time of the last denial.
     pub updated: UnixMs,
 }
 
-/// The latest denials.
 #[derive(Default)]
 pub struct DenialLog {
-    /// The newest first.
+    /// Newest first.
     entries: VecDeque<LogEntry>,
     next_id: i64,
 }
 
 impl DenialLog {
-    /// Adds a denial.
     pub fn add(&mut self, denial: &Denial, context: Context, user: &[u8], client: &str, now: UnixMs) {
         let user = user[..user.len().min(ACL_LOG_TEXT_MAX_BYTES)].to_vec();
         let client = client[..client.floor_char_boundary(ACL_LOG_TEXT_MAX_BYTES)].to_owned();
@@ -82,12 +71,12 @@ impl DenialLog {
         self.entries.push_front(entry);
     }
 
-    /// Keeps so many of the newest entries.
+    /// Keeps only the newest `count` entries.
     pub fn truncate(&mut self, count: usize) {
         self.entries.truncate(count);
     }
 
-    /// So many entries, the newest first.
+    /// Returns up to `count` entries, newest first.
     pub fn newest(&self, count: usize) -> Vec<LogEntry> {
         self.entries.iter().take(count).cloned().collect()
     }

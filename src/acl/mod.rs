@@ -1,16 +1,17 @@
-//! Users and their permissions, in the rule language of Redis's ACL.
+//! Users and their permissions, in the rule language of Redis's ACL, and the check of a request against them.
 //!
-//! [`Users`] has a [`User`] for each name. A user has passwords and [`Permissions`]. Those are one or more [`Selector`]s, of
-//! which one must allow the whole request: its command, databases, keys and channels.
+//! [`Users`] has a [`User`] for each name. A user has passwords and [`Permissions`], which consist of one or more
+//! [`Selector`]s. A request is allowed if a single selector allows all of it: its command, databases, keys and
+//! channels. `needs` derives these from the command table. A rejected request yields a `Denial`, which ACL LOG records.
 //!
-//! This layer only computes. `server/dispatch/authorize.rs` asks it about every request, `server/access/` puts users in force,
-//! and `cluster/shared/users.rs` shares them between nodes.
+//! This layer is pure computation. **`server/dispatch/authorize.rs` checks every request**, on the client's node.
+//! `server/access/` installs users, and `cluster/shared/users.rs` shares them between nodes.
 //!
 //! # Invariants
-//! - A check depends on the rules and the request alone, so all replicas agree on what a script may do.
-//! - The canonical text of a user or of permissions parses to the same user or permissions. Files, the metadata and the log
-//!   carry that text.
-//! - Only the SHA-256 of a password is kept, and [`Permissions`] has not even that.
+//! - A check depends only on the rules and the request, so all replicas agree on what a script may do.
+//! - **Rules parse back from their canonical text** to the same user or permissions. ACL files, the metadata and the
+//!   log carry that text. `newer` lists the names that older builds cannot parse.
+//! - Only the SHA-256 of a password is stored, and [`Permissions`] does not contain even that.
 
 mod commands;
 mod denial;

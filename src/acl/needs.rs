@@ -1,7 +1,7 @@
-//! The permissions that a request needs besides that for its command.
+//! The permissions that a request needs besides the one for its command.
 //!
-//! Most follow from the command's declaration. This file knows the commands that reach further than their declared keys.
-//! Arguments that a handler will refuse need no permission.
+//! Most follow from the command's declaration. This file lists the commands that access more than their declared keys.
+//! Arguments that a handler will reject need no permission.
 
 use smallvec::SmallVec;
 
@@ -11,8 +11,8 @@ use crate::limits::DATABASES_MAX;
 use crate::types::Db;
 use crate::types::number::parse_i64;
 
-/// The uses of a key that a pattern allows or a request makes. With neither, a request learns only that the key exists, and its
-/// type or size.
+/// The access to a key that a pattern allows or a request needs. With neither right, a request learns only the key's
+/// existence, type or size.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rights {
     pub(super) read: bool,
@@ -41,21 +41,20 @@ impl Rights {
     }
 }
 
-/// One permission.
 #[derive(Clone, Copy)]
 pub(super) enum Need<'a> {
     Database(Db),
     AllDatabases,
     Key(&'a [u8], Rights),
-    /// All keys between two bounds, as KEYRANGE writes them.
+    /// All keys between two bounds, in KEYRANGE's syntax.
     Range([&'a [u8]; 2], Rights),
     /// All keys with a prefix.
     Prefix(&'a [u8], Rights),
-    /// To read any key, because of this pattern.
+    /// Read access to all keys, needed because of this pattern.
     AllKeys(Reason, &'a [u8]),
     Channel(&'a [u8]),
     ChannelPattern(&'a [u8]),
-    /// To run CONFIG SET, for a command that does the same under another name.
+    /// Permission for CONFIG SET, needed by a command that does the same under another name.
     ConfigSet,
 }
 
@@ -76,7 +75,7 @@ impl Need<'_> {
 
 type Needs<'a> = SmallVec<[Need<'a>; 4]>;
 
-/// The needs of a request whose arity has been checked: databases first, then keys or channels.
+/// Returns what a request needs: databases first, then keys or channels. Its arity must have been checked.
 pub(super) fn needs_of<'a>(
     spec: &CommandSpec,
     subcommand: Option<&Subcommand>,

@@ -1,14 +1,15 @@
-//! Names of commands and categories that ACL files of Redis and Valkey may have, and that builds before feature level 5 refuse.
+//! Command and category names that may occur in Redis and Valkey ACL files, but that builds before feature level 5
+//! reject.
 //!
-//! A rule may name them whether kvorum has them or not. One that it lacks matches nothing.
+//! A rule may use these names whether or not kvorum has them. A name that kvorum lacks matches nothing.
 
-/// Those that every build accepts.
+/// Names that every build accepts.
 const ALWAYS_ACCEPTED: [&str; 2] = ["failover", "restore-asking"];
 
-/// The subcommands that builds before feature level 6 refuse.
+/// Subcommands that builds before feature level 6 reject.
 pub(super) const OF_LEVEL_6: [&[u8]; 3] = [b"backup|release", b"backup|takeover", b"client|ordered"];
 
-/// Of Redis 8 with its bundled modules, and of Valkey 9.
+/// From Redis 8 with its bundled modules, and from Valkey 9.
 const CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk @vectorset";
 const COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset \
     arnext arop arring arscan arseek arset client|capa client|import-source cluster|cancelslotmigrations \
@@ -22,7 +23,7 @@ fn is_listed(list: &str, name: &str) -> bool {
     list.split(' ').any(|listed| listed == name)
 }
 
-/// Whether a name in lower case is one of the newer ones.
+/// Returns whether a lower-case name is one of the newer ones.
 pub(super) fn is_newer(name: &[u8]) -> bool {
     let name = str::from_utf8(name).unwrap_or_default();
     let is_of_module = name.split_once('.').is_some_and(|(prefix, command)| {
@@ -33,7 +34,7 @@ pub(super) fn is_newer(name: &[u8]) -> bool {
     is_of_module || is_listed(CATEGORIES, name) || is_listed(COMMANDS, name)
 }
 
-/// Whether every build accepts a name in lower case, even one that lacks the command.
+/// Returns whether every build accepts a lower-case name, even a build that lacks the command.
 pub(super) fn is_always_accepted(name: &[u8]) -> bool {
     ALWAYS_ACCEPTED.iter().any(|accepted| accepted.as_bytes() == name)
 }

@@ -1,4 +1,4 @@
-//! All that a user may do, and the check of a request against it.
+//! A user's permissions, and the check of a request against them.
 
 use super::denial::{Denial, Reason};
 use super::needs::{Need, Rights, needs_of};
@@ -9,13 +9,12 @@ use crate::command::{CommandSpec, Flags, find_subcommand};
 use crate::level::Level;
 use crate::types::Db;
 
-/// All that a user may do.
 #[derive(Clone)]
 pub struct Permissions {
-    /// The first has the rules that stand outside of parentheses.
+    /// The first is the root selector, with the rules outside parentheses.
     selectors: Vec<Selector>,
     rules: Vec<u8>,
-    /// The rules without the names that came with feature level 5, if they have any.
+    /// The rules without the names introduced at feature level 5, if they contain any.
     older_rules: Option<Vec<u8>>,
     is_unrestricted: bool,
 }
@@ -37,43 +36,43 @@ impl Permissions {
         Self { selectors, rules, older_rules, is_unrestricted }
     }
 
-    /// Reads rules, such as those of [`Self::rules`]. No rules allow nothing.
+    /// Parses rules, such as those from [`Self::rules`]. Empty rules allow nothing.
     ///
     /// # Errors
-    /// When a rule is wrong, or is about passwords.
+    /// If a rule is invalid, or is about passwords.
     pub fn parse(rules: &[u8]) -> Result<Self, AclError> {
         let mut selectors = vec![Selector::new(Channels::None)];
         apply_all(words(rules), |rule| apply(&mut selectors, rule, Channels::None))?;
         Ok(Self::new(selectors))
     }
 
-    /// Whether every request is allowed.
     #[inline]
     pub fn is_unrestricted(&self) -> bool {
         self.is_unrestricted
     }
 
-    /// The canonical text; never empty.
+    /// Returns the canonical text, which is never empty.
     pub fn rules(&self) -> &[u8] {
         &self.rules
     }
 
-    /// The text for nodes that may know only `level`. It lacks the rules about commands that cannot run at that level.
+    /// Returns the text for nodes that may support only `level`, without the rules for commands that cannot run at that
+    /// level.
     pub fn rules_at(&self, level: Level) -> &[u8] {
         self.older_rules.as_ref().filter(|_| level < Level::REDIS_8).unwrap_or(&self.rules)
     }
 
-    /// Whether nodes that know only `level` can read [`Self::rules`].
+    /// Returns whether nodes that support only `level` can parse [`Self::rules`].
     pub(super) fn are_readable_at(&self, level: Level) -> bool {
         !self.selectors.iter().any(|selector| selector.commands.has_newer_names(level))
     }
 
-    /// The selectors. The first has the rules that stand outside of parentheses.
+    /// Returns the selectors. The first has the rules outside parentheses.
     pub fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
 
-    /// Checks a request in the selected database. Its arity has been checked.
+    /// Checks a request in database `db`. Its arity must have been checked.
     ///
     /// # Errors
     /// The permission that is missing in the selector that comes closest.
@@ -85,7 +84,7 @@ impl Permissions {
         self.check_needs(spec, args, &needs_of(spec, subcommand, db, args))
     }
 
-    /// Checks that a command may read all keys of database 0 with some prefixes, and perhaps write them.
+    /// Checks that a command may read, and if `write` also write, all keys of database 0 with the given prefixes.
     ///
     /// # Errors
     /// As for [`Self::check`].
@@ -115,13 +114,13 @@ impl Permissions {
         })
     }
 
-    /// Whether the patterns allow reading a key, or with `None` every key, in whichever database it is.
+    /// Returns whether the key patterns allow reading a key, or every key with `None`, in all databases.
     pub fn allows_reading(&self, key: Option<&[u8]>) -> bool {
         let need = key.map_or(Need::AllKeys(Reason::Key, b"*"), |key| Need::Key(key, Rights::READ));
         self.selectors.iter().any(|selector| selector.grants(Need::AllDatabases) && selector.grants(need))
     }
 
-    /// Whether a client may stay subscribed to a channel or a pattern.
+    /// Returns whether a client may stay subscribed to a channel or a pattern.
     pub fn allows_subscription(&self, name: &[u8], is_pattern: bool) -> bool {
         let need = if is_pattern { Need::ChannelPattern(name) } else { Need::Channel(name) };
         self.selectors.iter().any(|selector| selector.grants(need))
@@ -139,7 +138,7 @@ pub(super) fn apply(selectors: &mut Vec<Selector>, rule: &[u8], channels: Channe
         [b'(', rules @ .., b')'] => {
             let mut selector = Selector::new(channels);
             for rule in words(rules) {
-                // In the canonical text this rule would end the selector.
+                // In the canonical text, this rule's `)` would end the selector.
                 if rule.ends_with(b")") {
                     return Err(SYNTAX);
                 }

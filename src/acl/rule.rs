@@ -1,28 +1,23 @@
 //! The syntax that all rules share, and their errors.
 
-/// Why users or permissions cannot be read or changed. The text has no error code.
+/// Why users or permissions cannot be parsed or changed. The text has no error code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AclError {
-    /// A rule is wrong.
     #[error("Error in ACL SETUSER modifier '{rule}': {why}")]
     Rule {
-        /// The rule as it was written.
         rule: String,
-        /// The reason.
         why: &'static str,
     },
-    /// A selector has no end.
     #[error("Unmatched parenthesis in acl selector starting at '{0}'.")]
     Unmatched(String),
-    /// A line of an ACL file is wrong.
+    /// An invalid line in an ACL file.
     #[error("line {number}: {why}")]
     Line {
-        /// From 1.
+        /// Starts at 1.
         number: usize,
-        /// The reason. It does not repeat the rule, which may be a password.
+        /// Does not repeat a rule that may be a password.
         why: String,
     },
-    /// Anything else.
     #[error("{0}")]
     Other(&'static str),
 }
@@ -41,7 +36,7 @@ pub(super) type Applied = Result<(), &'static str>;
 
 pub(super) const SYNTAX: &str = "Syntax error";
 
-/// Whether text can stand in a line of an ACL file as one word.
+/// Returns whether `text` can be written as one word in an ACL file.
 pub(super) fn is_one_word(text: &[u8]) -> bool {
     !text.iter().any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0b))
 }
@@ -50,7 +45,7 @@ pub(super) fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty())
 }
 
-/// Joins the parts that are not empty with spaces.
+/// Joins the non-empty parts with spaces.
 pub(super) fn join(parts: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(&b' ')
 }

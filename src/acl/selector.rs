@@ -36,21 +36,21 @@ impl Pattern {
         self.is_all() || self.glob.matches(name)
     }
 
-    /// Whether it matches every key between two bounds. Only a literal prefix with a star is known to.
+    /// Returns whether the pattern matches every key between two bounds. Only a literal prefix followed by `*`
+    /// qualifies.
     fn covers(&self, bounds: [&[u8]; 2]) -> bool {
         let is_literal = |prefix: &&[u8]| !prefix.iter().any(|byte| b"*?[\\".contains(byte));
         let Some(prefix) = self.text.strip_suffix(b"*").filter(is_literal) else { return false };
         let Some((last, before)) = prefix.split_last() else { return true };
         bounds.into_iter().all(|bound| match bound {
             [b'[' | b'(', key @ ..] if key.starts_with(prefix) => true,
-            // It excludes the first key behind all with the prefix.
+            // An exclusive bound may also be the first key after all keys with the prefix.
             [b'(', key @ .., end] => key == before && last.checked_add(1) == Some(*end),
             _ => false,
         })
     }
 }
 
-/// One set of commands, keys, channels and databases that may be used together.
 #[derive(Clone)]
 pub struct Selector {
     pub(super) commands: CommandRules,
@@ -61,7 +61,7 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// A selector without commands and keys.
+    /// Creates a selector that allows no commands and no keys.
     pub(super) fn new(channels: Channels) -> Self {
         let channels = if channels == Channels::All { vec![Pattern::new(b"*")] } else { Vec::new() };
         Self { commands: CommandRules::default(), keys: Vec::new(), channels, databases: None }
@@ -116,7 +116,7 @@ impl Selector {
         Ok(())
     }
 
-    /// The key patterns that give at least these rights.
+    /// Returns the key patterns that grant at least these rights.
     fn keys_with(&self, needed: Rights) -> impl Iterator<Item = &Pattern> {
         self.keys.iter().filter(move |(_, rights)| rights.or(needed) == *rights).map(|(pattern, _)| pattern)
     }
@@ -150,14 +150,15 @@ impl Selector {
         }
     }
 
-    /// Its rules by kind, as ACL GETUSER lists them. Databases are listed only if they are restricted: Redis has no such rule.
+    /// Returns the rules by kind, for ACL GETUSER. Databases are listed only if restricted, because Redis has no such
+    /// rule.
     pub fn fields(&self) -> Vec<(&'static str, Vec<u8>)> {
         let always =
             [("commands", self.commands.text()), ("keys", self.keys_text()), ("channels", self.channels_text())];
         always.into_iter().chain(self.databases_text().map(|text| ("databases", text))).collect()
     }
 
-    /// The rules that make this selector of a new one, whatever `acl-pubsub-default` is.
+    /// Returns the rules that turn a new selector into this one, regardless of `acl-pubsub-default`.
     pub(super) fn text(&self) -> Vec<u8> {
         let reset = if self.has_all_channels() { "" } else { "resetchannels" };
         let databases = self.databases_text().map(|text| if text.is_empty() { "resetdbs".into() } else { text });

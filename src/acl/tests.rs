@@ -1,4 +1,4 @@
-//! Rules against requests, and the way through their text.
+//! Tests of permission checks, and of the round trip through the canonical text.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! A name with passwords and permissions.
+//! A user: a name with passwords and permissions.
 
 use sha2::{Digest, Sha256};
 
@@ -6,25 +6,24 @@ use super::permissions::{self, Permissions};
 use super::rule::{AclError, Applied, Channels, apply_all, join};
 use super::selector::Selector;
 
-/// The user of a connection that has not named another.
+/// The user of a connection that has not authenticated as another.
 pub const DEFAULT_USER: &[u8] = b"default";
 
-/// A name with passwords and permissions.
 #[derive(Clone)]
 pub struct User {
     name: Vec<u8>,
     is_enabled: bool,
-    /// Any password is right.
+    /// Any password is accepted.
     nopass: bool,
-    /// SHA-256 of each password, in hexadecimal digits.
+    /// The SHA-256 of each password, in hexadecimal.
     hashes: Vec<String>,
-    /// Kept for Redis's files. RESTORE checks every payload.
+    /// Kept only for compatibility with Redis's files. RESTORE checks every payload.
     skips_sanitizing: bool,
     permissions: Permissions,
 }
 
 impl User {
-    /// A user that is disabled and may run no command.
+    /// Creates a disabled user that may run no command.
     pub fn new(name: &[u8], channels: Channels) -> Self {
         let permissions = Permissions::new(vec![Selector::new(channels)]);
         Self {
@@ -37,7 +36,7 @@ impl User {
         }
     }
 
-    /// This user after some rules.
+    /// Returns this user with `rules` applied.
     pub(super) fn with<'r>(
         mut self,
         rules: impl IntoIterator<Item = &'r [u8]>,
@@ -83,46 +82,41 @@ impl User {
         Ok(())
     }
 
-    /// Its name.
     pub fn name(&self) -> &[u8] {
         &self.name
     }
 
-    /// All that it may do.
     #[inline]
     pub fn permissions(&self) -> &Permissions {
         &self.permissions
     }
 
-    /// Whether clients may authenticate as this user.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    /// Whether any password is right.
     pub fn is_nopass(&self) -> bool {
         self.nopass
     }
 
-    /// Whether a password is right. The time does not tell where the hashes differ.
+    /// Returns whether a password is accepted. Each hash is compared in constant time.
     pub fn has_password(&self, password: &[u8]) -> bool {
         let given = hash_of(password);
         let difference = |known: &String| known.bytes().zip(given.bytes()).fold(0, |bits, (a, b)| bits | (a ^ b));
         self.nopass || self.hashes.iter().any(|known| std::hint::black_box(difference(known)) == 0)
     }
 
-    /// Whether every client that could authenticate as `before` can as this user.
+    /// Returns whether every password that `before` accepted is still accepted.
     pub fn admits_all_of(&self, before: &Self) -> bool {
         let keeps_passwords = !before.nopass && before.hashes.iter().all(|hash| self.hashes.contains(hash));
         self.is_enabled && (self.nopass || keeps_passwords)
     }
 
-    /// SHA-256 of each password, in hexadecimal digits.
     pub fn hashes(&self) -> &[String] {
         &self.hashes
     }
 
-    /// The flags that ACL GETUSER lists.
+    /// Returns the flags that ACL GETUSER lists.
     pub fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.is_enabled { "on" } else { "off" }];
         flags.extend(self.nopass.then_some("nopass"));
@@ -130,7 +124,7 @@ impl User {
         flags
     }
 
-    /// Its line of an ACL file, without the line's end.
+    /// Returns the user's line in an ACL file, without the newline.
     pub fn line(&self) -> Vec<u8> {
         let hashes = join(self.hashes.iter().map(|hash| format!("#{hash}").into()));
         join([

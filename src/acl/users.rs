@@ -1,4 +1,4 @@
-//! All users, and their text: the ACL file.
+//! The set of all users, and its text form, the ACL file.
 //!
 //! ```text
 //! # a comment
@@ -17,7 +17,7 @@ use crate::level::Level;
 pub struct Users(BTreeMap<Vec<u8>, Arc<User>>);
 
 impl Default for Users {
-    /// The default user alone, who needs no password and may do everything.
+    /// Creates only the default user, with no password and all permissions.
     fn default() -> Self {
         let mut users = Self(BTreeMap::new());
         users.set(DEFAULT_USER, words(b"on nopass ~* +@all"), Channels::All).expect("the rules are right");
@@ -26,10 +26,10 @@ impl Default for Users {
 }
 
 impl Users {
-    /// Reads an ACL file. If it has no default user, that one may do everything, with the password `requirepass`.
+    /// Parses an ACL file. If it lacks the default user, that user gets all permissions and the password `requirepass`.
     ///
     /// # Errors
-    /// At the first line that is wrong.
+    /// At the first invalid line.
     pub fn parse(text: &[u8], channels: Channels, requirepass: &str) -> Result<Self, AclError> {
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         let mut named = Self(BTreeMap::new());
@@ -58,35 +58,33 @@ impl Users {
         }
     }
 
-    /// The ACL file of these users.
+    /// Returns the users as an ACL file.
     pub fn text(&self) -> Vec<u8> {
         self.all().flat_map(|user| user.line().into_iter().chain([b'\n'])).collect()
     }
 
-    /// Whether nodes that know only `level` can read [`Self::text`].
+    /// Returns whether nodes that support only `level` can parse [`Self::text`].
     pub fn are_readable_at(&self, level: Level) -> bool {
         self.all().all(|user| user.permissions().are_readable_at(level))
     }
 
-    /// The user of a name.
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
         self.0.get(name)
     }
 
-    /// The default user.
     pub fn default_user(&self) -> &Arc<User> {
         &self.0[DEFAULT_USER]
     }
 
-    /// All users, by name.
+    /// Returns all users, sorted by name.
     pub fn all(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
         self.0.values()
     }
 
-    /// Applies rules to a user, whom it creates if necessary.
+    /// Applies rules to a user, creating the user if necessary.
     ///
     /// # Errors
-    /// When the name or a rule is wrong. Nothing has changed then.
+    /// If the name or a rule is invalid. Nothing is changed then.
     pub fn set<'r>(
         &mut self,
         name: &[u8],
@@ -104,21 +102,21 @@ impl Users {
         Ok(())
     }
 
-    /// Takes over a user of another list, if that has it.
+    /// Copies a user from another list, if that list has it.
     pub fn copy_user(&mut self, name: &[u8], from: &Self) {
         self.0.extend(from.get(name).map(|user| (name.to_vec(), Arc::clone(user))));
     }
 
-    /// Makes this the only password of the default user. With an empty one it needs none.
+    /// Sets the only password of the default user. An empty password means `nopass`.
     pub fn set_default_password(&mut self, password: &str) {
         let rule = if password.is_empty() { "nopass".to_owned() } else { format!(">{password}") };
         self.set(DEFAULT_USER, [b"resetpass", rule.as_bytes()], Channels::None).expect("any password is a rule");
     }
 
-    /// Deletes users, and returns how many of them there were.
+    /// Deletes users, and returns how many existed.
     ///
     /// # Errors
-    /// When the default user is named. Nothing has changed then.
+    /// If the default user is named. Nothing is changed then.
     pub fn delete(&mut self, names: &[Vec<u8>]) -> Result<usize, AclError> {
         if names.iter().any(|name| name == DEFAULT_USER) {
             return Err(AclError::Other("The 'default' user cannot be removed"));

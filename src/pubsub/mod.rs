@@ -1,13 +1,21 @@
-//! Pushes: the messages of channels, and the invalidations of keys that clients cache ([`Tracking`]).
+//! Pushes to clients: the messages of channels, and the invalidations of keys that clients cache ([`Tracking`]).
+//! `docs/reference/pubsub.md` describes the guarantees.
 //!
-//! A publisher encodes a message once and appends it to the [`Inbox`] of each subscriber. The subscriber's connection sends
-//! all that has gathered there with one write. The publisher also appends the message to a [`PeerQueue`] for each other
-//! node, which the cluster layer empties. `slot_leases` leaves out the nodes that have no use for a shard channel.
+//! Every client has an [`Inbox`] of pushes. A publisher encodes a message once and appends it to the inbox of each
+//! subscriber, whose connection sends everything queued there with one write. The publisher also appends the message to
+//! a [`PeerQueue`] for each other node, which the cluster layer sends over the bus. Nodes report their subscriber
+//! counts through the same queues (`remote_topics`). For shard channels, `slot_leases` skips the nodes that have no
+//! subscriber in the channel's slot.
+//!
+//! Client-side caching uses the same inboxes. Each node records the keys that its own clients have read, and a shard's
+//! leader sends the changed keys to all nodes that have tracking clients.
 //!
 //! # Invariants
-//! - Nothing here waits for a socket or locks a store. So the state machine may publish.
+//! - **A publisher never waits for a receiver.** Inboxes and peer queues are bounded: a slow client is disconnected,
+//!   and records for a slow node are dropped. Nothing here locks a store either, so the state machine may publish.
 //! - All subscribers of a node see messages in the same order.
-//! - Messages are not in the log. A subscriber gets each at most once, and is disconnected after a known [`Gap`].
+//! - Messages are not in the log, and a subscriber gets each at most once. A node that has missed messages is notified
+//!   of the [`Gap`], and disconnects the affected subscribers.
 
 mod channels;
 mod gaps;

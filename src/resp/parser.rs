@@ -1,4 +1,4 @@
-//! From bytes to requests.
+//! The request parser.
 //!
 //! A client sends either an array of bulk strings ("multibulk") or a line of words ("inline"):
 //!
@@ -6,19 +6,18 @@
 //! *2\r\n$3\r\nGET\r\n$3\r\nfoo\r\n          SET greeting "hello\tworld"\r\n
 //! ```
 //!
-//! The parser does what Redis 7.0 does, down to the errors' texts and to its oddities: the byte
-//! after a header's `\r` and the two bytes after a bulk are skipped unseen; a NUL hides the end of the line
-//! that it stands in; empty lines and empty arrays are no requests. The one difference is that Redis lets an
-//! inline request exceed its bound if the line's end happens to arrive with the excess, while here
-//! the result never depends on how the bytes were split.
+//! The parser matches Redis 7.0, including its error texts and quirks: the byte after a header's `\r` and the two bytes
+//! after a bulk are skipped unchecked; a NUL hides the end of its line; empty lines and empty arrays are ignored. The
+//! one difference is that Redis lets an inline request exceed its limit if the line's end arrives together with the
+//! excess, while here the result never depends on how the bytes were split.
 //!
-//! Arguments are not copied. A request's arguments are ranges of the caller's buffer, relative to
-//! the request's first byte, so they stay right when the caller discards what precedes it. Only inline
-//! arguments, which quoting may have changed, are in a small buffer of the parser.
+//! Arguments are not copied. They are ranges of the caller's buffer, relative to the request's first byte, so they stay
+//! valid when the caller discards earlier input. Only inline arguments, which unquoting may change, are copied into the
+//! parser.
 //!
-//! A request that arrives in pieces is resumed where it stopped: no byte of a header is looked at twice and
-//! no bulk is scanned at all, so parsing is linear in the bytes received. Memory grows with what was
-//! received, never with what was announced. Nothing recurses.
+//! A request that arrives in pieces is resumed where it stopped. No header byte is examined twice and bulks are not
+//! scanned, so parsing takes linear time. Memory grows with the bytes received, never with announced lengths. Nothing
+//! recurses.
 
 use std::ops::Range;
 
@@ -27,64 +26,53 @@ use smallvec::SmallVec;
 use crate::limits::{INLINE_MAX_BYTES, UNAUTHENTICATED_MAX_ARGS, UNAUTHENTICATED_MAX_BULK_BYTES};
 use crate::types::number::parse_i64;
 
-/// Arguments and inline bytes for which a parser keeps memory between requests.
+/// Capacity, in arguments and in inline bytes, that a parser retains between requests.
 const RETAINED_MAX: usize = 1024;
 
-/// What a request may contain. The limits may change from one call to the next: `AUTH` lifts some for the
-/// requests after it, which may be in the buffer already.
+/// Limits on a request. They may change between calls: `AUTH` lifts some for later requests that are already buffered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParseLimits {
-    /// Most arguments of a request.
     pub max_args: i64,
-    /// Longest argument in bytes (`proto-max-bulk-len`).
+    /// `proto-max-bulk-len`
     pub max_bulk_bytes: i64,
-    /// Whether the client has authenticated, or need not; if not, tighter bounds hold as well.
+    /// The client has authenticated, or does not need to. Otherwise tighter limits also apply.
     pub authenticated: bool,
 }
 
-/// What [`RequestParser::parse`] found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed {
-    /// A request; its arguments, at least one, can be had from the parser.
+    /// A complete request with at least one argument. The parser has its arguments.
     Request,
-    /// The buffer ends before a request does.
+    /// The buffer ends before the request does.
     Incomplete,
 }
 
-/// Bytes that are no request. The connection cannot be understood any further: Redis replies with `-ERR Protocol
-/// error: ` and this error's text, and closes it.
+/// Invalid input, after which the stream cannot be parsed. Redis replies with `-ERR Protocol error: ` and this error's
+/// text, and closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// A line without an end.
     #[error("too big inline request")]
     InlineTooBig,
-    /// A quote that is not closed, or text right after one that is.
+    /// An unclosed quote, or text directly after a closing quote.
     #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
-    /// An array header without an end.
     #[error("too big mbulk count string")]
     CountLineTooBig,
-    /// An array header that is no number, or too large a one.
     #[error("invalid multibulk length")]
     InvalidCount,
-    /// An array too long for a client that has not authenticated.
     #[error("unauthenticated multibulk length")]
     UnauthenticatedCount,
-    /// A bulk header without an end.
     #[error("too big bulk count string")]
     LengthLineTooBig,
-    /// Something else where an argument of an array should begin.
     #[error("expected '$', got '{}'", printable(*.0))]
     ExpectedBulk(u8),
-    /// A bulk header that is no number, negative, or too large.
     #[error("invalid bulk length")]
     InvalidLength,
-    /// A bulk too long for a client that has not authenticated.
     #[error("unauthenticated bulk length")]
     UnauthenticatedLength,
 }
 
-/// A byte as it can stand in an error's line.
+/// Maps a byte to a character that is safe in an error reply.
 fn printable(byte: u8) -> char {
     match byte {
         b'\r' | b'\n' => ' ',
@@ -93,50 +81,46 @@ fn printable(byte: u8) -> char {
     }
 }
 
-/// Where an argument is: from its first byte to after its last, relative to the request's first byte or, if
-/// the request was inline, in the unescaped bytes.
+/// An argument's half-open range, relative to the request's first byte, or within `unescaped` for an inline request.
 #[derive(Clone, Copy, Debug)]
 struct ArgRange {
     start: usize,
     end: usize,
 }
 
-/// Finds requests in a buffer that the caller fills at its end and empties at its front.
+/// Finds requests in a buffer that the caller appends to at the end and drains at the front.
 #[derive(Debug, Default)]
 pub struct RequestParser {
-    /// Where the last complete request ends; where the next one, complete or not, begins.
+    /// The end of the last complete request, and thus the start of the next.
     consumed: usize,
-    /// What `args` is relative to: where the last complete or the begun request begins.
+    /// The offset that `args` is relative to: the start of the last complete request, or of the partial one.
     base: usize,
-    /// The first byte of a begun multibulk that is not parsed. Meaningful while `args_left > 0`.
+    /// The first unparsed byte of a partial multibulk. Meaningful while `args_left > 0`.
     cursor: usize,
-    /// Bytes of the current line known not to end it.
+    /// Bytes of the current line that have already been searched for its end.
     scanned: usize,
-    /// Arguments of a begun multibulk that are still to come.
+    /// Arguments of a partial multibulk that are still missing.
     args_left: usize,
     /// Length of the next argument, if its header is parsed.
     bulk_bytes: Option<usize>,
     /// Bytes of the next argument and its line end that have not arrived.
     wanted: Option<usize>,
     args: Vec<ArgRange>,
-    /// Whether `args` are in `unescaped` and not in the buffer.
+    /// Whether `args` refers to `unescaped` instead of the buffer.
     is_inline: bool,
     unescaped: Vec<u8>,
 }
 
 impl RequestParser {
-    /// A parser at the start of an empty buffer.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Looks for one request after those already found. `buffer` is what it was at the last call, less
-    /// what was discarded, plus what has arrived since.
-    ///
-    /// An error stays: the same call gives it again.
+    /// Parses the next request. `buffer` must be that of the last call, minus discarded bytes, plus new input. Errors
+    /// are sticky: the same call fails again.
     ///
     /// # Panics
-    /// When the buffer is shorter than what was consumed.
+    /// If the buffer is shorter than the consumed bytes.
     pub fn parse(&mut self, buffer: &[u8], limits: &ParseLimits) -> Result<Parsed, ProtocolError> {
         self.wanted = None;
         if self.args_left == 0 {
@@ -169,9 +153,9 @@ impl RequestParser {
         self.parse_bulks(buffer, limits)
     }
 
-    /// Takes the next request if it is the usual kind: a complete array of short arguments within the limits. Appends where
-    /// they are in the buffer to `out`; the parser does not keep them. If it returns false nothing has changed, and
-    /// [`parse`](Self::parse) says what there is.
+    /// The fast path: parses the next request if it is a complete array of short arguments within the limits, and
+    /// appends their ranges to `out`. If it returns false, nothing has changed, and the caller must use
+    /// [`parse`](Self::parse).
     #[inline]
     pub fn parse_usual(&mut self, buffer: &[u8], limits: &ParseLimits, out: &mut Vec<Range<usize>>) -> bool {
         if self.args_left > 0 || !limits.authenticated || buffer.get(self.consumed) != Some(&b'*') {
@@ -201,58 +185,55 @@ impl RequestParser {
         true
     }
 
-    /// Number of arguments of the request found last, the command's name included.
+    /// Returns the number of arguments of the last request, including the command's name.
     pub fn arg_count(&self) -> usize {
         if self.args_left > 0 { 0 } else { self.args.len() }
     }
 
-    /// An argument of the request that the last call of [`parse`](Self::parse) found in the same
-    /// `buffer`.
+    /// Returns an argument of the request that the last call of [`parse`](Self::parse) found in the same `buffer`.
     ///
     /// # Panics
-    /// When there is no argument of that index.
+    /// If `index` is out of range.
     pub fn arg<'a>(&'a self, buffer: &'a [u8], index: usize) -> &'a [u8] {
         assert!(self.args_left == 0, "no request is complete");
         let ArgRange { start, end } = self.args[index];
         &self.args_source(buffer)[start..end]
     }
 
-    /// The arguments of the request that the last call of [`parse`](Self::parse) found in the same `buffer`.
+    /// Returns the arguments of the request that the last call of [`parse`](Self::parse) found in the same `buffer`.
     pub fn args<'a>(&'a self, buffer: &'a [u8]) -> impl ExactSizeIterator<Item = &'a [u8]> {
         let source = self.args_source(buffer);
         self.args[..self.arg_count()].iter().map(|range| &source[range.start..range.end])
     }
 
-    /// Replaces what is in `out` by the request's arguments.
+    /// Replaces the contents of `out` with the request's arguments.
     pub fn args_into<'a>(&'a self, buffer: &'a [u8], out: &mut SmallVec<[&'a [u8]; 8]>) {
         out.clear();
         out.extend(self.args(buffer));
     }
 
-    /// Appends where in the buffer the request's arguments are. Not for inline requests, whose
-    /// arguments need not be in the buffer.
+    /// Appends the buffer ranges of the request's arguments. Must not be called for an inline request.
     pub fn ranges_into(&self, out: &mut Vec<Range<usize>>) {
         debug_assert!(!self.is_inline, "inline arguments are in the parser");
         let base = self.base;
         out.extend(self.args[..self.arg_count()].iter().map(|range| base + range.start..base + range.end));
     }
 
-    /// Whether the request was a line of words; its arguments are then in the parser, and valid only
-    /// until the next call of [`parse`](Self::parse).
+    /// Returns whether the request was inline. Its arguments are then stored in the parser, and are valid only until
+    /// the next call of [`parse`](Self::parse).
     pub fn is_inline(&self) -> bool {
         self.is_inline
     }
 
-    /// How many bytes at the front of the buffer belong to requests that were found, and may be
-    /// discarded once their arguments are no longer needed.
+    /// Returns the length of the parsed requests at the front of the buffer, which the caller may discard after use.
     pub fn consumed(&self) -> usize {
         self.consumed
     }
 
-    /// Tells that the caller has removed this many bytes from the front of the buffer.
+    /// Records that the caller has removed this many bytes from the front of the buffer.
     ///
     /// # Panics
-    /// When that is more than what was [`consumed`](Self::consumed).
+    /// If that is more than was [`consumed`](Self::consumed).
     pub fn discard(&mut self, bytes: usize) {
         assert!(bytes <= self.consumed, "bytes were discarded that were not parsed");
         self.consumed -= bytes;
@@ -269,14 +250,12 @@ impl RequestParser {
         }
     }
 
-    /// How many bytes are missing of the argument that the buffer ends in, its line end included, if
-    /// the last call of [`parse`](Self::parse) stopped inside one. It is what the client announced:
-    /// a size for reads, not one to reserve memory for.
+    /// Returns the missing bytes, including the line end, if the last call of [`parse`](Self::parse) stopped inside an
+    /// argument. The client has merely announced this length, so use it to size reads, not to reserve memory.
     pub fn wanted(&self) -> Option<usize> {
         self.wanted
     }
 
-    /// Whether a part of a request has been parsed.
     pub fn is_inside_request(&self) -> bool {
         self.args_left > 0
     }
@@ -285,7 +264,7 @@ impl RequestParser {
         if self.is_inline { &self.unescaped } else { buffer.get(self.base..).unwrap_or_default() }
     }
 
-    /// Makes room for the next request's arguments. Memory that only a giant needed is given back.
+    /// Clears the arguments, and frees the memory left by an unusually large request.
     fn forget_args(&mut self) {
         self.args.clear();
         if self.args.capacity() > RETAINED_MAX {
@@ -361,8 +340,7 @@ impl RequestParser {
         Ok(Parsed::Request)
     }
 
-    /// Parses the header of a bulk string at `at`. Returns its length and where its bytes begin, or
-    /// nothing if the header is incomplete.
+    /// Parses the header of a bulk string at `at`. Returns its length and start, or `None` if the header is incomplete.
     fn parse_length(
         &mut self,
         buffer: &[u8],
@@ -394,8 +372,8 @@ impl RequestParser {
         Ok(Some((length, end + 2)))
     }
 
-    /// Where the line that begins at `line` ends, or nothing if its end (with the byte after a `\r`)
-    /// has not arrived. What was searched is remembered, until the caller has taken the line.
+    /// Returns the end of the line that starts at `line`, or `None` if the end (and the byte after a `\r`) has not
+    /// arrived. The search resumes at `scanned`, which the caller resets when it has consumed the line.
     fn line_end(
         &mut self,
         buffer: &[u8],
@@ -446,9 +424,8 @@ impl RequestParser {
 /// The largest number that [`short_number`] reads.
 const SHORT_MAX: i64 = 999;
 
-/// Reads a header of up to three digits that has arrived with its line end: nearly all headers.
-/// Returns the number and where the next line begins. Everything else, right or wrong, is left to
-/// the longer way.
+/// The fast path for nearly all headers: reads a complete one with up to three digits. Returns the number and the start
+/// of the next line, or `None` for anything else, valid or not.
 #[inline(always)]
 fn short_number(buffer: &[u8], at: usize) -> Option<(usize, usize)> {
     let digit = |byte: u8| usize::from(byte.wrapping_sub(b'0'));
@@ -462,7 +439,7 @@ fn short_number(buffer: &[u8], at: usize) -> Option<(usize, usize)> {
     }
 }
 
-/// The same for the header of a bulk string at the front of `bytes`, with one check of their length: no complete bulk
+/// Like `short_number`, for a bulk header at the front of `bytes`. One length check suffices, because no complete bulk
 /// string is shorter than the longest such header.
 #[inline(always)]
 fn short_bulk_header(bytes: &[u8]) -> Option<(usize, usize)> {

@@ -1,7 +1,7 @@
-//! Reading replies that a shard has written.
+//! Parses replies that a shard has written.
 //!
-//! A shard on another node answers with the bytes for the client. A node that merges or interleaves such replies reads
-//! them here. They are this program's own, so a malformed one is a defect, and the reader panics.
+//! Shards return encoded replies, which a node parses here in order to merge or interleave them. They come from kvorum
+//! itself, so a malformed one is a bug, and the reader panics.
 
 use crate::types::number::parse_i64;
 
@@ -13,50 +13,47 @@ pub struct ReplyReader<'a> {
 }
 
 impl<'a> ReplyReader<'a> {
-    /// A cursor before the first reply.
     pub fn new(replies: &'a [u8]) -> Self {
         Self { rest: replies }
     }
 
-    /// The bytes that were not taken yet.
+    /// Returns the unread bytes.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
-    /// The text of the next reply, if that is an error.
+    /// Returns the text of the next reply, if it is an error.
     pub fn error(&self) -> Option<&'a [u8]> {
         self.rest.strip_prefix(b"-")?.split(|&byte| byte == b'\r').next()
     }
 
-    /// Is true if only a nil is left, of either protocol.
+    /// Returns whether the remaining input is exactly one nil, in either protocol.
     pub fn is_nil(&self) -> bool {
         matches!(self.rest, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
     }
 
-    /// Takes an integer.
     pub fn integer(&mut self) -> i64 {
         self.header().expect("the reply is an integer")
     }
 
-    /// Takes the header of an array and returns the number of elements, which come next.
+    /// Reads an array header and returns the number of elements; 0 for a nil array.
     pub fn array(&mut self) -> usize {
         self.header().and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
     }
 
-    /// Takes a bulk string.
     pub fn bulk(&mut self) -> &'a [u8] {
         let bulk = self.raw();
         &bulk[line_end(bulk) + LINE_END.len()..bulk.len() - LINE_END.len()]
     }
 
-    /// Takes a reply of any type, as it is encoded.
+    /// Reads a reply of any type, and returns it still encoded.
     pub fn raw(&mut self) -> &'a [u8] {
         let (reply, rest) = self.rest.split_at(length(self.rest));
         self.rest = rest;
         reply
     }
 
-    /// Takes a line and returns its number.
+    /// Reads a header line and returns its number.
     fn header(&mut self) -> Option<i64> {
         let (line, rest) = self.rest.split_at(line_end(self.rest));
         self.rest = &rest[LINE_END.len()..];
@@ -76,7 +73,7 @@ fn line_end(reply: &[u8]) -> usize {
     reply.windows(2).position(|pair| pair == LINE_END).expect("replies are made of lines")
 }
 
-/// Bytes of the first element of a list of replies.
+/// Returns the length of the first reply in `replies`.
 fn length(replies: &[u8]) -> usize {
     let line = line_end(replies) + LINE_END.len();
     let count = || parse_i64(&replies[1..line - LINE_END.len()]).and_then(|count| usize::try_from(count).ok());

@@ -1,4 +1,4 @@
-//! From replies to bytes.
+//! Encodes replies.
 
 use std::fmt::{self, Display, Write as _};
 
@@ -8,62 +8,53 @@ use crate::level::Level;
 use crate::limits::OUTPUT_CHUNK_BYTES;
 use crate::types::number::{format_f64, format_f64_at};
 
-/// The version of the protocol that a client speaks; `HELLO` changes it.
+/// The protocol version that a client speaks. `HELLO` changes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Protocol {
-    /// What every client understands.
     #[default]
     Resp2,
-    /// With maps, sets, doubles, nulls, pushes of their own.
     Resp3,
 }
 
-/// Appends replies to a buffer, in the client's version of the protocol.
+/// Appends replies to a buffer, in the client's protocol version.
 ///
-/// A reply is written as one value, or as the header of an aggregate and then its elements, as many as were
-/// announced. What RESP2 has no type for becomes what Redis makes of it. Nothing is allocated but the
-/// buffer's growth.
+/// A reply is one value, or the header of an aggregate followed by the announced number of elements. Types that RESP2
+/// lacks are converted as Redis converts them. Nothing is allocated except to grow the buffer.
 pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
-    /// Where `out` goes when it is full, if it is the open chunk of a [`ReplyBuffer`].
+    /// The closed chunks, if `out` is the open chunk of a [`ReplyBuffer`].
     closed: Option<&'a mut Closed>,
     protocol: Protocol,
 }
 
 impl<'a> Reply<'a> {
-    /// Writes to the end of `out`.
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Self {
         Self { out, closed: None, protocol }
     }
 
-    /// Writes to the end of a [`ReplyBuffer`].
     #[inline]
     pub(super) fn chunked(out: &'a mut Vec<u8>, closed: &'a mut Closed, protocol: Protocol) -> Self {
         Self { out, closed: Some(closed), protocol }
     }
 
-    /// The client's version of the protocol.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// `+OK`
     pub fn ok(&mut self) {
         self.raw(b"+OK\r\n");
     }
 
-    /// A status. It is one line: line breaks become spaces.
+    /// Writes a simple string. Line breaks become spaces.
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text);
     }
 
-    /// An error; `text` begins with its code. It is one line: line breaks around it are dropped, those in it become
-    /// spaces.
+    /// Writes an error; `text` starts with its code. Surrounding line breaks are dropped, and inner ones become spaces.
     pub fn error(&mut self, text: &str) {
         self.line(b'-', text.trim_matches(['\r', '\n']));
     }
 
-    /// An integer.
     pub fn integer(&mut self, value: i64) {
         match u8::try_from(value) {
             Ok(digit @ 0..=9) => self.raw(&[b':', b'0' + digit, b'\r', b'\n']),
@@ -71,7 +62,6 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A string of any bytes.
     pub fn bulk(&mut self, bytes: &[u8]) {
         if !self.has_room(bytes.len() + 16) {
             return;
@@ -84,7 +74,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Returns false if the buffer takes no more.
+    /// Reserves capacity. Returns false if the buffer is cut.
     #[inline]
     fn has_room(&mut self, bytes: usize) -> bool {
         self.out.capacity() - self.out.len() >= bytes || self.make_room(bytes)
@@ -101,24 +91,23 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// How many bytes the buffer takes still; 0 for no limit.
+    /// Returns how many more bytes the buffer accepts; 0 for no limit.
     pub(super) fn left(&self) -> usize {
         self.closed.as_ref().map_or(0, |closed| closed.left(self.out))
     }
 
-    /// Whether the buffer takes no more and its replies are not to be sent, so that what only makes replies may stop.
+    /// Returns whether the buffer is cut, so that work which only produces replies may stop.
     #[inline]
     pub fn is_cut(&self) -> bool {
         self.closed.as_ref().is_some_and(|closed| closed.is_cut())
     }
 
-    /// The same, after a look at the buffer's length: otherwise only strings are compared with the limit, and numbers and nulls
-    /// of any number are taken.
+    /// Like `is_cut`, but checks the limit first. Otherwise only strings are checked, and numbers and nulls are not.
     pub fn check_limit(&mut self) -> bool {
         self.closed.as_mut().is_some_and(|closed| closed.check_limit(self.out))
     }
 
-    /// Closes the chunk after a large string, which would have to be copied for it to grow.
+    /// Closes the chunk after a large string, so that later growth does not copy the string.
     #[cold]
     fn close(&mut self) {
         if let Some(closed) = &mut self.closed {
@@ -126,9 +115,9 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A string of what `value` displays, formatted in place.
+    /// Writes a bulk string of `value`, formatted in place.
     pub fn bulk_display(&mut self, value: impl Display) {
-        /// What the header is for the lengths that are most common here, ten to ninety-nine.
+        /// The header size for the most common lengths, 10 to 99.
         const USUAL_HEADER: usize = b"$10\r\n".len();
         let start = self.out.len();
         self.raw(&[0; USUAL_HEADER]);
@@ -152,7 +141,6 @@ impl<'a> Reply<'a> {
         self.raw(b"\r\n");
     }
 
-    /// The absence of a value.
     pub fn null(&mut self) {
         match self.protocol {
             Protocol::Resp2 => self.raw(b"$-1\r\n"),
@@ -160,7 +148,6 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// The absence of an array.
     pub fn null_array(&mut self) {
         match self.protocol {
             Protocol::Resp2 => self.raw(b"*-1\r\n"),
@@ -168,18 +155,18 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// The header of an array; as many elements must follow.
+    /// Writes an array header. The elements must follow.
     pub fn array(&mut self, elements: usize) {
         self.length_line(b'*', elements);
     }
 
-    /// An array of strings, which is also the form of a request.
+    /// Writes an array of bulk strings, which is also the form of a request.
     pub fn strings(&mut self, strings: &[&[u8]]) {
         self.array(strings.len());
         strings.iter().for_each(|string| self.bulk(string));
     }
 
-    /// The header of a map; a key and a value must follow for each pair. In RESP2 a flat array.
+    /// Writes a map header. A key and a value must follow for each pair. In RESP2, a flat array.
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
             Protocol::Resp2 => self.length_line(b'*', pairs * 2),
@@ -187,7 +174,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// The header of a set; as many elements must follow. In RESP2 an array.
+    /// Writes a set header. The elements must follow. In RESP2, an array.
     pub fn set(&mut self, elements: usize) {
         match self.protocol {
             Protocol::Resp2 => self.length_line(b'*', elements),
@@ -195,8 +182,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// The header of a message that answers no request; as many elements must follow. In RESP2 an
-    /// array.
+    /// Writes the header of an out-of-band push. The elements must follow. In RESP2, an array.
     pub fn push(&mut self, elements: usize) {
         match self.protocol {
             Protocol::Resp2 => self.length_line(b'*', elements),
@@ -204,8 +190,8 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// The header of attributes of the reply that comes after them; a key and a value must follow for each pair.
-    /// RESP2 has no attributes: there nothing is written, the answer is false, and the pairs must not follow.
+    /// Writes the header of attributes for the next reply. A key and a value must follow for each pair. In RESP2,
+    /// writes nothing and returns false, and the pairs must not follow.
     #[must_use]
     pub fn attribute(&mut self, pairs: usize) -> bool {
         match self.protocol {
@@ -217,25 +203,23 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A double as the commands of a feature level write it, for replies that a logged script can see.
+    /// Writes a double in the format of a feature level, for replies that a logged script can see.
     pub fn double_at(&mut self, value: f64, level: Level) {
         self.double_text(format_f64_at(value, level).as_bytes());
     }
 
-    /// A double. In RESP2 a string.
+    /// Writes a double. In RESP2, a bulk string.
     pub fn double(&mut self, value: f64) {
         self.double_text(format_f64(value).as_bytes());
     }
 
-    /// A double whose text was made elsewhere, such as the results of INCREX. In RESP2 a string.
-    ///
-    /// The results of INCRBYFLOAT and HINCRBYFLOAT are strings in both versions: they take
-    /// [`bulk`](Self::bulk).
+    /// Writes a double that is already formatted, such as a result of INCREX. In RESP2, a bulk string. INCRBYFLOAT and
+    /// HINCRBYFLOAT return strings in both versions, so they use [`bulk`](Self::bulk).
     pub fn human_long_double(&mut self, text: &str) {
         self.double_text(text.as_bytes());
     }
 
-    /// A truth value. In RESP2 the integer 1 or 0.
+    /// Writes a boolean. In RESP2, the integer 1 or 0.
     pub fn boolean(&mut self, value: bool) {
         self.raw(match (self.protocol, value) {
             (Protocol::Resp2, false) => b":0\r\n",
@@ -245,10 +229,10 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// Text for people, in a format such as `txt` or `mkd`. In RESP2 a string without the format.
+    /// Writes a verbatim string in a format such as `txt` or `mkd`. In RESP2, a bulk string without the format.
     ///
     /// # Panics
-    /// When the format's name has not three bytes.
+    /// If `extension` is not three bytes long.
     pub fn verbatim(&mut self, extension: &str, text: &[u8]) {
         assert_eq!(extension.len(), 3, "a verbatim string's format has a name of three bytes");
         match self.protocol {
@@ -269,7 +253,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// An integer of any size, by its decimal digits. In RESP2 a string.
+    /// Writes an integer of any size from its decimal digits. In RESP2, a bulk string.
     pub fn big_number(&mut self, digits: &str) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(digits.as_bytes()),
@@ -277,12 +261,12 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Bytes that are protocol already.
+    /// Appends bytes that are already RESP-encoded.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Appends replies that were gathered elsewhere, and empties `replies`.
+    /// Moves the contents of `replies` to the end of this buffer.
     pub fn append(&mut self, replies: &mut ReplyBuffer) {
         match &mut self.closed {
             Some(closed) => replies.move_behind(closed, self.out),
@@ -290,18 +274,17 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// How many bytes are in the buffer, for [`truncate`](Self::truncate).
+    /// Returns the length of the buffer, for [`truncate`](Self::truncate).
     #[inline]
     pub fn len(&self) -> usize {
         self.closed.as_ref().map_or(0, |closed| closed.bytes()) + self.out.len()
     }
 
-    /// Whether the buffer is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Takes back everything after the first `len` bytes of the buffer.
+    /// Removes everything after the first `len` bytes of the buffer.
     pub fn truncate(&mut self, len: usize) {
         let before = self.closed.as_ref().map_or(0, |closed| closed.bytes());
         match (len.checked_sub(before), &mut self.closed) {
@@ -336,7 +319,7 @@ impl<'a> Reply<'a> {
 
     #[inline]
     fn length_line(&mut self, marker: u8, length: usize) {
-        // Below a hundred the division is by a constant, and the line is appended in one piece.
+        // Fast path for lengths below 100, which are appended in one piece.
         match u8::try_from(length) {
             Ok(digit @ 0..=9) => self.raw(&[marker, b'0' + digit, b'\r', b'\n']),
             Ok(two @ 10..=99) => self.raw(&[marker, b'0' + two / 10, b'0' + two % 10, b'\r', b'\n']),

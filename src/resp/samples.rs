@@ -1,11 +1,11 @@
-//! One value of each type of the protocol, the same as those of Redis's `DEBUG PROTOCOL`.
+//! A sample value of each RESP type, matching Redis's `DEBUG PROTOCOL`.
 
 use super::{Protocol, Reply};
 
-/// Writes the value of a type.
+/// Writes the sample of the named type.
 ///
 /// # Errors
-/// The reply to a name that is no type.
+/// The error reply, if the name is unknown or the protocol lacks the type.
 #[expect(clippy::approx_constant, reason = "the double is Redis's, and not meant to be pi")]
 pub fn write(name: &[u8], reply: &mut Reply<'_>) -> Result<(), &'static str> {
     match String::from_utf8_lossy(name).to_ascii_lowercase().as_str() {
@@ -43,7 +43,7 @@ pub fn write(name: &[u8], reply: &mut Reply<'_>) -> Result<(), &'static str> {
             reply.push(2);
             reply.bulk(b"server-cpu-usage");
             reply.integer(42);
-            // A push answers nothing: the client still waits for its reply.
+            // A push is not a reply, so the client still needs one.
             reply.bulk(b"Some real reply following the push reply");
         }
         "verbatim" => reply.verbatim("txt", b"This is a verbatim\nstring"),

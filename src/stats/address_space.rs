@@ -1,4 +1,4 @@
-//! What is left of the process's address space limit (`ulimit -v`).
+//! Estimates what is left of the process's address space limit (`ulimit -v`).
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,19 +10,19 @@ const UNLIMITED: u64 = u64::MAX;
 static LIMIT_BYTES: AtomicU64 = AtomicU64::new(UNLIMITED);
 static RETAINED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Reads the limit, and notes the free address space that the allocator keeps mapped.
+/// Reads the limit, and records the free address space that the allocator keeps mapped.
 pub fn sample(retained_bytes: u64) {
     LIMIT_BYTES.store(getrlimit(Resource::As).current.unwrap_or(UNLIMITED), Relaxed);
     RETAINED_BYTES.store(retained_bytes, Relaxed);
 }
 
-/// Whether there was a limit at the last sample.
+/// Returns whether there was a limit at the last sample.
 #[inline]
 pub fn is_limited() -> bool {
     LIMIT_BYTES.load(Relaxed) != UNLIMITED
 }
 
-/// An estimate of what can still be allocated.
+/// Estimates how much can still be allocated.
 pub fn free_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: u64 = statm.split(' ').next().and_then(|pages| pages.parse().ok()).unwrap_or(0);

@@ -1,7 +1,7 @@
-//! The keys for which a client of any node has recently waited together with keys of other slots.
+//! The keys on which a client of any node has recently blocked together with keys in other slots.
 //!
-//! Such a client pops after the push is applied, so a pipeline must not follow the push at once. The table only decides the
-//! order: an outdated or colliding entry costs a round trip, and a missing one lets the pipeline go first.
+//! Such a client pops only after the push is applied, so a pipeline must pause after the push. The table affects only
+//! ordering: a stale or colliding entry costs a round trip, and a missing one lets the pipeline go first.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicI64;
@@ -14,59 +14,57 @@ use crate::types::UnixMs;
 use crate::types::slot::crc16;
 
 const LIFETIME_MS: i64 = 12_000;
-/// The rest of the lifetime outlasts a poll of the key.
+/// An entry is renewed at this age. The rest of its lifetime outlasts one long poll of the key.
 const RENEWAL_MS: i64 = 4_000;
 
-/// Stands for a key in any database. It crosses the bus.
+/// Identifies a key in any database. Sent over the bus.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct KeyHash(u16);
 
 impl KeyHash {
-    /// Hashes the whole key, also one with a hash tag.
+    /// Hashes the whole key, ignoring hash tags.
     pub fn of(key: &[u8]) -> Self {
         Self(crc16(key))
     }
 
-    /// The hashes by which a node of version 0.6.0 names the key's left and right end.
+    /// Returns the hashes by which a node of version 0.6.0 names the key's left and right end.
     #[doc(hidden)]
     pub fn ends(self) -> [Self; 2] {
         [Self(self.0 ^ 0x5555), Self(self.0 ^ 0xaaaa)]
     }
 
-    /// The hash by which such a node says that a client moves the key's elements.
+    /// Returns the hash by which a node of version 0.6.0 says that a client moves the key's elements.
     #[doc(hidden)]
     pub fn moved(self) -> Self {
         Self(!self.0)
     }
 }
 
-/// Until when each key counts as awaited.
+/// The time until which each key counts as awaited.
 #[derive(Default)]
 pub struct AwaitedKeys {
     latest_ms: AtomicI64,
     until_ms: OnceLock<Box<[AtomicI64]>>,
-    /// The keys that the other nodes are about to be told.
+    /// The keys that are about to be announced to the other nodes.
     pub unsent: Mutex<Vec<KeyHash>>,
 }
 
 impl AwaitedKeys {
-    /// Whether any key is awaited.
     #[inline]
     pub fn any(&self, now: UnixMs) -> bool {
         now.0 < self.latest_ms.load(Relaxed)
     }
 
-    /// Whether a key is awaited.
     pub fn has(&self, key: KeyHash, now: UnixMs) -> bool {
         self.until_ms.get().is_some_and(|all| now.0 < all[usize::from(key.0)].load(Relaxed))
     }
 
-    /// Whether a key for which a client waits must be noted again.
+    /// Returns whether an awaited key's entry must be renewed.
     pub fn is_due(&self, key: KeyHash, now: UnixMs) -> bool {
         !self.has(key, UnixMs(now.0 + LIFETIME_MS - RENEWAL_MS))
     }
 
-    /// Notes that a client waits for a key.
+    /// Records that a client waits for a key.
     pub fn note(&self, key: KeyHash, now: UnixMs) {
         let all = self.until_ms.get_or_init(|| (0..=u16::MAX).map(|_| AtomicI64::new(0)).collect());
         all[usize::from(key.0)].store(now.0 + LIFETIME_MS, Relaxed);

@@ -2,7 +2,7 @@ use super::*;
 
 const CHUNK: usize = OUTPUT_CHUNK_BYTES;
 
-/// The strings of these lengths as one buffer's replies, and as one vector's.
+/// Writes bulk strings of these lengths to both a `ReplyBuffer` and a plain vector.
 fn both(lengths: &[usize]) -> (ReplyBuffer, Vec<u8>) {
     let (mut buffer, mut plain) = (ReplyBuffer::default(), Vec::new());
     for (number, &length) in lengths.iter().enumerate() {

@@ -10,8 +10,7 @@ const STRANGER: ParseLimits = ParseLimits { authenticated: false, ..LIMITS };
 
 type Requests = Vec<Vec<Vec<u8>>>;
 
-/// Parses `input` as it arrives in pieces of these sizes (and a last one with the rest), discarding after
-/// every piece.
+/// Parses `input` in pieces of these sizes, plus one with the rest, and discards consumed bytes after each.
 fn drive(input: &[u8], pieces: &[usize], limits: &ParseLimits) -> (Requests, Option<ProtocolError>) {
     let found = drive_with(input, pieces, limits, false);
     assert_eq!(drive_with(input, pieces, limits, true), found, "the short way finds the same");
@@ -186,7 +185,7 @@ fn limits_may_change_between_calls() {
 
 #[test]
 fn lines_are_bounded() {
-    // The line's end may be at most 64 KiB after its begin, whether the rest has arrived or not.
+    // A line's end may be at most 64 KiB after its start, whether or not the rest has arrived.
     for (begin, end, text) in [
         ("", "\n", "too big inline request"),
         ("*", "\r\n", "too big mbulk count string"),
@@ -304,7 +303,7 @@ fn encode(request: &[Vec<u8>]) -> Vec<u8> {
     encoded
 }
 
-/// Pieces of protocol, whole and broken.
+/// Generates valid and invalid protocol fragments.
 fn fragment() -> impl Strategy<Value = Vec<u8>> {
     let arg = proptest::collection::vec(any::<u8>(), 0..12);
     prop_oneof![
