@@ -10,12 +10,11 @@ use crate::storage::{EngineKind, KeyspaceRule, KeyspaceRules};
 use crate::types::eviction::{KeyspaceLimit, Policy};
 use crate::types::{Db, ReadPolicy};
 
-/// Longest name of a keyspace, in bytes.
 const NAME_MAX_BYTES: usize = 64;
 
 const KEYS: [&str; 7] = ["name", "database", "prefix", "engine", "read-policy", "maxmemory", "maxmemory-policy"];
 
-/// What is wrong with a keyspace, and where in the file.
+/// An error in a keyspace definition, with its position in the file.
 #[derive(Debug)]
 pub(super) struct Problem {
     pub(super) message: String,
@@ -23,14 +22,14 @@ pub(super) struct Problem {
 }
 
 impl KeyspaceRules {
-    /// Each keyspace as a configuration file would declare it.
+    /// Formats each keyspace as a TOML table.
     pub fn tables(&self) -> Vec<String> {
         self.rules().iter().map(table).collect()
     }
 }
 
 fn table(rule: &KeyspaceRule) -> String {
-    // A JSON string is a TOML string, and has only one line.
+    // A JSON string is also a valid single-line TOML string.
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     let policy = Policy::NAMED.into_iter().find(|(_, policy)| Some(*policy) == rule.memory.policy);
     let values = [
@@ -46,7 +45,7 @@ fn table(rule: &KeyspaceRule) -> String {
     std::iter::once("[[keyspace]]\n".to_owned()).chain(lines).collect()
 }
 
-/// Reads one table. `databases` is the number of databases.
+/// Parses one table. `databases` is the number of databases, and `known` are the keyspaces parsed so far.
 pub(super) fn parse(table: &Table, databases: i64, known: &[KeyspaceRule]) -> Result<KeyspaceRule, Problem> {
     let problem = |message: String, item: Option<&Item>| {
         let span = item.and_then(Item::span).or_else(|| table.span());

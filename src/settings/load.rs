@@ -1,4 +1,4 @@
-//! From configuration files, standard input and the command line to values.
+//! Loads the settings from configuration files, stdin and the command line.
 
 use std::fs::File;
 use std::io;
@@ -13,51 +13,51 @@ use super::table::Setting;
 use super::toml::TomlFile;
 use crate::datadir::{DataDir, data_directories};
 
-/// What errors call standard input.
+/// The file name that errors use for stdin.
 const STANDARD_INPUT: &str = "standard input";
 
-/// A flag, which means what the same words mean on a line of a Redis configuration file.
+/// A command-line flag. It means the same as a line with these words in a Redis configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flag {
     /// Without the dashes, in lower case.
     pub name: String,
-    /// The words that follow.
     pub values: Vec<Vec<u8>>,
 }
 
 impl Flag {
-    /// Reads a flag that came in one argument with its values, as in `"--maxmemory 100mb"`. The dashes are not part of `line`.
+    /// Parses a flag that was passed in one argument with its values, as in `"--maxmemory 100mb"`. `line` excludes the
+    /// dashes.
     pub fn from_line(line: &[u8]) -> Option<Self> {
         let mut words = syntax::words(line).ok()?.into_iter();
         Some(Self { name: String::from_utf8_lossy(&words.next()?).to_ascii_lowercase(), values: words.collect() })
     }
 }
 
-/// Where the settings come from, weakest first.
+/// The sources of the settings, from lowest to highest precedence.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
-    /// A TOML file that takes the place of the table's defaults. It has no keyspaces, and CONFIG REWRITE leaves it alone.
+    /// A TOML file that overrides the table's defaults. It may not define keyspaces, and CONFIG REWRITE does not change
+    /// it.
     pub defaults: Option<PathBuf>,
-    /// The configuration file.
     pub file: Option<PathBuf>,
-    /// The file was named as redis-server expects it, not with `--config`.
+    /// Whether `file` was given as a positional argument, as for redis-server, instead of with `--config`.
     pub is_positional: bool,
-    /// More configuration follows on standard input.
+    /// Whether more configuration is read from stdin.
     pub reads_standard_input: bool,
-    /// The command line.
     pub flags: Vec<Flag>,
     /// The memory limit of the process's container, if it has one.
     pub memory_limit_bytes: Option<u64>,
 }
 
-/// The content of a file or of standard input.
+/// The parsed or raw content of a file or of stdin, by format.
 enum Text<'t> {
     Toml(Box<TomlFile>),
     Redis(&'t Path, &'t [u8]),
 }
 
 impl<'t> Text<'t> {
-    /// Tells the format by the content. One with nothing but comments is Redis's if it `is_meant_for_redis`.
+    /// Detects the format from the extension and the content. A file with only comments counts as Redis's format if
+    /// `is_meant_for_redis`.
     fn recognize(path: &'t Path, text: &'t [u8], is_meant_for_redis: bool) -> Result<Self, LoadError> {
         let is_named_toml = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"));
         let first = syntax::lines(text).map(<[u8]>::trim_ascii).find(|it| !it.is_empty() && !it.starts_with(b"#"));
@@ -73,15 +73,15 @@ impl<'t> Text<'t> {
     }
 }
 
-/// Whether a line can only be meant as a TOML section or assignment.
+/// Returns whether a line can only be a TOML section or assignment.
 fn is_toml(line: &[u8]) -> bool {
     let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     words.next().is_some_and(|first| first.starts_with(b"[") || first.contains(&b'='))
         || words.next().is_some_and(|second| second == b"=")
 }
 
-/// Makes one flag of the repeated flags of each setting that takes several words. `save` adds up by its own rules, so
-/// only half a save point is continued.
+/// Merges the repeated flags of each list-valued setting into one. `save` accumulates by its own rules, so it is merged
+/// only to complete half a save point.
 fn join_lists(flags: &[Flag]) -> Vec<Flag> {
     let ends_in_half_a_point = |flag: &Flag| {
         let words = flag.values.iter().flat_map(|value| value.split(u8::is_ascii_whitespace));
@@ -111,7 +111,7 @@ fn unreadable(path: &Path) -> impl Fn(io::Error) -> LoadError {
 }
 
 impl Settings {
-    /// Reads all sources, and checks the result.
+    /// Reads all sources, and validates the result.
     pub fn read(sources: &Sources) -> Result<Self, LoadError> {
         let mut loader = Loader::default();
         if let Some(path) = &sources.defaults {
@@ -158,7 +158,7 @@ impl Settings {
         loader.check()?;
 
         let mut settings = loader.settings;
-        // Last, because their check needs the number of databases.
+        // Keyspaces come last, because validating them needs the final number of databases.
         for text in texts {
             if let Text::Toml(file) = text {
                 file.load_keyspaces(&mut settings)?;
@@ -168,12 +168,12 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Reads the file, if there is one, and then the flags, each a name and a value.
+    /// Reads the file, if any, and then applies the flags, given as name and value.
     pub fn load(config_file: Option<&Path>, flags: &[(String, String)]) -> Result<Self, LoadError> {
         Self::load_over(None, config_file, flags)
     }
 
-    /// The same, after a file of [defaults](Sources::defaults).
+    /// Like `load`, on top of a file of [defaults](Sources::defaults).
     pub fn load_over(
         defaults: Option<&Path>,
         config_file: Option<&Path>,
@@ -188,7 +188,7 @@ impl Settings {
         })
     }
 
-    /// The defaults with some settings changed, for tests and tools.
+    /// Returns the defaults with some settings changed. For tests and tools.
     pub fn with(pairs: &[(&str, &str)]) -> Result<Self, LoadError> {
         let flags: Vec<_> = pairs.iter().map(|&(name, text)| (name.to_owned(), text.to_owned())).collect();
         Self::load(None, &flags)
@@ -201,14 +201,16 @@ impl Loader {
         for (setting, text) in redis::DEFAULTS {
             self.set_default(setting, setting.spec().parse("", text).expect("a test reads Redis's defaults"));
         }
-        // `Settings::default` has resolved kvorum's own default against it, so it exists and is UTF-8.
+        // `Settings::default` has already resolved the default `dir` against the working directory, so that exists and
+        // is UTF-8.
         let directory = std::env::current_dir().map_err(unreadable(file))?;
         self.set_default(Setting::Dir, Value::Text(directory.to_string_lossy().into_owned()));
         Ok(())
     }
 }
 
-/// Data in the directory that the defaults name would seem lost if a configuration file had the server begin in a new one.
+/// Rejects a configuration file that names a nonexistent `dir` while the directory from `--defaults` has data. That
+/// data would otherwise appear to be lost.
 fn check_data_are_found(file: &Path, usual: &Path, dir: &Path) -> Result<(), LoadError> {
     if dir.exists() || (!DataDir::has_data(usual) && data_directories(usual).iter().all(|it| !DataDir::has_data(it))) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Settings while they are being read: what both file formats and the flags have in common.
+//! The loading steps that both file formats and the flags share.
 
 use std::sync::atomic::Ordering;
 
@@ -9,17 +9,17 @@ use super::store::Settings;
 use super::table::{SETTINGS, Setting};
 use crate::ordered::{IntoTree, VecMap};
 
-/// Settings that are not complete yet.
+/// Settings that are still being loaded.
 #[derive(Default)]
 pub(super) struct Loader {
     pub(super) settings: Settings,
-    /// Where each setting was last written.
+    /// The location at which each setting was last configured.
     pub(super) places: VecMap<Setting, Place>,
     pub(super) progress: Progress,
 }
 
 impl Loader {
-    /// Begins where a restart of a server would be before it reads its configuration file.
+    /// Starts from the defaults of a running server, as its restart would before reading the configuration file.
     pub(super) fn over_defaults_of(server: &Settings) -> Self {
         let mut loader = Self::default();
         loader.settings.is_redis_format = server.is_redis_format;
@@ -27,7 +27,7 @@ impl Loader {
         loader
     }
 
-    /// Replaces the table's default, unless that has been done already.
+    /// Overrides the table's default, unless it is already overridden.
     pub(super) fn set_default(&mut self, setting: Setting, value: Value) {
         if !self.settings.defaults.iter().any(|(known, _)| *known == setting) {
             self.settings.store(setting, value.clone());
@@ -35,11 +35,12 @@ impl Loader {
         }
     }
 
-    /// Checks and stores one value.
+    /// Validates and stores one value.
     pub(super) fn configure(&mut self, name: &str, text: &str, place: Place) -> Result<(), LoadError> {
         let Some(setting) = Setting::named(name) else { return Err(LoadError::unknown(place, name)) };
         let spec = setting.spec();
-        // Only this setting is given in parts; copying a long value for each line would take quadratic time.
+        // Only this setting needs its current value, because it is set in parts. Copying a long value for each line
+        // would take quadratic time.
         let current =
             if setting == Setting::ClientOutputBufferLimit { self.settings.get(setting) } else { String::new() };
         let value = spec.parse(&current, text).map_err(|reason| {
@@ -61,7 +62,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Stores what several lines add up to, and gives the settings that nobody has written the default that the others imply.
+    /// Stores the values that accumulate over several lines, and recomputes the defaults of unconfigured settings,
+    /// which may depend on other settings.
     pub(super) fn finish(&mut self) {
         let settings = &mut self.settings;
         if let Some(points) = self.progress.save_points.take() {
@@ -84,7 +86,8 @@ impl Loader {
         }
     }
 
-    /// Refuses what kvorum cannot honor. Only the final values count, so that a flag can override a line.
+    /// Rejects configurations that kvorum cannot honor. Only the final values are checked, so that a flag can override
+    /// a line.
     pub(super) fn check(&mut self) -> Result<(), LoadError> {
         let settings = &self.settings;
         let place = |setting| self.places.get(&setting).cloned().unwrap_or(Place::CommandLine);

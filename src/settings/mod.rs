@@ -1,19 +1,26 @@
-//! All settings of the server: one table, one store.
+//! The server's settings: one table that declares them, and one store that holds their values.
 //!
-//! [`SETTINGS`] declares every setting as data. [`Settings`] holds the values; it is shared by all
-//! threads and cheap to read. Values come, each stronger than the one before, from the table's
-//! defaults, the configuration file, and the command line; `CONFIG SET` changes those that may
-//! change at run time and `CONFIG REWRITE` writes them back to the file.
+//! [`SETTINGS`] declares every setting as data: its name, type, default, validation and help text. The flags of `kvorum
+//! server`, CONFIG GET and SET, and `docs/reference/settings.md` all derive from it. `ignored.rs` adds the Redis and
+//! Valkey settings that are accepted without effect. [`Settings`] holds the values. It is shared by all threads, and
+//! cheap to read.
 //!
-//! The configuration file has Redis's format (`redis/`), which brings Redis's defaults, or is TOML. There a setting is a key, and
-//! each `[[keyspace]]` table binds the keys of a database that start with a prefix to an engine.
+//! In increasing precedence, a value comes from the table's defaults, the `--defaults` file, the configuration file,
+//! stdin and the command line. `CONFIG SET` changes the settings that may change at run time, and `CONFIG REWRITE`
+//! writes them back to the file.
+//!
+//! The configuration file is either TOML or in Redis's format. In TOML each setting is a key, and each `[[keyspace]]`
+//! table assigns the keys of a database that have a prefix to an engine. `redis/` reads and rewrites Redis's format,
+//! which also switches to Redis's defaults. A command-line flag is treated as one more line in that format.
 //!
 //! # Invariants
-//! - A value in the store has passed its row's check; readers never parse what a user wrote.
-//! - A change is all or nothing: a `CONFIG SET` that fails has changed nothing, not even for a
-//!   moment that a `CONFIG GET` could see as final.
-//! - What the settings *do* is not here: the code that uses a setting reads it, or is told by the
-//!   caller of [`Settings::set_many`].
+//! - Every stored value has passed its row's validation, so readers never parse user input.
+//! - **`CONFIG SET` is all or nothing.** If it fails, every value is rolled back. Concurrent readers may briefly see
+//!   the rejected values.
+//! - This module does not act on settings. The code that uses a setting reads it, or is notified by the caller of
+//!   [`Settings::set_many`].
+//! - `rename-command` is only stored here. **Only the dispatcher and a script's invocation know the new names;** the
+//!   log and the bus carry the declared ones.
 
 mod bytes;
 mod container;

@@ -40,7 +40,7 @@ If you change one, a warning in the log names it.
 
 ";
 
-/// The text of `docs/reference/settings.md`: the active settings by topic, then the ignored ones.
+/// Returns the text of `docs/reference/settings.md`: the active settings by topic, then the ignored ones.
 pub fn settings_page() -> String {
     let (mut ignored, mut active): (Vec<&SettingSpec>, Vec<&SettingSpec>) =
         SETTINGS.iter().filter(|spec| !spec.hidden).partition(|spec| spec.compat);
@@ -68,7 +68,7 @@ fn row(spec: &SettingSpec) -> String {
         When::Runtime => "yes",
     };
     let cluster_wide = match spec.setting {
-        // The password reaches the other nodes with the users, not as a setting.
+        // The password is replicated as part of the users, not as a setting.
         Setting::Requirepass => "yes †",
         _ if spec.cluster_wide => "yes",
         _ => "no",

@@ -2,12 +2,11 @@
 
 use std::net::Ipv6Addr;
 
-/// The most entries in the list.
 const PEERS_MAX: usize = 1024;
-/// Longest host name that DNS has.
+/// Maximum length of a DNS host name.
 const HOST_MAX_BYTES: usize = 255;
 
-/// The host and the port of `HOST`, `HOST:PORT`, `IPV6` or `[IPV6]:PORT`.
+/// Splits `HOST`, `HOST:PORT`, `IPV6` or `[IPV6]:PORT` into host and port.
 pub fn split(entry: &str) -> Option<(&str, Option<u16>)> {
     let is_ipv6 = |host: &&str| host.parse::<Ipv6Addr>().is_ok();
     if is_ipv6(&entry) {
@@ -23,7 +22,7 @@ pub fn split(entry: &str) -> Option<(&str, Option<u16>)> {
     Some((host, port))
 }
 
-/// The entries in lower case, separated by single spaces. Commas separate entries too.
+/// Validates the list, and returns it in lower case, separated by single spaces. Commas are accepted as separators too.
 pub(super) fn canonical(_current: &str, asked: &str) -> Result<String, String> {
     let asked = asked.to_ascii_lowercase().replace(',', " ");
     let entries: Vec<&str> = asked.split_whitespace().collect();

@@ -1,10 +1,9 @@
-//! `CONFIG REWRITE`: the values of now, written to the configuration file.
+//! `CONFIG REWRITE`: writes the current values to the configuration file.
 //!
-//! The file keeps its format (`redis/rewrite.rs` has Redis's), and stays the user's:
-//! comments, order, keyspaces and keys unknown to this version are kept.
-//! A key is touched only where the file says something else than the server does, and a setting
-//! that the file does not name is added only when its value is not the default. The new file
-//! replaces the old one in one step.
+//! The file keeps its format (see `redis/rewrite.rs` for Redis's), its comments, its order, its keyspaces and any keys
+//! unknown to this version. A key is changed only if its value differs from the server's. A setting that the file lacks
+//! is added only if it is not at its default, or is pinned (`Settings::is_pinned`). The new file replaces the old one
+//! atomically.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -28,8 +27,7 @@ impl Settings {
         self.rewrite(self.config_file().ok_or(RewriteError::NoFile)?)
     }
 
-    /// Rewrites a configuration file, or creates it, so that a start with it alone gives the values
-    /// of now.
+    /// Rewrites or creates a configuration file, so that a start with only that file gives the current values.
     pub fn rewrite(&self, path: &Path) -> Result<(), RewriteError> {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _turn = ONE_AT_A_TIME.lock();
@@ -55,7 +53,7 @@ impl Settings {
     fn update(&self, document: &mut DocumentMut) {
         for spec in SETTINGS {
             let now = self.value(spec.setting);
-            // A structured setting may be given in part; the rest is then the default's.
+            // A structured setting may be given in part. The rest then comes from the default.
             let default = self.default_of(spec);
             let base = match &default {
                 Value::Text(text) => text.as_str(),
@@ -101,10 +99,10 @@ fn toml_value(kind: Kind, value: &Value) -> TomlValue {
     }
 }
 
-/// Replaces a file in one step that also survives a crash: a new file is written beside it, synced,
-/// and given its name. It has the permissions of the old file; without one, only its owner may read it.
+/// Replaces a file atomically and durably: writes a temporary file next to it, syncs that, and renames it. The new file
+/// inherits the old one's permissions. If there was none, only its owner may read it.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
-    // Through a symbolic link the file that it points to is replaced, not the link.
+    // For a symbolic link, replace the target and not the link.
     let path = match path.canonicalize() {
         Ok(target) => target,
         Err(error) if error.kind() == io::ErrorKind::NotFound => std::path::absolute(path)?,
@@ -120,14 +118,15 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Gives a new file the owner, group and mode of the file that it will replace, if there is one.
+/// Gives a new file the owner, group and mode of the file that it will replace, if that exists.
 ///
 /// # Errors
-/// When the mode cannot be set.
+/// If the mode cannot be set.
 pub fn inherit_permissions(new: &File, old: &Path) -> io::Result<()> {
     const GROUP_BITS: u32 = 0o070;
     let Some(old) = fs::metadata(old).ok().filter(fs::Metadata::is_file) else { return Ok(()) };
-    // Only root may give a file away, and only members may choose a group. Another group must not gain the old one's access.
+    // Only root may change the owner, and only a group's members may choose that group. If the group cannot be kept,
+    // the new group gets no more access than others had.
     let _ = fchown(new, Some(old.uid()), Some(old.gid())).or_else(|_| fchown(new, None, Some(old.gid())));
     let mode = old.mode() & 0o777;
     let as_others = (mode & !GROUP_BITS) | (mode & (mode << 3) & GROUP_BITS);

@@ -1,4 +1,4 @@
-//! What one row of the settings table says, and how text becomes a value and back.
+//! The definition of a row of the settings table, and the parsing and formatting of values.
 
 use super::bytes;
 use super::table::Setting;
@@ -7,45 +7,32 @@ use crate::level::Level;
 /// When a setting may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// Only by the configuration file or the command line, before the server starts.
+    /// Only at startup, by the configuration file or the command line.
     StartOnly,
-    /// Also by `CONFIG SET`, while the server runs.
+    /// Also at run time, by `CONFIG SET`.
     Runtime,
 }
 
 /// The headings under which the settings are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
-    /// Listening and connections.
     Network,
-    /// Encryption and certificates.
     Tls,
-    /// Membership, routing and balancing.
     Cluster,
-    /// Where and how data is kept.
     Storage,
-    /// What survives which crash.
     Durability,
-    /// Backups to a directory or S3.
     Backup,
-    /// Memory limits.
     Memory,
-    /// Limits of clients.
     Clients,
-    /// Who may do what.
     Security,
-    /// Logs and measurements.
     Observability,
-    /// Thresholds of compact encodings.
     Encodings,
-    /// Live import from Redis and live export to it.
     Replication,
     /// Everything else, including most of the Redis settings that have no effect.
     Other,
 }
 
 impl Group {
-    /// The heading in help texts.
     pub fn heading(self) -> &'static str {
         match self {
             Self::Network => "Network",
@@ -65,90 +52,81 @@ impl Group {
     }
 }
 
-/// Turns the words of a structured setting into its canonical text.
+/// Validates a structured setting, and returns its canonical text.
 ///
-/// The first argument is the current canonical text, for settings that are changed in parts;
-/// the second is what was asked for. The error is the reason, in Redis's words where it has some.
+/// `current` is the current canonical text, for settings that are changed in parts. `asked` is the requested value. The
+/// error is the reason, in Redis's wording where Redis has one.
 pub type Canonical = fn(current: &str, asked: &str) -> Result<String, String>;
 
-/// What values a setting takes.
+/// The type of a setting's value.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
     /// `yes` or `no`.
     Bool,
-    /// A whole number within bounds, both included.
+    /// An integer within inclusive bounds.
     Int {
-        /// Smallest allowed value.
         min: i64,
-        /// Largest allowed value.
         max: i64,
     },
-    /// A number of bytes within bounds, with an optional unit (`64mb`).
+    /// A number of bytes within inclusive bounds, with an optional unit (`64mb`).
     Bytes {
-        /// Smallest allowed value.
         min: i64,
-        /// Largest allowed value.
         max: i64,
     },
-    /// A number of bytes, or a share of `maxmemory` as `0%` to `100%`, kept as a negative number.
+    /// A number of bytes, or a percentage of `maxmemory` from `0%` to `100%`. A percentage is stored as a negative
+    /// number.
     BytesOrPercent,
-    /// One of some words; kept as the position in the list.
+    /// One of the listed words, stored as its index.
     Enum(&'static [&'static str]),
-    /// Any text.
     String,
-    /// Text with structure.
+    /// Structured text with its own parser.
     Special {
-        /// Whether it is a list of words, which may be given apart on the command line and as a TOML
-        /// array.
+        /// Whether the value is a list of words, which may be given as separate arguments on the command line, or as a
+        /// TOML array.
         several: bool,
-        /// Checks and normalises.
+        /// Validates and normalizes the value.
         canonical: Canonical,
-        /// What is allowed, to complete "expected …".
+        /// A description of the allowed values, to follow "expected".
         allowed: &'static str,
     },
 }
 
-/// A value as it is kept: everything but text is a number.
+/// A stored value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Value {
-    /// Booleans, numbers, and positions in an enumeration.
+    /// Booleans, numbers, and enumeration indexes.
     Number(i64),
     /// Strings and structured settings.
     Text(String),
 }
 
-/// One row of the table.
+/// One row of the settings table.
 #[derive(Clone, Copy, Debug)]
 pub struct SettingSpec {
-    /// Its index.
     pub setting: Setting,
-    /// Its name; Redis's where Redis has the setting.
+    /// The same as in Redis, if Redis has the setting.
     pub name: &'static str,
-    /// Older names that mean the same.
+    /// Older names of the setting.
     pub aliases: &'static [&'static str],
-    /// Where it is listed.
     pub group: Group,
-    /// What it takes.
     pub kind: Kind,
-    /// The value without configuration.
     pub default: &'static str,
-    /// One or two sentences.
+    /// The help text: one or two sentences.
     pub doc: &'static str,
-    /// When it may change.
     pub when: When,
-    /// Stored and reported so that tools and scripts written for Redis work, but it has no effect.
+    /// The setting has no effect. It is stored and reported so that tools and scripts written for Redis work.
     pub compat: bool,
-    /// Not listed; `CONFIG GET` finds it under its exact name only.
+    /// The setting is not listed, and `CONFIG GET` finds it only by its exact name.
     pub hidden: bool,
-    /// A secret: kept out of logs and errors.
+    /// The value is a secret, and is kept out of logs and errors.
     pub sensitive: bool,
-    /// `CONFIG SET` also needs the consent of `enable-protected-configs`.
+    /// `CONFIG SET` changes it only if `enable-protected-configs` allows that.
     pub protected: bool,
-    /// In a cluster, `CONFIG SET` on one node changes it on all, those that are away included.
+    /// In a cluster, `CONFIG SET` on one node changes it on all nodes, including those that are down.
     pub cluster_wide: bool,
 }
 
-/// The part of a row that says how a setting may be changed and seen.
+/// The flags of a row that control how the setting may be changed and shown.
 #[derive(Clone, Copy)]
 pub(super) struct Traits {
     pub(super) when: When,
@@ -186,12 +164,12 @@ impl Traits {
 }
 
 impl SettingSpec {
-    /// Whether the metadata and the backups of a feature level can have the setting.
+    /// Returns whether the setting is stored in the metadata and in backups at this feature level.
     pub(crate) fn is_shared_at(&self, level: Level) -> bool {
         self.cluster_wide && (self.group != Group::Encodings || level >= Level::SHARED_ENCODINGS)
     }
 
-    /// Reads a value. The error is the reason in Redis's words, without the setting's name.
+    /// Parses a value. The error is the reason in Redis's wording, without the setting's name.
     pub(super) fn parse(&self, current: &str, asked: &str) -> Result<Value, String> {
         match self.kind {
             Kind::Bool => match asked {
@@ -227,7 +205,7 @@ impl SettingSpec {
         }
     }
 
-    /// The text that `CONFIG GET` reports for a number kept under this setting.
+    /// Formats a stored number as `CONFIG GET` reports it.
     pub(super) fn format_number(&self, number: i64) -> String {
         match self.kind {
             Kind::Bool => if number != 0 { "yes" } else { "no" }.to_owned(),
@@ -242,22 +220,21 @@ impl SettingSpec {
         }
     }
 
-    /// Whether it is a secret between nodes: it opens more than commands do, so no command shows it or writes it down.
+    /// Returns whether this is a secret that only nodes use. It grants more access than any command, so CONFIG GET
+    /// redacts it and CONFIG REWRITE does not add it to the file.
     pub(super) fn is_for_nodes_only(&self) -> bool {
         self.sensitive && !self.compat && self.when == When::StartOnly
     }
 
-    /// Whether it takes a list of words.
     pub(super) fn takes_several(&self) -> bool {
         matches!(self.kind, Kind::Special { several: true, .. })
     }
 
-    /// Whether the value is kept as text.
     pub(super) fn is_text(&self) -> bool {
         matches!(self.kind, Kind::String | Kind::Special { .. })
     }
 
-    /// What is allowed, to complete the sentence "expected …".
+    /// Describes the allowed values, to follow the word "expected".
     pub fn allowed(&self) -> String {
         match self.kind {
             Kind::Bool => "yes or no".to_owned(),
@@ -272,7 +249,7 @@ impl SettingSpec {
         }
     }
 
-    /// The placeholder of the value in help texts.
+    /// Returns the placeholder for the value in help texts.
     pub fn value_name(&self) -> &'static str {
         match self.kind {
             Kind::Bool => "YES|NO",
@@ -301,7 +278,7 @@ fn check_bounds(number: i64, min: i64, max: i64) -> Result<Value, String> {
     }
 }
 
-/// Reads a number strictly, as Redis does: no sign but `-`, no spaces, no leading zeros.
+/// Parses an integer strictly, as Redis does: no `+`, no spaces, no leading zeros.
 pub(super) fn parse_integer(text: &str) -> Option<i64> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let plain = match digits.as_bytes() {

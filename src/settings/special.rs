@@ -1,20 +1,20 @@
-//! Settings with structure: their syntax, canonical text, and typed views.
+//! Structured settings: their syntax, canonical text and typed views.
 //!
-//! Each has a function that checks and normalises (named in the table) and, where code uses the
-//! setting, a function that reads the canonical text back.
+//! Each has a function that validates and normalizes its text, which the table refers to. Where code uses the setting,
+//! a second function parses the canonical text.
 
 use super::bytes;
 use super::spec::parse_integer;
 
-/// Most addresses that `bind` takes, as in Redis.
+/// Maximum number of `bind` addresses, as in Redis.
 const BIND_MAX: usize = 16;
 
 /// One address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BindAddress {
-    /// An IP address or a host name; `*` has become `0.0.0.0`, and `::*` has become `::`.
+    /// An IP address or a host name. `*` is translated to `0.0.0.0`, and `::*` to `::`.
     pub host: String,
-    /// Written with a leading `-`: not an error when the machine does not have the address.
+    /// Written with a leading `-`: it is not an error if the machine does not have this address.
     pub optional: bool,
 }
 
@@ -69,16 +69,16 @@ pub(super) fn size_or_none(_current: &str, asked: &str) -> Result<String, String
     size.map(|size| size.to_string()).ok_or_else(|| "argument must be a memory value".to_owned())
 }
 
-/// A shorter one could be guessed: an eavesdropper on a handshake can run an offline brute-force search.
+/// A shorter secret could be guessed: an eavesdropper on a handshake can run an offline brute-force search.
 const CLUSTER_SECRET_MIN_CHARS: usize = 16;
 
-/// Checks `backup-full-at`.
+/// Validates `backup-full-at`.
 pub(super) fn time_of_day(_current: &str, asked: &str) -> Result<String, String> {
     let minute = minute_of_day(asked).map(|minute| format!("{:02}:{:02}", minute / 60, minute % 60));
     minute.or(asked.is_empty().then(String::new)).ok_or_else(|| "not a time of day".to_owned())
 }
 
-/// Reads `HH:MM` as minutes since midnight.
+/// Parses `HH:MM` as minutes since midnight.
 pub fn minute_of_day(text: &str) -> Option<u16> {
     let (hour, minute) = text.split_once(':').filter(|(_, minute)| minute.len() == 2)?;
     let number =
@@ -86,10 +86,10 @@ pub fn minute_of_day(text: &str) -> Option<u16> {
     Some(number(hour, 24)? * 60 + number(minute, 60)?)
 }
 
-/// Checks secrets of a cluster, separated by white space.
+/// Validates one or two cluster secrets, separated by white space.
 ///
 /// # Errors
-/// With the reason, which does not repeat them.
+/// The reason, which never quotes a secret.
 pub fn cluster_secret(_current: &str, asked: &str) -> Result<String, String> {
     let words: Vec<&str> = asked.split_whitespace().collect();
     if words.len() > 2 {
@@ -101,12 +101,11 @@ pub fn cluster_secret(_current: &str, asked: &str) -> Result<String, String> {
     Ok(words.join(" "))
 }
 
-/// Save if at least so many changes were made within so many seconds.
+/// A rule of the `save` setting: save once `seconds` have passed since the last save, if there are at least `changes`
+/// changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavePoint {
-    /// The period.
     pub seconds: u64,
-    /// The number of changes.
     pub changes: u64,
 }
 
@@ -125,29 +124,26 @@ pub(super) fn parse_save(canonical: &str) -> Vec<SavePoint> {
     numbers.chunks_exact(2).map(|pair| SavePoint { seconds: pair[0], changes: pair[1] }).collect()
 }
 
-/// When a client is disconnected because it does not read its replies.
+/// The output buffer size at which a client that does not read its replies is disconnected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputBufferLimit {
-    /// Immediately beyond this many bytes; 0 is no limit.
+    /// Disconnect immediately above this size; 0 means no limit.
     pub hard_bytes: u64,
-    /// Beyond this many bytes for [`soft_seconds`](Self::soft_seconds); 0 is no limit.
+    /// Disconnect after [`soft_seconds`](Self::soft_seconds) above this size; 0 means no limit.
     pub soft_bytes: u64,
-    /// Seconds that a client may stay above the soft limit.
     pub soft_seconds: u64,
 }
 
-/// The limits of all classes of clients.
+/// The limits of all client classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputBufferLimits {
-    /// Clients that send commands.
     pub normal: OutputBufferLimit,
-    /// Replicas.
     pub replica: OutputBufferLimit,
     /// Clients with at least one subscription.
     pub pubsub: OutputBufferLimit,
 }
 
-/// Takes `class hard soft seconds` groups and changes the classes named, keeping the others.
+/// Parses `class hard soft seconds` groups. Changes only the classes that are named.
 pub(super) fn output_buffer_limits(current: &str, asked: &str) -> Result<String, String> {
     let mut limits = parse_output_buffer_limits(current);
     let words: Vec<&str> = asked.split_whitespace().collect();
@@ -174,7 +170,7 @@ pub(super) fn output_buffer_limits(current: &str, asked: &str) -> Result<String,
         }
     }
     let show = |limit: OutputBufferLimit| format!("{} {} {}", limit.hard_bytes, limit.soft_bytes, limit.soft_seconds);
-    // Redis still reports the middle class under its old name.
+    // Redis still reports the replica class as `slave`.
     Ok(format!("normal {} slave {} pubsub {}", show(limits.normal), show(limits.replica), show(limits.pubsub)))
 }
 
@@ -192,7 +188,7 @@ pub(super) fn parse_output_buffer_limits(canonical: &str) -> OutputBufferLimits 
     }
 }
 
-/// Classes that `A` stands for, in the order Redis reports them, then the others.
+/// The event classes that `A` stands for, and the remaining ones, both in the order in which Redis reports them.
 const EVENT_CLASSES: (&str, &str) = ("g$lshzxetd", "anocKEmSTIV");
 
 pub(super) fn keyspace_events(_current: &str, asked: &str) -> Result<String, String> {
@@ -206,12 +202,12 @@ pub(super) fn keyspace_events(_current: &str, asked: &str) -> Result<String, Str
         false => all.chars().filter(has).collect(),
     };
     canonical.extend(others.chars().filter(has));
-    // `A` includes `a`, the class of arrays. It is implied without it too, because there are none.
+    // `A` includes `a`, the class of Redis's arrays. kvorum has no arrays, so all other classes already amount to `A`.
     Ok(canonical.replace("Aa", "A"))
 }
 
 pub(super) fn percentiles(_current: &str, asked: &str) -> Result<String, String> {
-    // INFO shows each for every command.
+    // Bounded, because INFO lists every percentile for every command.
     const PERCENTILES_MAX: usize = 100;
     let mut canonical = Vec::new();
     if asked.split_whitespace().nth(PERCENTILES_MAX).is_some() {
@@ -246,7 +242,7 @@ const SHUTDOWN_FLAGS: [&str; 4] = ["save", "nosave", "now", "force"];
 
 pub(super) fn shutdown_flags(_current: &str, asked: &str) -> Result<String, String> {
     let words: Vec<String> = asked.split_whitespace().map(str::to_ascii_lowercase).collect();
-    // Valkey's `failover` asks for what a node always does.
+    // Valkey's `failover` is accepted and dropped: a node always transfers its leadership at shutdown.
     let known = |word: &String| word == "default" || word == "failover" || SHUTDOWN_FLAGS.contains(&word.as_str());
     if words.is_empty() || !words.iter().all(known) {
         let reason = "argument(s) must be one of the following: default, save, nosave, now, force";
@@ -260,13 +256,13 @@ pub(super) fn shutdown_flags(_current: &str, asked: &str) -> Result<String, Stri
     Ok(if flags.is_empty() { "default".to_owned() } else { flags.join(" ") })
 }
 
-/// `no one` means none. A master is refused once all lines and flags are read.
+/// `no one` becomes the empty string. Any other value is rejected later, after all lines and flags are read.
 pub(super) fn replica_of(_current: &str, asked: &str) -> Result<String, String> {
     let words = asked.split_whitespace().collect::<Vec<_>>().join(" ");
     Ok(if words.eq_ignore_ascii_case("no one") { String::new() } else { words })
 }
 
-/// Makes a directory's name absolute, so that it means the same wherever it is read.
+/// Makes a directory path absolute, so that it does not depend on the working directory.
 pub(super) fn directory(_current: &str, asked: &str) -> Result<String, String> {
     let path = std::path::absolute(asked).map_err(|error| format!("invalid directory path: {error}"))?;
     path.into_os_string().into_string().map_err(|_| "the path of the working directory is not valid UTF-8".to_owned())
@@ -282,7 +278,7 @@ pub(super) fn file_name(_current: &str, asked: &str) -> Result<String, String> {
     }
 }
 
-/// The name of the RDB file, which stands beside the server's own.
+/// Validates the RDB file's name. It shares a directory with the server's own files, so their names are reserved.
 pub(super) fn rdb_name(current: &str, asked: &str) -> Result<String, String> {
     let name = file_name(current, asked)?;
     let is_own = crate::datadir::is_reserved(&name) || name == "cluster-secret";
@@ -293,7 +289,6 @@ fn join(numbers: &[i64]) -> String {
     numbers.iter().map(i64::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// The canonical form of `hash-tag-prefixes`.
 pub(super) fn tag_prefixes(_current: &str, asked: &str) -> Result<String, String> {
     crate::types::tag_prefixes::TagPrefixes::parse(asked).map(|rules| rules.text()).map_err(|error| error.to_string())
 }

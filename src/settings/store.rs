@@ -18,58 +18,54 @@ use crate::storage::{EncodingSettings, EngineKind, KeyspaceRule, KeyspaceRules};
 use crate::types::eviction::Policy;
 use crate::types::glob;
 
-/// Where the client that asks for a change is; see `enable-protected-configs`.
+/// The location of a client, for settings such as `enable-protected-configs` that can be `local`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// On this machine.
     Local,
-    /// On another machine.
     Remote,
 }
 
 /// The values of all settings, and the keyspaces.
 ///
-/// Reading a number is one relaxed load; reading a text takes a read lock for as long as a
-/// reference count needs. A reader that uses several settings together may see a change half made,
-/// so nothing may rely on two run-time settings agreeing.
+/// Reading a number is one relaxed load. Reading a text holds a read lock only to clone an `Arc`. A reader of several
+/// settings may see a partly applied change, so no code may rely on two run-time settings being consistent.
 #[derive(Debug)]
 pub struct Settings {
-    /// By [`Setting`]; 0 where the value is text.
+    /// Indexed by [`Setting`]; 0 for text settings.
     numbers: Box<[AtomicI64]>,
-    /// By [`Setting`]; empty where the value is a number.
+    /// Indexed by [`Setting`]; empty for numeric settings.
     texts: Box<[RwLock<Arc<str>>]>,
-    /// Held while values change, so that changes do not mix.
+    /// Serializes changes.
     change: Mutex<()>,
-    /// Counts the changes.
     generation: AtomicU64,
-    /// The cluster was a standalone server with one shard.
+    /// Whether the cluster was converted from a standalone server with one shard.
     was_one_shard: AtomicBool,
-    /// The configuration names `appendfsync`.
+    /// Whether `appendfsync` is set explicitly in the configuration.
     pub(super) is_fsync_configured: AtomicBool,
-    /// The settings that a file or a flag names.
+    /// The settings that a file or a flag sets explicitly.
     pub(super) configured: BTreeSet<Setting>,
-    /// Those that CONFIG SET has named, perhaps with their default.
+    /// The settings that CONFIG SET has set, even if to their default.
     set_at_runtime: Mutex<BTreeSet<Setting>>,
-    /// The configuration had save points at the start.
+    /// Whether the configuration had save points at startup.
     pub(super) had_save_points: bool,
     pub(super) keyspaces: Vec<KeyspaceRule>,
     pub(super) config_file: Option<PathBuf>,
-    /// The configuration file or standard input had Redis's syntax.
+    /// Whether the configuration file or stdin was in Redis's format.
     pub(super) is_redis_format: bool,
     pub(super) standard_input: Option<Vec<u8>>,
     pub(super) renames: Vec<Rename>,
-    /// The `user` lines, by their line number in the setting `users`.
+    /// The location of each `user` line, keyed by its line number in the setting `users`.
     pub(super) user_places: BTreeMap<usize, Place>,
-    /// The names of the lines without effect, as they were written.
+    /// The names of the configuration lines that have no effect, as they were written.
     pub(super) ignored: BTreeSet<String>,
     /// The bundled modules that `loadmodule` names.
     pub(super) modules: BTreeSet<&'static str>,
-    /// What a file says that takes the place of the table's defaults.
+    /// Overrides of the table's defaults, such as those from the `--defaults` file.
     pub(super) defaults: Vec<(Setting, Value)>,
 }
 
 impl Default for Settings {
-    /// The table's defaults.
     fn default() -> Self {
         let settings = Self {
             numbers: SETTINGS.iter().map(|_| AtomicI64::new(0)).collect(),
@@ -99,9 +95,8 @@ impl Default for Settings {
     }
 }
 
-/// Reading.
 impl Settings {
-    /// The value of a number or a number of bytes.
+    /// Returns the value of an integer or size setting.
     #[inline]
     pub fn int(&self, setting: Setting) -> i64 {
         debug_assert!(
@@ -112,20 +107,20 @@ impl Settings {
         self.number(setting)
     }
 
-    /// The value of a number that cannot be negative.
+    /// Returns the value of a setting that cannot be negative.
     #[inline]
     pub fn unsigned(&self, setting: Setting) -> u64 {
         u64::try_from(self.int(setting)).expect("only settings with a lower bound of 0 are read as unsigned")
     }
 
-    /// The value of a yes-or-no setting.
+    /// Returns the value of a yes/no setting.
     #[inline]
     pub fn bool(&self, setting: Setting) -> bool {
         debug_assert!(matches!(setting.spec().kind, Kind::Bool), "{} is not yes or no", setting.spec().name);
         self.number(setting) != 0
     }
 
-    /// The word chosen of an enumeration.
+    /// Returns the value of an enumeration setting.
     pub fn word(&self, setting: Setting) -> &'static str {
         let Kind::Enum(words) = setting.spec().kind else {
             panic!("{} is not one of some words", setting.spec().name);
@@ -134,22 +129,22 @@ impl Settings {
         words[position]
     }
 
-    /// The value of a text, in canonical form.
+    /// Returns the value of a text setting, in canonical form.
     pub fn string(&self, setting: Setting) -> Arc<str> {
         debug_assert!(setting.spec().is_text(), "{} is not a text", setting.spec().name);
         Arc::clone(&self.texts[setting as usize].read())
     }
 
-    /// Any setting's value as `CONFIG GET` reports it.
+    /// Returns any setting's value in the format of `CONFIG GET`.
     pub fn get(&self, setting: Setting) -> String {
         let spec = setting.spec();
         if spec.is_text() { self.string(setting).to_string() } else { spec.format_number(self.number(setting)) }
     }
 
-    /// All settings that match any of the patterns, for `CONFIG GET`, without duplicates.
+    /// Returns the settings that match any of the patterns, without duplicates, for `CONFIG GET`.
     ///
-    /// A pattern without wildcards is a name and comes back as it was written, in the order of the
-    /// patterns; older names match like names. Hidden settings match only by name.
+    /// Results are in the order of the patterns. A pattern without wildcards is an exact name, and is returned as it
+    /// was written. Aliases match like names. Hidden settings match only by exact name.
     pub fn get_matching<P: AsRef<[u8]>>(&self, patterns: &[P]) -> Vec<(String, String)> {
         let mut found: Vec<(String, String)> = Vec::new();
         let mut add = |name: &str, setting: Setting| {
@@ -157,7 +152,7 @@ impl Settings {
                 found.push((name.to_owned(), self.shown(setting)));
             }
         };
-        // What was found once is not compared again: a request can have hundreds of thousands of patterns.
+        // Do not match a name again once it was found: a request can have hundreds of thousands of patterns.
         let listed = SETTINGS.iter().filter(|spec| !spec.hidden);
         let mut left: Vec<_> = listed.flat_map(|spec| spec.names().map(move |name| (name, spec.setting))).collect();
         let mut seen = std::collections::HashSet::new();
@@ -181,19 +176,20 @@ impl Settings {
         found
     }
 
-    /// The value as clients may see it.
+    /// Returns the value for clients, with node secrets redacted.
     fn shown(&self, setting: Setting) -> String {
         let value = self.get(setting);
         if setting.spec().is_for_nodes_only() && !value.is_empty() { "(redacted)".to_owned() } else { value }
     }
 
-    /// Settings among `some` that were changed but have no effect, by name.
+    /// Returns the names of the settings in `some` that differ from their default but have no effect.
     pub fn without_effect(&self, some: impl IntoIterator<Item = Setting>) -> Vec<&'static str> {
         let is_ignored = |it: &Setting| it.spec().compat && self.value(*it) != self.default_of(it.spec());
         some.into_iter().filter(is_ignored).map(|setting| setting.spec().name).collect()
     }
 
-    /// Configured settings that have no effect. In Redis's format that is every ignored line, even one with the default value.
+    /// Returns the configured settings that have no effect. In Redis's format that includes ignored lines with the
+    /// default value.
     pub fn ignored_at_start(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self.ignored.iter().map(String::as_str).collect();
         if !self.is_redis_format {
@@ -203,55 +199,56 @@ impl Settings {
         names
     }
 
-    /// The files of the modules that Redis would load, and kvorum does not.
+    /// Returns the files of the modules that the configuration loads and kvorum ignores.
     pub fn modules(&self) -> Vec<&'static str> {
         self.modules.iter().copied().collect()
     }
 
-    /// The `rename-command` lines, in order.
+    /// Returns the `rename-command` lines, in order.
     pub fn renames(&self) -> &[Rename] {
         &self.renames
     }
 
-    /// Where a line of the setting `users` was written, if it was a `user` line. Lines count from 1.
+    /// Returns the location of the `user` line behind a line of the setting `users`, if there is one. `line` is
+    /// one-based.
     pub fn user_place(&self, line: usize) -> Option<&Place> {
         self.user_places.get(&line)
     }
 
-    /// A number that grows with every change: the holder of a copy of the settings compares it to know
-    /// whether the copy is old.
+    /// Returns a counter that increases with every change. Used to detect that a copy of the settings is stale.
     #[inline]
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// The file the settings were read from, absolute.
+    /// Returns the absolute path of the configuration file.
     pub fn config_file(&self) -> Option<&Path> {
         self.config_file.as_deref()
     }
 
-    /// Whether the configuration came in Redis's format, from a file or standard input. Redis's defaults apply then.
+    /// Returns whether the configuration, from a file or stdin, is in Redis's format. If so, Redis's defaults apply.
     pub fn is_redis_format(&self) -> bool {
         self.is_redis_format
     }
 
-    /// Whether a file or a flag names a setting, so that its value is more than a default.
+    /// Returns whether a file or a flag sets the setting explicitly.
     pub fn is_configured(&self, setting: Setting) -> bool {
         self.configured.contains(&setting)
     }
 
-    /// A number, raised to what the machine or the data call for unless an operator has chosen it.
+    /// Returns the setting's value, raised to at least `needed` unless the setting is pinned.
     pub(crate) fn unless_chosen_at_least(&self, setting: Setting, needed: u64) -> u64 {
         self.unsigned(setting).max(if self.is_pinned(setting) { 0 } else { needed })
     }
 
-    /// Whether an operator has chosen a number that would otherwise be raised. Even its default then has to be written down.
+    /// Returns whether an operator has explicitly set a value that would otherwise be raised automatically. CONFIG
+    /// REWRITE must write such a value even if it is the default.
     pub(super) fn is_pinned(&self, setting: Setting) -> bool {
         matches!(setting, Setting::LsmWriteBufferBytes | Setting::ScrubBytesPerSecond)
             && (self.is_configured(setting) || self.set_at_runtime.lock().contains(&setting))
     }
 
-    /// The configuration that was read from standard input, for a restart in place.
+    /// Returns the configuration that was read from stdin, for an in-place restart.
     pub fn standard_input(&self) -> Option<&[u8]> {
         self.standard_input.as_deref()
     }
@@ -261,29 +258,27 @@ impl Settings {
     }
 }
 
-/// Typed views of settings with structure.
 impl Settings {
-    /// The addresses of `bind`; none means every address.
+    /// Returns the addresses of `bind`. An empty list means all addresses.
     pub fn bind_addresses(&self) -> Vec<BindAddress> {
         special::parse_bind(&self.string(Setting::Bind))
     }
 
-    /// The value of a port's setting, unless it is 0.
+    /// Returns the value of a port setting, or `None` if it is 0.
     pub fn port(&self, setting: Setting) -> Option<u16> {
         u16::try_from(self.int(setting)).ok().filter(|port| *port != 0)
     }
 
-    /// The mode of `unixsocketperm`, unless it is 0.
+    /// Returns the mode of `unixsocketperm`, or `None` if it is 0.
     pub fn unix_socket_mode(&self) -> Option<u32> {
         u32::from_str_radix(&self.string(Setting::Unixsocketperm), 8).ok().filter(|mode| *mode != 0)
     }
 
-    /// The value of `maxmemory-policy`.
     pub fn eviction_policy(&self) -> Policy {
         Policy::from_name(self.word(Setting::MaxmemoryPolicy)).expect("the table has the names of policies")
     }
 
-    /// What identifies the server's data in `dir`.
+    /// Returns the settings that identify this server's data in `dir`.
     pub fn instance(&self) -> Instance {
         Instance {
             dir: self.dir(),
@@ -295,70 +290,66 @@ impl Settings {
         }
     }
 
-    /// `dir`, absolute. The log and the snapshots may be in a folder inside it.
+    /// Returns `dir` as an absolute path. The log and the snapshots may be in a subdirectory of it.
     pub fn dir(&self) -> PathBuf {
         PathBuf::from(&*self.string(Setting::Dir))
     }
 
-    /// The file that a setting names. Redis changes into `dir`, so a relative path begins there if the configuration has
-    /// Redis's format, and otherwise in the working directory.
+    /// Returns the path that a setting names. With a configuration in Redis's format, a relative path is relative to
+    /// `dir`, because Redis changes into that directory. Otherwise it is relative to the working directory.
     pub fn path(&self, setting: Setting) -> PathBuf {
         let name = self.string(setting);
         if self.is_redis_format && !name.is_empty() { self.dir().join(&*name) } else { PathBuf::from(&*name) }
     }
 
-    /// The number of worker threads, with 0 resolved to the number of cores less one.
+    /// Returns the number of worker threads. 0 means the number of cores minus one, but at least one.
     pub fn io_threads(&self) -> usize {
         match usize::try_from(self.int(Setting::IoThreads)) {
-            // One core is left to the log, the engines' own threads and the kernel's network.
+            // Leave one core for the log, the engines' own threads and the kernel's networking.
             Ok(0) | Err(_) => std::thread::available_parallelism().map_or(1, |cores| usize::from(cores).max(2) - 1),
             Ok(threads) => threads,
         }
     }
 
-    /// The number of threads for the bus and for raft's groups in a cluster: half as many as serve connections.
+    /// Returns the number of threads for the bus and the raft groups of a cluster: half the worker threads, rounded up.
     pub fn raft_threads(&self) -> usize {
         self.io_threads().div_ceil(2)
     }
 
-    /// The limits of `client-output-buffer-limit`.
     pub fn output_buffer_limits(&self) -> OutputBufferLimits {
         special::parse_output_buffer_limits(&self.string(Setting::ClientOutputBufferLimit))
     }
 
-    /// The points of `save`.
     pub fn save_points(&self) -> Vec<SavePoint> {
         special::parse_save(&self.string(Setting::Save))
     }
 
-    /// Whether the data outlives the process; fixed at the start. Redis keeps its data with save points alone, so those turn the
-    /// log on disk on as `appendonly` does.
+    /// Returns whether the data survives a restart. Fixed at startup. In Redis, save points alone keep the data, so
+    /// they enable the on-disk log just as `appendonly` does.
     pub fn is_durable(&self) -> bool {
         self.persistence() != Persistence::None
     }
 
-    /// What makes the data outlive the process; fixed at the start.
+    /// Returns the setting that makes the data survive a restart, if any. Fixed at startup.
     pub fn persistence(&self) -> Persistence {
         match (self.bool(Setting::Appendonly), self.had_save_points) {
             (true, _) => Persistence::AppendOnly,
-            // A start as a cache may set such data aside, which must never happen to a node's log and votes.
+            // Data of a `SavePoints` server may be set aside by a later start as a cache. That must never happen to a
+            // cluster node's log and votes.
             (false, true) if self.bool(Setting::ClusterEnabled) => Persistence::AppendOnly,
             (false, true) => Persistence::SavePoints,
             (false, false) => Persistence::None,
         }
     }
 
-    /// The engine of keys without a keyspace.
     pub fn default_engine(&self) -> EngineKind {
         self.word(Setting::DefaultEngine).parse().expect("the table lists exactly the engines")
     }
 
-    /// The configured keyspaces with the default engine.
     pub fn keyspace_rules(&self) -> KeyspaceRules {
         KeyspaceRules::new(self.default_engine(), self.keyspaces.clone())
     }
 
-    /// The thresholds of compact encodings.
     pub fn encoding(&self) -> EncodingSettings {
         let size = |setting| usize::try_from(self.unsigned(setting)).unwrap_or(usize::MAX);
         EncodingSettings {
@@ -379,18 +370,16 @@ impl Settings {
     }
 }
 
-/// Changing.
 impl Settings {
-    /// Changes settings for `CONFIG SET`: all of them or, on an error, none. Returns those whose value
-    /// is now another.
+    /// Changes settings for `CONFIG SET`: all of them or, on an error, none. Returns the settings whose value changed.
     ///
-    /// `apply` is called once, after the values are stored and before the change is final, with the
-    /// settings that changed. It applies them to the server, or names the setting that it cannot
-    /// apply and why; then all values are put back (whatever it applied itself it must undo).
-    /// No other change runs meanwhile, so it must not call this function.
+    /// `apply` is called once with the changed settings, after the values are stored and before the change is final. It
+    /// applies them to the server, or returns the setting that it cannot apply and the reason. In that case all values
+    /// are rolled back, and `apply` must undo its own side effects. It runs under the change lock, so it must not call
+    /// this function.
     ///
-    /// A setting that is fixed at the start may be set to the value it has: that changes
-    /// nothing, and scripts that write back what they read go on working.
+    /// A start-only setting may be set to its current value. That is a no-op, which keeps scripts working that write
+    /// back what they read.
     pub fn set_many(
         &self,
         pairs: &[(&str, &str)],
@@ -439,18 +428,18 @@ impl Settings {
         Ok(changed)
     }
 
-    /// Lowers a number at the start, because the machine does not allow it.
+    /// Lowers a numeric setting at startup, because the machine does not allow its value.
     pub fn lower(&self, setting: Setting, value: u64) {
         self.store_all(vec![(setting, Value::Number(i64::try_from(value).unwrap_or(i64::MAX)))]);
     }
 
-    /// Changes the setting `users`, so that CONFIG REWRITE writes the users in force.
+    /// Updates the setting `users`, so that CONFIG REWRITE writes the current users.
     pub fn set_users(&self, lines: String) {
         self.store_all(vec![(Setting::Users, Value::Text(lines))]);
     }
 
-    /// Turns `cluster-enabled` on, in a server that was configured without it and has become a node. `appendfsync` gets a
-    /// cluster's default, unless it was set explicitly.
+    /// Turns on `cluster-enabled` after a standalone server was converted to a cluster node. `appendfsync` gets the
+    /// cluster default, unless it was set explicitly.
     pub fn enable_cluster(&self) {
         let _changing = self.change.lock();
         let fsync = Setting::Appendfsync;
@@ -462,20 +451,20 @@ impl Settings {
         }
     }
 
-    /// Notes that the cluster of this node was a standalone server with one shard.
+    /// Records that this node's cluster was converted from a standalone server with one shard.
     pub fn note_one_shard(&self) {
         if !self.was_one_shard.swap(true, Ordering::Relaxed) {
             self.generation.fetch_add(1, Ordering::Release);
         }
     }
 
-    /// Whether this is a standalone server with one shard, or a node of a cluster that was one.
+    /// Returns whether this is a standalone server with one shard, or a node of a cluster that was converted from one.
     pub fn began_as_one_shard(&self) -> bool {
         let is_standalone = !self.bool(Setting::ClusterEnabled);
         (is_standalone && self.int(Setting::Shards) == 1) || self.was_one_shard.load(Ordering::Relaxed)
     }
 
-    /// The settings that a cluster shares and that do not have their default here, with their values.
+    /// Returns the cluster-wide settings that differ from their default on this node, with their values.
     pub fn changed_cluster_wide(&self) -> Vec<(Setting, String)> {
         let changed = SETTINGS
             .iter()
@@ -483,7 +472,7 @@ impl Settings {
         changed.map(|spec| (spec.setting, self.get(spec.setting))).collect()
     }
 
-    /// The names and values of the settings in which a restore's target should not differ unnoticed.
+    /// Returns the names and values of the settings that a restore compares between the backup's source and its target.
     pub fn compared_by_restores(&self) -> Vec<(String, String)> {
         use Setting::{Appendfsync, Appendonly, Databases, DefaultEngine, HashTagPrefixes, Maxmemory};
         let is_compared = |spec: &&SettingSpec| {
@@ -494,7 +483,7 @@ impl Settings {
         SETTINGS.iter().filter(is_compared).map(|spec| (spec.name.to_owned(), self.get(spec.setting))).collect()
     }
 
-    /// Whether a setting of `no`, `yes` and `local` (such as `enable-debug-command`) allows a client.
+    /// Returns whether a `no`/`yes`/`local` setting, such as `enable-debug-command`, allows a client from `origin`.
     pub fn consents(&self, setting: Setting, origin: Origin) -> bool {
         match self.word(setting) {
             "yes" => true,
@@ -503,8 +492,8 @@ impl Settings {
         }
     }
 
-    /// The value that a setting has unless it is configured. A cluster loses no acknowledged write even if the power of a
-    /// whole rack fails, unless it is told that it may.
+    /// Returns a setting's effective default. In a cluster `appendfsync` defaults to `always`, so that no acknowledged
+    /// write is lost even if a whole rack loses power.
     pub(super) fn default_of(&self, spec: &SettingSpec) -> Value {
         if let Some((_, value)) = self.defaults.iter().find(|(setting, _)| *setting == spec.setting) {
             return value.clone();
@@ -516,7 +505,6 @@ impl Settings {
         spec.parse("", text).expect("a test parses every default")
     }
 
-    /// The value, whatever its kind.
     pub(super) fn value(&self, setting: Setting) -> Value {
         if setting.spec().is_text() {
             Value::Text(self.string(setting).to_string())

@@ -1,6 +1,6 @@
-//! "Did you mean": the known name nearest to a mistyped one.
+//! "Did you mean" suggestions for mistyped names.
 
-/// The nearest of `known`, unless none is near.
+/// Returns the name in `known` with the smallest edit distance, if it is close enough.
 pub(super) fn nearest<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     let name = name.to_ascii_lowercase().replace('_', "-");
     let allowed = (name.len() / 4).clamp(1, 3);
@@ -11,7 +11,7 @@ pub(super) fn nearest<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> O
         .map(|(_, candidate)| candidate)
 }
 
-/// A hint for an error message, with its punctuation, or nothing.
+/// Returns a suggestion to append to an error message, or an empty string.
 pub(super) fn hint<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> String {
     nearest(name, known).map(|candidate| format!("; did you mean '{candidate}'?")).unwrap_or_default()
 }

@@ -13,10 +13,10 @@ use super::spec::{Kind, SettingSpec};
 use super::store::Settings;
 use super::table::Setting;
 
-/// The name of the tables that describe keyspaces.
+/// The name of the tables that define keyspaces.
 const KEYSPACE: &str = "keyspace";
 
-/// A file that is valid TOML.
+/// A parsed TOML file.
 pub(super) struct TomlFile {
     path: Arc<Path>,
     document: Document<String>,
@@ -66,7 +66,7 @@ impl TomlFile {
         Ok(())
     }
 
-    /// Refuses keyspaces, for the `--defaults` file.
+    /// Fails if the file defines keyspaces. Used for the `--defaults` file.
     pub(super) fn refuse_keyspaces(&self) -> Result<(), LoadError> {
         let Some(item) = self.document.get(KEYSPACE) else { return Ok(()) };
         let message = "keyspaces are not allowed in the --defaults file; move them to the --config file".to_owned();
@@ -91,7 +91,7 @@ impl TomlFile {
     }
 }
 
-/// The text that a TOML value stands for. `source` is the file, if the item still refers to it.
+/// Converts a TOML value to a setting's text. `source` is the file's text, if the item still has spans into it.
 pub(super) fn text_of(item: &Item, spec: &SettingSpec, source: &str) -> Result<String, &'static str> {
     match item.as_value().ok_or("expected a value, not a table")? {
         TomlValue::Array(words) if spec.takes_several() => {
@@ -103,7 +103,7 @@ pub(super) fn text_of(item: &Item, spec: &SettingSpec, source: &str) -> Result<S
 }
 
 fn scalar(value: &TomlValue, spec: &SettingSpec, source: &str) -> Result<String, &'static str> {
-    /// From here on, a float no longer holds every integer.
+    /// From this magnitude on, a float cannot represent every integer.
     const EXACT_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
     let written = match value.span().and_then(|span| source.get(span)) {
         Some(written) => written.to_owned(),
@@ -124,7 +124,7 @@ fn scalar(value: &TomlValue, spec: &SettingSpec, source: &str) -> Result<String,
         TomlValue::Array(_) => return Err("nested arrays are not allowed"),
         TomlValue::InlineTable(_) => return Err("expected a value, not a table"),
     };
-    // The password 1.10 must not become 1.1, nor the file name true become yes.
+    // Keep the value as written: the password `1.10` must not become `1.1`, nor the file name `true` become `yes`.
     let is_verbatim = spec.sensitive || matches!(spec.kind, Kind::String | Kind::Special { several: false, .. });
     Ok(if is_verbatim { written } else { text })
 }

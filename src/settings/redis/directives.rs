@@ -1,4 +1,4 @@
-//! What a line of a Redis configuration file means. A flag is such a line too.
+//! Applies the lines of a Redis configuration file. A command-line flag is treated as such a line.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -14,13 +14,14 @@ use crate::settings::error::{LoadError, Place, excerpt};
 use crate::settings::loader::Loader;
 use crate::settings::table::Setting;
 
-/// The longest path that Linux takes.
+/// Linux's `PATH_MAX`.
 const PATH_MAX_BYTES: usize = 4096;
 
-/// The modules that come with Redis 8, Redis Stack and Valkey 9. Stock files load them whether or not anybody uses them, and none of them
-/// restricts access or changes what a built-in command does.
+/// The modules that come with Redis 8, Redis Stack and Valkey 9. Ignoring them is safe: stock files load them whether
+/// or not they are used, and none of them restricts access or changes a built-in command.
 ///
-/// Each has its file name in Redis 8, and its usual names without `lib`, `valkey` and `redis`.
+/// Each entry has the module's file name in Redis 8, and its common names without the prefixes `lib`, `valkey` and
+/// `redis`.
 const BUNDLED_MODULES: [(&str, &[&str]); 7] = [
     ("redisbloom.so", &["bloom", "rebloom"]),
     ("redisearch.so", &["search", "redisearch"]),
@@ -30,43 +31,42 @@ const BUNDLED_MODULES: [(&str, &[&str]); 7] = [
     ("rediscompat.so", &["compat"]),
     ("redisgears.so", &["gears"]),
 ];
-/// How the settings of those modules begin.
+/// The prefixes of those modules' settings.
 const MODULE_PREFIXES: [&str; 10] =
     ["search-", "ts-", "bf-", "cf-", "search.", "json.", "rejson.", "bf.", "lua.", "redisgears_2."];
 
 /// A `rename-command` line.
 #[derive(Clone, Debug)]
 pub struct Rename {
-    /// Where it was written.
     pub place: Place,
-    /// The command.
     pub from: Vec<u8>,
-    /// Its new name; empty to disable it.
+    /// The new name. If empty, the command is disabled.
     pub to: Vec<u8>,
 }
 
 /// A `user` line.
 pub(in crate::settings) struct UserLine {
     pub(in crate::settings) place: Place,
-    /// As a line of an ACL file.
+    /// The user in the syntax of an ACL file.
     pub(in crate::settings) text: String,
     pub(super) is_included: bool,
 }
 
-/// What the lines so far mean for those that follow.
+/// The state that earlier lines leave for later ones.
 #[derive(Default)]
 pub(in crate::settings) struct Progress {
     includes: Includes,
-    /// The last `dir`, into which Redis has changed by now.
+    /// The last `dir`, which would be Redis's working directory at this line.
     directory: Option<PathBuf>,
-    /// The points of the `save` lines so far.
+    /// The save points accumulated from the `save` lines so far.
     pub(in crate::settings) save_points: Option<String>,
-    /// After an `include` line, Redis and Valkey let each `save` line replace the points instead of adding to them.
+    /// After an `include` line, each `save` line replaces the save points instead of adding to them, as in Redis and
+    /// Valkey.
     replaces_save_points: bool,
     pub(in crate::settings) users: Vec<UserLine>,
     /// The settings that an included file sets.
     pub(super) included: BTreeSet<Setting>,
-    /// The error for the first setting of a module, while no module is loaded.
+    /// The error for the first module setting. Reported only if no module is loaded.
     pub(in crate::settings) stray_module_setting: Option<LoadError>,
 }
 
@@ -154,7 +154,7 @@ impl Loader {
         Ok(())
     }
 
-    /// The absolute path of what Redis would open under a name now.
+    /// Resolves a path as Redis would at this line, and makes it absolute.
     fn resolve(&self, name: &Path, place: &Place) -> Result<PathBuf, LoadError> {
         let path = self.progress.directory.as_deref().unwrap_or(Path::new(".")).join(name);
         if path.as_os_str().len() > PATH_MAX_BYTES {
@@ -176,7 +176,7 @@ impl Loader {
 
     fn include(&mut self, name: &Path, place: &Place) -> Result<(), LoadError> {
         let failed = |path: &Path, error| refused(place, format!("cannot include {}: {error}", path.display()));
-        // The check of its length.
+        // Only to check the path's length.
         self.resolve(name, place)?;
         let base = self.resolve(Path::new("."), place)?;
         self.progress.replaces_save_points = false;
@@ -218,7 +218,8 @@ fn wrong_count(place: &Place, name: &str, expected: &str) -> LoadError {
     refused(place, format!("wrong number of arguments: {name} takes {expected}"))
 }
 
-/// A `user` line as a line of an ACL file. That has no quotes, so passwords become hashes.
+/// Converts a `user` line to a line of an ACL file. ACL files have no quoting, so passwords are replaced by their
+/// hashes.
 pub(super) fn user_line(values: &[Vec<u8>]) -> Result<String, &'static str> {
     let mut line = "user".to_owned();
     for (position, value) in values.iter().enumerate() {

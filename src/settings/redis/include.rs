@@ -1,4 +1,4 @@
-//! Finds and reads configuration files, within limits.
+//! Finds and reads configuration files, with limits on their size and number.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 use crate::ordered::ColdSort;
 use crate::types::glob;
 
-/// Most bytes of a configuration file, and of all the files that it includes together.
+/// Maximum size of one configuration file, and of all included files together.
 const TEXT_MAX_BYTES: usize = 16 << 20;
-/// Most levels of `include`.
+/// Maximum nesting depth of `include`.
 const DEPTH_MAX: usize = 16;
-/// Most included files; one that is included twice counts twice.
+/// Maximum number of included files. A file that is included twice counts twice.
 const FILES_MAX: usize = 4096;
-/// Most directory entries that all wildcards together are compared with.
+/// Maximum number of directory entries that all wildcards together may examine.
 const ENTRIES_MAX: usize = 100_000;
 
-/// Reads a file or a pipe to its end, unless it is too long.
+/// Reads a file or a pipe to its end. Fails if it exceeds `TEXT_MAX_BYTES`.
 pub(in crate::settings) fn read_bounded(source: impl Read) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     source.take(TEXT_MAX_BYTES as u64 + 1).read_to_end(&mut text)?;
@@ -29,7 +29,6 @@ pub(in crate::settings) fn read_bounded(source: impl Read) -> io::Result<Vec<u8>
     Ok(text)
 }
 
-/// Why an `include` line fails.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum IncludeError {
     #[error("{0}")]
@@ -46,10 +45,10 @@ pub(super) enum IncludeError {
     Entries,
 }
 
-/// The files that are being included, and how much of each limit is used.
+/// The stack of files being included, and the usage of each limit.
 #[derive(Default)]
 pub(super) struct Includes {
-    /// The device and inode of each, outermost first.
+    /// The device and inode of each open file, outermost first.
     open: Vec<(u64, u64)>,
     files: usize,
     bytes: usize,
@@ -57,12 +56,12 @@ pub(super) struct Includes {
 }
 
 impl Includes {
-    /// Whether the current line is in an included file.
+    /// Returns whether the current line is in an included file.
     pub(super) fn is_inside(&self) -> bool {
         !self.open.is_empty()
     }
 
-    /// The files that a name stands for, in order. A name with wildcards may match none.
+    /// Expands a name to a sorted list of files. A name with wildcards may match none.
     pub(super) fn expand(&mut self, base: &Path, name: &Path) -> Result<Vec<PathBuf>, IncludeError> {
         let has_wildcard = |name: &OsStr| name.as_bytes().iter().any(|byte| b"*?[".contains(byte));
         if !has_wildcard(name.as_os_str()) {
@@ -81,7 +80,7 @@ impl Includes {
         Ok(paths)
     }
 
-    /// The entries of some directories that match a pattern, by the rules of the shell.
+    /// Returns the entries of the directories that match a pattern, by the shell's globbing rules.
     fn matching(&mut self, directories: &[PathBuf], pattern: &[u8]) -> Result<Vec<PathBuf>, IncludeError> {
         let mut pattern = pattern.to_vec();
         for at in 1..pattern.len() {

@@ -1,4 +1,4 @@
-//! Configuration files in Redis's format: their [`syntax`], what each line means, `include`, and `CONFIG REWRITE`.
+//! Configuration files in Redis's format: their [`syntax`], the meaning of each line, `include`, and `CONFIG REWRITE`.
 
 mod directives;
 mod include;
@@ -11,6 +11,6 @@ pub(super) use include::read_bounded;
 
 use super::table::Setting;
 
-/// What Redis does where its file is silent and kvorum's own default differs. The default of `dir` is the working directory.
+/// Redis's defaults, where they differ from kvorum's. In addition, the default of `dir` is the working directory.
 pub(super) const DEFAULTS: [(Setting, &str); 3] =
     [(Setting::Appendonly, "no"), (Setting::Save, "3600 1 300 100 60 10000"), (Setting::Bind, "* -::*")];

@@ -1,30 +1,30 @@
-//! The lines and words of a Redis configuration file.
+//! Splits a Redis configuration file into lines and words.
 //!
-//! A line is a comment if it begins with `#`; elsewhere `#` is an ordinary character. Words are quoted as in an inline request.
-//! The text need not be UTF-8. The fuzz target compiles this file by itself, so it imports nothing from `settings`.
+//! A line is a comment if it begins with `#`; elsewhere `#` is an ordinary character. Words are quoted as in an inline
+//! request. The text need not be UTF-8. The fuzz target compiles this file by itself, so it must import nothing from
+//! `settings`.
 
 use crate::types::words::split_words;
 
 /// The byte order mark that some editors put before UTF-8.
 pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Why a line cannot be split into words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxError {
     /// A quote is left open, or closed in the middle of a word.
     #[error("unbalanced quotes: a quote must be closed, and a space must follow the closing quote")]
     Quotes,
-    /// Redis would silently drop the rest of the line.
+    /// Rejected, because Redis would silently drop the rest of the line.
     #[error("the line contains a NUL byte; if the file is UTF-16, convert it to UTF-8")]
     Nul,
 }
 
-/// The lines of a file with their line endings, without a byte order mark.
+/// Splits a file into lines with their line endings, skipping a byte order mark.
 pub fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).split_inclusive(|&byte| byte == b'\n')
 }
 
-/// The words of a line; none for a comment.
+/// Splits a line into words. A comment has none.
 pub fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, SyntaxError> {
     if line.contains(&0) {
         return Err(SyntaxError::Nul);
@@ -38,7 +38,7 @@ pub fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, SyntaxError> {
     Ok(places.into_iter().map(|place| unescaped[place].to_vec()).collect())
 }
 
-/// A word in a form that [`words`] reads back unchanged, anywhere but at the start of a line.
+/// Quotes a word so that [`words`] reads it back unchanged, anywhere but at the start of a line.
 pub fn quote(word: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
     let quotes = if !word.is_empty() && word.iter().all(is_plain) { "" } else { "\"" };
