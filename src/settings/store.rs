@@ -176,7 +176,7 @@ impl Settings {
         found
     }
 
-    /// Returns the value for clients, with node secrets redacted.
+    /// Returns the value for clients, with start-only secrets redacted.
     fn shown(&self, setting: Setting) -> String {
         let value = self.get(setting);
         if setting.spec().is_for_nodes_only() && !value.is_empty() { "(redacted)".to_owned() } else { value }
@@ -259,7 +259,8 @@ impl Settings {
 }
 
 impl Settings {
-    /// Returns the addresses of `bind`. An empty list means all addresses.
+    /// Returns the addresses of `bind`. An empty list means all addresses, or none if the configuration is in Redis's
+    /// format.
     pub fn bind_addresses(&self) -> Vec<BindAddress> {
         special::parse_bind(&self.string(Setting::Bind))
     }
