@@ -1,4 +1,4 @@
-//! Random hashes with fields that expire on every engine, against maps of the standard library.
+//! Compares every engine's hashes with expiring fields with a `BTreeMap` model, under random operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +15,11 @@ fn settings() -> EncodingSettings {
     EncodingSettings { hash_max_listpack_entries: 5, hash_max_listpack_value: 12, ..EncodingSettings::default() }
 }
 
-/// A hash of the model: its fields with values and expiries.
+/// A hash in the model: its fields with their values and expiries.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Expected {
     fields: BTreeMap<Vec<u8>, (Vec<u8>, Option<UnixMs>)>,
-    /// A field had an expiry.
+    /// Whether any field has ever had an expiry.
     expiring: bool,
     big: bool,
     expires_at: Option<UnixMs>,
@@ -93,7 +93,7 @@ fn step(engine: &mut dyn Engine, model: &mut Model, rng: &mut Rng, now: UnixMs) 
     let key = key(rng);
     let at = Address::new(key.0, &key.1);
     let action = rng.below(40);
-    // A key that has expired goes when it is written to; these write to others, or only read.
+    // A write removes its key if that has expired. The excluded actions do not look the key up for writing.
     if !matches!(action, 31..35 | 37 | 39) {
         model.settle(&key, now);
     }
@@ -282,7 +282,7 @@ fn random_hashes_match_the_model() {
             }
             let mut engine = reload(engine, &settings(), path);
             check(engine.as_dyn(), &model, &mut rng, now);
-            // What is left goes in time, and leaves nothing behind.
+            // All remaining expiries eventually fire, and flushing leaves no rows behind.
             let late = UnixMs(now.0 + 1000);
             engine.as_dyn().expire_due(late, 100, &mut |_, _| {}).unwrap();
             engine.as_dyn().expire_fields_due(late, 1000, &mut |_, _, _| {}).unwrap();

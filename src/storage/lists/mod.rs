@@ -1,14 +1,13 @@
-//! The terms and rules of lists that all engines share.
+//! List types that all engines share.
 
 #[cfg(test)]
 mod tests;
 
-/// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListEnd {
-    /// Where index 0 is: what LPUSH and LPOP are for.
+    /// The left end, at index 0 (LPUSH, LPOP).
     Head,
-    /// Where index -1 is: what RPUSH and RPOP are for.
+    /// The right end, at index -1 (RPUSH, RPOP).
     Tail,
 }
 

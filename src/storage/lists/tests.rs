@@ -1,4 +1,4 @@
-//! Lists of every engine against vectors.
+//! Compares every engine's lists with a `VecDeque` model.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -42,7 +42,7 @@ fn element(rng: &mut Rng) -> Vec<u8> {
     (0..length).map(|_| b'a' + rng.below(3) as u8).collect()
 }
 
-/// Changes a list of every engine and of the model alike.
+/// Applies one random change to a list in every engine and in the model.
 fn step(engines: &mut [(&'static str, Box<dyn Engine>)], key: &[u8], model: &mut VecDeque<Vec<u8>>, rng: &mut Rng) {
     let len = model.len() as u64;
     let end = if rng.below(2) == 0 { ListEnd::Head } else { ListEnd::Tail };
@@ -188,7 +188,7 @@ fn other_kinds_are_refused() {
     }
 }
 
-/// A large list is shared with the snapshot, not copied: whatever happens to it afterwards, it is written as it was.
+/// A snapshot shares a large list instead of copying it, and must still write its original contents after any change.
 #[test]
 fn a_snapshot_keeps_a_large_list_while_it_changes() {
     let mut rng = Rng::new(9);
@@ -266,7 +266,7 @@ fn a_snapshot_keeps_lists_small_and_large() {
         assert!(elements == contents(&engine, key.as_bytes()));
         assert_eq!(copy.list_push(at(key.as_bytes()), ListEnd::Head, &[b"x"], NOW).unwrap(), count as u64 + 1);
     }
-    // Damage is found and not taken in.
+    // A corrupt chunk must not cause a panic, and whatever was loaded must be readable.
     for chunk in &chunks {
         for position in (0..chunk.len()).step_by(1 + chunk.len() / 200) {
             let mut damaged = chunk.clone();

@@ -1,4 +1,4 @@
-//! Random sets on every engine, against sets of the standard library.
+//! Compares every engine's sets with a `BTreeSet` model, under random operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::types::{Db, UnixMs};
 const NOW: UnixMs = UnixMs(1_000_000);
 
 fn settings() -> EncodingSettings {
-    // Low, so that random sets cross the thresholds.
+    // Low thresholds, so that random sets cross them.
     EncodingSettings {
         set_max_intset_entries: 9,
         set_max_listpack_entries: 6,
@@ -22,7 +22,7 @@ fn settings() -> EncodingSettings {
     }
 }
 
-/// A set of the model.
+/// A set in the model.
 #[derive(Clone, Debug, PartialEq)]
 struct Expected {
     members: BTreeSet<Vec<u8>>,
@@ -139,7 +139,7 @@ fn step(engine: &mut dyn Engine, model: &mut Model, rng: &mut Rng, now: UnixMs) 
                 object.encode(&mut bytes);
                 assert_eq!(Object::decode(&bytes).unwrap(), object);
                 engine.put_object(at(&key), object, expires_at).unwrap();
-                // An object does not tell the encoding; it follows from the members again.
+                // An object does not record the encoding, so the copy's encoding is derived from its members.
                 let from = model.sets[&other].clone();
                 let mut order = Vec::new();
                 engine

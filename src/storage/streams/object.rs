@@ -1,17 +1,18 @@
-//! Whole streams, independent of any engine.
+//! An engine-independent copy of a whole stream, and its encoding.
 //!
 //! ```text
 //! stream   := last: id | max deleted: id | added: varint | count: varint | node* | tail
 //! node     := master: id | last: id | total: varint | weight: varint | count: varint | entry*
 //! entry    := id | count: varint | count * (field: run | value: run)
-//! group    := name: run | last: id | read: varint, 0 when unknown, else one more | count: varint | consumer*
+//! group    := name: run | last: id | entries read + 1, or 0 if unknown: varint | count: varint | consumer*
 //!             | count: varint | pending*
 //! consumer := name: run | seen at: i64 | was active: u8 | [active at: i64]
 //! pending  := id | consumer: varint | delivered at: i64 | deliveries: varint
 //! id       := 16 bytes, big-endian
 //! ```
-//! Entries, nodes and pending entries are in the order of their ids, groups and consumers in that of their names.
-//! Runs and varints are those of [`crate::codec`]. The tail has the groups and the producers; see `tail`.
+//! Entries, nodes and pending entries are sorted by ID, and groups and consumers by name. A run is a length-prefixed
+//! byte string; runs and varints are those of [`crate::codec`]. The tail holds the groups and the producers; see
+//! `tail`.
 
 use super::{
     ConsumerId, Fields, GroupHead, GroupId, Holder, IdRange, NodeMark, Owner, Pending, Producers, StreamView, tail,
@@ -22,95 +23,87 @@ use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
 use crate::types::{StreamId, UnixMs};
 
-/// A stream that has left its engine.
+/// A whole stream, independent of any engine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamObject {
-    /// The entries, by node. No node is without entries.
+    /// The entries, by node. No node is empty.
     pub nodes: Vec<StreamNode>,
-    /// The largest id that an entry ever had, or that XSETID set.
+    /// The last generated ID, or the one that XSETID set.
     pub last_id: StreamId,
-    /// The largest id that XDEL ever removed.
+    /// The largest ID that XDEL has removed.
     pub max_deleted_id: StreamId,
-    /// Number of entries that were ever added.
+    /// Number of entries ever added.
     pub entries_added: u64,
-    /// The groups.
     pub groups: Vec<StreamGroup>,
-    /// What it remembers of idempotent producers.
     pub producers: Producers,
 }
 
-/// Entries that approximate trimming removes together. An engine that takes one over reckons later entries by the fields
-/// of the first one that is left, where Redis goes on by those of the first one ever.
+/// A run of entries that approximate trimming removes together. After loading a node, an engine sizes new entries
+/// against the fields of its first remaining entry, whereas Redis keeps using those of its original first entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamNode {
-    /// Id of the entry that began it, which may have been removed since.
+    /// The ID of the node's original first entry, which may have been deleted.
     pub master_id: StreamId,
-    /// Id of the last entry that was added to it, which may have been removed since.
+    /// The ID of the last entry added to the node, which may have been deleted.
     pub last_id: StreamId,
-    /// Entries that were ever added to it.
+    /// Number of entries ever added to the node.
     pub total: u32,
-    /// Bytes of its listpack in Redis, less the two numbers at its beginning.
+    /// The size that the node's listpack would have in Redis, excluding its live and deleted counts.
     pub weight: u32,
-    /// The entries that are left.
+    /// The remaining entries.
     pub entries: Vec<StreamEntry>,
 }
 
-/// An entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamEntry {
-    /// Its id.
     pub id: StreamId,
-    /// Fields and values, at least one; a field may stand several times.
+    /// At least one field-value pair. Field names may repeat.
     pub fields: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// A group of consumers.
+/// A consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamGroup {
-    /// Its name.
     pub name: Vec<u8>,
-    /// Id of the entry that was delivered last.
+    /// The last delivered ID.
     pub last_id: StreamId,
-    /// How many entries were read up to there, if that is known.
+    /// Number of entries read up to `last_id`, if known.
     pub entries_read: Option<u64>,
-    /// The consumers.
     pub consumers: Vec<StreamConsumer>,
-    /// What is pending with a consumer.
+    /// Pending entries that a consumer owns.
     pub pending: Vec<StreamPending>,
-    /// What is pending with nobody, in the order in which XNACK released it.
+    /// Pending entries without an owner, in the order in which XNACK released them.
     pub released: Vec<StreamReleased>,
 }
 
-/// A consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamConsumer {
-    /// Its name.
     pub name: Vec<u8>,
-    /// When it last asked for something.
+    /// Time of the last attempted read or claim.
     pub seen_at: UnixMs,
-    /// When it last got something.
+    /// Time of the last successful read or claim.
     pub active_at: Option<UnixMs>,
 }
 
 /// An entry that was delivered and not acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamPending {
-    /// The entry, which may have been removed since.
+    /// The entry may have been deleted since.
     pub id: StreamId,
-    /// To whom: an index among the group's consumers.
+    /// The owner, as an index into the group's `consumers`.
     pub consumer: usize,
-    /// When last.
+    /// Time of the last delivery.
     pub delivered_at: UnixMs,
-    /// How many times.
+    /// Number of deliveries.
     pub deliveries: u64,
 }
 
-/// A pending entry that its consumer has given back.
+/// A pending entry that XNACK has released.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamReleased {
-    /// The entry, which may have been removed since.
+    /// The entry may have been deleted since.
     pub id: StreamId,
-    /// How many times it counts as delivered.
+    /// The delivery count.
     pub deliveries: u64,
 }
 
@@ -119,20 +112,20 @@ impl StreamEntry {
         Self { id, fields: fields.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect() }
     }
 
-    /// Fields and values in turn.
+    /// Returns the fields and values, alternating.
     pub fn flat(&self) -> Vec<&[u8]> {
         self.fields.iter().flat_map(|(field, value)| [&field[..], &value[..]]).collect()
     }
 }
 
 impl StreamNode {
-    /// Id of the last entry that is left. After XSETID the last id of a node that was removed may be beyond it, and
-    /// beyond nodes that came later.
+    /// Returns the ID of the last remaining entry. Unlike this, `last_id` can be that of a deleted entry, and after
+    /// XSETID can even exceed the IDs in later nodes.
     pub(in crate::storage) fn last_left(&self) -> StreamId {
         self.entries.last().map_or(self.master_id, |entry| entry.id)
     }
 
-    /// The node without its entries.
+    /// Returns the node's metadata.
     pub fn mark(&self) -> NodeMark {
         NodeMark {
             master: self.master_id,
@@ -145,25 +138,23 @@ impl StreamNode {
 }
 
 impl StreamObject {
-    /// Number of entries.
     pub fn len(&self) -> u64 {
         self.nodes.iter().map(|node| node.entries.len() as u64).sum()
     }
 
-    /// Whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// Id of the first entry; `0-0` when there is none.
+    /// Returns the first entry's ID, or `0-0` if the stream is empty.
     pub fn first_id(&self) -> StreamId {
         self.nodes.first().and_then(|node| node.entries.first()).map_or(StreamId::MIN, |entry| entry.id)
     }
 
-    /// The whole of a stream.
+    /// Copies a whole stream out of its engine.
     ///
     /// # Errors
-    /// When the engine cannot be read.
+    /// If the engine cannot be read.
     pub fn of(view: &dyn StreamView) -> StorageResult<Self> {
         let mut nodes = Vec::new();
         view.nodes(&mut |mark| {
@@ -188,7 +179,7 @@ impl StreamObject {
         Ok(Self { nodes, ..Self::without_entries(view)? })
     }
 
-    /// The counters, groups and producers of a stream.
+    /// Copies only the counters, groups and producers of a stream.
     pub(in crate::storage) fn without_entries(view: &dyn StreamView) -> StorageResult<Self> {
         let (head, mut named) = (view.head(), Vec::new());
         view.groups(&mut |name, id, head| {
@@ -210,7 +201,7 @@ impl StreamObject {
         })
     }
 
-    /// Calls `visit` with bytes for each thing that a digest is of. Nodes are not among them: they are no data.
+    /// Visits the encoding of each part that a digest covers. Node boundaries are excluded, because they are not data.
     pub(in crate::storage) fn for_each_part(&self, visit: &mut dyn FnMut(&[u8])) {
         self.visit_counters(visit);
         let mut bytes = Vec::new();
@@ -222,7 +213,7 @@ impl StreamObject {
         self.visit_groups_and_producers(visit);
     }
 
-    /// The same for a stream in its engine.
+    /// Like `for_each_part`, but reads the entries from an engine one at a time.
     pub(in crate::storage) fn for_each_part_of(
         view: &dyn StreamView,
         visit: &mut dyn FnMut(&[u8]),
@@ -268,7 +259,7 @@ impl StreamObject {
         push_varint(out, self.entries_added);
     }
 
-    /// Appends the stream in the format of this module.
+    /// Appends the stream in this module's format.
     pub(in crate::storage) fn encode(&self, out: &mut Vec<u8>) {
         self.encode_counters(out);
         push_varint(out, self.nodes.len() as u64);
@@ -283,7 +274,7 @@ impl StreamObject {
         tail::encode(&self.groups, &self.producers, out);
     }
 
-    /// Reads what [`encode`](Self::encode) wrote.
+    /// Decodes and validates the output of [`encode`](Self::encode).
     pub(in crate::storage) fn decode(reader: &mut Reader<'_>) -> StorageResult<Self> {
         let (last_id, max_deleted_id) = (read_id(reader)?, read_id(reader)?);
         let entries_added = reader.varint()?;
@@ -303,7 +294,7 @@ impl StreamObject {
 }
 
 impl StreamGroup {
-    /// A group of a stream.
+    /// Copies a group out of its engine.
     pub(in crate::storage) fn of(
         view: &dyn StreamView,
         name: Vec<u8>,
@@ -339,7 +330,8 @@ impl StreamGroup {
         Ok(Self { name, last_id: head.last, entries_read: head.entries_read, consumers, pending, released })
     }
 
-    /// All that is pending, for an engine that has given these ids to the consumers.
+    /// Iterates over all pending entries, including released ones. `consumers` holds the ID that the engine assigned to
+    /// each consumer.
     pub(in crate::storage) fn all_pending(
         &self,
         consumers: &[ConsumerId],
@@ -354,7 +346,7 @@ impl StreamGroup {
         delivered.chain(released)
     }
 
-    /// Appends the group in the format of this module.
+    /// Appends the group in this module's format.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         push_sized(out, &self.name);
         out.extend_from_slice(&self.last_id.to_bytes());
@@ -373,7 +365,7 @@ impl StreamGroup {
         }
     }
 
-    /// Reads what [`encode`](Self::encode) wrote.
+    /// Decodes and validates the output of [`encode`](Self::encode).
     pub(super) fn decode(reader: &mut Reader<'_>) -> StorageResult<Self> {
         let name = reader.sized()?.to_vec();
         let last_id = read_id(reader)?;
@@ -425,7 +417,7 @@ pub(super) fn read_id(reader: &mut Reader<'_>) -> StorageResult<StreamId> {
     Ok(StreamId::from_bytes(reader.array()?))
 }
 
-/// The number of items of at least `item_bytes` each that follow; more than fit are not believed.
+/// Reads a count of items that take at least `item_bytes` each. Rejects a count that the remaining bytes cannot hold.
 pub(super) fn read_count(reader: &mut Reader<'_>, item_bytes: usize) -> StorageResult<usize> {
     let count = reader.varint()?;
     if count > (reader.remaining() / item_bytes) as u64 {
@@ -471,7 +463,7 @@ pub(in crate::storage) mod tests {
     use super::*;
     use crate::storage::streams::{Message, Producer, ProducerLimits};
 
-    /// A stream with a bit of everything.
+    /// Returns a stream with deleted entries, groups, consumers and pending entries.
     pub(in crate::storage) fn sample() -> StreamObject {
         let entry = |ms, seq, fields: &[(&str, &str)]| StreamEntry {
             id: StreamId::new(ms, seq),
@@ -521,7 +513,7 @@ pub(in crate::storage) mod tests {
         }
     }
 
-    /// The sample, with what came with feature level 5.
+    /// Returns the sample plus the features of level 5: released entries and producers.
     pub(in crate::storage) fn level_5_sample() -> StreamObject {
         let mut stream = sample();
         let released = [(4, 2, 0), (2, 0, 9)];

@@ -8,31 +8,30 @@ use crate::types::{StreamId, UnixMs};
 /// An entry that was delivered and not yet acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// Who has it.
     pub holder: Holder,
-    /// How many times it was delivered.
+    /// Number of deliveries.
     pub deliveries: u64,
 }
 
-/// Who has a pending entry.
+/// The owner of a pending entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// A consumer, since the last delivery.
+    /// A consumer, and the time of the last delivery.
     Consumer(ConsumerId, UnixMs),
-    /// XNACK has released it.
+    /// No owner: XNACK has released the entry.
     Nobody {
-        /// Orders the released entries of a group. Only the order is the same on all replicas.
+        /// A sequence number that orders a group's released entries. Replicas agree on the order, but not on the
+        /// values.
         turn: u64,
     },
 }
 
 impl Pending {
-    /// An entry that a consumer got at a time.
     pub fn delivered(consumer: ConsumerId, at: UnixMs, deliveries: u64) -> Self {
         Self { holder: Holder::Consumer(consumer, at), deliveries }
     }
 
-    /// Its consumer; `None` if it was released.
+    /// Returns the owning consumer, or `None` if the entry was released.
     pub fn consumer(&self) -> Option<ConsumerId> {
         match self.holder {
             Holder::Consumer(consumer, _) => Some(consumer),
@@ -40,7 +39,7 @@ impl Pending {
         }
     }
 
-    /// When it was last delivered; 0 if it was released.
+    /// Returns the time of the last delivery, or 0 if the entry was released.
     pub fn delivered_at(&self) -> UnixMs {
         match self.holder {
             Holder::Consumer(_, at) => at,
@@ -48,14 +47,14 @@ impl Pending {
         }
     }
 
-    /// For how long its consumer has had it; `None` if it was released.
+    /// Returns the time since the last delivery, or `None` if the entry was released.
     pub fn idle_ms(&self, now: UnixMs) -> Option<i64> {
         self.consumer().map(|_| now.0.saturating_sub(self.delivered_at().0))
     }
 }
 
-/// The place of a pending entry in the order of claiming: released entries by turn, then the others by time of delivery and
-/// id. Rows hold these bytes.
+/// A pending entry's sort key in claim order: first the released entries by `turn`, then the others by delivery time
+/// and ID. The disk engines store these bytes.
 ///
 /// ```text
 /// rank := 0: u8 | turn: u64 | id   |   1: u8 | delivered at: i64 with its sign flipped | id             big-endian
@@ -78,12 +77,12 @@ impl Rank {
         }
     }
 
-    /// The highest rank of a released entry, and of a delivered one.
+    /// Returns the highest possible rank of a released entry and of a delivered one.
     pub(in crate::storage) fn ends() -> [Self; 2] {
         [0, 1].map(|queue| Self::new(queue, u64::MAX, StreamId::MAX))
     }
 
-    /// 0 for a released entry, 1 for a delivered one.
+    /// Returns 0 for a released entry and 1 for a delivered one.
     pub(in crate::storage) fn queue(&self) -> usize {
         self.0[0].into()
     }
@@ -93,7 +92,7 @@ impl Rank {
     }
 }
 
-/// [`StreamView::pending_by_rank`] for a group without an index.
+/// Implements [`StreamView::pending_by_rank`] for a group without an index, by sorting all its pending entries.
 pub(in crate::storage) fn visit_sorted(
     view: &dyn StreamView,
     group: GroupId,

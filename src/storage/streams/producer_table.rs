@@ -1,17 +1,19 @@
-//! The idempotent producers of a stream, kept in the ordered table that every engine offers for them.
+//! A stream's idempotent producers, stored in an ordered key-value table that every engine provides.
 //!
 //! ```text
 //! key                     value
 //! 0                       varints: duration, max size, added, duplicates, producers, messages; then oldest: id
-//! 1  tag                  a producer: varints: number of its first message, of its next; then its name
-//! 2  tag  number: u64     a message: the entry's id, then the idempotent ID
-//! 3  digest               the entry's id; the digest is of the tag and the idempotent ID
-//! 4  id  tag              empty: a producer, by the entry of its first message
+//! 1  tag                  a producer: varints: the numbers of its first and its next message; then its name
+//! 2  tag  number: u64     a message: the entry's ID, then the idempotent ID
+//! 3  digest               the entry's ID; the digest covers the tag and the idempotent ID
+//! 4  id  tag              empty: indexes a producer by the entry ID of its first message
 //! ```
-//! A tag is the digest of a producer's name, and a digest the first 16 bytes of a SHA-256: names may be longer than the key of
-//! a row. Numbers in keys are big-endian. The table of a stream that never had producers or other limits is empty.
+//! A digest is the first 16 bytes of a SHA-256, and a tag is the digest of a producer's name. Digests are used because
+//! names may exceed the maximum length of a row key. Numbers in keys are big-endian. The table is empty if the stream
+//! never had producers or custom limits.
 //!
-//! A message expires by the time in its entry's id. It is ignored from then on, and removed when later messages are recorded.
+//! A message expires based on the timestamp in its entry's ID. It is then ignored, and removed lazily when later
+//! messages are recorded.
 
 use sha2::{Digest, Sha256};
 
@@ -27,12 +29,12 @@ const MESSAGE: u8 = 2;
 const LOOKUP: u8 = 3;
 const AGE: u8 = 4;
 
-/// Most expired messages that are removed when one is recorded.
+/// Maximum number of expired messages that are removed per recorded message.
 const EXPIRY_STEP_MESSAGES: u64 = 32;
 const WHAT: &str = "idempotent producers of a stream";
 
 type Tag = [u8; 16];
-/// Sets the value of a key of the table, or removes it.
+/// Sets a row of the table, or removes it if the value is `None`.
 type SetRow<'s> = dyn FnMut(Vec<u8>, Option<Vec<u8>>) + 's;
 
 fn digest(prefix: &[u8], name: &[u8]) -> Tag {
@@ -48,7 +50,7 @@ fn missing() -> StorageError {
     StorageError::Corrupt { what: WHAT, detail: "a row is missing".to_owned() }
 }
 
-/// The messages of one producer, numbered in the order in which they came.
+/// The messages of one producer, numbered `first..next` in order of arrival.
 struct Queue {
     tag: Tag,
     name: Vec<u8>,
@@ -82,25 +84,25 @@ impl Queue {
         Ok(Message { id: StreamId::from_bytes(reader.array()?), key: reader.take_rest().to_vec() })
     }
 
-    /// The entry of a message, expired or not.
+    /// Returns the entry ID for an idempotent ID, even if the message has expired.
     fn look_up(&self, view: &dyn StreamView, key: &[u8]) -> StorageResult<Option<StreamId>> {
         let Some(value) = view.producer_row(&row(LOOKUP, &digest(&self.tag, key), b""))? else { return Ok(None) };
         Ok(Some(StreamId::from_bytes(Reader::new(&value, WHAT).array()?)))
     }
 }
 
-/// The limits and counters of a stream's producers, and the way to their messages.
+/// The header of a stream's producer table: its limits and counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerTable {
-    /// The stream's limits.
     pub limits: ProducerLimits,
-    /// Messages that were ever remembered.
+    /// Number of messages ever recorded.
     pub added: u64,
-    /// Messages that were ever recognised as duplicates.
+    /// Number of duplicates ever detected.
     pub duplicates: u64,
     producers: u64,
     messages: u64,
-    /// No producer's first message is older. Walks begin here, behind the tombstones of an LSM tree.
+    /// A lower bound for the entry ID of every producer's first message. Scans start here, to skip the tombstones of an
+    /// LSM tree.
     oldest: StreamId,
 }
 
@@ -109,7 +111,7 @@ impl ProducerTable {
         Self { limits, added: 0, duplicates: 0, producers: 0, messages: 0, oldest: StreamId::MAX }
     }
 
-    /// The table of a stream.
+    /// Reads a stream's header, or returns the defaults if it has none.
     pub fn of(view: &dyn StreamView) -> StorageResult<Self> {
         let Some(value) = view.producer_row(&[HEAD])? else { return Ok(Self::empty(ProducerLimits::default())) };
         let mut reader = Reader::new(&value, WHAT);
@@ -138,12 +140,12 @@ impl ProducerTable {
         end_ms <= u64::try_from(now.0).unwrap_or(0)
     }
 
-    /// The entry that a producer's message became, unless that has expired.
+    /// Returns the entry ID for producer `name` and idempotent ID `key`, unless the message is unknown or has expired.
     pub fn find(&self, view: &dyn StreamView, name: &[u8], key: &[u8], now: UnixMs) -> StorageResult<Option<StreamId>> {
         Ok(Queue::empty(name).look_up(view, key)?.filter(|&id| !self.is_expired(id, now)))
     }
 
-    /// The numbers of producers and of messages that have not expired.
+    /// Counts the producers and messages that have not expired.
     pub fn live_counts(&self, view: &dyn StreamView, now: UnixMs) -> StorageResult<(u64, u64)> {
         let (mut producers, mut messages) = (self.producers, self.messages);
         for (_, tag) in self.by_age(view, |id, _| self.is_expired(id, now))? {
@@ -157,7 +159,8 @@ impl ProducerTable {
         Ok((producers, messages))
     }
 
-    /// Producers by the entry of their first message, while `takes` accepts that entry and the number taken so far.
+    /// Lists the producers in order of their first message's entry ID, while `takes` accepts that ID and the number
+    /// listed so far.
     fn by_age(
         &self,
         view: &dyn StreamView,
@@ -177,13 +180,14 @@ impl ProducerTable {
         Ok(found)
     }
 
-    /// Counts a message that was not added again.
+    /// Counts a message that was rejected as a duplicate.
     pub fn count_duplicate(mut self, stream: &mut dyn StreamEdit) {
         self.duplicates = self.duplicates.saturating_add(1);
         self.write(&mut |key, value| stream.set_producer_row(key, value));
     }
 
-    /// Remembers a producer's message. If it has the key already, that message and all before it are forgotten.
+    /// Records a producer's message, evicting its oldest ones at the size limit. If the idempotent ID is already
+    /// present, that message and all older ones are removed first.
     pub fn record(
         mut self,
         stream: &mut dyn StreamEdit,
@@ -205,7 +209,7 @@ impl ProducerTable {
         Ok(())
     }
 
-    /// Sets the limits, and forgets all messages.
+    /// Sets the limits and removes all messages.
     pub fn reset(mut self, stream: &mut dyn StreamEdit, limits: ProducerLimits) -> StorageResult<()> {
         self.forget(stream, None, u64::MAX)?;
         self.limits = limits;
@@ -213,7 +217,7 @@ impl ProducerTable {
         Ok(())
     }
 
-    /// Removes up to `left` messages: those that have expired at a time, or any.
+    /// Removes up to `left` messages that have expired at `now`, or any messages if `now` is `None`.
     fn forget(&mut self, stream: &mut dyn StreamEdit, now: Option<UnixMs>, mut left: u64) -> StorageResult<()> {
         let table = *self;
         let goes = |id| now.is_none_or(|now| table.is_expired(id, now));
@@ -243,7 +247,7 @@ impl ProducerTable {
         self.messages += 1;
     }
 
-    /// Removes a producer's first message. Returns the entry of the one that is first now.
+    /// Removes a producer's oldest message. Returns the entry ID of its next message, if any.
     fn pop(&mut self, stream: &mut dyn StreamEdit, queue: &mut Queue) -> StorageResult<Option<StreamId>> {
         let Message { key, id } = queue.message(&*stream, queue.first)?;
         stream.set_producer_row(row(AGE, &id.to_bytes(), &queue.tag), None);
@@ -263,7 +267,7 @@ impl ProducerTable {
 }
 
 impl Producers {
-    /// All that a stream remembers.
+    /// Copies a stream's whole producer table.
     pub(in crate::storage) fn of(view: &dyn StreamView) -> StorageResult<Self> {
         let table = ProducerTable::of(view)?;
         let mut list = Vec::new();
@@ -277,7 +281,7 @@ impl Producers {
         Ok(Self { limits: table.limits, added: table.added, duplicates: table.duplicates, list })
     }
 
-    /// Fills the table of a new stream.
+    /// Writes the rows of a new stream's table.
     pub(in crate::storage) fn fill(&self, set: &mut SetRow<'_>) {
         if *self == Self::default() {
             return;

@@ -1,69 +1,65 @@
-//! What a stream remembers of idempotent producers (`XADD … IDMP`), independent of any engine.
+//! A stream's deduplication state for idempotent producers (`XADD … IDMP`), independent of any engine.
 
 use std::ops::RangeInclusive;
 
 use crate::ordered::ColdSort;
 use crate::types::StreamId;
 
-/// For how long a stream remembers messages, and how many.
+/// How long a stream retains idempotent IDs, and how many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerLimits {
-    /// Seconds from the time in the entry's id.
+    /// Retention time, counted from the timestamp in the entry's ID.
     pub duration_s: u64,
-    /// Messages of each producer.
+    /// Maximum number of messages per producer.
     pub max_size: u64,
 }
 
 impl ProducerLimits {
-    /// The durations that are allowed.
     pub const DURATIONS_S: RangeInclusive<u64> = 1..=86_400;
-    /// The sizes that are allowed.
     pub const SIZES: RangeInclusive<u64> = 1..=10_000;
 }
 
 impl Default for ProducerLimits {
-    /// Part of the stored formats: a stream that stores no limits has these.
+    /// These defaults are part of the stored formats: they apply to any stream that stores no limits.
     fn default() -> Self {
         Self { duration_s: 100, max_size: 100 }
     }
 }
 
-/// The idempotent producers of a stream that has left its engine.
+/// An engine-independent copy of a stream's idempotent producers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
-    /// The stream's limits.
     pub limits: ProducerLimits,
-    /// Messages that were ever remembered.
+    /// Number of messages ever recorded.
     pub added: u64,
-    /// Messages that were ever recognised as duplicates.
+    /// Number of duplicates ever detected.
     pub duplicates: u64,
-    /// The producers, in the order of their names.
+    /// Sorted by name.
     pub list: Vec<Producer>,
 }
 
-/// An idempotent producer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producer {
-    /// Its producer ID.
+    /// The producer ID.
     pub name: Vec<u8>,
-    /// Its messages, oldest first; at least one. Some may have expired.
+    /// At least one message, oldest first. Some may have expired.
     pub messages: Vec<Message>,
 }
 
-/// A message that is not to be added again.
+/// A message that was added to the stream, recorded to detect duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
-    /// Its idempotent ID.
+    /// The idempotent ID.
     pub key: Vec<u8>,
-    /// The entry that it became, which may have been removed since.
+    /// The ID of the resulting entry, which may have been deleted since.
     pub id: StreamId,
 }
 
 impl Producers {
-    /// Checks what engines rely on.
+    /// Checks the invariants that engines rely on.
     ///
     /// # Errors
-    /// With what is wrong.
+    /// A description of the first violation.
     pub fn check(&self) -> Result<(), &'static str> {
         let ProducerLimits { duration_s, max_size } = self.limits;
         if !ProducerLimits::DURATIONS_S.contains(&duration_s) || !ProducerLimits::SIZES.contains(&max_size) {

@@ -1,4 +1,4 @@
-//! The bytes of what follows a stream's entries, in objects and in snapshots of the hash engine.
+//! The encoding of a stream's groups and producers, which follow its entries in objects and in hash engine snapshots.
 //!
 //! ```text
 //! tail      := count: varint | group*
@@ -7,8 +7,8 @@
 //! producers := duration: varint | max size: varint | added: varint | duplicates: varint | count: varint | producer*
 //! producer  := name: run | count: varint | count * (id | idempotent ID: run)
 //! ```
-//! [`super::object`] describes groups and ids. The second form is written only for a stream that needs it, and only commands of
-//! level 5 make such a stream.
+//! [`super::object`] describes groups and IDs. The second form is written only for a stream with released entries or
+//! producer state, which only commands of level 5 create.
 
 use super::object::{read_count, read_id};
 use super::{Message, Producer, ProducerLimits, Producers, StreamGroup, StreamReleased};
@@ -17,14 +17,13 @@ use crate::ordered::ColdSort;
 use crate::storage::StorageResult;
 use crate::storage::object_codec::corrupt;
 
-/// Stands in the place of the number of groups.
+/// Marks the second form, in place of the number of groups.
 const SECOND_FORM: u64 = u32::MAX as u64;
-/// Fewest bytes of a producer.
+/// A lower bound for a producer's encoded size.
 const PRODUCER_MIN_BYTES: usize = 19;
-/// Fewest bytes of a released entry, and of a message.
+/// Minimum encoded size of a released entry or a message.
 const ITEM_MIN_BYTES: usize = 17;
 
-/// Appends groups and producers.
 pub(in crate::storage) fn encode(groups: &[StreamGroup], producers: &Producers, out: &mut Vec<u8>) {
     let is_second = *producers != Producers::default() || groups.iter().any(|group| !group.released.is_empty());
     if is_second {
@@ -64,7 +63,7 @@ pub(super) fn encode_producers(Producers { limits, added, duplicates, list }: &P
     }
 }
 
-/// Reads what [`encode`] wrote.
+/// Decodes and validates the output of [`encode`].
 pub(in crate::storage) fn decode(reader: &mut Reader<'_>) -> StorageResult<(Vec<StreamGroup>, Producers)> {
     let first = reader.varint()?;
     let is_second = first == SECOND_FORM;

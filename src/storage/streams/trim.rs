@@ -1,38 +1,36 @@
-//! Removing entries at the front of a stream.
+//! Trimming: removes the oldest entries of a stream.
 
 use super::{NodeMark, StreamHead};
 use crate::storage::{EncodingSettings, StorageResult};
 use crate::types::StreamId;
 
-/// Most entries that an approximate trim removes per call by default, for nodes without a limit.
+/// Default LIMIT of an approximate trim if `stream-node-max-entries` is 0.
 const LIMIT_DEFAULT: u64 = 10_000;
-/// The same for nodes with a large limit.
+/// Upper bound for the default LIMIT.
 const LIMIT_MAX: u64 = 1_000_000;
-/// Nodes that an approximate trim removes per call by default.
+/// The default LIMIT is this many times `stream-node-max-entries`.
 const LIMIT_NODES: u64 = 100;
 
-/// What is to stay.
+/// Which entries a trim keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Threshold {
-    /// So many entries (`MAXLEN`).
+    /// The newest entries, up to this number (`MAXLEN`).
     MaxLen(u64),
-    /// Those from an id on (`MINID`).
+    /// The entries with at least this ID (`MINID`).
     MinId(StreamId),
 }
 
-/// How to trim a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
-    /// What is to stay.
     pub threshold: Threshold,
     /// Remove whole nodes only (`~`).
     pub approximate: bool,
-    /// Most entries that an approximate trim removes; 0 is no limit, none Redis's default.
+    /// Maximum number of entries that an approximate trim removes. 0 means no limit, and `None` Redis's default.
     pub limit: Option<u64>,
 }
 
 impl Trim {
-    /// Most entries to remove, or `None` for any number.
+    /// Returns the maximum number of entries to remove, or `None` for no limit.
     pub fn limit(&self, settings: &EncodingSettings) -> Option<u64> {
         if !self.approximate {
             return None;
@@ -45,19 +43,19 @@ impl Trim {
     }
 }
 
-/// The steps of which trimming consists, at the front of a stream.
+/// The operations that an engine provides for trimming.
 pub(in crate::storage) trait TrimSteps {
-    /// Length and counters; the first id may be stale during a trim.
+    /// Returns the current length and counters. The first ID may be stale during a trim.
     fn trimmed_head(&self) -> StreamHead;
-    /// The first node.
     fn first_node(&mut self) -> StorageResult<Option<NodeMark>>;
-    /// Removes the first node whole.
+    /// Removes the whole first node.
     fn drop_first_node(&mut self, node: &NodeMark) -> StorageResult<()>;
-    /// Removes entries of the first node until the threshold is met; returns how many.
+    /// Removes entries of the first node until the threshold is met. Returns their number.
     fn trim_first_node(&mut self, node: &NodeMark, threshold: Threshold) -> StorageResult<u64>;
 }
 
-/// Trims a stream as Redis does; returns how many entries were removed. The caller finds the new first id.
+/// Trims a stream as Redis does, and returns the number of entries removed. The caller must update the stream's first
+/// ID.
 pub(in crate::storage) fn run(
     stream: &mut impl TrimSteps,
     trim: &Trim,

@@ -1,22 +1,23 @@
-//! How many bytes an entry takes in a node of Redis, which is a listpack. Nodes end by it, see [`super::NodeMark`].
+//! Computes a node's *weight*: the size that it would have as a Redis listpack. The weight decides where nodes end; see
+//! [`super::NodeMark`].
 //!
-//! An element of a listpack is an integer of 1 to 9 bytes or a string with a header of 1, 2 or 5 bytes; behind it stands
-//! its length, for walks backwards. A node begins with how many entries it has, how many were removed, and the
-//! fields of its first entry. An entry whose fields are those has its values only.
+//! A listpack element is an integer of 1 to 9 bytes, or a string with a header of 1, 2 or 5 bytes. It is followed by
+//! its length, for backward iteration. A node begins with its live and deleted entry counts and the field names of its
+//! first entry. An entry with the same field names stores only its values.
 
 use super::NodeMark;
 use crate::storage::EncodingSettings;
 use crate::types::StreamId;
 use crate::types::number::parse_i64;
 
-/// Header and end of a listpack.
+/// Size of a listpack's header and terminator.
 const NODE_BYTES: u64 = 7;
-/// Longest text that is looked at as a number.
+/// Longer strings are never encoded as integers.
 const NUMBER_MAX_BYTES: usize = 20;
-/// Most bytes of a node and of one entry, whatever the settings say.
+/// Maximum size of a node or an entry, regardless of the settings.
 pub const NODE_MAX_BYTES: u64 = 1 << 30;
 
-/// Bytes of the length that stands behind an element.
+/// Returns the size of the length that follows an element.
 fn trailer(bytes: u64) -> u64 {
     match bytes {
         0..=127 => 1,
@@ -39,7 +40,7 @@ fn integer(value: i64) -> u64 {
     bytes + 1
 }
 
-/// Bytes of one element of a listpack.
+/// Returns the encoded size of a listpack element.
 pub fn element_bytes(bytes: &[u8]) -> u64 {
     if bytes.len() <= NUMBER_MAX_BYTES
         && let Some(number) = parse_i64(bytes)
@@ -55,12 +56,13 @@ pub fn element_bytes(bytes: &[u8]) -> u64 {
     body + trailer(body)
 }
 
-/// Bytes of a node without entries whose first entry has these fields.
+/// Returns the weight of an empty node with these field names.
 pub fn empty_node<'f>(fields: impl ExactSizeIterator<Item = &'f [u8]>) -> u64 {
     NODE_BYTES + integer(fields.len() as i64) + fields.map(element_bytes).sum::<u64>() + integer(0)
 }
 
-/// Bytes of an entry, given fields and values in turn and whether the fields are those of the node.
+/// Returns the weight of an entry. `fields` alternates fields and values, and `same_fields` says whether its field
+/// names are the node's.
 pub fn entry(id: StreamId, master: StreamId, fields: &[&[u8]], same_fields: bool) -> u64 {
     let pairs = (fields.len() / 2) as i64;
     let delta = |to: u64, from: u64| integer(to.wrapping_sub(from).cast_signed());
@@ -72,7 +74,7 @@ pub fn entry(id: StreamId, master: StreamId, fields: &[&[u8]], same_fields: bool
     }
 }
 
-/// Whether an entry whose fields and values are `bytes` long together begins a new node behind this one.
+/// Returns whether an entry must start a new node. `bytes` is the total length of its fields and values.
 pub fn is_full(node: &NodeMark, bytes: u64, settings: &EncodingSettings) -> bool {
     let max_bytes = match settings.stream_node_max_bytes as u64 {
         0 => NODE_MAX_BYTES,
@@ -83,7 +85,7 @@ pub fn is_full(node: &NodeMark, bytes: u64, settings: &EncodingSettings) -> bool
     u64::from(node.weight) + counts + bytes >= max_bytes || (max_entries > 0 && node.total as usize >= max_entries)
 }
 
-/// A weight as it is kept.
+/// Converts a weight to its stored `u32` form, saturating.
 pub fn kept(weight: u64) -> u32 {
     u32::try_from(weight).unwrap_or(u32::MAX)
 }
