@@ -1,10 +1,10 @@
-//! The node's budget of memory: the data that its replicas hold, beside the limits of the node and of its keyspaces.
+//! The node's memory budget: compares its replicas' data with the limits of the node and of its keyspaces.
 //!
-//! Shards report their data after each entry. The budget then says whether keys are to be evicted, whether writers have to wait
-//! for that, and whether eviction cannot help. `docs/internals/memory.md` gives the reasons.
+//! Shards report their data after each entry. The budget then decides whether keys must be evicted, whether writers
+//! must wait for that, and whether eviction cannot help. See `docs/internals/memory.md`.
 //!
-//! Keyspaces are numbered by their positions. The number after the last stands for all other keys where it names a keyspace,
-//! and for the whole node where it names a *scope*, which is the set of keys that a limit bounds.
+//! A *scope* is the set of keys that a limit bounds. Keyspaces and their scopes are numbered by position. The number
+//! after the last keyspace means all other keys as a keyspace, but the whole node as a scope.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -22,45 +22,41 @@ use crate::types::eviction::{Amount, MeteredKeyspace, Policy};
 use crate::types::prefixes::PrefixIndex;
 use crate::types::{Db, NodeId};
 
-/// Memory beside the data counts when it has been in use for so long, and at the latest after twice that time.
+/// Non-data memory counts once it has been in use for one to two windows of this length.
 const OVERHEAD_WINDOW: Duration = Duration::from_secs(5);
-/// The same without eviction. Nothing then makes up for lasting memory that counts late, such as that of a growing index.
+/// The window without eviction. It is shorter because nothing makes up for memory that counts late, such as a growing
+/// index.
 const REFUSAL_WINDOW: Duration = Duration::from_secs(1);
-/// Eviction begins this part of a limit below it, so that writers seldom wait.
+/// Eviction starts 1/`SLACK_DIVISOR` below a limit, so that writers rarely wait.
 const SLACK_DIVISOR: u64 = 256;
 
-/// For each keyspace its persistent keys, then its volatile keys.
+/// For each keyspace, its persistent keys and then its volatile keys.
 pub type Usage = SmallVec<[[Amount; 2]; 4]>;
 
-/// A change of a replica's persistent or volatile keys in a keyspace.
+/// A change in a replica's persistent or volatile keys in a keyspace.
 pub struct Change {
-    /// The keyspace's number.
     pub keyspace: usize,
-    /// The keys expire.
     pub is_volatile: bool,
-    /// Their amount before.
     pub before: Amount,
-    /// Their amount after.
     pub after: Amount,
 }
 
-/// The state of one scope.
 #[derive(Clone, Copy, Default)]
 struct Scope {
-    /// Most bytes of data; 0 for no limit.
+    /// In bytes of data; 0 for no limit.
     limit: u64,
-    /// Writers go on up to so many bytes while the data shrink to a limit that was lowered.
+    /// While the data shrinks to a lowered limit, writers may proceed up to this many bytes.
     grace: u64,
-    /// The limit was lowered below the data, which have not reached it yet.
+    /// The limit was lowered below the data size, which has not reached it yet.
     is_shrinking: bool,
-    /// The keys that no policy may evict exceed the limit.
+    /// The keys that no policy may evict exceed the limit by themselves.
     is_exhausted: bool,
-    /// The bytes of its data, and of those that a policy may evict.
+    /// The size of the scope's data.
     bytes: u64,
     evictable_bytes: u64,
-    /// The data were above the limit when the scope was last judged.
+    /// The data exceeded the limit at the last evaluation.
     is_over: bool,
-    /// Writers wait for eviction here.
+    /// Writers wait for eviction in this scope.
     holds_writers: bool,
 }
 
@@ -72,38 +68,35 @@ impl Scope {
 
 struct State {
     usage: Usage,
-    /// By keyspace.
+    /// Indexed by keyspace.
     policies: Vec<Policy>,
     scopes: Vec<Scope>,
-    /// How many scopes are over their limits, hold writers up, and are exhausted.
+    /// The number of scopes that are over their limits, that block writers, and that are exhausted.
     troubled: [usize; 3],
     /// `maxmemory`
     max_bytes: u64,
-    /// The least memory beside the data in the last window and in this one, and when this one began.
+    /// The minimum non-data memory in the previous and the current window, and the start of the current one.
     overhead: ([u64; 2], Instant),
-    /// The part of the last sample that is neither data nor has lasted, such as the copies of a large write.
+    /// The transient non-data memory in the last sample, such as the copies of a large write.
     passing_bytes: u64,
-    /// Followers that are far above their limits. Writers wait for each until its time.
+    /// Followers that are far above their limits, each with the time until which writers wait for it.
     held_until: VecMap<NodeId, Instant>,
     over_since: Option<Instant>,
     over_total: Duration,
 }
 
-/// A scope in which keys are to be evicted.
+/// A request to evict keys in a scope.
 pub struct Demand {
-    /// Its number.
     pub scope: usize,
-    /// Eviction ends at so many bytes.
+    /// Eviction stops at this size.
     pub target_bytes: u64,
-    /// Writers wait above so many bytes; `None` if eviction cannot make room for them.
+    /// Writers wait above this size; `None` if eviction cannot make room for them.
     pub ceiling_bytes: Option<u64>,
-    /// The node's data.
     pub usage: Usage,
-    /// By keyspace; those outside the scope do not evict.
+    /// Indexed by keyspace. `NoEviction` for those outside the scope.
     pub policies: Vec<Policy>,
 }
 
-/// The budget of a process.
 pub struct Budget {
     keyspaces: Vec<MeteredKeyspace>,
     index: PrefixIndex,
@@ -111,9 +104,9 @@ pub struct Budget {
     is_active: AtomicBool,
     holds_writers: AtomicBool,
     has_full_keyspace: AtomicBool,
-    /// Commands that may need memory are refused.
+    /// Commands that may allocate memory are rejected.
     is_full: AtomicBool,
-    /// By so much the process was below `maxmemory` at the last sample.
+    /// How far the process was below `maxmemory` at the last sample.
     free_bytes: AtomicU64,
     /// The memory of the process at the last sample.
     used_bytes: AtomicU64,
@@ -124,7 +117,7 @@ pub struct Budget {
     pub evicted_keys: AtomicU64,
 }
 
-/// The bytes of a scope.
+/// Returns the size of a scope's data.
 pub fn bytes_in(usage: &Usage, scope: usize) -> u64 {
     usage[keyspaces_in(usage, scope)].iter().flatten().map(|amount| amount.bytes).sum()
 }
@@ -133,7 +126,7 @@ fn keyspaces_in(usage: &Usage, scope: usize) -> std::ops::RangeInclusive<usize> 
     if scope + 1 == usage.len() { 0..=scope } else { scope..=scope }
 }
 
-/// The keys of a keyspace that a policy may evict.
+/// Returns the part of a keyspace that a policy may evict.
 pub fn evictable(amounts: [Amount; 2], policy: Policy) -> Amount {
     [false, true].into_iter().filter(|&it| policy.evicts(it)).map(|it| amounts[usize::from(it)]).sum()
 }
@@ -143,7 +136,7 @@ pub(crate) fn slack_bytes(limit: u64) -> u64 {
 }
 
 impl State {
-    /// To be called when the policies may have changed.
+    /// Must be called whenever the policies may have changed.
     fn count_evictable_bytes(&mut self) {
         for scope in 0..self.scopes.len() {
             let of = |keyspace: usize| evictable(self.usage[keyspace], self.policies[keyspace]).bytes;
@@ -181,7 +174,7 @@ impl State {
 }
 
 impl Budget {
-    /// A budget without a limit of the node. The keyspaces are sorted by the length of their prefixes, longest first.
+    /// Creates a budget without a node limit. The keyspaces must be sorted by prefix length, longest first.
     pub fn new(keyspaces: Vec<MeteredKeyspace>) -> Self {
         let limits = keyspaces.iter().map(|keyspace| keyspace.limit.max_bytes).chain([0]);
         let state = State {
@@ -212,51 +205,49 @@ impl Budget {
         }
     }
 
-    /// The keyspaces that are counted apart.
+    /// Returns the keyspaces that are metered separately.
     pub fn keyspaces(&self) -> &[MeteredKeyspace] {
         &self.keyspaces
     }
 
-    /// The number of a key's keyspace.
+    /// Returns the number of a key's keyspace.
     pub fn keyspace_of(&self, db: Db, key: &[u8]) -> usize {
         self.index.longest(db, key).unwrap_or(self.keyspaces.len())
     }
 
-    /// The policies in force, by keyspace.
     pub fn policies(&self) -> Vec<Policy> {
         self.state.lock().policies.clone()
     }
 
-    /// The node's data.
     pub fn usage(&self) -> Usage {
         self.state.lock().usage.clone()
     }
 
-    /// Is true if there is a limit, so that shards have to report after each entry.
+    /// Returns whether there is a limit, so that shards have to report after each entry.
     #[inline]
     pub fn is_active(&self) -> bool {
         self.is_active.load(Relaxed)
     }
 
-    /// Is true if commands that may need memory are refused on this node.
+    /// Returns whether this node rejects commands that may allocate memory.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.is_full.load(Relaxed)
     }
 
-    /// Is true if commands that may need memory have to wait for [`Self::room`].
+    /// Returns whether commands that may allocate memory have to wait for [`Self::room`].
     #[inline]
     pub fn holds_writers(&self) -> bool {
         self.holds_writers.load(Relaxed)
     }
 
-    /// Is true if such commands are refused in some keyspace.
+    /// Returns whether any keyspace rejects commands that may allocate memory.
     #[inline]
     pub fn has_full_keyspace(&self) -> bool {
         self.has_full_keyspace.load(Relaxed)
     }
 
-    /// Is true if a command may need memory in a keyspace that is full.
+    /// Returns whether a command may allocate memory in a full keyspace.
     #[inline]
     pub fn refuses(&self, spec: &CommandSpec, db: Db, args: &[&[u8]]) -> bool {
         spec.flags.has(Flags::WRITE) && self.has_full_keyspace() && self.writes_to_full_keyspace(spec, db, args)
@@ -270,7 +261,7 @@ impl Budget {
         })
     }
 
-    /// The keyspaces that refuse writes now, for scripts, whose commands are not known beforehand.
+    /// Returns the keyspaces that currently reject writes. For scripts, whose commands are not known in advance.
     pub fn full_keyspaces(&self) -> FullKeyspaces {
         if !self.has_full_keyspace() {
             return FullKeyspaces::default();
@@ -280,18 +271,17 @@ impl Budget {
         FullKeyspaces::of(all.map(|(keyspace, scope)| (keyspace.db, &keyspace.prefix[..], scope.is_exhausted)))
     }
 
-    /// By so much the process is below `maxmemory`; [`u64::MAX`] without a limit.
+    /// Returns how far the process is below `maxmemory`; [`u64::MAX`] without a limit.
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Relaxed)
     }
 
-    /// The memory of the process at the last sample.
     pub fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Relaxed)
     }
 
-    /// Takes in a sample of the process's memory. `settings` answers `maxmemory` and `maxmemory-policy`; without a policy no
-    /// keyspace evicts either. It is asked under the lock, so that an old value never replaces a new one.
+    /// Records a sample of the process's memory. `settings` returns `maxmemory` and `maxmemory-policy`; with no policy,
+    /// no keyspace evicts. It is called under the lock, so that a stale value never replaces a newer one.
     pub fn note_memory(&self, used_bytes: u64, settings: impl FnOnce() -> (u64, Option<Policy>)) {
         let state = &mut *self.state.lock();
         let (max_bytes, policy) = settings();
@@ -323,15 +313,15 @@ impl Budget {
         self.judge(state, 0..node);
     }
 
-    /// Takes in that the data of a replica have changed.
+    /// Records changes in a replica's data.
     pub fn note_changes(&self, changes: &[Change]) {
         let state = &mut *self.state.lock();
         changes.iter().for_each(|change| state.apply(change));
         self.judge(state, changes.iter().map(|change| change.keyspace));
     }
 
-    /// Takes in that a replica has loaded a snapshot and reported its data. Meanwhile they were taken for memory beside the data.
-    /// So that they do not count twice, no such memory counts until the next sample.
+    /// Records that a replica has loaded a snapshot and reported its data. While loading, that data counted as
+    /// overhead. To avoid counting it twice, overhead is ignored until the next sample.
     pub fn note_loaded(&self) {
         let state = &mut *self.state.lock();
         let node = &mut state.scopes[self.keyspaces.len()];
@@ -341,7 +331,7 @@ impl Budget {
         }
     }
 
-    /// Takes in that eviction has freed bytes in a scope. While the data shrink to a lower limit, writers get half of them.
+    /// Records that eviction has freed bytes in a scope. While the data shrinks to a lowered limit, writers get half.
     pub fn note_freed(&self, number: usize, freed_bytes: u64) {
         let state = &mut *self.state.lock();
         let scope = &mut state.scopes[number];
@@ -356,7 +346,7 @@ impl Budget {
         }
     }
 
-    /// Holds writers up for a short time on behalf of another node, or ends that node's hold.
+    /// Blocks writers briefly on behalf of a follower, or ends that follower's hold.
     pub fn hold_for_follower(&self, follower: NodeId, holds: bool) {
         let state = &mut *self.state.lock();
         if holds {
@@ -367,7 +357,7 @@ impl Budget {
         self.judge(state, []);
     }
 
-    /// Judges the node, and the keyspaces that have changed.
+    /// Re-evaluates the node's scope and the changed keyspaces.
     fn judge(&self, state: &mut State, changed: impl IntoIterator<Item = usize>) {
         let node = self.keyspaces.len();
         for number in changed.into_iter().filter(|&number| number != node).chain([node]) {
@@ -392,7 +382,7 @@ impl Budget {
         }
     }
 
-    /// The eviction that a scope needs now.
+    /// Returns the eviction that a scope currently needs.
     pub fn demand(&self, scope: usize) -> Option<Demand> {
         let state = self.state.lock();
         let Scope { limit, grace, is_exhausted, .. } = state.scopes[scope];
@@ -413,7 +403,7 @@ impl Budget {
         while self.holds_writers() {
             let evicted = self.evicted_keys.load(Relaxed);
             if tokio::time::timeout(EVICTION_TIMEOUT, &mut room).await.is_ok() {
-                // It does not look again: quicker writers may have used up the room, and would do so each time.
+                // Do not check again: faster writers may have used up the room, and could starve this one.
                 break;
             }
             if evicted == self.evicted_keys.load(Relaxed) {
@@ -423,7 +413,7 @@ impl Budget {
         true
     }
 
-    /// The part of `used_bytes` that does not count towards `max_bytes`.
+    /// Returns the part of `used_bytes` that does not count towards `max_bytes`.
     pub fn uncounted_bytes(&self, used_bytes: u64, max_bytes: u64) -> u64 {
         let (state, node) = (self.state.lock(), self.keyspaces.len());
         match state.scopes[node].limit {
@@ -432,14 +422,13 @@ impl Budget {
         }
     }
 
-    /// The time above a limit: in all, and since that began last.
+    /// Returns the total time spent above a limit, and the length of the current such period.
     pub fn time_exceeded(&self) -> (Duration, Duration) {
         let state = self.state.lock();
         let current = state.over_since.map_or(Duration::ZERO, |since| since.elapsed());
         (state.over_total + current, current)
     }
 
-    /// Zeroes the counters.
     pub fn reset(&self) {
         self.evicted_keys.store(0, Relaxed);
         let mut state = self.state.lock();

@@ -1,4 +1,4 @@
-//! A log of the latest commands that were at or above a threshold of time or of bytes.
+//! A log of the latest commands that reached a threshold of time or size.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,69 +11,58 @@ use super::waits::Waited;
 use crate::clock;
 use crate::codec::{Decode, Encode};
 
-/// Most arguments of a command that an entry keeps (Redis's SLOWLOG_ENTRY_MAX_ARGC).
+/// Maximum number of arguments in an entry (Redis's SLOWLOG_ENTRY_MAX_ARGC).
 pub const ENTRY_ARGS_MAX: usize = 32;
-/// Most bytes of an argument that an entry keeps (Redis's SLOWLOG_ENTRY_MAX_STRING).
+/// Maximum length of an argument in an entry (Redis's SLOWLOG_ENTRY_MAX_STRING).
 pub const ENTRY_ARG_BYTES_MAX: usize = 128;
-/// Most entries that go back to another node with one batch.
+/// Maximum number of entries that are returned to another node with one batch.
 const RELAYED_MAX: usize = 1024;
 
-/// Who sent a command.
+/// The client that sent a command.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
-    /// The client's address.
     pub address: String,
-    /// The client's name.
     pub name: String,
     /// Collects the entries of a forwarded batch, which belong in the logs of the client's node.
     pub relay: Option<Relay>,
 }
 
-/// Entries for another node, the oldest first.
+/// Entries for another node, oldest first.
 pub type Relay = Arc<Mutex<VecDeque<Relayed>>>;
 
-/// The logs of executed commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum LogKind {
-    /// The slow log.
     Slow,
-    /// Large requests.
     LargeRequest,
-    /// Large replies.
     LargeReply,
 }
 
 /// An entry that is sent to the client's node.
 #[derive(Debug, Encode, Decode)]
 pub struct Relayed {
-    /// Its log.
     pub kind: LogKind,
     amount: u64,
     args: Vec<Vec<u8>>,
 }
 
-/// One logged command.
 #[derive(Clone, Debug)]
 pub struct LoggedCommand {
-    /// Counts the entries since start.
     pub id: u64,
-    /// When it was executed, in seconds since the Unix epoch.
     pub unix_seconds: i64,
-    /// Microseconds or bytes, as the log's threshold.
+    /// Microseconds or bytes, depending on the log.
     pub amount: u64,
-    /// The command, shortened as Redis does.
+    /// The command, truncated as in Redis.
     pub args: Vec<Vec<u8>>,
-    /// Who sent it.
     pub origin: Origin,
-    /// In the log of waits, the parts of the amount.
+    /// In the log of waits, the amount broken down by cause.
     pub waited: Option<Box<Waited>>,
 }
 
-/// A log. It is off until it is configured.
+/// A command log, which is off until it is configured.
 pub struct CommandLog {
     threshold: AtomicI64,
     length_max: AtomicU64,
-    /// The next id, and the entries from the newest on.
+    /// The next ID, and the entries, newest first.
     entries: Mutex<(u64, VecDeque<LoggedCommand>)>,
 }
 
@@ -94,7 +83,7 @@ impl CommandLog {
         u64::try_from(self.threshold.load(Relaxed)).is_ok_and(|threshold| amount >= threshold)
     }
 
-    /// Logs an executed command, here or on its client's node.
+    /// Logs an executed command, or relays the entry to its client's node.
     #[cold]
     pub(super) fn note(&self, kind: LogKind, amount: u64, args: &[&[u8]], origin: Origin) {
         let entry = Relayed { kind, amount, args: shorten(args) };
@@ -106,7 +95,7 @@ impl CommandLog {
         }
     }
 
-    /// Logs a command of this node's client, wherever it was executed.
+    /// Logs a command from one of this node's clients, wherever it was executed.
     pub fn adopt(&self, entry: Relayed, origin: Origin) {
         self.insert(entry.amount, entry.args, origin, None);
     }
@@ -124,17 +113,15 @@ impl CommandLog {
         *next_id += 1;
     }
 
-    /// The newest entries, newest first.
+    /// Returns up to `count` entries, newest first.
     pub fn newest(&self, count: usize) -> Vec<LoggedCommand> {
         self.entries.lock().1.iter().take(count).cloned().collect()
     }
 
-    /// The number of entries.
     pub fn count(&self) -> usize {
         self.entries.lock().1.len()
     }
 
-    /// Forgets all entries.
     pub fn reset(&self) {
         self.entries.lock().1.clear();
     }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 /// All counts are halved at this number of samples, so old traffic fades.
 const SAMPLES_MAX: u32 = 512;
-/// A suggestion needs so many samples, and a tenth of all.
+/// A suggestion needs at least this many samples, and a tenth of all.
 const SAMPLES_MIN: u32 = 16;
 const NAME_MAX_BYTES: usize = 24;
 
-/// By first segment, the requests whose keys all have it, and those whose keys share the second segment too.
+/// For each first key segment, counts the requests whose keys all share it, and those that share the second too.
 #[derive(Default)]
 pub struct CommonPrefixes {
     counts: BTreeMap<String, (u32, u32)>,
@@ -19,13 +19,12 @@ fn segment(key: &[u8], position: usize) -> Option<&[u8]> {
     key.split_inclusive(|&byte| byte == b':').nth(position)?.strip_suffix(b":")
 }
 
-/// Readers of the status may have no right to see keys, so only plain words are shown: no ID or address.
+/// Readers of the status may not be allowed to see keys, so only plain words are shown, not IDs or addresses.
 fn is_word(name: &[u8]) -> bool {
     name.len() <= NAME_MAX_BYTES && name.iter().all(|byte| byte.is_ascii_alphabetic() || b"-_".contains(byte))
 }
 
 impl CommonPrefixes {
-    /// Counts a request with these keys.
     pub fn note(&mut self, keys: &[&[u8]]) {
         let common = |at| segment(keys.first()?, at).filter(|it| keys.iter().all(|key| segment(key, at) == Some(it)));
         // A key's own hash tag takes precedence over any rule.
@@ -43,7 +42,7 @@ impl CommonPrefixes {
         }
     }
 
-    /// The rules that would keep many of the requests in one slot, as the setting takes them.
+    /// Returns the rules that would keep many of the requests in one slot, in the setting's syntax.
     pub fn suggestion(&self) -> String {
         let frequent = self.counts.iter().filter(|(_, (all, _))| *all >= SAMPLES_MIN.max(self.samples / 10));
         let rules =

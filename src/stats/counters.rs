@@ -1,4 +1,4 @@
-//! Counters of a shard, and those that all shards of a process share.
+//! The counters of a shard, and those that all shards of a process share.
 
 use std::cell::Cell;
 use std::sync::OnceLock;
@@ -19,17 +19,17 @@ use crate::command::{CommandOutcome, CommandSpec, table};
 use crate::types::rng::Rng;
 use crate::types::{ReadPolicy, UnixMs};
 
-/// How long after a failed snapshot the next is tried.
+/// Delay before a failed snapshot is retried.
 const SNAPSHOT_RETRY_MS: i64 = 5_000;
 
-/// What happened to one command.
+/// The statistics of one command.
 #[derive(Default)]
 pub struct CommandStats {
-    /// Times it was refused before it was executed.
+    /// Calls that were rejected before execution.
     pub rejected: AtomicU64,
-    /// Times it answered an error.
+    /// Calls that returned an error.
     pub failed: AtomicU64,
-    /// Each thread counts apart, from its first execution on.
+    /// Striped by thread. Each stripe is allocated at its first use.
     stripes: [OnceLock<Box<Executions>>; STRIPES],
 }
 
@@ -42,7 +42,6 @@ struct Executions {
 }
 
 impl CommandStats {
-    /// Counts one execution.
     pub fn record(&self, nanos: u64, failed: bool, track: bool) {
         let own = self.add(1, nanos, failed.into());
         if track {
@@ -65,17 +64,15 @@ impl CommandStats {
         self.stripes.iter().filter_map(|stripe| stripe.get().map(Box::as_ref))
     }
 
-    /// Times it was executed.
     pub fn calls(&self) -> u64 {
         self.used().map(|stripe| stripe.calls.load(Ordering::Relaxed)).sum()
     }
 
-    /// Time spent in it, in nanoseconds.
     pub fn nanos(&self) -> u64 {
         self.used().map(|stripe| stripe.nanos.load(Ordering::Relaxed)).sum()
     }
 
-    /// Executions by duration; see [`bucket_of`].
+    /// Returns the number of executions in each duration bucket; see [`bucket_of`].
     pub fn histogram(&self) -> [u64; BUCKETS] {
         self.used().fold([0; BUCKETS], |sum, stripe| {
             std::array::from_fn(|bucket| sum[bucket] + stripe.durations[bucket].load(Ordering::Relaxed))
@@ -90,108 +87,87 @@ impl CommandStats {
     }
 }
 
-/// Buckets of durations: from 128 ns to 17 s, each twice as wide as the one before.
+/// The number of duration buckets. Their upper bounds double from 128 ns to 17 s.
 pub const BUCKETS: usize = 28;
 
-/// Logarithm of the first bucket's bound.
+/// Base-2 logarithm of the first bucket's upper bound.
 const FIRST_BOUND_LOG2: u32 = 7;
 
-/// The bucket of a duration.
 #[inline]
 pub fn bucket_of(nanos: u64) -> usize {
     let above = nanos.saturating_sub(1) >> FIRST_BOUND_LOG2;
     ((u64::BITS - above.leading_zeros()) as usize).min(BUCKETS - 1)
 }
 
-/// The longest duration of a bucket, in nanoseconds.
+/// Returns a bucket's inclusive upper bound, in nanoseconds.
 pub fn bucket_bound(bucket: usize) -> u64 {
     1 << (bucket as u32 + FIRST_BOUND_LOG2)
 }
 
-/// What the process counts of commands, whichever of its shards executes them; all since start or
-/// `CONFIG RESETSTAT`.
+/// The counters that all shards of a process share, since the start or `CONFIG RESETSTAT`.
 pub struct Counters {
-    /// By the command's position in the table.
+    /// Indexed by the command's position in the table.
     pub commands: Box<[CommandStats]>,
-    /// By the command's position in the table, then by the subcommand's in the command.
+    /// Indexed by the command's position in the table, then by the subcommand's.
     subcommands: Box<[Box<[CommandStats]>]>,
-    /// Errors answered.
     pub errors: ErrorStats,
-    /// The hold of a live import.
     pub import: ImportHold,
-    /// Migrations of slots.
     pub migrations: MigrationStats,
-    /// Transactions across shards.
     pub cross_shard: CrossShard,
-    /// Writes whose replies were lost.
     pub outcomes: super::outcomes::OutcomeStats,
-    /// The requests that need several slots.
     pub crossing: super::crossing::CrossingStats,
-    /// Where clients wait for keys in several slots.
     pub awaited: super::awaited::AwaitedKeys,
-    /// What `DEBUG PLANT` has planted.
     pub planted: PlantedBugs,
-    /// The background scrub.
     pub scrub: super::scrub::ScrubStats,
-    /// Whether durations are counted (`latency-tracking`).
+    /// `latency-tracking`
     track_latency: AtomicBool,
-    /// The data in memory, beside their limits.
     pub budget: Budget,
-    /// Keys that were looked up and found.
+    /// Key lookups that found the key.
     pub hits: StripedCounter,
-    /// Keys that were looked up and not found.
+    /// Key lookups that did not.
     pub misses: StripedCounter,
-    /// Keys that expired.
     pub expired: AtomicU64,
-    /// Fields of hashes that expired.
     pub expired_fields: AtomicU64,
-    /// Running scripts.
     pub scripts: super::scripts::RunningScripts,
-    /// Slow commands.
     pub slowlog: SlowLog,
-    /// Large commands, the load of slots, hot keys.
     pub traffic: Traffic,
-    /// Samples for the balance of a cluster.
     pub load: LoadSampler,
     waits: [CommandStats; Wait::ALL.len()],
-    /// Reads by how they made sure that they miss nothing; see [`Counters::reads_of`].
+    /// Reads by read policy; see [`Counters::reads_of`].
     reads: [StripedCounter; 4],
     read_seed: AtomicU64,
 }
 
-/// The size of a replica's engines.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReplicaUsage {
     /// The memory of all engines, including buffers and caches.
     pub memory_bytes: u64,
     /// The memory of the hash engine.
     pub hash_bytes: u64,
-    /// The files of the LSM engine.
+    /// The size of the LSM engine's files.
     pub lsm_bytes: u64,
-    /// The file of the B+ tree engine.
+    /// The size of the B+ tree engine's file.
     pub btree_bytes: u64,
-    /// About how much larger the files would be without compression.
+    /// An estimate of how much larger the files would be without compression.
     pub compression_saved_bytes: u64,
 }
 
-/// Counters of one shard.
 pub struct ShardStats {
     /// Changes since the last snapshot.
     pub dirty: AtomicU64,
-    /// Log entries applied.
     pub entries: AtomicU64,
-    /// Batches of reads that a replica in a cluster has served.
+    /// Batches of reads served, in a cluster.
     pub read_batches: StripedCounter,
-    /// The size of the data when somebody looked last.
+    /// The size of the data when it was last measured.
     pub seen_bytes: AtomicU64,
-    /// The same by engine.
+    /// The last measurement by engine.
     pub seen_usage: parking_lot::Mutex<ReplicaUsage>,
     snapshot_last_ms: AtomicI64,
     snapshot_failed_ms: AtomicI64,
     snapshot_bytes: AtomicU64,
     /// Snapshots taken since start.
     pub snapshots: AtomicU64,
-    /// When the running snapshot began; 0 for none.
+    /// When the running snapshot began; 0 if none is running.
     snapshot_began_ms: AtomicI64,
     /// How long the last snapshot took; negative before the first.
     snapshot_took_ms: AtomicI64,
@@ -249,17 +225,15 @@ impl Default for ShardStats {
 }
 
 impl Counters {
-    /// Counters with a budget that knows the node's keyspaces.
     pub fn with_budget(budget: Budget) -> Self {
         Self { budget, ..Self::default() }
     }
 
-    /// The counters of one command.
     pub fn of(&self, spec: &'static CommandSpec) -> &CommandStats {
         &self.commands[table::index_of(spec)]
     }
 
-    /// The counters of a request: of the subcommand, if the command has any.
+    /// Returns the counters of a request's subcommand, if it has one, or else of its command.
     pub fn of_request(&self, spec: &'static CommandSpec, args: &[&[u8]]) -> &CommandStats {
         let position = match args.get(1) {
             Some(name) => spec.subcommands.iter().position(|sub| sub.name.as_bytes().eq_ignore_ascii_case(name)),
@@ -269,7 +243,7 @@ impl Counters {
         position.map_or(&self.commands[command], |position| &self.subcommands[command][position])
     }
 
-    /// All counters with the names that INFO gives them: `get`, `config`, `config|get`.
+    /// Returns all counters with their names in INFO: `get`, `config`, `config|get`.
     pub fn named(&self) -> impl Iterator<Item = (String, &CommandStats)> {
         table::all().zip(&self.commands).zip(&self.subcommands).flat_map(|((spec, counters), subcounters)| {
             let subcommands = spec.subcommands.iter().zip(subcounters).map(|(subcommand, counters)| {
@@ -279,32 +253,30 @@ impl Counters {
         })
     }
 
-    /// The durations of the waits with one cause.
+    /// Returns the durations of the waits with one cause.
     pub fn waits_for(&self, wait: Wait) -> &CommandStats {
         &self.waits[wait as usize]
     }
 
-    /// Reads executed under a policy.
+    /// Returns the number of reads executed under a policy.
     pub fn reads_of(&self, policy: ReadPolicy) -> &StripedCounter {
         &self.reads[policy as usize]
     }
 
-    /// Whether durations are counted.
     #[inline]
     pub fn tracks_latency(&self) -> bool {
         self.track_latency.load(Ordering::Relaxed)
     }
 
-    /// Applies `latency-tracking`.
     pub fn set_latency_tracking(&self, on: bool) {
         self.track_latency.store(on, Ordering::Relaxed);
     }
 
-    /// A seed for the random numbers of reads. It is drawn itself: with seeds in even steps, generators could give parts of one
-    /// sequence.
+    /// Returns a seed for the random numbers of reads. The seed is itself random, because evenly spaced seeds could
+    /// yield overlapping sequences.
     pub fn next_read_seed(&self) -> u64 {
         thread_local! {
-            /// Each thread counts from a start of its own, so that turns share no counter.
+            /// Each thread counts from its own random start, so that no counter is shared.
             static NEXT: Cell<Option<u64>> = const { Cell::new(None) };
         }
         let start = || Rng::new(self.read_seed.fetch_add(1, Ordering::Relaxed)).next_u64();
@@ -313,7 +285,7 @@ impl Counters {
         Rng::new(number).next_u64()
     }
 
-    /// Zeroes everything that `CONFIG RESETSTAT` zeroes.
+    /// Implements `CONFIG RESETSTAT`.
     pub fn reset(&self) {
         for counters in self.commands.iter().chain(self.subcommands.iter().flatten()).chain(&self.waits) {
             counters.reset();
@@ -331,7 +303,7 @@ impl Counters {
 }
 
 impl ShardStats {
-    /// A counter of the replica's work: log entries and batches of reads.
+    /// Returns a measure of the replica's work: log entries plus batches of reads.
     pub fn operations(&self) -> u64 {
         self.entries.load(Ordering::Relaxed) + self.read_batches.sum()
     }
@@ -340,13 +312,12 @@ impl ShardStats {
         self.snapshot_began_ms.store(now.0, Ordering::Relaxed);
     }
 
-    /// Since how many ms a snapshot is being taken, if one is.
+    /// Returns how long the current snapshot has been running, if there is one.
     pub fn snapshot_running_ms(&self, now: UnixMs) -> Option<i64> {
         let began = self.snapshot_began_ms.load(Ordering::Relaxed);
         (began != 0).then(|| (now.0 - began).max(0))
     }
 
-    /// How many ms the last snapshot took.
     pub fn snapshot_took_ms(&self) -> Option<i64> {
         Some(self.snapshot_took_ms.load(Ordering::Relaxed)).filter(|&took| took >= 0)
     }
@@ -367,17 +338,16 @@ impl ShardStats {
         self.snapshot_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Size of the last snapshot.
     pub fn snapshot_bytes(&self) -> u64 {
         self.snapshot_bytes.load(Ordering::Relaxed)
     }
 
-    /// When the last snapshot was finished.
+    /// Returns when the last successful snapshot finished.
     pub fn snapshot_last(&self) -> Option<UnixMs> {
         Some(self.snapshot_last_ms.load(Ordering::Relaxed)).filter(|&at| at != 0).map(UnixMs)
     }
 
-    /// Whether the last attempt at a snapshot went well.
+    /// Returns false if the last snapshot attempt failed.
     pub fn snapshot_ok(&self) -> bool {
         self.snapshot_failed_ms.load(Ordering::Relaxed) == i64::MIN
     }
@@ -388,7 +358,7 @@ impl ShardStats {
     }
 }
 
-/// Gathers counts of the commands of one turn, so that shared counters are touched rarely.
+/// Accumulates the counts of one turn's commands, so that shared counters are touched rarely.
 #[derive(Default)]
 pub struct Tally {
     spec: Option<&'static CommandSpec>,
@@ -396,20 +366,17 @@ pub struct Tally {
     nanos: u64,
     failed: u64,
     durations: [u32; BUCKETS],
-    /// Which of the buckets are not 0.
+    /// A bit for each nonzero bucket.
     buckets_used: u32,
     /// A long wait, which is logged with the next command.
     long_wait: Option<Box<Waited>>,
-    /// Reads that the lease allowed.
     pub lease_reads: u64,
-    /// Keys found.
     pub hits: u64,
-    /// Keys not found.
     pub misses: u64,
 }
 
 impl Tally {
-    /// Counts a command that was executed: by its name, by its error, and in the slow log if it was slow.
+    /// Records an executed command in the command and error statistics, and in the slow log if it was slow.
     #[inline(always)]
     pub fn note(
         &mut self,
@@ -430,7 +397,7 @@ impl Tally {
         stats.slowlog.observe(spec, nanos, args, origin);
     }
 
-    /// Counts the waits before the commands that are noted next.
+    /// Records the waits that preceded the next commands.
     pub fn note_waits(&mut self, stats: &Counters, waited: Waited) {
         let mut total_nanos = 0;
         for wait in Wait::ALL.into_iter().filter(|&wait| !waited[wait].is_zero()) {
@@ -444,7 +411,6 @@ impl Tally {
         }
     }
 
-    /// Counts one execution.
     #[inline]
     fn add(&mut self, stats: &Counters, spec: &'static CommandSpec, nanos: u64, failed: bool) {
         if !self.spec.is_some_and(|current| std::ptr::eq(current, spec)) {
@@ -475,7 +441,7 @@ impl Tally {
         (self.calls, self.nanos, self.failed) = (0, 0, 0);
     }
 
-    /// Adds everything to the shared counters.
+    /// Adds the accumulated counts to the shared counters.
     pub fn flush(&mut self, stats: &Counters) {
         self.flush_command(stats);
         let lease_reads = stats.reads_of(ReadPolicy::Lease);

@@ -1,6 +1,6 @@
 //! The CPU time of the process and of its threads.
 
-/// CPU time in ticks of the kernel's accounting.
+/// CPU time in clock ticks.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct CpuTimes {
     pub(crate) user: u64,
@@ -10,7 +10,7 @@ pub(crate) struct CpuTimes {
 }
 
 impl CpuTimes {
-    /// The user and the system time of this process.
+    /// Returns the user and the system time of this process.
     pub(crate) fn of_process_ms() -> [u64; 2] {
         let times = Self::read("/proc/self/stat").unwrap_or_default();
         [times.user, times.system].map(|ticks| ticks * 1000 / rustix::param::clock_ticks_per_second())
@@ -20,8 +20,8 @@ impl CpuTimes {
         Self::parse(&std::fs::read_to_string(path).ok()?)
     }
 
-    /// Reads a line in the form of proc_pid_stat(5): the times are fields 14 to 17, and field 2,
-    /// the name in parentheses, may hold anything.
+    /// Parses a proc_pid_stat(5) line. The times are fields 14 to 17; field 2, the name in parentheses, may hold
+    /// anything.
     fn parse(line: &str) -> Option<Self> {
         let (_, after_name) = line.rsplit_once(") ")?;
         let mut times = after_name.split(' ').skip(11).map_while(|field| field.parse().ok());

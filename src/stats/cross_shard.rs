@@ -1,4 +1,4 @@
-//! What this process has done for transactions across shards.
+//! This process's statistics on cross-shard transactions.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,39 +10,39 @@ use super::common_prefixes::CommonPrefixes;
 use crate::level::Level;
 use crate::limits::{CROSS_SHARD_MAX_MS_DEFAULT, DRIVER_SILENCE_MAX};
 
-/// The counters of transactions across shards, since start or `CONFIG RESETSTAT`.
+/// Counted since the start or `CONFIG RESETSTAT`.
 pub struct CrossShard {
     /// Requests that were read without locks and then validated.
     pub validated: AtomicU64,
-    /// Requests that were prepared without a round of locks.
+    /// Requests that were prepared without a separate lock round.
     pub direct: AtomicU64,
     /// Requests that locked their slots first.
     pub locked: AtomicU64,
-    /// Transactions that this node has driven to their commit.
+    /// Transactions that this node's driver has committed.
     pub commits: AtomicU64,
-    /// Those of them that were answered as soon as all shards had prepared.
+    /// Commits that replied as soon as all shards had prepared.
     pub early_replies: AtomicU64,
-    /// Attempts that it has given up with nothing written.
+    /// Attempts that were aborted with nothing written.
     pub aborts: AtomicU64,
-    /// Attempts that have met another transaction's lock, or whose validation has failed.
+    /// Attempts that hit another transaction's lock or failed validation.
     pub conflicts: AtomicU64,
-    /// Commands and transactions that have waited for slots at this node's leaders.
+    /// Commands and transactions that waited for locked slots at this node's leaders.
     pub lock_waits: AtomicU64,
     /// Runs of scripts that were repeated with more slots.
     pub reruns: AtomicU64,
     /// Round trips to other nodes, to read keys or to try commands.
     pub remote_calls: AtomicU64,
-    /// Scripts in the log that were undone because they reached a slot that they had not declared.
+    /// Logged scripts that were undone because they used an undeclared slot.
     pub undone_scripts: AtomicU64,
     /// Requests that have exceeded `cross-shard-max-ms` or `cross-shard-max-bytes`.
     pub limit_failures: AtomicU64,
-    /// Transactions that this node's leaders have finished for their drivers.
+    /// Abandoned transactions that this node's leaders have finished.
     pub settled: AtomicU64,
-    /// Requests whose clients were told that the outcome is unknown.
+    /// Requests that returned an "outcome unknown" error.
     pub unknown_outcomes: AtomicU64,
     /// `cross-shard-max-ms`, for the shards.
     pub max_ms: AtomicU64,
-    /// What the keys of requests across slots have in common.
+    /// The prefixes that the keys of cross-slot requests have in common.
     pub prefixes: Mutex<CommonPrefixes>,
 }
 
@@ -70,7 +70,6 @@ impl Default for CrossShard {
 }
 
 impl CrossShard {
-    /// All counters with their names.
     pub fn named(&self) -> [(&'static str, &AtomicU64); 14] {
         [
             ("validated", &self.validated),
@@ -90,7 +89,8 @@ impl CrossShard {
         ]
     }
 
-    /// How long a run may take. Where locks cannot be renewed, the default is that of the older builds, which would settle them.
+    /// Returns how long a run may take. Below the level at which locks are renewed, the default is that of the older
+    /// builds, which would settle a longer run.
     pub fn time_max(&self) -> Duration {
         match self.max_ms.load(Relaxed) {
             CROSS_SHARD_MAX_MS_DEFAULT if !Level::LONG_TRANSACTIONS.is_in_force() => DRIVER_SILENCE_MAX / 2,
@@ -98,13 +98,14 @@ impl CrossShard {
         }
     }
 
-    /// A transaction that has not advanced for so long is overdue.
+    /// Returns the time without progress after which a transaction is overdue.
     pub fn overdue_after(&self) -> Duration {
         let twice = self.time_max() * 2;
         if Level::LONG_TRANSACTIONS.is_in_force() { twice.min(DRIVER_SILENCE_MAX) } else { twice }
     }
 
-    /// A transaction that holds slots and has not advanced for so long is stuck: settling it has had time for an election.
+    /// Returns the time without progress after which a lock holder is stuck: overdue, plus time to settle despite an
+    /// election.
     pub fn stuck_after(&self) -> Duration {
         const SETTLING: Duration = Duration::from_secs(2);
         self.overdue_after().saturating_add(SETTLING)

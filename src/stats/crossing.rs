@@ -1,6 +1,7 @@
-//! How much of a node's recent traffic needs several slots at once, and so would cross shards if there were many.
+//! Estimates the share of a node's recent requests that use several slots, and so would cross shards if there were
+//! many.
 //!
-//! Connections sample whole turns. All turns count while there are few, and a few thousand per half-life otherwise.
+//! Connections sample whole turns: all of them at low rates, and otherwise a few thousand per half-life.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,22 +11,21 @@ use parking_lot::Mutex;
 
 use crate::codec::{Decode, Encode};
 
-/// Of so many recent turns, one more is skipped for each that is sampled.
+/// For every this many recent turns, one more turn is skipped per sample.
 const TURNS_PER_SKIP: f64 = 2048.0;
-/// Fewer requests say nothing about the traffic.
+/// Fewer requests are not representative.
 const REQUESTS_MIN: u64 = 10;
 
 /// Recent requests with keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Requests {
-    /// All of them.
     pub all: u64,
-    /// Those of commands, transactions and ordered pipelines with several slots.
+    /// The requests in commands, transactions and ordered pipelines with several slots.
     pub crossing: u64,
 }
 
 impl Requests {
-    /// The share that crosses slots, over some nodes; `None` if they have had too few requests.
+    /// Returns the share of cross-slot requests over several nodes, or `None` if there were too few requests.
     pub fn crossing_share(nodes: impl Iterator<Item = Self>) -> Option<f64> {
         let (all, crossing) = nodes.fold((0, 0), |sum, node| (sum.0 + node.all, sum.1 + node.crossing));
         (all >= REQUESTS_MIN).then(|| crossing as f64 / all as f64)
@@ -40,7 +40,6 @@ struct Sums {
     decayed_at: Option<Instant>,
 }
 
-/// The samples of a node.
 #[derive(Default)]
 pub struct CrossingStats {
     sums: Mutex<Sums>,
@@ -49,14 +48,14 @@ pub struct CrossingStats {
 }
 
 impl CrossingStats {
-    /// Decides by a random number whether to sample a turn. Returns the number of turns that it then stands for.
+    /// Decides by a random number whether to sample a turn. If so, returns the number of turns that the sample stands
+    /// for.
     #[inline]
     pub fn draw(&self, random: u32) -> Option<u64> {
         let weight = self.skipped.load(Relaxed) + 1;
         (u64::from(random) * weight <= u64::from(u32::MAX)).then_some(weight)
     }
 
-    /// Adds the sample of a turn.
     pub fn add(&self, weight: u64, requests: Requests) {
         let sums = &mut *self.sums.lock();
         sums.turns += weight as f64;
@@ -65,7 +64,7 @@ impl CrossingStats {
         self.skipped.store((sums.turns / TURNS_PER_SKIP) as u64, Relaxed);
     }
 
-    /// The requests so far, each of which counts half as much after each half-life.
+    /// Returns the request counts, decayed exponentially with `half_life`.
     pub fn recent(&self, now: Instant, half_life: Duration) -> Requests {
         let Sums { turns, all, crossing, decayed_at } = &mut *self.sums.lock();
         let passed = decayed_at.replace(now).map_or(Duration::ZERO, |at| now.saturating_duration_since(at));

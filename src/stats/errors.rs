@@ -7,8 +7,7 @@ use parking_lot::Mutex;
 
 use crate::limits::{ERROR_CODE_MAX_BYTES, ERROR_CODES_MAX};
 
-/// Errors that were answered since start or `CONFIG RESETSTAT`, by commands of the shard and of the
-/// server alike.
+/// The error replies of the shards and the server, since the start or `CONFIG RESETSTAT`.
 #[derive(Default)]
 pub struct ErrorStats {
     total: AtomicU64,
@@ -31,17 +30,14 @@ impl ErrorStats {
         }
     }
 
-    /// Number of errors answered.
     pub fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// Errors answered, by code.
     pub fn by_code(&self) -> BTreeMap<String, u64> {
         self.by_code.lock().clone()
     }
 
-    /// Forgets everything.
     pub fn reset(&self) {
         self.total.store(0, Ordering::Relaxed);
         self.by_code.lock().clear();

@@ -1,7 +1,7 @@
-//! The keys that cost most, found in bounded memory (HOTKEYS).
+//! Finds the most expensive keys in bounded memory (HOTKEYS).
 //!
-//! The algorithm is Misra and Gries's with weights, as in Anderson et al., "A High-Performance Algorithm for Identifying
-//! Frequent Items in Data Streams" (2017): a full table takes the median weight from all keys, and drops those without any left.
+//! The algorithm is weighted Misra-Gries, as in Anderson et al., "A High-Performance Algorithm for Identifying Frequent
+//! Items in Data Streams" (2017): a full table subtracts the median weight from all keys, and drops those that reach 0.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -12,23 +12,22 @@ use crate::ordered::ColdSort;
 use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 
-/// The position of execution time, in nanoseconds, in a [`Cost`].
+/// The index of the execution time, in nanoseconds, in a [`Cost`].
 pub const CPU: usize = 0;
-/// The position of the bytes of request and reply.
+/// The index of the request and reply bytes.
 pub const NET: usize = 1;
 
-/// An amount for each metric.
 pub type Cost = [u64; 2];
 
 /// The arguments of HOTKEYS START.
 pub struct HotKeysOptions {
-    /// The metrics by which keys are ranked.
+    /// Whether keys are ranked by each metric.
     pub metrics: [bool; 2],
     /// The length of a ranking.
     pub count: usize,
-    /// The time after which the tracking stops by itself.
+    /// The time after which tracking stops by itself.
     pub duration_ms: i64,
-    /// One of so many commands is looked at.
+    /// One in this many commands is sampled.
     pub sample_ratio: u64,
     /// The slots whose keys are tracked; empty for all.
     pub slots: BTreeSet<u16>,
@@ -36,25 +35,23 @@ pub struct HotKeysOptions {
 
 /// One tracking session, running or stopped.
 pub struct HotKeys {
-    /// Its arguments.
     pub options: HotKeysOptions,
-    /// Its start since the Unix epoch.
+    /// In ms since the Unix epoch.
     pub started_ms: i64,
     /// The cost of all commands with keys.
     pub all: Cost,
-    /// The part of that in the selected slots.
+    /// The part of `all` in the selected slots.
     pub selected: Cost,
-    /// The part of that which was sampled.
+    /// The part of `selected` that was sampled.
     pub sampled: Cost,
     started_cpu_ms: [u64; 2],
-    /// [`Self::elapsed_ms`] at the stop.
+    /// [`Self::elapsed_ms`] when tracking stopped.
     stopped: Option<(i64, [u64; 2])>,
     rankings: [Ranking<HOT_KEYS_TRACKED_MAX>; 2],
     rng: Rng,
 }
 
 impl HotKeys {
-    /// Begins to track.
     pub fn start(options: HotKeysOptions) -> Self {
         Self {
             options,
@@ -69,12 +66,11 @@ impl HotKeys {
         }
     }
 
-    /// Is true until the stop.
     pub fn is_active(&self) -> bool {
         self.stopped.is_none()
     }
 
-    /// Stops, and keeps the results.
+    /// Stops tracking, and keeps the results.
     pub fn stop(&mut self) {
         self.stopped = Some(self.elapsed_ms());
     }
@@ -85,7 +81,7 @@ impl HotKeys {
         }
     }
 
-    /// The duration of the tracking, and the user and system time of the process in it.
+    /// Returns the duration of the tracking, and the process's user and system time during it.
     pub fn elapsed_ms(&self) -> (i64, [u64; 2]) {
         self.stopped.unwrap_or_else(|| {
             let cpu_ms = CpuTimes::of_process_ms();
@@ -115,13 +111,13 @@ impl HotKeys {
         }
     }
 
-    /// The keys that cost most by a metric, the hottest first. No amount is too high.
+    /// Returns the most expensive keys by a metric, hottest first. The amounts are lower bounds.
     pub fn hottest(&self, metric: usize) -> Vec<(&[u8], u64)> {
         self.rankings[metric].top(self.options.count)
     }
 }
 
-/// For each key, the weight that it has left, and all that it was given since it entered the table.
+/// For each key, its remaining weight, and the total amount added since it entered the table.
 #[derive(Default)]
 pub(super) struct Ranking<const KEYS_MAX: usize>(HashMap<Box<[u8]>, (u64, u64)>);
 

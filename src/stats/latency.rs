@@ -4,35 +4,30 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 
-/// Most samples that are kept of an event (Redis's LATENCY_TS_LEN).
+/// Maximum number of samples for each event (Redis's LATENCY_TS_LEN).
 const SAMPLES_MAX: usize = 160;
 
-/// One sample: the worst of its second.
+/// The highest latency within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
-    /// Seconds since the Unix epoch.
     pub unix_seconds: i64,
-    /// How long it took.
     pub millis: u64,
 }
 
 /// The samples of one event, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct Series {
-    /// The samples.
     pub samples: VecDeque<Sample>,
-    /// The worst sample ever, forgotten ones included.
+    /// The all-time maximum, including samples that have been dropped.
     pub max_millis: u64,
 }
 
-/// The samples of all events, by their names.
 #[derive(Default)]
 pub struct LatencyMonitor {
     events: Mutex<BTreeMap<&'static str, Series>>,
 }
 
 impl LatencyMonitor {
-    /// Notes that something took long.
     #[cold]
     pub fn note(&self, event: &'static str, unix_seconds: i64, millis: u64) {
         let mut events = self.events.lock();
@@ -49,17 +44,15 @@ impl LatencyMonitor {
         }
     }
 
-    /// All events.
     pub fn events(&self) -> BTreeMap<&'static str, Series> {
         self.events.lock().clone()
     }
 
-    /// The samples of an event.
     pub fn series(&self, event: &str) -> Option<Series> {
         self.events.lock().get(event).cloned()
     }
 
-    /// Forgets the events for which `chosen` holds; returns how many there were.
+    /// Removes the events for which `chosen` is true, and returns their number.
     pub fn reset(&self, chosen: impl Fn(&str) -> bool) -> usize {
         let mut events = self.events.lock();
         let before = events.len();

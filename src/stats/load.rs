@@ -1,7 +1,7 @@
-//! Samples the commands of a node in a cluster: the work by slot, and the busiest keys. The balance is planned from them.
+//! Samples a cluster node's commands to estimate the work per slot and the busiest keys, for the balancer.
 //!
-//! A command that is not sampled costs a countdown in its own thread. Sampling gets rarer as a window fills, so its
-//! cost does not grow with the load. A standalone server opens a window only while its console is watched.
+//! A command that is not sampled costs one thread-local decrement. Sampling gets rarer as a window fills, so its cost
+//! does not grow with the load. A standalone server opens a window only while its console is being watched.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -19,20 +19,20 @@ use crate::limits::{HOT_KEY_MAX_BYTES, SAMPLED_KEYS_REPORTED_MAX, SAMPLED_KEYS_T
 use crate::types::rng::Rng;
 use crate::types::slot::slot_of;
 
-/// One of so many commands is sampled when a window opens.
+/// One in this many commands is sampled when a window opens.
 const PERIOD_MIN: u32 = 1;
-/// The period doubles after so many samples, up to [`PERIOD_MAX`].
+/// The period doubles after this many samples, up to [`PERIOD_MAX`].
 const SAMPLES_PER_PERIOD: u32 = 2048;
 const PERIOD_MAX: u32 = 512;
-/// So many keys of a command stand for all.
+/// At most this many of a command's keys are sampled.
 const KEYS_MAX: usize = 8;
-/// A command that takes so long is always noted. Left to chance, a few would decide the result.
+/// Commands this slow are always recorded. If they were sampled, a few would dominate the result.
 const SLOW_NANOS: u64 = 50_000;
-/// The time that a request is taken to cost besides its execution: for its socket, parsing and reply.
+/// The assumed cost of a request besides its execution: socket I/O, parsing and the reply.
 const REQUEST_NANOS: u64 = 2000;
-/// The same for a write at a follower.
+/// The assumed overhead of a write at a follower.
 const REPLAY_NANOS: u64 = 500;
-/// The most that a command of constant complexity counts for. It took longer because its thread did not run.
+/// Caps the time of an O(1) command. If it took longer, its thread was descheduled.
 const CONSTANT_MAX_NANOS: u64 = 20_000;
 
 thread_local! {
@@ -43,7 +43,7 @@ thread_local! {
 /// The estimated work of a slot in a window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Work {
-    /// Commands; one with several keys counts for each.
+    /// A command with several keys counts once for each.
     pub operations: u64,
     /// Time at this node as the shard's leader.
     pub leader_nanos: u64,
@@ -53,14 +53,11 @@ pub struct Work {
     pub follower_nanos: u64,
 }
 
-/// The results of a window.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub struct Samples {
-    /// Its length.
     pub duration: Duration,
-    /// The slots that were met.
     pub slots: BTreeMap<u16, Work>,
-    /// The busiest keys, each with its slot and its time in nanoseconds. No time is too high.
+    /// The busiest keys, each with its slot and its time in nanoseconds. The times are lower bounds.
     pub keys: Vec<(u16, Vec<u8>, u64)>,
 }
 
@@ -68,22 +65,21 @@ struct Window {
     opened: Instant,
     samples: u32,
     slots: BTreeMap<u16, Work>,
-    /// Each key stands behind its slot: that of a key that is cut cannot be computed.
+    /// Each key is prefixed with its slot, which cannot be computed from a truncated key.
     keys: Ranking<SAMPLED_KEYS_TRACKED_MAX>,
     scratch: Vec<u8>,
     rng: Rng,
 }
 
-/// The sampler of a process.
 #[derive(Default)]
 pub struct LoadSampler {
-    /// One of so many commands is sampled; 0 without a window.
+    /// One in this many commands is sampled; 0 without a window.
     period: AtomicU32,
     window: Mutex<Option<Window>>,
 }
 
 impl LoadSampler {
-    /// Shows the sampler an executed command. `leads` tells if this node leads its shard.
+    /// Offers an executed command to the sampler. `leads` returns whether this node leads its shard.
     #[inline]
     pub fn observe(&self, spec: &CommandSpec, args: &[&[u8]], nanos: u64, leads: impl FnOnce() -> bool) {
         if self.is_due(nanos) {
@@ -91,7 +87,7 @@ impl LoadSampler {
         }
     }
 
-    /// The same for a command that no follower replays, even if it is a write.
+    /// Like `observe`, for a command that no follower replays, even if it is a write.
     #[inline]
     pub fn observe_unlogged(&self, spec: &CommandSpec, args: &[&[u8]], nanos: u64, leads: impl FnOnce() -> bool) {
         if self.is_due(nanos) {
@@ -114,7 +110,7 @@ impl LoadSampler {
         if nanos < SLOW_NANOS {
             let period = self.period.load(Relaxed);
             weight = u64::from(period);
-            // At random, so that no pattern of commands falls between the samples.
+            // Use a random interval, so that no periodic pattern of commands escapes the samples.
             COUNTDOWN.set(window.rng.below(2 * weight - 1) as u32);
             window.samples = window.samples.wrapping_add(1);
             if window.samples.is_multiple_of(SAMPLES_PER_PERIOD) {
@@ -141,7 +137,7 @@ impl LoadSampler {
         }
     }
 
-    /// Opens a new window, and returns the results of the last.
+    /// Opens a new window, and returns the results of the previous one.
     pub fn turn(&self) -> Option<Samples> {
         let new = Window {
             opened: clock::instant(),

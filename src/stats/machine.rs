@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-/// Physical memory of the machine in bytes.
+/// Returns the machine's physical memory in bytes.
 pub fn machine_total() -> u64 {
     let kibibytes = std::fs::read_to_string("/proc/meminfo")
         .ok()
@@ -11,8 +11,8 @@ pub fn machine_total() -> u64 {
     kibibytes * 1024
 }
 
-/// Memory that the kernel could give to processes without swapping, in bytes; see `MemAvailable` in proc(5). In a
-/// container that file describes the host, so the container's limit bounds the result.
+/// Returns `MemAvailable` from proc(5), in bytes. In a container it describes the host, so the container's limit caps
+/// it.
 pub fn available() -> Option<u64> {
     let meminfo = std::fs::read_to_string("/proc/meminfo").ok()?;
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
@@ -20,7 +20,7 @@ pub fn available() -> Option<u64> {
     Some(bytes.min(container_limit().unwrap_or(u64::MAX)))
 }
 
-/// The memory that this process could still allocate, in bytes. The pages of files do not count as used: the kernel takes them back.
+/// Returns the bytes that this process could still allocate. File-backed pages are reclaimable and count as free.
 pub(crate) fn free_for_process() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = |field| statm.split(' ').nth(field).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
@@ -28,20 +28,20 @@ pub(crate) fn free_for_process() -> u64 {
     allowed_total().saturating_sub(anonymous_bytes).min(available().unwrap_or(u64::MAX))
 }
 
-/// Memory that this process may use, in bytes: the machine's, or what its control groups leave it, as in a container.
+/// Returns the bytes that this process may use: its cgroup limit, or else the machine's memory.
 pub fn allowed_total() -> u64 {
     container_limit().unwrap_or_else(machine_total)
 }
 
-/// The memory limit of this process's control groups in bytes, if it is below the machine's memory. Version 1 shows the
-/// absence of a limit as a huge number.
+/// Returns this process's cgroup memory limit in bytes, if it is below the machine's memory. Cgroups v1 report "no
+/// limit" as a huge number.
 pub fn container_limit() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     group_limit(Path::new("/sys/fs/cgroup"), &groups).filter(|limit| *limit < machine_total())
 }
 
-/// The lowest limit of the groups that a process is in, by the text of its `/proc/<pid>/cgroup`, and of those around them.
-/// See cgroups(7): version 1 has a hierarchy for memory alone, version 2 one foreverything.
+/// Returns the lowest limit of a process's cgroups and their ancestors, given the text of its `/proc/<pid>/cgroup`. See
+/// cgroups(7): v1 has a separate hierarchy for memory, v2 one for everything.
 fn group_limit(root: &Path, groups: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (_, controllers_and_path) = line.split_once(':')?;
@@ -51,7 +51,7 @@ fn group_limit(root: &Path, groups: &str) -> Option<u64> {
             _ if controllers.split(',').any(|one| one == "memory") => (root.join("memory"), "memory.limit_in_bytes"),
             _ => return None,
         };
-        // In a container the path can be one that is seen from outside only; its own group is the root there.
+        // In a container, the path may exist only on the host. The container's own cgroup is then the root.
         let inner = root.join(path.trim_start_matches('/'));
         let limit_of = |group: &Path| std::fs::read_to_string(group.join(file)).ok()?.trim().parse::<u64>().ok();
         inner.ancestors().take_while(|group| group.starts_with(&root)).filter_map(limit_of).min()

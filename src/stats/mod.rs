@@ -1,7 +1,21 @@
-//! What the process counts and times: requests by command, errors, slow commands, latency events.
+//! The process's statistics: command and error counters, the slow log, latency events and the memory budget.
 //!
-//! INFO, SLOWLOG and LATENCY read what is here; shards and the server write it. The bus and the log count for themselves.
-//! Shards and the server also meet here about the memory budget, long scripts and a live import.
+//! Shards and the server write them, and INFO, SLOWLOG, LATENCY and the metrics read them. All shards of a process
+//! share one `Counters`, and each has its own `ShardStats`. The bus and the log keep their own counters.
+//!
+//! Counting is on the hot path. Frequent counters are striped by thread (`striped`), and a `Tally` gathers a turn's
+//! counts before it touches them. The optional observers in `traffic` cost one load while they are off, and `load` and
+//! `crossing` only sample.
+//!
+//! Some modules hold shared state that affects behaviour, and live here because both the shards and the server need it:
+//!
+//! - `budget` compares the data with `maxmemory` and the keyspace limits, and decides when to evict keys and when to
+//!   block or reject writes (see `docs/internals/memory.md`).
+//! - `scripts` lists the long-running scripts, for BUSY errors and SCRIPT KILL.
+//! - `import_hold` blocks writes and holds back the shards' time during a live import.
+//! - `awaited` has the keys on which clients block across slots, so that pipelines pause after a push.
+//!
+//! `problems` defines the one list of problems that the status, INFO, the metrics and the console all show.
 
 pub mod address_space;
 pub mod awaited;

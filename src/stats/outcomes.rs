@@ -1,8 +1,7 @@
-//! What became of the writes whose replies were lost.
+//! Statistics on writes whose replies were lost.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// The counters of a process.
 #[derive(Default)]
 pub struct OutcomeStats {
     /// Requests whose replies were recovered, or that turned out not to be executed.

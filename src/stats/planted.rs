@@ -1,10 +1,10 @@
-//! The bugs that tests plant with `DEBUG PLANT`, to show that they would find them. INFO and `cluster status` list them.
+//! Deliberate bugs that tests enable with `DEBUG PLANT`, to show that they would detect them. INFO and `cluster status`
+//! list them.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 macro_rules! bugs {
     ($($(#[$doc:meta])* $bug:ident = $name:literal,)*) => {
-        /// A deliberate bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Bug {
             $($(#[$doc])* $bug,)*
@@ -17,7 +17,7 @@ macro_rules! bugs {
 bugs! {
     /// SET is acknowledged when it is queued.
     AcknowledgeBeforeCommit = "ACKNOWLEDGE-BEFORE-COMMIT",
-    /// A leader reads without knowing that it still leads.
+    /// A leader reads without confirming that it still leads.
     ReadWithoutLease = "READ-WITHOUT-LEASE",
     /// Reads in a batch panic, such as those that other nodes forward.
     PanicInReads = "PANIC-IN-READS",
@@ -39,28 +39,28 @@ bugs! {
     NoWakeAfterUnlock = "NO-WAKE-AFTER-UNLOCK",
     /// The log is not synced for a `Prepare`.
     UnsyncedPrepare = "UNSYNCED-PREPARE",
-    /// A run of a script counts although it read slots before they were locked.
+    /// A script's run is accepted although it read slots before they were locked.
     FirstRunCounts = "FIRST-RUN-COUNTS",
-    /// A migration's target takes slots before the source has given them.
+    /// A migration's target takes slots before the source has released them.
     TakeEarly = "TAKE-EARLY",
-    /// The source takes slots back when the target does not answer in time.
+    /// The source takes slots back when the target does not respond in time.
     TakeBackOnTimeout = "TAKE-BACK-ON-TIMEOUT",
     /// The source takes slots back when the target has not confirmed that it took them.
     TakeBackOnNo = "TAKE-BACK-ON-NO",
-    /// A write whose reply was lost is sent again, although it may have been executed.
+    /// A write whose reply was lost is resent, although it may have been executed.
     RepeatLostWrite = "REPEAT-LOST-WRITE",
     /// A write whose reply was lost gets an error, and may still be executed later.
     NoFence = "NO-FENCE",
 }
 
 impl Bug {
-    /// The bug with this name, in any letter case.
+    /// Looks up a bug by name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Self> {
         NAMES.iter().find(|(_, known)| name.eq_ignore_ascii_case(known.as_bytes())).map(|(bug, _)| *bug)
     }
 }
 
-/// Writes are retried although their clients have gone. It is no variant of [`Bug`], because that enum is public and exhaustive.
+/// Retries writes although their clients have disconnected. Not a variant of [`Bug`], which is public and exhaustive.
 const RESEND: (u32, &str) = (1 << 31, "RESEND");
 
 /// The bugs that are planted in this process. Only a restart removes them.
@@ -68,18 +68,16 @@ const RESEND: (u32, &str) = (1 << 31, "RESEND");
 pub struct PlantedBugs(AtomicU32);
 
 impl PlantedBugs {
-    /// Plants a bug.
     pub fn plant(&self, bug: Bug) {
         self.0.fetch_or(1 << bug as u32, Relaxed);
     }
 
-    /// Whether a bug is planted.
     #[inline]
     pub fn has(&self, bug: Bug) -> bool {
         self.0.load(Relaxed) & (1 << bug as u32) != 0
     }
 
-    /// Plants [`RESEND`] if this is its name, and returns whether it is.
+    /// Plants [`RESEND`] if `name` is its name, and returns whether it is.
     pub(crate) fn plant_resend(&self, name: &[u8]) -> bool {
         name.eq_ignore_ascii_case(RESEND.1.as_bytes()).then(|| self.0.fetch_or(RESEND.0, Relaxed)).is_some()
     }
@@ -89,7 +87,7 @@ impl PlantedBugs {
         self.0.load(Relaxed) & RESEND.0 != 0
     }
 
-    /// The names of the planted bugs, separated by commas.
+    /// Returns the names of the planted bugs, separated by commas.
     pub fn names(&self) -> String {
         let names = NAMES.iter().filter(|(bug, _)| self.has(*bug)).map(|(_, name)| *name);
         names.chain(self.resends().then_some(RESEND.1)).collect::<Vec<_>>().join(",")

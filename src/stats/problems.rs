@@ -1,4 +1,4 @@
-//! The problems that a server or a cluster can have. The status, INFO, the metrics and the console all show one list of them.
+//! The one list of a server's or cluster's problems, which the status, INFO, the metrics and the console all show.
 
 use std::fmt::Display;
 
@@ -8,22 +8,21 @@ use crate::codec::{Decode, Encode};
 use crate::level::Level;
 use crate::ordered::ColdSort;
 
-/// With this text, `index-building` is only a warning: no search that has worked waits for the build. The text carries the
-/// distinction because scripts wait for that code, and nodes of every level must be able to decode it.
+/// With this text, `index-building` is only a warning, because the build blocks no search that worked before. The text
+/// makes the distinction because scripts wait for that code, and nodes of every level must be able to decode it.
 pub(crate) const FIRST_INDEX_BUILD: &str =
     "a new search index or field is being built, and its searches wait; FT.INFO shows the progress";
 
-/// How urgent a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Requests fail, or would after one more failure or restart. The verdict is DEGRADED.
     Critical,
-    /// It needs attention, and does not change the verdict.
+    /// Needs attention, but does not change the verdict.
     Warning,
 }
 
 impl Severity {
-    /// Its name in JSON, INFO and the metrics.
+    /// Returns the name used in JSON, INFO and the metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Critical => "critical",
@@ -36,22 +35,21 @@ macro_rules! codes {
     ($($code:ident: $name:literal, $severity:ident;)*) => {
         /// The kind of a problem. `docs/operate/problems.md` has a row for each.
         ///
-        /// It crosses the bus, so a new one goes at the end and needs a feature level.
+        /// Codes are sent over the bus, so a new one goes at the end and needs a feature level.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
         pub enum Code {
             $(#[doc = concat!("`", $name, "`")] $code,)*
         }
 
         impl Code {
-            /// All of them.
             pub const ALL: &[Self] = &[$(Self::$code),*];
 
-            /// The stable name.
+            /// Returns the stable name.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$code => $name,)* }
             }
 
-            /// How urgent such a problem is at most.
+            /// Returns the highest severity that such a problem can have.
             pub fn severity(self) -> Severity {
                 match self { $(Self::$code => Severity::$severity,)* }
             }
@@ -93,12 +91,12 @@ codes! {
 }
 
 impl Code {
-    /// A problem of this kind. The text has the cause, a semicolon, and the next step.
+    /// Creates a problem of this kind. `text` is the cause, a semicolon, and the next step.
     pub fn with(self, text: impl Display) -> Problem {
         Problem { code: self, text: text.to_string() }
     }
 
-    /// The feature level from which other nodes can decode it.
+    /// Returns the feature level from which other nodes can decode this code.
     pub(crate) fn level(self) -> Level {
         if matches!(self, Self::DiskStalled | Self::SlowLink | Self::Overloaded | Self::CompactionBehind) {
             Level::SLOWNESS
@@ -107,16 +105,14 @@ impl Code {
         }
     }
 
-    /// Whether a restart of the node that has such a problem would do harm.
+    /// Returns whether restarting a node with such a problem would do harm.
     pub fn forbids_restart(self) -> bool {
         matches!(self, Self::CertificateUnusable | Self::ImportRunning)
     }
 }
 
-/// One problem.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Problem {
-    /// Its kind.
     pub code: Code,
     /// See [`Code::with`].
     pub text: String,
@@ -131,7 +127,7 @@ impl Problem {
         }
     }
 
-    /// Whether it makes the verdict DEGRADED.
+    /// Returns whether the problem makes the verdict DEGRADED.
     pub fn is_critical(&self) -> bool {
         self.severity() == Severity::Critical
     }
@@ -150,7 +146,7 @@ pub struct Problems(Vec<Problem>);
 impl FromIterator<Problem> for Problems {
     fn from_iter<I: IntoIterator<Item = Problem>>(problems: I) -> Self {
         let mut all = Vec::from_iter(problems);
-        // A refusal is only the symptom of any other critical problem.
+        // If there is any other critical problem, refused writes are only its symptom.
         if all.iter().any(|it| it.is_critical() && it.code != Code::WritesRefused) {
             all.retain(|it| it.code != Code::WritesRefused);
         }
@@ -160,27 +156,26 @@ impl FromIterator<Problem> for Problems {
 }
 
 impl Problems {
-    /// Whether none is critical.
     pub fn is_healthy(&self) -> bool {
         !self.0.iter().any(Problem::is_critical)
     }
 
-    /// The first word of a status.
+    /// Returns the first word of a status.
     pub fn verdict(&self) -> &'static str {
         if self.is_healthy() { "healthy" } else { "DEGRADED" }
     }
 
-    /// Every code, with the number of its problems.
+    /// Returns every code with its number of problems.
     pub fn counts(&self) -> impl Iterator<Item = (Code, usize)> {
         Code::ALL.iter().map(|&code| (code, self.0.iter().filter(|it| it.code == code).count()))
     }
 
-    /// The severity of a code's most urgent problem, or the code's own if it has none.
+    /// Returns the severity of a code's most urgent problem, or the code's own if it has none.
     pub(crate) fn severity_of(&self, code: Code) -> Severity {
         self.0.iter().find(|it| it.code == code).map_or(code.severity(), Problem::severity)
     }
 
-    /// One line for each.
+    /// Formats one line for each problem.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|it| format!("{} [{}: {}]", it.text, it.severity().name(), it.code.name()))
     }

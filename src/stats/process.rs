@@ -1,4 +1,4 @@
-//! Counters of the process.
+//! Process-wide counters of connections, traffic and denials.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -6,21 +6,17 @@ use parking_lot::Mutex;
 
 use super::striped::StripedCounter;
 
-/// Samples over which the momentary rates are averaged.
+/// The number of samples over which the instantaneous rates are averaged.
 const RATE_SAMPLES: usize = 16;
 
 /// Counters since start or `CONFIG RESETSTAT`.
 #[derive(Default)]
 pub struct Stats {
-    /// Connections accepted.
     pub connections: AtomicU64,
-    /// Connections refused because of `maxclients`.
+    /// Connections rejected by `maxclients` or protected mode.
     pub rejected_connections: AtomicU64,
-    /// Commands processed.
     pub commands: StripedCounter,
-    /// Bytes received.
     pub bytes_in: StripedCounter,
-    /// Bytes sent.
     pub bytes_out: StripedCounter,
     /// Reads from sockets.
     pub reads: StripedCounter,
@@ -32,27 +28,22 @@ pub struct Stats {
     pub evicted_clients: AtomicU64,
     /// Clients closed because their requests were too large.
     pub query_limit_disconnections: AtomicU64,
-    /// AUTH failures.
     pub auth_failures: AtomicU64,
-    /// Requests whose user had no permission for a command.
     pub denied_commands: AtomicU64,
-    /// Requests whose user had no permission for a key.
     pub denied_keys: AtomicU64,
-    /// Requests whose user had no permission for a channel.
     pub denied_channels: AtomicU64,
-    /// Requests whose user had no permission for a database.
     pub denied_databases: AtomicU64,
     /// Largest `used_memory` seen, in bytes.
     pub peak_memory: AtomicU64,
     rates: Mutex<[Rate; 3]>,
-    /// What the server has logged about unauthenticated clients.
+    /// Rate-limits log messages about unauthenticated clients.
     pub strangers: Seldom,
 }
 
-/// Something that is said once in a while, however often it happens: those who can make it happen shall not fill the disk.
+/// Limits a log message to one per minute, so that clients who can trigger it cannot fill the disk.
 #[derive(Default)]
 pub struct Seldom {
-    /// When it may be said again, in ms since the Unix epoch.
+    /// When the message may be logged again, in ms since the Unix epoch.
     next_ms: AtomicI64,
     unsaid: AtomicU64,
 }
@@ -60,11 +51,11 @@ pub struct Seldom {
 impl Seldom {
     const MINUTE_MS: i64 = 60_000;
 
-    /// If it may be said now, how often it was not since the last time.
+    /// If the message may be logged now, returns how often it was suppressed since the last time.
     pub fn say(&self, now_ms: i64) -> Option<u64> {
         let next_ms = self.next_ms.load(Ordering::Relaxed);
         let later = now_ms + Self::MINUTE_MS;
-        // A clock that went back must not silence it for long.
+        // A clock that has gone back must not suppress the message for long.
         let is_due = now_ms >= next_ms || next_ms > later;
         if is_due && self.next_ms.compare_exchange(next_ms, later, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             return Some(self.unsaid.swap(0, Ordering::Relaxed));
@@ -107,12 +98,12 @@ impl Stats {
         }
     }
 
-    /// Commands, bytes received and bytes sent a second, averaged over the last samples.
+    /// Returns commands, bytes received and bytes sent per second, averaged over the last samples.
     pub fn rates(&self) -> [u64; 3] {
         self.rates.lock().map(|rate| rate.per_second())
     }
 
-    /// Zeroes everything that `CONFIG RESETSTAT` zeroes.
+    /// Implements `CONFIG RESETSTAT`.
     pub fn reset(&self) {
         for counter in [
             &self.connections,

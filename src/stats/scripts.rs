@@ -1,4 +1,4 @@
-//! What the server sees of the scripts that its shards run.
+//! The server's view of the scripts that its shards run.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -11,66 +11,63 @@ use crate::acl::Denial;
 use crate::command::CommandSpec;
 use crate::types::{Db, ShardId};
 
-/// Is told what scripts do, while their store is locked.
+/// Callbacks for the actions of scripts. Called while the script's store is locked.
 pub trait ScriptObserver: Send + Sync {
-    /// A script has executed a command.
     fn executed(&self, spec: &'static CommandSpec, db: Db, args: &[&[u8]]);
 
-    /// The user of a script lacks a permission.
+    /// Called when a script's user lacks a permission.
     fn denied(&self, user: &[u8], denial: &Denial);
 }
 
-/// A script that has run for some milliseconds.
+/// A script that has been running for several milliseconds.
 pub struct LongScript {
-    /// Where it runs; `None` across shards, where it holds up only the slots that it has locked.
+    /// `None` for a cross-shard script, which blocks only the slots that it has locked.
     pub shard: Option<ShardId>,
-    /// About when it began.
+    /// The approximate start time.
     pub begun: Instant,
-    /// The beginning of its request.
+    /// A prefix of the script's request.
     pub request: Vec<Vec<u8>>,
-    /// Whether it is a function.
     pub is_function: bool,
-    /// A script in the log has to end at the same step on all replicas, so nobody can kill it.
+    /// A logged script must end at the same step on all replicas, so it cannot be killed.
     pub is_logged: bool,
-    /// Somebody has asked it to end.
+    /// SCRIPT KILL or FUNCTION KILL has asked the script to stop.
     pub is_killed: AtomicBool,
 }
 
-/// The outcome of SCRIPT KILL or FUNCTION KILL. Of several nodes' outcomes, the greatest counts.
+/// The outcome of SCRIPT KILL or FUNCTION KILL. Among several nodes' outcomes, the greatest wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, crate::codec::Encode, crate::codec::Decode)]
 pub enum Kill {
-    /// No script runs long.
+    /// There is no long-running script.
     NotBusy,
-    /// Those that do are in the log.
+    /// All long-running scripts are logged.
     Unkillable,
-    /// The other of the two commands would end one.
+    /// Only the other of the two commands could kill one.
     OtherKind,
-    /// One will end.
+    /// A script will be killed.
     Done,
 }
 
-/// The scripts of all shards.
+/// The long-running scripts of all shards.
 #[derive(Default)]
 pub struct RunningScripts {
     count: AtomicUsize,
     long: Mutex<Vec<Arc<LongScript>>>,
-    /// The server, once it exists.
+    /// Set once the server exists.
     pub observer: OnceLock<Box<dyn ScriptObserver>>,
 }
 
 impl RunningScripts {
-    /// Whether any runs long.
     #[inline]
     pub fn any_long(&self) -> bool {
         self.count.load(Relaxed) > 0
     }
 
-    /// Those that run long, the oldest first.
+    /// Returns the long-running scripts, oldest first.
     pub fn long(&self) -> Vec<Arc<LongScript>> {
         self.long.lock().clone()
     }
 
-    /// Ends the oldest script, or the oldest function, that is not in the log.
+    /// Kills the oldest script, or the oldest function, that is not logged.
     pub fn kill(&self, is_function: bool) -> Kill {
         let mut outcome = Kill::NotBusy;
         for script in self.long.lock().iter() {
@@ -83,13 +80,11 @@ impl RunningScripts {
         outcome
     }
 
-    /// Adds a script.
     pub fn begin(&self, script: &Arc<LongScript>) {
         self.long.lock().push(Arc::clone(script));
         self.count.fetch_add(1, Relaxed);
     }
 
-    /// Removes a script that was added.
     pub fn end(&self, script: &Arc<LongScript>) {
         self.long.lock().retain(|other| !Arc::ptr_eq(other, script));
         self.count.fetch_sub(1, Relaxed);

@@ -1,4 +1,4 @@
-//! What the scrub has done and found, and the rate limit that all its readers on this node share.
+//! The scrub's progress and findings, and the rate limit that all its readers on this node share.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
@@ -16,20 +16,17 @@ const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// A kind of problem that lasts until the scrub sees it resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
-    /// A snapshot file is damaged and has not been replaced yet.
+    /// A snapshot file is corrupt and has not been replaced yet.
     Snapshot,
     /// Replicas differ, and no majority agrees.
     Conflict,
 }
 
-/// The scrub of this node.
 #[derive(Default)]
 pub struct ScrubStats {
-    /// `SCRUB` has asked for a pass that has not begun.
+    /// `SCRUB` has requested a pass that has not begun.
     pub is_requested: AtomicBool,
-    /// A pass is running.
     pub is_running: AtomicBool,
-    /// Completed passes.
     pub passes: AtomicU64,
     /// When the last pass ended, in ms since the Unix epoch; 0 before the first.
     pub last_pass_ms: AtomicI64,
@@ -37,7 +34,7 @@ pub struct ScrubStats {
     pub comparisons: AtomicU64,
     /// Comparisons that lacked a replica or ended early.
     pub incomplete_comparisons: AtomicU64,
-    /// Damaged files and differing replicas that were found on this node, by the scrub or by any other read.
+    /// Corrupt files and diverged replicas found on this node, by the scrub or by any other read.
     pub findings: AtomicU64,
     last_finding: Mutex<String>,
     problems: Mutex<VecMap<(ShardId, Topic), String>>,
@@ -45,18 +42,17 @@ pub struct ScrubStats {
 }
 
 impl ScrubStats {
-    /// Counts a finding.
     pub fn note_finding(&self, text: &str) {
         text.clone_into(&mut self.last_finding.lock());
         self.findings.fetch_add(1, Relaxed);
     }
 
-    /// The latest finding, or an empty string.
+    /// Returns the latest finding, or an empty string.
     pub fn last_finding(&self) -> String {
         self.last_finding.lock().clone()
     }
 
-    /// Raises a problem, or clears it.
+    /// Raises a problem, or clears it with `None`.
     pub fn set_problem(&self, shard: ShardId, topic: Topic, text: Option<String>) {
         let Some(text) = text else {
             self.problems.lock().remove(&(shard, topic));
@@ -68,29 +64,27 @@ impl ScrubStats {
         }
     }
 
-    /// Whether a problem is open.
     pub fn has_problem(&self, shard: ShardId, topic: Topic) -> bool {
         self.problems.lock().contains_key(&(shard, topic))
     }
 
-    /// Forgets the problems of groups that `is_here` does not know.
+    /// Removes the problems of shards for which `is_here` is false.
     pub fn retain_problems(&self, is_here: impl Fn(ShardId) -> bool) {
         self.problems.lock().retain(|(shard, _), _| is_here(*shard));
     }
 
-    /// The open problems.
     pub fn problems(&self) -> Vec<String> {
         self.problems.lock().values().cloned().collect()
     }
 
-    /// Changes the rate limit, also for readers that are waiting.
+    /// Changes the rate limit, even for readers that are already waiting.
     pub fn set_rate(&self, bytes_per_second: u64) {
         let mut throttle = self.throttle.lock();
         throttle.advance(clock::instant());
         throttle.bytes_per_second = bytes_per_second;
     }
 
-    /// The bytes that were read since the start.
+    /// Returns the bytes read since the start.
     pub fn bytes_read(&self) -> u64 {
         self.throttle.lock().charged
     }

@@ -8,17 +8,15 @@ use super::latency::LatencyMonitor;
 use crate::clock;
 use crate::command::{CommandSpec, Flags};
 
-/// The slow log of this process.
 pub struct SlowLog {
-    /// Commands that take fewer nanoseconds concern neither the log nor the monitor.
+    /// Faster commands matter to neither the log nor the monitor.
     watched_nanos: AtomicU64,
-    /// Commands that take so many milliseconds are shown to the latency monitor; 0 turns it off.
+    /// `latency-monitor-threshold`; 0 turns the monitor off.
     monitor_millis: AtomicU64,
-    /// Samples of commands that took longer than its own threshold.
     pub latency: LatencyMonitor,
-    /// Commands whose execution took long, in microseconds.
+    /// Slow commands, with their execution time in microseconds.
     pub executions: CommandLog,
-    /// The first command of each log entry or batch of reads that waited long, in microseconds.
+    /// The first command of each log entry or batch of reads that waited long, with the wait in microseconds.
     pub waits: CommandLog,
 }
 
@@ -45,7 +43,7 @@ impl SlowLog {
         self.watched_nanos.store(logged.min(monitored), Ordering::Relaxed);
     }
 
-    /// Notes a command if it was slow.
+    /// Records a command if it was slow.
     #[inline]
     pub fn observe(&self, spec: &CommandSpec, nanos: u64, args: &[&[u8]], origin: impl FnOnce() -> Origin) {
         if nanos >= self.watched_nanos.load(Ordering::Relaxed) {
@@ -61,7 +59,7 @@ impl SlowLog {
         }
     }
 
-    /// Shows an event to the latency monitor if it took long enough.
+    /// Reports an event to the latency monitor if it reaches the threshold.
     pub fn monitor(&self, event: &'static str, nanos: u64) {
         let (monitor_millis, millis) = (self.monitor_millis.load(Ordering::Relaxed), nanos / 1_000_000);
         if monitor_millis > 0 && millis >= monitor_millis {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 /// Threads beyond this number share stripes.
 pub(super) const STRIPES: usize = 16;
 
-/// The stripe of the calling thread.
+/// Returns the stripe of the calling thread.
 #[inline]
 pub(super) fn own_stripe() -> usize {
     static THREADS: AtomicUsize = AtomicUsize::new(0);
@@ -16,34 +16,31 @@ pub(super) fn own_stripe() -> usize {
     THREAD.with(|thread| thread % STRIPES)
 }
 
-/// Processors fetch cache lines in pairs.
+/// Aligned to two cache lines, because CPUs fetch them in pairs.
 #[derive(Default)]
 #[repr(align(128))]
 struct Stripe(AtomicU64);
 
-/// A sum that is added to often and read seldom.
+/// A counter that is incremented often and read rarely.
 #[derive(Default)]
 pub struct StripedCounter(Box<[Stripe; STRIPES]>);
 
 impl StripedCounter {
-    /// Adds to the calling thread's stripe.
     #[inline]
     pub fn add(&self, amount: u64) {
         self.0[own_stripe()].0.fetch_add(amount, Relaxed);
     }
 
-    /// The total of all threads.
     pub fn sum(&self) -> u64 {
         self.load(Relaxed)
     }
 
-    /// The same for callers that read it as an `AtomicU64`.
+    /// Like `sum`, for callers that treat the counter as an `AtomicU64`.
     #[doc(hidden)]
     pub fn load(&self, order: Ordering) -> u64 {
         self.0.iter().fold(0, |sum, stripe| sum.wrapping_add(stripe.0.load(order)))
     }
 
-    /// Sets it to zero.
     pub fn reset(&self) {
         self.0.iter().for_each(|stripe| stripe.0.store(0, Relaxed));
     }

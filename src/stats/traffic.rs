@@ -1,6 +1,6 @@
-//! The observers of single commands: large requests and replies, the load of slots, hot keys.
+//! Optional per-command observers: large requests and replies, the load of slots, and hot keys.
 //!
-//! All are off by default. A command then pays for [`Traffic::is_watched`] alone.
+//! All are off by default. A command then pays only for [`Traffic::is_watched`].
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,7 +18,6 @@ const LARGE: u8 = 1;
 const SLOTS: u8 = 2;
 const HOT_KEYS: u8 = 4;
 
-/// The observers of a process.
 #[derive(Default)]
 pub struct Traffic {
     /// A bit for each observer that is on.
@@ -32,7 +31,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Is true if commands are to be [noted](Self::note).
+    /// Returns whether commands must be passed to `note`.
     #[inline]
     pub fn is_watched(&self) -> bool {
         self.watchers.load(Relaxed) != 0
@@ -52,7 +51,7 @@ impl Traffic {
         }
     }
 
-    /// Shows an executed command to the observers. Its keys share its cost evenly.
+    /// Reports an executed command to the observers. Its cost is split evenly among its keys.
     #[cold]
     pub fn note(
         &self,
@@ -91,7 +90,7 @@ impl Traffic {
         }
     }
 
-    /// Microseconds of execution, bytes of requests and bytes of replies of a slot.
+    /// Returns a slot's execution time in microseconds, request bytes and reply bytes.
     pub fn load_of(&self, slot: Slot) -> [u64; 3] {
         let Some(slots) = self.slots.get() else { return [0; 3] };
         let [nanos, bytes_in, bytes_out] = slots[usize::from(slot.0)].each_ref().map(|counter| counter.load(Relaxed));
@@ -102,7 +101,7 @@ impl Traffic {
         self.slots.get().into_iter().flatten().flatten().for_each(|counter| counter.store(0, Relaxed));
     }
 
-    /// Looks at the tracking of hot keys, or changes it. A tracking whose time is over stops first.
+    /// Runs `work` on the hot key tracking, after stopping it if its duration has passed.
     pub fn with_hot_keys<T>(&self, work: impl FnOnce(&mut Option<HotKeys>) -> T) -> T {
         let mut tracking = self.hot_keys.lock();
         tracking.iter_mut().for_each(HotKeys::stop_if_due);
@@ -112,7 +111,7 @@ impl Traffic {
     }
 }
 
-/// The length of a request as an array of bulk strings.
+/// Returns the length of a request encoded as an array of bulk strings.
 fn request_bytes(args: &[&[u8]]) -> u64 {
     let head = |count: usize| u64::from(count.checked_ilog10().unwrap_or(0)) + "$0\r\n".len() as u64;
     head(args.len()) + args.iter().map(|arg| head(arg.len()) + (arg.len() + "\r\n".len()) as u64).sum::<u64>()

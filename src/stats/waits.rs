@@ -1,6 +1,6 @@
 //! The waits before a command is executed.
 //!
-//! A wait is measured once for a log entry or a batch of reads, never for a command. A lock is timed only if another has it.
+//! A wait is measured once per log entry or batch of reads, never per command. A lock is timed only if it is contended.
 
 use std::ops::{Index, IndexMut};
 use std::time::Duration;
@@ -8,23 +8,22 @@ use std::time::Duration;
 /// The cause of a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Other commands had the store.
+    /// Other commands held the store's lock.
     Lock,
-    /// A read waited for the word of the leader or of a majority, and for the entries up to it.
+    /// A read waited for a read index from the leader or a quorum, and for the entries up to it.
     ReadBarrier,
     /// Writes waited for the proposer to close their log entry.
     Queue,
-    /// The entry was written to the leader's log.
+    /// The entry was being written to the leader's log.
     Log,
-    /// The leader had the entry in its log, and waited for a majority.
+    /// The leader had the entry in its log, and waited for a quorum.
     Quorum,
 }
 
 impl Wait {
-    /// All causes.
     pub const ALL: [Self; 5] = [Self::Lock, Self::ReadBarrier, Self::Queue, Self::Log, Self::Quorum];
 
-    /// Its name in LATENCY.
+    /// Returns the event's name in LATENCY.
     pub fn event(self) -> &'static str {
         match self {
             Self::Lock => "wait-lock",
@@ -35,18 +34,17 @@ impl Wait {
         }
     }
 
-    /// Its name in SLOWLOG WAITS and in the metrics.
+    /// Returns the name used in SLOWLOG WAITS and in the metrics.
     pub fn name(self) -> &'static str {
         self.event().trim_start_matches("wait-")
     }
 }
 
-/// The waits of one log entry or batch of reads. Zero stands for a wait that did not happen.
+/// The waits of one log entry or batch of reads. Zero means that a wait did not happen.
 #[derive(Clone, Debug, Default)]
 pub struct Waited([Duration; Wait::ALL.len()]);
 
 impl Waited {
-    /// The sum of all waits.
     pub fn total(&self) -> Duration {
         self.0.iter().sum()
     }
